@@ -27,15 +27,15 @@ MAX_BATCH_BYTES = 128 * 1024
 class Thrifty:
     """The order in which the voters have answered. The leader's own disk may be the slowest."""
 
-    __slots__ = ("_conf", "_race_from", "_race_read", "_readers", "_unasked", "_writers")
+    __slots__ = ("_broadcast_index", "_broadcast_read", "_conf", "_readers", "_unasked", "_writers")
 
     def __init__(self) -> None:
         self._conf: ConfState | None = None
         self._writers: list[int] = []
         self._readers: list[int] = []
-        self._race_from = 0
+        self._broadcast_index = 0
         """The first index after the last heartbeat. It goes to all members."""
-        self._race_read = True
+        self._broadcast_read = True
         self._unasked: list[int] = []
 
     def _follow_conf(self, r: Raft) -> None:
@@ -48,7 +48,7 @@ class Thrifty:
 
     def heartbeat_sent(self, r: Raft) -> None:
         """Let the next entries and the next read round go to all members."""
-        self._race_from, self._race_read = r.log.last_index + 1, True
+        self._broadcast_index, self._broadcast_read = r.log.last_index + 1, True
 
     def match_rose(self, r: Raft) -> None:
         """Move up the voter that has just acknowledged entries."""
@@ -83,7 +83,7 @@ class Thrifty:
                 pr.eager
                 or pr.must_ask
                 or pr.forwarded > pr.sent_commit
-                or pr.next <= self._race_from <= log.last_index
+                or pr.next <= self._broadcast_index <= log.last_index
                 or log.bytes_after(pr.next - 1) >= MAX_BATCH_BYTES
             ):
                 spared.append(member)
@@ -102,8 +102,8 @@ class Thrifty:
         self._follow_conf(r)
         followers = [voter for voter in self._readers if voter != r.id]
         needed = len(self._readers) // 2
-        if self._race_read or r.tracker.conf.voters_outgoing:
-            self._race_read, needed = False, len(followers)
+        if self._broadcast_read or r.tracker.conf.voters_outgoing:
+            self._broadcast_read, needed = False, len(followers)
         self._unasked = followers[needed:]
         r.commit_due |= bool(self._unasked)
         return followers[:needed]

@@ -78,8 +78,8 @@ def _handshake_seeds() -> list[bytes]:
 
 def _answer_seeds() -> list[bytes]:
     return [
-        handshake.encode_answer(Verdict.ACCEPTED),
-        handshake.encode_answer(Verdict.REFUSED, "unknown cluster"),
+        handshake.encode_response(Verdict.ACCEPTED),
+        handshake.encode_response(Verdict.REFUSED, "unknown cluster"),
     ]
 
 
@@ -98,7 +98,7 @@ def _chunk(data: bytes) -> None:
 TARGETS: Final = (
     Target("peer-frames", _frames, _frame_seeds),
     Target("peer-handshake", _handshake, _handshake_seeds, (CodecError,)),
-    Target("peer-answer", handshake.take_answer, _answer_seeds, (CodecError,)),
+    Target("peer-answer", handshake.take_response, _answer_seeds, (CodecError,)),
     Target(
         "entries",
         _entries,

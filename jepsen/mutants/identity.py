@@ -10,8 +10,8 @@ from jepsen.mutants.registry import Patches, Sim, aimed, mutant
 from jepsen.mutants.second_guards import without_rollback_guards
 from kvstore.server.bootstrap import flags, identity_file, self_join
 from kvstore.server.bootstrap.join import Remote
-from kvstore.server.identity import claims, introductions
-from kvstore.server.identity.claims import Claims
+from kvstore.server.identity import admissions, introductions
+from kvstore.server.identity.admissions import Admissions
 from kvstore.server.identity.founding import Founding
 from kvstore.server.identity.moves import Moves
 from kvstore.server.identity.processes import Processes
@@ -19,7 +19,7 @@ from kvstore.server.identity.values import Identity, Relation
 from kvstore.server.identity.view import View
 from kvstore.server.main import process
 from kvstore.server.main.identities import Identities
-from kvstore.server.members.claim import Claim
+from kvstore.server.members.incarnation import DirectoryIncarnation
 from kvstore.server.node.quota import Quota
 from kvstore.server.rpc.promotion import PromotionChecks
 from raft import Raft, Role
@@ -51,16 +51,16 @@ def _overlook(patch: Patches, relation: Relation) -> None:
 
 def _without_half_votes(patch: Patches) -> None:
     """Leave the grants as the only guard: they admit a new directory with a whole vote."""
-    patch.set(introductions, "offer", lambda view, member_id, claimant: 0)
+    patch.set(introductions, "offer", lambda view, member_id, applicant: 0)
 
-    @patch.around(Founding, "hear")
-    def hear(original: Any, *arguments: Any) -> Any:
+    @patch.around(Founding, "note_decision")
+    def note_decision(original: Any, *arguments: Any) -> Any:
         return replace(original(*arguments), provisional=False)
 
 
 @mutant("two foundings exchange nothing", "identity", APART, hunt=during("forced-cluster"))
 def histories_not_compared(patch: Patches) -> None:
-    _overlook(patch, Relation.OTHER_HISTORY)
+    _overlook(patch, Relation.OTHER_CLUSTER_INCARNATION)
     without_rollback_guards(patch)
 
 
@@ -74,9 +74,11 @@ def seeds_not_compared(patch: Patches) -> None:
 def forced_cluster_keeps_its_history(patch: Patches) -> None:
     without_rollback_guards(patch)
 
-    @patch.around(flags, "begin_history")
+    @patch.around(flags, "begin_cluster_incarnation")
     def begin(original: Any, state: Any) -> Any:
-        identity = replace(original(state).identity, history=state.identity.history)
+        identity = replace(
+            original(state).identity, cluster_incarnation=state.identity.cluster_incarnation
+        )
         identity_file.save(state.snap_dir, identity)
         return replace(state, identity=identity)
 
@@ -84,16 +86,16 @@ def forced_cluster_keeps_its_history(patch: Patches) -> None:
 @mutant("a new directory waits for its claim", "identity", *TAKEOVER,
         hunt=during("early-empty-disks"))  # fmt: skip
 def new_directory_admitted_at_once(patch: Patches) -> None:
-    patch.set(Founding, "_is_admitted_by", lambda self, own, theirs, history: True)
+    patch.set(Founding, "_is_admitted_by", lambda self, own, theirs, cluster_incarnation: True)
 
 
 @mutant("a claim is committed without the claimant", "identity", *TAKEOVER,
         hunt=during("copy-elsewhere"))  # fmt: skip
 def claim_granted_when_proposed(patch: Patches) -> None:
-    @patch.around(Claims, "granted")
-    def granted(original: Any, self: Claims, view: View, member_id: int) -> Any:
-        claim = claims.in_force(view, member_id)
-        return claim.token if claim else original(self, view, member_id)
+    @patch.around(Admissions, "granted")
+    def granted(original: Any, self: Admissions, view: View, member_id: int) -> Any:
+        dir_incarnation = admissions.effective_incarnation(view, member_id)
+        return dir_incarnation.nonce if dir_incarnation else original(self, view, member_id)
 
 
 # The wrongly elected member seldom overwrites a committed entry. Mostly the cluster never settles.
@@ -102,11 +104,11 @@ def claim_granted_when_proposed(patch: Patches) -> None:
 def candidate_counts_only_applied_claims(patch: Patches) -> None:
     without_rollback_guards(patch)
 
-    def in_force(original: Any, view: View, member_id: int) -> Any:
+    def effective_incarnation(original: Any, view: View, member_id: int) -> Any:
         leads = view.raft.role is Role.LEADER
         return original(view, member_id) if leads else view.recorded(member_id)
 
-    patch.around(introductions, "in_force")(in_force)
+    patch.around(introductions, "effective_incarnation")(effective_incarnation)
 
 
 @mutant("a superseded directory elects nobody", "identity", *FORK, hunt=during("original-returns"))
@@ -116,32 +118,36 @@ def superseded_directory_stays_connected(patch: Patches) -> None:
 
 @mutant("a superseded directory is refused", "identity", *TAKEOVER, hunt=during("rollback"))
 def superseded_claims_accepted(patch: Patches) -> None:
-    for owner in (Claim, Identity):
+    for owner in (DirectoryIncarnation, Identity):
         patch.set(owner, "is_superseded_by", lambda self, recorded: False)
 
 
 @mutant("one process speaks for an id", "identity", "one process for an id", *TAKEOVER,
         hunt=during("copy-beside"))  # fmt: skip
 def second_process_accepted(patch: Patches) -> None:
-    patch.set(Processes, "living", lambda self, peer: 0)
+    patch.set(Processes, "live_process", lambda self, peer: 0)
 
 
 @mutant("a moved directory waits for its claim", "identity", *TAKEOVER,
         hunt=during("copy-elsewhere"))  # fmt: skip
 def moved_directory_accepted_at_once(patch: Patches) -> None:
-    patch.set(Moves, "_may_be_a_copy", lambda self, view, peer, theirs: False)
+    patch.set(Moves, "_may_be_a_clone", lambda self, view, peer, theirs: False)
 
 
 @mutant("only an even number of voters grants an id", "identity", *TAKEOVER,
         hunt=during("early-empty-disks"))  # fmt: skip
 def odd_number_of_voters_grants_an_id(patch: Patches) -> None:
     _without_half_votes(patch)
-    patch.set(claims, "_may_grant", lambda view, member_id: True)
+    patch.set(admissions, "_may_grant", lambda view, member_id: True)
 
     @patch.around(Founding, "_is_admitted_provisionally_by")
-    def admitted(original: Any, self: Any, own: Any, peer: int, theirs: Any, history: Any) -> Any:
+    def admitted(
+        original: Any, self: Any, own: Any, peer: int, theirs: Any, cluster_incarnation: Any
+    ) -> Any:
         """Half is rounded down."""
-        return original(self, own, peer, replace(theirs, voters=theirs.voters // 2 * 2), history)
+        return original(
+            self, own, peer, replace(theirs, voters=theirs.voters // 2 * 2), cluster_incarnation
+        )
 
 
 @mutant("a new directory needs the grants of half the voters", "identity", *TAKEOVER,
@@ -150,8 +156,10 @@ def one_grant_is_enough(patch: Patches) -> None:
     _without_half_votes(patch)
 
     @patch.around(Founding, "_is_admitted_provisionally_by")
-    def admitted(original: Any, self: Any, own: Any, peer: int, theirs: Any, history: Any) -> Any:
-        return original(self, own, peer, replace(theirs, voters=2), history)
+    def admitted(
+        original: Any, self: Any, own: Any, peer: int, theirs: Any, cluster_incarnation: Any
+    ) -> Any:
+        return original(self, own, peer, replace(theirs, voters=2), cluster_incarnation)
 
 
 @mutant("a provisional member has half a vote", "identity", *FORK, hunt=during("second-newcomer"))
@@ -162,7 +170,7 @@ def provisional_member_counts_in_full(patch: Patches) -> None:
 @mutant("a first start is admitted although a change is pending", "identity", "liveness",
         hunt=REPAIRS)  # fmt: skip
 def no_provisional_members(patch: Patches) -> None:
-    patch.set(introductions, "offer", lambda view, member_id, claimant: 0)
+    patch.set(introductions, "offer", lambda view, member_id, applicant: 0)
 
 
 @mutant("a removed member that restarts still votes", "CLU-11", "liveness",
@@ -181,7 +189,7 @@ def founding_without_pledges(patch: Patches) -> None:
     def step(original: Any, self: Any, own: Identity, now: float) -> Any:
         """The lowest of a majority founds at once."""
         seen = self._seen
-        pledge = self._own_id, own.claim.token
+        pledge = self._own_id, own.dir_incarnation.nonce
         self._seen = {
             peer: (replace(each, pledge=pledge if peer > self._own_id else None), at)
             for peer, (each, at) in seen.items()
@@ -205,7 +213,7 @@ def full_learner_promoted(patch: Patches) -> None:
 
 @mutant("a join checks its quota first", "joining", HARMLESS, hunt=during("small-quota"))
 def join_ignores_its_quota(patch: Patches) -> None:
-    patch.set(self_join, "_require_room", lambda config, status: None)
+    patch.set(self_join, "_require_quota", lambda config, status: None)
 
 
 @mutant("a learner's quota does not stop the voters", "joining", "no alarm while there is room",
@@ -240,7 +248,7 @@ def join_ignored_with_data(patch: Patches) -> None:
 
 @mutant("the only voter listens before it serves", "identity", ALONE, hunt=ONCE_ALONE)
 def only_voter_serves_at_once(patch: Patches) -> None:
-    patch.set(process.Server, "_hear_objections", lambda self, since: asyncio.sleep(0))
+    patch.set(process.Server, "_wait_for_objections", lambda self, since: asyncio.sleep(0))
 
 
 @mutant("a newcomer stops no cluster of one", "identity", "liveness", hunt=ONCE_ALONE)
@@ -257,8 +265,8 @@ def no_caller_stops_a_lone_member(patch: Patches) -> None:
         hunt=ONCE_ALONE)  # fmt: skip
 def earlier_claims_forgotten(patch: Patches) -> None:
     @patch.instead(Identity, "is_superseded_by")
-    def superseded(self: Identity, recorded: Claim | None) -> bool:
-        return self.claim.is_superseded_by(recorded)
+    def superseded(self: Identity, recorded: DirectoryIncarnation | None) -> bool:
+        return self.dir_incarnation.is_superseded_by(recorded)
 
 
 @mutant("a member with data checks its claim at --join", "joining", ALONE, hunt=ONCE_ALONE)
@@ -266,7 +274,9 @@ def join_ignores_a_later_claim(patch: Patches) -> None:
     @patch.around(self_join, "fetch")
     def fetch(original: Any, *arguments: Any) -> Any:
         remote = original(*arguments)
-        members = remote and {i: replace(info, claim=None) for i, info in remote.members.items()}
+        members = remote and {
+            i: replace(info, dir_incarnation=None) for i, info in remote.members.items()
+        }
         return remote and replace(remote, members=members)
 
 

@@ -114,7 +114,7 @@ def follower_acknowledges_before_it_is_durable(patch: Patches) -> None:
 
 @mutant("nothing is reported durable before it is", "RFT-09, scenario 32", NOT_DURABLE)
 def log_reports_before_it_is_durable(patch: Patches) -> None:
-    @patch.around(Member, "_carry_out")
+    @patch.around(Member, "_handle_ready")
     def carry_out(original: Any, self: Member, ready: Any) -> None:
         original(self, ready)
         if ready.token:

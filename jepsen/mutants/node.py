@@ -7,8 +7,8 @@ from typing import Any
 from jepsen.mutants.registry import Patches, aimed, mutant
 from kvstore.api.errors import CONTEXT_DEADLINE_EXCEEDED, NO_SPACE, RAFT_PROPOSAL_DROPPED, EtcdError
 from kvstore.server.apply.applier import Applier
-from kvstore.server.apply.lives import Lives, Window
 from kvstore.server.apply.operations import Pieces
+from kvstore.server.apply.sessions import DedupWindow, Sessions
 from kvstore.server.mvcc.steps import Steps
 from kvstore.server.mvcc.store import Store
 from kvstore.server.node.header import HeaderEncoder
@@ -26,15 +26,15 @@ ANSWERS = ("acknowledged writes are there", "answers agree with the history",
 
 @mutant("a repeated proposal is applied once", "GEN-10, scenario 40", *TWICE)
 def copies_are_applied(patch: Patches) -> None:
-    @patch.around(Window, "take")
-    def take(original: Any, self: Window, number: int) -> bool:
+    @patch.around(DedupWindow, "take")
+    def take(original: Any, self: DedupWindow, number: int) -> bool:
         original(self, number)
         return True
 
 
 @mutant("a proposal is repeated under its number", "GEN-10, scenario 40", *TWICE)
 def repeated_under_a_new_number(patch: Patches) -> None:
-    @patch.around(Proposals, "_repeat")
+    @patch.around(Proposals, "_requeue")
     def repeat(original: Any, self: Proposals) -> None:
         for number in [number for number in self.waiting if number < self._unsent]:
             done, deadline, since, entry, has_left = self.waiting.pop(number)
@@ -46,20 +46,22 @@ def repeated_under_a_new_number(patch: Patches) -> None:
 
 @mutant("what was applied is stored with the data", "RFT-10, scenario 40", *STATES, *TWICE)
 def applied_numbers_are_lost_at_a_restart(patch: Patches) -> None:
-    patch.set(Lives, "store", lambda self, backend: None)
+    patch.set(Sessions, "store", lambda self, backend: None)
 
 
 @mutant("proposals in flight are handed to the next leader", "scenario 40", "liveness",
         hunt=aimed("proposal_dies_with_its_leader"))  # fmt: skip
 def nothing_is_repeated(patch: Patches) -> None:
-    @patch.around(Proposals, "_repeat")
+    @patch.around(Proposals, "_requeue")
     def repeat(original: Any, self: Proposals) -> None:
         self._queued = [entry for entry in self._queued if _number(entry) >= self._unsent]
 
 
 @mutant("a time-out leaves the outcome open", "RFT-21, GEN-11", *LIES)
 def timeouts_are_called_definite(patch: Patches) -> None:
-    patch.set(Proposals, "_late", lambda self, since, has_leader: CONTEXT_DEADLINE_EXCEEDED)
+    patch.set(
+        Proposals, "_timeout_status", lambda self, since, has_leader: CONTEXT_DEADLINE_EXCEEDED
+    )
 
 
 @mutant("a lost leader leaves the outcome open", "RFT-21", *LIES)
@@ -94,16 +96,16 @@ def expired_proposals_stay_queued(patch: Patches) -> None:
 
 @mutant("an answer is that of the request's own entry", "GEN-02", *ANSWERS, *LIES, "a member fails")
 def members_share_a_life(patch: Patches) -> None:
-    @patch.around(Lives, "find")
-    def find(original: Any, self: Lives, member: int, mark: int) -> Any:
-        found = original(self, member, mark)
+    @patch.around(Sessions, "find")
+    def find(original: Any, self: Sessions, member: int, nonce: int) -> Any:
+        found = original(self, member, nonce)
         return found and min(self._windows.items())
 
 
 @mutant("each start of a member is a life of its own", "GEN-02", "liveness", "calm", *ANSWERS)
 def a_restart_goes_on_with_the_last_life(patch: Patches) -> None:
     @patch.around(Proposals, "__init__")
-    def init(original: Any, self: Proposals, member_id: int, mark: int, *rest: Any) -> None:
+    def init(original: Any, self: Proposals, member_id: int, nonce: int, *rest: Any) -> None:
         original(self, member_id, 1, *rest)
 
 

@@ -6,7 +6,7 @@ from collections.abc import Sequence
 from typing import Any, Final
 
 from jepsen.mutants.registry import Chaos, Patches, Sim, mutant
-from kvstore.server.apply.lives import Window
+from kvstore.server.apply.sessions import DedupWindow
 from kvstore.server.main.process import Server
 from kvstore.server.node.member import Member
 from kvstore.server.peer import codec
@@ -39,8 +39,8 @@ def forwarded_batches_known_by_their_length(patch: Patches) -> None:
 def copies_of_large_values_are_applied(patch: Patches) -> None:
     """Like copies-are-applied, but on real members."""
 
-    @patch.around(Window, "take")
-    def take(original: Any, self: Window, number: int) -> bool:
+    @patch.around(DedupWindow, "take")
+    def take(original: Any, self: DedupWindow, number: int) -> bool:
         original(self, number)
         return True
 
@@ -83,7 +83,7 @@ def lost_connections_stay_lost(patch: Patches) -> None:
 
 @mutant("members that are added are dialed", "CLU-09", *STANDSTILL, hunt=Sim(changes=True))
 def new_members_are_not_dialed(patch: Patches) -> None:
-    @patch.around(PeerTransport, "_follow")
+    @patch.around(PeerTransport, "_update_dialers")
     def follow(original: Any, self: PeerTransport, wanted: Any) -> None:
         known = self._urls or wanted
         original(self, {peer: urls for peer, urls in wanted.items() if peer in known})

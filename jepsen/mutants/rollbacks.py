@@ -7,8 +7,8 @@ from typing import Any, Final
 from jepsen.mutants.identity import during
 from jepsen.mutants.registry import Patches, mutant
 from kvstore.server.identity import advice, introductions
-from kvstore.server.identity.branches import Branches
 from kvstore.server.identity.decisions import Decision, Facts
+from kvstore.server.identity.forks import ForkDetector
 from kvstore.server.identity.moves import Moves
 from kvstore.server.identity.processes import Processes
 from kvstore.server.identity.values import Relation
@@ -29,7 +29,7 @@ def terms_without_tags(patch: Patches) -> None:
 
 @mutant("a member on another branch says so", "rollback", ADVICE, KEPT, hunt=ROLLBACK)
 def branches_not_compared(patch: Patches) -> None:
-    patch.set(Branches, "compare", lambda self, view, peer, theirs: Relation.SAME_BRANCH)
+    patch.set(ForkDetector, "compare", lambda self, view, peer, theirs: Relation.SAME_LOG)
 
 
 @mutant("a member without a quorum stops none that serves", "rollback",
@@ -37,8 +37,8 @@ def branches_not_compared(patch: Patches) -> None:
 def lone_member_stops_the_majority(patch: Patches) -> None:
     @patch.around(introductions, "decide")
     def decide(original: Any, facts: Facts) -> Any:
-        both_admitted = facts.has_history and facts.peer_has_history
-        if facts.id_superseded and both_admitted and facts.relation.allows_one_history:
+        both_admitted = facts.is_admitted and facts.peer_is_admitted
+        if facts.id_superseded and both_admitted and facts.relation.may_share_cluster:
             return Decision.STOP_SUPERSEDED
         return original(facts)
 
@@ -69,7 +69,7 @@ def replacement_advised_without_a_quorum(patch: Patches) -> None:
 
 @mutant("advice gives up no cluster that serves", "advice", ADVICE, hunt=ROLLBACK)
 def force_advised_beside_a_quorum(patch: Patches) -> None:
-    patch.set(Waiting, "hear", lambda self, view, peer, theirs, decision: None)
+    patch.set(Waiting, "note_decision", lambda self, view, peer, theirs, decision: None)
 
 
 @mutant("a join without data can be repeated", "joining", "liveness", hunt=during("failed-join"))

@@ -9,7 +9,7 @@ from typing import Any
 from jepsen.mutants.registry import Patches, Sim, mutant
 from kvstore.api.errors import EtcdError
 from kvstore.pb.rpc_pb2 import Compare
-from kvstore.server.apply import compares, operations, quick, txn
+from kvstore.server.apply import compares, fast_path, operations, txn
 from kvstore.server.mvcc.keyvalue import length_delimited
 from kvstore.server.mvcc.steps import Steps, drain
 from kvstore.server.mvcc.store import WriteTxn
@@ -56,7 +56,7 @@ def equal_means_not_less(patch: Patches) -> None:
 
 @mutant("the usual transaction compares, too", "TXN-02", *ANSWERS)
 def usual_transaction_always_succeeds(patch: Patches) -> None:
-    patch.set(quick, "all_hold", lambda *_: True)
+    patch.set(fast_path, "all_hold", lambda *_: True)
 
 
 @mutant("a failed compare takes the other branch", "TXN-01", *ANSWERS)

@@ -13,7 +13,7 @@ from typing import Final
 
 from jepsen.sim.checks import Checks
 from kvstore.pb import rpc_pb2
-from kvstore.server.apply.applier import Answer
+from kvstore.server.apply.applier import Response
 from kvstore.server.apply.operations import Pieces
 from kvstore.server.lease import encoding
 from kvstore.server.mvcc.steps import Steps
@@ -90,7 +90,7 @@ def backlog(node: Node, entries: int, entry_s: float) -> Iterator[None]:
     handlers, process, outside = node.member.machine.handlers, node.process, node.outside
     delete = handlers[Kind.DELETE_RANGE]
 
-    def slow_delete(body: bytes, answered: bool) -> Answer | Steps[Pieces]:
+    def slow_delete(body: bytes, answered: bool) -> Response | Steps[Pieces]:
         process.paused_until = max(process.paused_until, node.loop.now) + entry_s
         outside.processor.slow_step(entry_s)
         return delete(body, answered)

@@ -17,13 +17,13 @@ OWN_DESCRIPTORS: Final = 150
 PEER_CONNECTIONS: Final = 100
 """Maximum number of connections that all peer ports accept together."""
 
-LEAST_CLIENTS: Final = 10
+MIN_CLIENTS: Final = 10
 """Minimum number of connections for which a client port is worth opening."""
 
 LOW_LIMIT: Final = 350
 """Below this limit (macOS starts with 256), peer and metrics ports leave more to clients."""
 
-LEAST_KEPT: Final = 150
+MIN_RESERVED: Final = 150
 """Reserved below `LOW_LIMIT`, for everything but clients."""
 
 
@@ -47,11 +47,11 @@ def client_connections(ports: int) -> int:
     Raises:
         TooFewDescriptors: there would be fewer than LEAST_CLIENTS.
     """
-    limit, needed = open_files(), ports * LEAST_CLIENTS
-    kept = OWN_DESCRIPTORS + PEER_CONNECTIONS
-    share = min(limit - LEAST_KEPT, max(limit, LOW_LIMIT) - kept) // ports
-    if share < LEAST_CLIENTS:
-        needed += LEAST_KEPT if needed + kept <= LOW_LIMIT else kept
+    limit, needed = open_files(), ports * MIN_CLIENTS
+    reserved = OWN_DESCRIPTORS + PEER_CONNECTIONS
+    share = min(limit - MIN_RESERVED, max(limit, LOW_LIMIT) - reserved) // ports
+    if share < MIN_CLIENTS:
+        needed += MIN_RESERVED if needed + reserved <= LOW_LIMIT else reserved
         raise TooFewDescriptors(
             f"this process may open {limit} files and needs {needed}: "
             "raise its limit (ulimit -n, LimitNOFILE=)"

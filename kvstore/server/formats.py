@@ -25,7 +25,7 @@ USERS_LEVEL: Final = 2
 """From here on the log may have users and roles."""
 MIGRATED_LEVEL: Final = 3
 """Needed to apply the lease grants in a log that was migrated from version 0.1.0."""
-CLAIMS_LEVEL: Final = 4
+INCARNATIONS_LEVEL: Final = 4
 """From here on the log records which data directory has each member id (`identity.values`)."""
 TAGS_LEVEL: Final = 5
 """From here on the terms of entries have tags (`raft.rollbacks`), which the database keeps."""
@@ -33,7 +33,7 @@ LEVELS: Final[Mapping[int, str]] = {
     FIRST_LEVEL: "3.6.0",
     USERS_LEVEL: "3.6.0",
     MIGRATED_LEVEL: "3.6.0",
-    CLAIMS_LEVEL: "3.6.0",
+    INCARNATIONS_LEVEL: "3.6.0",
     TAGS_LEVEL: "3.6.0",
 }
 """The cluster levels that this program supports, each with the cluster version that etcd's API

@@ -90,7 +90,7 @@ _REQUESTS: list[Row] = [
      _CONFIG.max_txn_keys,
      "--max-txn-keys", errors.TOO_MANY_KEYS),
     ("Response to a write or transaction; **the write still commits**",
-     size(operations.MAX_ANSWER_BYTES), "", errors.RESPONSE_TOO_LARGE),
+     size(operations.MAX_RESPONSE_BYTES), "", errors.RESPONSE_TOO_LARGE),
     ("One part of a RangeStream", f"about {size(PART_BYTES)}", "", "More parts follow"),
     ("Size of the database", size(_CONFIG.quota_backend_bytes), "--quota-backend-bytes",
      errors.NO_SPACE),
@@ -135,7 +135,7 @@ _CONNECTIONS: list[Row] = [
      f"open files minus {descriptors.OWN_DESCRIPTORS + descriptors.PEER_CONNECTIONS}", "ulimit -n",
      f"It waits, or replaces one that made no request in its first {time(listener.SILENT_S)}"),
     (f"The same with fewer than {descriptors.LOW_LIMIT} open files; the next two shrink to a third",
-     f"open files minus {descriptors.LEAST_KEPT}, at most "
+     f"open files minus {descriptors.MIN_RESERVED}, at most "
      f"{descriptors.LOW_LIMIT - descriptors.OWN_DESCRIPTORS - descriptors.PEER_CONNECTIONS}",
      "ulimit -n", "The same"),
     ("Connections to a metrics port", listeners.METRICS_CONNECTIONS, "", "The same"),

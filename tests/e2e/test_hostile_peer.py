@@ -9,7 +9,7 @@ import pytest
 from kvstore.server.peer import codec
 from kvstore.server.peer.handshake import (
     Verdict,
-    encode_answer,
+    encode_response,
 )
 from kvstore.testing.launch.processes import wait_until
 from raft import Message, MessageKind
@@ -50,6 +50,6 @@ def test_an_unreadable_introduction_is_refused(tmp_path: Path) -> None:
         for introduction in (b"", b"{}", b"[" * 60_000, b"\xff"):
             sock, _ = shake_hands(cluster, 0, 1)
             with sock:
-                sock.sendall(encode_answer(Verdict.ACCEPTED, introduction=introduction))
+                sock.sendall(encode_response(Verdict.ACCEPTED, introduction=introduction))
                 assert read_answer(sock).status == Verdict.NOT_ADMITTED
         assert cluster.client(0).put(b"k", b"v")

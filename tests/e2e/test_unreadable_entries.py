@@ -28,7 +28,10 @@ def times_passed_over(member: Member) -> int:
 
 
 def test_an_entry_that_cannot_be_read_ends_no_member_and_no_start(tmp_path: Path) -> None:
-    bad = [encode(kind, b"\xff\xff\xff") for kind in (Kind.PUT, Kind.TXN, Kind.PUBLISH, Kind.CLAIM)]
+    bad = [
+        encode(kind, b"\xff\xff\xff")
+        for kind in (Kind.PUT, Kind.TXN, Kind.PUBLISH, Kind.DIR_INCARNATION)
+    ]
     with Cluster(3, tmp_path) as cluster:
         cluster.start()
         forward(cluster, bad)

@@ -11,7 +11,7 @@ from contextlib import ExitStack
 from pathlib import Path
 
 from kvstore.client import Client, ClientError
-from kvstore.server.peer.handshake import HISTORY_HEADER
+from kvstore.server.peer.handshake import CLUSTER_INCARNATION_HEADER
 from kvstore.testing.launch.processes import PROGRAM, Member, Place, free_ports, wait_until
 from tests.harness.etcdctl import run_etcdctl
 
@@ -121,7 +121,7 @@ class Host:
             return str(answer.headers[name] or "")
 
     def history(self) -> int:
-        return int(self.peer_header(HISTORY_HEADER) or "0", 16)
+        return int(self.peer_header(CLUSTER_INCARNATION_HEADER) or "0", 16)
 
     def listed(self) -> dict[str, bool]:
         """Return the first peer URL of each member, and whether that member is a learner."""

@@ -21,10 +21,10 @@ from kvstore.server.apply.operations import (
     apply_delete_range,
     apply_put,
     range_body,
-    whole,
+    run_to_end,
 )
 from kvstore.server.apply.txn import (
-    read_only_answer_steps,
+    read_only_response_steps,
     txn_steps,
 )
 from kvstore.server.config.config import Config
@@ -102,10 +102,10 @@ class KvMember:
         self, request: rpc_pb2.TxnRequest, max_txn_ops: int = MAX_TXN_OPS
     ) -> rpc_pb2.TxnResponse:
         if admit_txn(request, self.store.index, max_txn_ops, MAX_TXN_KEYS).read_only:
-            steps = read_only_answer_steps(self.store, request)
+            steps = read_only_response_steps(self.store, request)
         else:
             steps = txn_steps(self.store, self.lessor, request, answered=True)
-        answer = whole(steps)
+        answer = run_to_end(steps)
         return _response(rpc_pb2.TxnResponse, answer)
 
     def grant(self, lease: int) -> None:

@@ -8,21 +8,21 @@ import urllib.request
 
 from kvstore.server.peer.handshake import (
     PROTOCOL_VERSION,
-    Answer,
     Handshake,
+    HandshakeResponse,
     Purpose,
     Verdict,
-    encode_answer,
-    take_answer,
+    encode_response,
+    take_response,
 )
 from kvstore.testing import Cluster
 
 WAIT_S = 20.0
 
 
-def read_answer(sock: socket.socket) -> Answer:
+def read_answer(sock: socket.socket) -> HandshakeResponse:
     received = b""
-    while (answer := take_answer(received)) is None:
+    while (answer := take_response(received)) is None:
         chunk = sock.recv(4096)
         assert chunk, f"the connection ended after {received!r}"
         received += chunk
@@ -53,7 +53,7 @@ def connect_as(cluster: Cluster, number: int, as_number: int) -> tuple[socket.so
     asked, introduction = shake_hands(cluster, as_number, number)
     asked.close()
     sock, _ = shake_hands(cluster, number, as_number)
-    sock.sendall(encode_answer(Verdict.ACCEPTED, introduction=introduction))
+    sock.sendall(encode_response(Verdict.ACCEPTED, introduction=introduction))
     assert read_answer(sock).status == Verdict.ACCEPTED
     _, ids = identify(cluster)
     return sock, ids[number], ids[as_number]

@@ -8,7 +8,7 @@ from collections.abc import Iterator
 import pytest
 
 from kvstore.server.descriptors import (
-    LEAST_CLIENTS,
+    MIN_CLIENTS,
     OWN_DESCRIPTORS,
     PEER_CONNECTIONS,
     TooFewDescriptors,
@@ -57,7 +57,7 @@ def test_too_few_descriptors_are_refused_with_the_number_needed(
     limits: tuple[int, int], ports: int, needed: int
 ) -> None:
     allow(needed, limits[1])
-    assert client_connections(ports) == LEAST_CLIENTS
+    assert client_connections(ports) == MIN_CLIENTS
     allow(needed - 1, limits[1])
     with pytest.raises(TooFewDescriptors, match=f"open {needed - 1} files and needs {needed}:"):
         client_connections(ports)

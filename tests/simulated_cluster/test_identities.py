@@ -34,11 +34,13 @@ def tagged(checks):
 @either_transport
 def test_a_default_run_has_claims_judged_handshakes_and_only_tagged_terms(streams):
     checks = finished(streams=streams)
-    [history] = {node.parts.identities.history for node in checks.nodes}
-    assert history
-    claims = {node.id: node.parts.identities.own.claim for node in checks.nodes}
+    [cluster_incarnation] = {node.parts.identities.cluster_incarnation for node in checks.nodes}
+    assert cluster_incarnation
+    dir_incarnations = {node.id: node.parts.identities.own.dir_incarnation for node in checks.nodes}
     for node in checks.nodes:
-        assert {i: info.claim for i, info in node.cluster.members.items()} == claims
+        assert {
+            i: info.dir_incarnation for i, info in node.cluster.members.items()
+        } == dir_incarnations
     assert checks.counts["introduction refused"] > 0  # until the founders agree
     assert checks.counts["introduction accepted"] > 0
     assert set(tagged(checks)) == {True}
@@ -69,7 +71,7 @@ def test_each_restart_records_the_next_claim(streams):
         node.crash()
         node.start()
         scenario.until(lambda: node.serves)
-        assert node.cluster.members[node.id].claim.number == number
+        assert node.cluster.members[node.id].dir_incarnation.number == number
 
 
 @either_transport
@@ -80,7 +82,10 @@ def test_a_directory_of_another_history_gets_no_entries(streams):
     scenario.run(0.1)
     node.crash()
     own = node.parts.identities.own
-    identity_file.save(node.identity_file.folder, replace(own, history=replace(own.history, id=1)))
+    identity_file.save(
+        node.identity_file.folder,
+        replace(own, cluster_incarnation=replace(own.cluster_incarnation, id=1)),
+    )
     node.start()
     scenario.run(0.5)
     put(scenario, scenario.leader, b"after")

@@ -6,9 +6,9 @@ import pytest
 
 from kvstore.server.identity.processes import HEAD_START_S
 from kvstore.server.identity.values import decode_introduction, encode
-from kvstore.server.members.claim import Claim
+from kvstore.server.members.incarnation import DirectoryIncarnation
 from kvstore.server.members.terms import Position
-from kvstore.server.node.retirement import TOLD_LIMIT_S
+from kvstore.server.node.retirement import REFUSED_LIMIT_S
 from tests.harness.scenario import Scenario
 
 TAG_BIT = 1 << 50
@@ -66,8 +66,8 @@ def test_only_a_peer_on_its_branch_stops_a_member_and_never_one_that_serves(bran
         "other": Position(index, term ^ TAG_BIT),
         "unverified": Position(index + 1, term),
     }[branch]
-    successor = Claim(identities.own.claim.number + 1, token=7)
-    theirs = replace(introduction(peer, member), committed=committed, answer=None)
+    successor = DirectoryIncarnation(identities.own.dir_incarnation.number + 1, nonce=7)
+    theirs = replace(introduction(peer, member), committed=committed, requested_entry=None)
 
     objection(member, peer, replace(theirs, recorded=successor))
 
@@ -81,8 +81,12 @@ def test_moved_members_go_on_without_a_claim_only_once_they_are_a_majority(voter
     moved = []
     for peer in peers:
         before = introduction(peer, member)
-        claim = Claim(before.identity.claim.number + 1, token=peer.id)
-        identity = replace(before.identity, claim=claim, urls=("http://new:1",), moved=True)
+        dir_incarnation = DirectoryIncarnation(
+            before.identity.dir_incarnation.number + 1, nonce=peer.id
+        )
+        identity = replace(
+            before.identity, dir_incarnation=dir_incarnation, urls=("http://new:1",), moved=True
+        )
         moved.append((peer, replace(before, identity=identity, process=before.process + 1)))
     scenario.isolate(member)
     member.crash()  # it forgets the original processes, which might still be running
@@ -106,6 +110,6 @@ def test_one_peer_that_reports_a_removal_stops_only_a_member_without_a_leader(ha
         scenario.until(lambda: not member.member.raft.leader)
 
     member.enter(lambda: member.parts.membership.told_removed(peer.id))
-    scenario.run(TOLD_LIMIT_S + 1)
+    scenario.run(REFUSED_LIMIT_S + 1)
 
     assert member.up == has_leader

@@ -10,7 +10,7 @@ from jepsen.sim.draws import LARGEST_VALUE, MANY_LEASES
 from jepsen.sim.plan import Plan
 from jepsen.sim.simulator import Outcome, Simulation
 from kvstore.server.sockets import PEER_TIMEOUT_S
-from kvstore.server.storage.room import MARGIN_BYTES
+from kvstore.server.storage.free_space import MARGIN_BYTES
 from kvstore.testing.world.surroundings import Surroundings
 from tests.harness.scenario import Scenario
 
@@ -52,7 +52,8 @@ def test_each_link_has_a_length_of_its_own_in_either_direction() -> None:
 
 @pytest.mark.parametrize("streams", [False, True])
 def test_a_member_without_disk_space_takes_its_snapshot_later(streams: bool) -> None:
-    """With the rules of `server.storage.room`: the sender needs none, and the receiver little."""
+    """With the rules of `server.storage.free_space`: the sender needs none, and the receiver
+    little."""
     scenario = Scenario(0, around=Surroundings(streams=streams))
     behind, counts = scenario.followers[0], scenario.simulation.checks.counts
     scenario.leave_behind(behind)

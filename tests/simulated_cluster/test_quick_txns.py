@@ -15,7 +15,7 @@ from hypothesis import strategies as st
 from kvstore.api.errors import PERMISSION_DENIED, Status
 from kvstore.pb import rpc_pb2
 from kvstore.pb.auth_pb2 import Permission
-from kvstore.server.apply import quick
+from kvstore.server.apply import fast_path
 from kvstore.server.apply.applier import Applier
 from kvstore.server.apply.users import encode_operation
 from kvstore.server.auth.tokens import Identity
@@ -199,9 +199,9 @@ def test_both_paths_agree() -> None:
                 patch.setattr(module, "parse_simple", lambda *_: None)
             general = play(seed, auth=auth, checked=checked)
         with pytest.MonkeyPatch.context() as patch:
-            begin, read = Applier.begin_txn, quick.read_only_answer
+            begin, read = Applier.begin_txn, fast_path.read_only_response
             patch.setattr(Applier, "begin_txn", lambda *args: count("applied", begin, *args))
-            patch.setattr(quick, "read_only_answer", partial(count, "read", read))
+            patch.setattr(fast_path, "read_only_response", partial(count, "read", read))
             assert play(seed, auth=auth, checked=checked) == general
         while SCENARIOS:
             SCENARIOS.pop().simulation.close()
@@ -252,7 +252,7 @@ def test_an_answer_of_more_than_a_slice_takes_the_general_path() -> None:
     server.own(Kind.PUT, rpc_pb2.PutRequest(key=b"a", value=value))
     server.settle()
     store = server.parts.store
-    assert quick.gets_answer(store, [(b"a", 0, False)] * 2, succeeded=True) is None
+    assert fast_path.gets_response(store, [(b"a", 0, False)] * 2, succeeded=True) is None
     fails, gets = [rpc_pb2.Compare(key=b"a", version=0)], [range_op(b"a")] * 2
     for success in [], [put_op(b"a")]:
         request = rpc_pb2.TxnRequest(compare=fails, success=success, failure=gets)

@@ -3,7 +3,7 @@
 import pytest
 
 from kvstore.pb.rpc_pb2 import PutRequest, RangeRequest, RequestOp, TxnRequest
-from kvstore.server.main.activity import QUIET_S
+from kvstore.server.main.activity import IDLE_S
 from kvstore.server.node import member, proposals, state_machine
 from kvstore.testing.world.rpc import OK
 from raft import Raft
@@ -26,7 +26,7 @@ def test_a_follower_with_watchers_applies_a_write_before_the_others_hear_of_it(m
 def test_a_follower_gets_everything_at_once_only_while_it_has_clients():
     scenario = Scenario(0)
     follower, eager = scenario.followers[0], []
-    for pause_s in (0.0, 2 * QUIET_S):
+    for pause_s in (0.0, 2 * IDLE_S):
         call(
             scenario, follower, "/etcdserverpb.KV/Range", RangeRequest(key=b"k", serializable=True)
         )

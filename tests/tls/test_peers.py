@@ -15,7 +15,7 @@ from pathlib import Path
 
 import pytest
 
-from kvstore.server.peer.handshake import Verdict, encode_answer
+from kvstore.server.peer.handshake import Verdict, encode_response
 from kvstore.server.peer.resolver import Resolver
 from kvstore.server.peer.secure import PeerTls
 from kvstore.server.peer.transport import MAX_BUFFERED_BYTES, PeerTransport
@@ -223,7 +223,7 @@ def test_what_a_slow_member_has_not_read_is_counted_over_tls(tmp_path: Path) -> 
 
         async def serve(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
             await reader.read(100)
-            writer.write(encode_answer(Verdict.ACCEPTED))
+            writer.write(encode_response(Verdict.ACCEPTED))
             await reads.wait()
             writer.transport.abort()
 

@@ -58,7 +58,7 @@ def _move(site: Site, before: list[Host], after: list[Host]) -> None:
 async def cloned_majority(site: Site) -> None:
     """Clones of a majority reach the other members, which are cut off from the originals."""
     await grow_to(site, 3)
-    if len(site.members) % 2 == 0:  # half of the voters could grant the ids (`identity.claims`)
+    if len(site.members) % 2 == 0:  # half of the voters could grant the ids (`identity.admissions`)
         await upkeep.join(site)
     await site.settle()
     await asyncio.sleep(1.0)  # until all databases have the last starts

@@ -271,7 +271,7 @@ async def original_returns(site: Site) -> None:
     behind = _followers(site, host)
 
     def deafen(member: Host, message: Message) -> None:
-        if any(data[:1] == bytes([Kind.CLAIM]) for _, _, data in message.entries):
+        if any(data[:1] == bytes([Kind.DIR_INCARNATION]) for _, _, data in message.entries):
             for other in _others(site, host, *behind):
                 site.hosts.links.cut(other.id, member.id)
 

@@ -56,11 +56,13 @@ def admit_txn(request: TxnRequest, index: KeyIndex, max_ops: int, max_keys: int)
 def admit_simple(txn: SimpleTxn, max_ops: int) -> Admitted | None:
     """Do `admit_txn` for a simple transaction. Returns None if that would refuse it."""
     compares, puts, gets, otherwise = txn
-    tests, thens, elses = len(compares), len(puts or gets), len(otherwise)
-    if tests > max_ops or thens > max_ops or elses > max_ops:
+    compare_count, success_count, failure_count = len(compares), len(puts or gets), len(otherwise)
+    if compare_count > max_ops or success_count > max_ops or failure_count > max_ops:
         return None
     if len(puts) > 1 and len({put[0] for put in puts}) < len(puts):
         return None
     reads = None if puts else gets + otherwise
     serializable = all(map(_serializable, reads)) if reads else False
-    return tuple.__new__(Admitted, (not puts, serializable, tests + thens + elses))
+    return tuple.__new__(
+        Admitted, (not puts, serializable, compare_count + success_count + failure_count)
+    )

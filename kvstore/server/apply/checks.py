@@ -90,19 +90,19 @@ def survey_txn(request: TxnRequest, max_txn_ops: int) -> tuple[bool, bool, int, 
         its operations and compares; and how many of its compares and ranges have a `range_end`.
         Both numbers include nested transactions.
     """
-    most = most_operations(max_txn_ops)
-    left, intervals, serializable, then, otherwise = _walk(request, max_txn_ops, most)
+    limit = max_operations(max_txn_ops)
+    left, intervals, serializable, then, otherwise = _walk(request, max_txn_ops, limit)
     if then is None and otherwise is None:
-        return True, serializable, most - left, intervals
+        return True, serializable, limit - left, intervals
     # As in etcd, any other error takes precedence over a duplicate key.
     if then is not None:
         check_duplicates(then)
     if otherwise is not None:
         check_duplicates(otherwise)
-    return False, False, most - left, intervals
+    return False, False, limit - left, intervals
 
 
-def most_operations(max_txn_ops: int) -> int:
+def max_operations(max_txn_ops: int) -> int:
     """Return the maximum number of operations and compares in a transaction, including nested ones.
 
     A transaction without nested ones may always fill its three lists.
@@ -128,14 +128,14 @@ def _walk(
         are serializable, and the writes of each branch.
     """
     compares, success, failure = request.compare, request.success, request.failure
-    tests, thens, elses = len(compares), len(success), len(failure)
-    longest = thens if thens > elses else elses
-    budget -= tests if tests > longest else longest
-    left -= tests + thens + elses
+    compare_count, success_count, failure_count = len(compares), len(success), len(failure)
+    longest = success_count if success_count > failure_count else failure_count
+    budget -= compare_count if compare_count > longest else longest
+    left -= compare_count + success_count + failure_count
     if budget < 0 or left < 0:
         raise EtcdError(errors.TOO_MANY_OPS)
     intervals = 0
-    if tests:
+    if compare_count:
         for compare in compares[:]:
             if not compare.key:
                 raise EtcdError(errors.EMPTY_KEY)
@@ -143,9 +143,9 @@ def _walk(
                 intervals += 1
     then = otherwise = None
     serializable = longest > 0
-    if thens:
+    if success_count:
         left, intervals, serializable, then = _walk_branch(success[:], budget, left, intervals)
-    if elses:
+    if failure_count:
         left, intervals, local, otherwise = _walk_branch(failure[:], budget, left, intervals)
         serializable = serializable and local
     return left, intervals, serializable, then, otherwise

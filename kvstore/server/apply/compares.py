@@ -37,10 +37,10 @@ def all_hold(store: Store, compares: Iterable[Compare], at: int, work: Slice) ->
 def _interval_holds(store: Store, compare: Compare, at: int, work: Slice) -> Steps[bool]:
     cursor: bytes | None
     cursor, end = interval(compare.key, compare.range_end)
-    empty, most = True, 1
+    empty, max_keys = True, 1
     while cursor is not None:
-        found, cursor = keys_at(store, cursor, end, at, most)
-        most = min(8 * most, work.keys)  # the first key often decides
+        found, cursor = keys_at(store, cursor, end, at, max_keys)
+        max_keys = min(8 * max_keys, work.keys)  # the first key often decides
         for key, _, _ in found:
             empty = False
             holds, size = _key_holds(store, compare, key, at)

@@ -30,7 +30,7 @@ Writes: TypeAlias = tuple[
 the two branches of each nested transaction. None stands for a branch without writes."""
 
 
-class Written:
+class WriteSet:
     """The keys that are put, and the intervals that are deleted."""
 
     __slots__ = ("deletes", "puts")
@@ -57,7 +57,7 @@ class Written:
             del deletes[known_start]
         deletes[start] = end
 
-    def merge(self, other: Written) -> None:
+    def merge(self, other: WriteSet) -> None:
         """Add everything from `other`, which must not be used afterwards."""
         if len(other.puts) > len(self.puts):
             self.puts, other.puts = other.puts, self.puts
@@ -90,28 +90,28 @@ def check_duplicates(branch: Writes) -> None:
     """Raise DUPLICATE_KEY if a branch, with its nested transactions, writes a key twice."""
     puts, deletes, nested = branch
     if nested:
-        written(branch)
+        collect_writes(branch)
     elif len(puts) > 1 or (puts and deletes):
-        _refuse_own(puts, deletes)
+        _check_flat_writes(puts, deletes)
 
 
-def written(branch: Writes | None) -> Written:
+def collect_writes(branch: Writes | None) -> WriteSet:
     """Return the keys that a branch writes, including nested transactions.
 
     Raises:
         EtcdError: DUPLICATE_KEY.
     """
-    found = Written()
+    found = WriteSet()
     if branch is None:
         return found
     puts, deletes, nested = branch
-    _refuse_own(puts, deletes)
+    _check_flat_writes(puts, deletes)
     for start, end in deletes:
         found.delete(start, end)
     for success, failure in nested:
         # Only one of the two branches runs. So check both against the earlier writes, but not
         # against each other.
-        then, otherwise = written(success), written(failure)
+        then, otherwise = collect_writes(success), collect_writes(failure)
         found.refuse_puts(then.puts)
         found.refuse_puts(otherwise.puts)
         then.merge(otherwise)
@@ -122,7 +122,7 @@ def written(branch: Writes | None) -> Written:
     return found
 
 
-def _refuse_own(puts: list[bytes], deletes: list[tuple[bytes, bytes]]) -> None:
+def _check_flat_writes(puts: list[bytes], deletes: list[tuple[bytes, bytes]]) -> None:
     """Raise DUPLICATE_KEY if the operations of one list conflict with each other."""
     if len(set(puts)) < len(puts):
         raise EtcdError(errors.DUPLICATE_KEY)

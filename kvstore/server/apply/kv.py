@@ -9,7 +9,7 @@ from kvstore.server.apply.checks import (
     check_txn,
 )
 from kvstore.server.apply.operations import (
-    Answer,
+    Response,
     apply_delete_keys,
     apply_delete_range,
     apply_put,
@@ -24,6 +24,8 @@ from kvstore.server.apply.txn import (
     read_only_txn_body,
     read_only_txn_steps,
 )
+
+Answer = Response  # the released name
 
 __all__ = [
     "MAX_TXN_OPS",

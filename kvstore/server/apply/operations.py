@@ -26,13 +26,13 @@ from kvstore.server.mvcc.range import Range, ResponseBudget, interval, is_filter
 from kvstore.server.mvcc.steps import SLICE_BYTES, SLICE_KEYS, Slice, Steps, drain, join_steps
 from kvstore.server.mvcc.store import Store, WriteTxn
 
-Answer = tuple[int, bytes]
+Response = tuple[int, bytes]
 """(header revision, body)."""
 
 Pieces = tuple[int, list[bytes]]
-"""An `Answer` whose body may be long, in pieces of up to a slice each (see `join_steps`)."""
+"""An `Response` whose body may be long, in pieces of up to a slice each (see `join_steps`)."""
 
-MAX_ANSWER_BYTES: Final = 256 << 20
+MAX_RESPONSE_BYTES: Final = 256 << 20
 """Maximum size of the answer to a write or a transaction. A hundred ranges over 20 MB of values
 would need 2 GB, which can exhaust a member's memory."""
 
@@ -40,12 +40,12 @@ DELETE_COST: Final = 3
 """Deleting a key takes as long as looking at so many."""
 
 
-def room_for(answered: bool) -> ResponseBudget:
+def response_capacity(answered: bool) -> ResponseBudget:
     """Return the space for the answer to a write: none if no caller on this member waits for it."""
-    return ResponseBudget(MAX_ANSWER_BYTES if answered else 0)
+    return ResponseBudget(MAX_RESPONSE_BYTES if answered else 0)
 
 
-def whole(steps: Steps[Pieces]) -> Answer:
+def run_to_end(steps: Steps[Pieces]) -> Response:
     """Run all steps without pausing, and join the answer."""
     revision, pieces = drain(steps)
     return revision, b"".join(pieces)
@@ -54,14 +54,14 @@ def whole(steps: Steps[Pieces]) -> Answer:
 # Range.
 
 
-def range_body(store: Store, request: RangeRequest, room: ResponseBudget | None = None) -> Answer:
+def range_body(store: Store, request: RangeRequest, room: ResponseBudget | None = None) -> Response:
     """Answer a Range in one go. Raises the errors of `range_body_steps`."""
     return drain(range_body_steps(store, request, room))
 
 
 def range_body_steps(
     store: Store, request: RangeRequest, room: ResponseBudget | None = None
-) -> Steps[Answer]:
+) -> Steps[Response]:
     """Answer a Range in slices (see `kvstore.server.mvcc.steps`), all from one revision (RNG-29).
 
     The first slice does all checks, and all the work of a short range.
@@ -69,18 +69,18 @@ def range_body_steps(
     Raises:
         EtcdError: FUTURE_REV, COMPACTED; ANSWER_TOO_LARGE if there is not enough `room`.
     """
-    revision, pieces = yield from range_answer_steps(store, request, room)
+    revision, pieces = yield from range_response_steps(store, request, room)
     return revision, (yield from join_steps(pieces))
 
 
-def range_answer_steps(
+def range_response_steps(
     store: Store, request: RangeRequest, room: ResponseBudget | None = None, now: int | None = None
 ) -> Steps[Pieces]:
     """Do the same as `range_body_steps`, in pieces. `now`: see `range_steps`."""
     store.ranges += 1
     body = None
     if now is None or now == store.newest:
-        body = _at_once(store, request)
+        body = _short_range_body(store, request)
     if body is None:
         found = yield from range_steps(store, request, now, room)
         return found.revision, (yield from _encode_steps(found))
@@ -89,11 +89,11 @@ def range_answer_steps(
     return store.newest, [body]
 
 
-def _at_once(store: Store, request: RangeRequest) -> bytes | None:
+def _short_range_body(store: Store, request: RangeRequest) -> bytes | None:
     """Return the body for a single key or a short plain range; None for all others."""
     current = request.revision <= 0 and store.newest == store.revision and not store.half_written
     if request.range_end:
-        return _latest(store, request) if current and _is_plain(request) else None
+        return _current_range_body(store, request) if current and _is_plain(request) else None
     if request.count_only or is_filtered(request):
         return None
     key = request.key
@@ -124,7 +124,7 @@ def _is_plain(request: RangeRequest) -> bool:
     )
 
 
-def _latest(store: Store, request: RangeRequest) -> bytes | None:
+def _current_range_body(store: Store, request: RangeRequest) -> bytes | None:
     """Answer a plain range from what is kept. Returns None if it is too long for one slice."""
     start, end = interval(request.key, request.range_end)
     if end is not None and end <= start:
@@ -155,11 +155,11 @@ def _encode_steps(found: Range) -> Steps[list[bytes]]:
     while first < len(key_values):
         if pieces:
             yield
-        some = key_values[first : first + SLICE_KEYS]
-        del some[bisect_left(list(accumulate(map(len, some))), SLICE_BYTES) + 1 :]
-        pieces.append(b"".join(range_pieces(some)))
-        key_values[first : first + len(some)] = [b""] * len(some)  # frees them bit by bit
-        first += len(some)
+        chunk = key_values[first : first + SLICE_KEYS]
+        del chunk[bisect_left(list(accumulate(map(len, chunk))), SLICE_BYTES) + 1 :]
+        pieces.append(b"".join(range_pieces(chunk)))
+        key_values[first : first + len(chunk)] = [b""] * len(chunk)  # frees them bit by bit
+        first += len(chunk)
     return [*pieces, encode_range(Range([], found.more, found.count, 0))]
 
 
@@ -178,7 +178,7 @@ def encode_range(found: Range) -> bytes:
 # Put.
 
 
-def apply_put(store: Store, lessor: Lessor, request: PutRequest, answered: bool = True) -> Answer:
+def apply_put(store: Store, lessor: Lessor, request: PutRequest, answered: bool = True) -> Response:
     """Write one key. Raises LEASE_NOT_FOUND (PUT-05) or KEY_NOT_FOUND (PUT-08).
 
     Args:
@@ -229,20 +229,20 @@ def put_in(
 
 def apply_delete_range(
     store: Store, lessor: Lessor, request: DeleteRangeRequest, answered: bool = True
-) -> Answer:
+) -> Response:
     """Delete all keys of an interval in one revision. Without keys there is none (DEL-02).
 
     Raises:
         EtcdError: ANSWER_TOO_LARGE, after the deletion.
     """
-    return whole(delete_range_steps(store, lessor, request, answered))
+    return run_to_end(delete_range_steps(store, lessor, request, answered))
 
 
 def delete_range_steps(
     store: Store, lessor: Lessor, request: DeleteRangeRequest, answered: bool
 ) -> Steps[Pieces]:
     """Do `apply_delete_range` in steps. Nothing else may write between them."""
-    txn, room = store.begin(), room_for(answered)
+    txn, room = store.begin(), response_capacity(answered)
     pieces = yield from delete_range_in(txn, store, lessor, request, room, Slice(store.slice_keys))
     return finish(txn, room, answered), pieces
 
@@ -270,20 +270,20 @@ def delete_range_in(
     store.deletes += 1
     start, end = interval(request.key, request.range_end)
     pieces: list[bytes] = []
-    deleted, most = 0, work.keys // DELETE_COST or 1
-    while keys := list(islice(store.index.live.irange(start, end, (True, False)), most)):
+    deleted, max_keys = 0, work.keys // DELETE_COST or 1
+    while keys := list(islice(store.index.live.irange(start, end, (True, False)), max_keys)):
         if request.prev_kv:
-            yield from _previous(store, keys, room, work, pieces)
+            yield from _append_prev_kvs(store, keys, room, work, pieces)
         _delete(txn, lessor, keys)
         deleted += len(keys)
         if work.fills(DELETE_COST * len(keys)):
             yield
-        if len(keys) < most:
+        if len(keys) < max_keys:
             break
     return [b"\x10" + varint(deleted), *pieces] if deleted else []
 
 
-def _previous(
+def _append_prev_kvs(
     store: Store, keys: Sequence[bytes], room: ResponseBudget, work: Slice, pieces: list[bytes]
 ) -> Steps[None]:
     """Append the field `prev_kvs` for live keys."""
@@ -325,15 +325,15 @@ def delete_keys_in(
     txn: WriteTxn, store: Store, lessor: Lessor, sorted_keys: Iterable[bytes]
 ) -> Steps[None]:
     """Do `apply_delete_keys` in steps, in an open transaction."""
-    records, rest, most = (
+    records, rest, max_keys = (
         store.index.records,
         iter(sorted_keys),
         store.slice_keys // DELETE_COST or 1,
     )
-    while keys := list(islice(rest, most)):
+    while keys := list(islice(rest, max_keys)):
         live = [key for key in keys if (record := records.get(key)) and record.version]
         if live:
             store.deletes += len(live)
             _delete(txn, lessor, live)
-        if len(keys) == most:
+        if len(keys) == max_keys:
             yield

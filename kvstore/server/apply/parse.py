@@ -10,7 +10,7 @@ from typing import Final
 
 from kvstore.api.errors import TOO_MANY_OPS, EtcdError
 from kvstore.pb.rpc_pb2 import TxnRequest
-from kvstore.server.apply.checks import MAX_TXN_OPS, most_operations
+from kvstore.server.apply.checks import MAX_TXN_OPS, max_operations
 
 LONG_TXN_BYTES: Final = 65_536
 """Transactions up to this size are parsed within 4 ms, whatever they contain."""
@@ -33,7 +33,7 @@ def parse_txn(data: bytes, max_txn_ops: int = MAX_TXN_OPS) -> TxnRequest:
         DecodeError: the bytes are not a transaction.
     """
     if len(data) > LONG_TXN_BYTES:
-        limit = FIELDS_OF_OP * most_operations(max_txn_ops)
+        limit = FIELDS_OF_OP * max_operations(max_txn_ops)
         if _has_more_fields(data, limit):
             raise EtcdError(TOO_MANY_OPS)
     return TxnRequest.FromString(data)
@@ -44,13 +44,13 @@ def _has_more_fields(data: bytes, limit: int) -> bool:
 
     Malformed bytes end the count: the parser will refuse them, and stop at the same place.
     """
-    rest = [(len(data), _TRANSACTION)]
+    open_messages = [(len(data), _TRANSACTION)]
     at = 0
     try:
-        while rest:
-            end, leading = rest[-1]
+        while open_messages:
+            end, nesting_tags = open_messages[-1]
             if at >= end:
-                rest.pop()
+                open_messages.pop()
                 continue
             limit -= 1
             if limit < 0:
@@ -63,9 +63,9 @@ def _has_more_fields(data: bytes, limit: int) -> bool:
                     at += 8
                 case 2:
                     size, at = _varint(data, at)
-                    if tag in leading:
-                        other = _OPERATION if leading is _TRANSACTION else _TRANSACTION
-                        rest.append((at + size, other))
+                    if tag in nesting_tags:
+                        other = _OPERATION if nesting_tags is _TRANSACTION else _TRANSACTION
+                        open_messages.append((at + size, other))
                     else:
                         at += size
                 case 5:

@@ -19,16 +19,16 @@ from kvstore.api.errors import EtcdError
 from kvstore.pb.rpc_pb2 import RangeRequest, TxnRequest
 from kvstore.server.apply.compares import all_hold
 from kvstore.server.apply.operations import (
-    MAX_ANSWER_BYTES,
-    Answer,
+    MAX_RESPONSE_BYTES,
     Pieces,
+    Response,
     check_put_state,
     delete_range_in,
     finish,
     put_in,
-    range_answer_steps,
-    room_for,
-    whole,
+    range_response_steps,
+    response_capacity,
+    run_to_end,
 )
 from kvstore.server.apply.ports import Lessor
 from kvstore.server.mvcc.keyvalue import varint
@@ -76,7 +76,7 @@ def is_serializable_txn(request: TxnRequest) -> bool:
     )
 
 
-def apply_txn(store: Store, lessor: Lessor, request: TxnRequest, answered: bool = True) -> Answer:
+def apply_txn(store: Store, lessor: Lessor, request: TxnRequest, answered: bool = True) -> Response:
     """Run a transaction.
 
     Args:
@@ -86,7 +86,7 @@ def apply_txn(store: Store, lessor: Lessor, request: TxnRequest, answered: bool 
         EtcdError: LEASE_NOT_FOUND, KEY_NOT_FOUND, FUTURE_REV or COMPACTED on the taken path, with
             nothing written; or ANSWER_TOO_LARGE, with everything written.
     """
-    return whole(txn_steps(store, lessor, request, answered))
+    return run_to_end(txn_steps(store, lessor, request, answered))
 
 
 def txn_steps(store: Store, lessor: Lessor, request: TxnRequest, answered: bool) -> Steps[Pieces]:
@@ -97,17 +97,17 @@ def txn_steps(store: Store, lessor: Lessor, request: TxnRequest, answered: bool)
     store.txns += 1
     if not answered and all(tag is _RANGE for tag, _ in plan.ops):
         return store.revision, []
-    txn, room = store.begin(), room_for(answered)
+    txn, room = store.begin(), response_capacity(answered)
     pieces = yield from _run(txn, store, lessor, plan, room, work)
     return finish(txn, room, answered), pieces
 
 
-def read_only_txn_body(store: Store, request: TxnRequest) -> Answer:
+def read_only_txn_body(store: Store, request: TxnRequest) -> Response:
     """Run a transaction that satisfies `is_read_only_txn`, in one go. Raises EtcdError."""
-    return whole(read_only_answer_steps(store, request))
+    return run_to_end(read_only_response_steps(store, request))
 
 
-def read_only_txn_steps(store: Store, request: TxnRequest) -> Steps[Answer]:
+def read_only_txn_steps(store: Store, request: TxnRequest) -> Steps[Response]:
     """Run a transaction that satisfies `is_read_only_txn`, in slices (see `mvcc.steps`).
 
     All compares and reads see the same revision (TXN-25).
@@ -115,13 +115,13 @@ def read_only_txn_steps(store: Store, request: TxnRequest) -> Steps[Answer]:
     Raises:
         EtcdError: FUTURE_REV, COMPACTED or ANSWER_TOO_LARGE.
     """
-    revision, pieces = yield from read_only_answer_steps(store, request)
+    revision, pieces = yield from read_only_response_steps(store, request)
     return revision, (yield from join_steps(pieces))
 
 
-def read_only_answer_steps(store: Store, request: TxnRequest) -> Steps[Pieces]:
+def read_only_response_steps(store: Store, request: TxnRequest) -> Steps[Pieces]:
     """Do the same as `read_only_txn_steps`, in pieces."""
-    now, work, room = store.revision, Slice(), ResponseBudget(MAX_ANSWER_BYTES)
+    now, work, room = store.revision, Slice(), ResponseBudget(MAX_RESPONSE_BYTES)
     compacted = store.compact_revision
     with store.pinned(max(compacted, 0)):  # all that the transaction may read
         succeeded = yield from all_hold(store, request.compare, now, work)
@@ -130,7 +130,7 @@ def read_only_answer_steps(store: Store, request: TxnRequest) -> Steps[Pieces]:
             _check_range(read, now, compacted)
         header, pieces = inner_header(now), [SUCCEEDED] if succeeded else []
         for read in reads:
-            _, body = yield from range_answer_steps(store, read, room, now)
+            _, body = yield from range_response_steps(store, read, room, now)
             size = _respond(pieces, _RANGE, header, body)
             if _fills(work, read, size) and read is not reads[-1]:
                 yield
@@ -248,7 +248,7 @@ def _read(store: Store, request: RangeRequest, room: ResponseBudget) -> Steps[li
     if not room.left:
         return []
     try:
-        return (yield from range_answer_steps(store, request, room))[1]
+        return (yield from range_response_steps(store, request, room))[1]
     except EtcdError:
         assert not room.left, "the checks before the first write refuse any other error"
         return []

@@ -18,7 +18,7 @@ from typing import Any, Final
 from kvstore.api.errors import AUTH_OLD_REVISION, UNREADABLE_ENTRY, EtcdError
 from kvstore.api.rpcs import rpcs_of
 from kvstore.pb import rpc_pb2
-from kvstore.server.apply.operations import Answer
+from kvstore.server.apply.operations import Response
 from kvstore.server.auth.authorization import Authorizer
 from kvstore.server.auth.checks import Leases
 from kvstore.server.auth.store import AuthStore
@@ -80,7 +80,7 @@ class Users:
         self.store.restore(backend)
         self.on_change()
 
-    def carry_out(self, body: bytes, revision: int, index: int) -> Answer:
+    def carry_out(self, body: bytes, revision: int, index: int) -> Response:
         """Apply an entry.
 
         Args:

@@ -84,21 +84,21 @@ class Registry:
     def join(self, member_id: str, value: str) -> str:
         """Register and wait for the others; return the members in the form of --initial-cluster."""
         own = f"{self._prefix}/members/{member_id}".encode()
-        size = self._again(self._size)
-        members, _ = self._again(self._members)
+        size = self._retry(self._size)
+        members, _ = self._retry(self._members)
         if own not in members and len(members) >= size:
             raise DiscoveryFailed("discovery: cluster is full")
-        self._again(lambda: self._client.put(own, value.encode()))
+        self._retry(lambda: self._client.put(own, value.encode()))
         log.info("register member itself successfully", extra={"member": value})
         while True:
-            members, revision = self._again(self._members)
+            members, revision = self._retry(self._members)
             if own not in list(members)[:size]:
                 raise DiscoveryFailed("discovery: cluster is full")
             if len(members) >= size:
                 return ",".join(list(members.values())[:size])
             found = {"cluster-size": size, "found-peers": len(members)}
             log.info("waiting for peers from discovery service", extra=found)
-            self._again(partial(self._wait, revision))
+            self._retry(partial(self._wait, revision))
 
     def _wait(self, revision: int) -> None:
         """Return once another member has registered after `revision`."""
@@ -134,11 +134,11 @@ class Registry:
                 log.warning("invalid peer info from discovery service", extra={"info": value})
         return members, found.header.revision
 
-    def _again(self, ask: Callable[[], T]) -> T:
+    def _retry(self, call: Callable[[], T]) -> T:
         """Ask until there is an answer, and back off in between."""
         while True:
             try:
-                answer = ask()
+                response = call()
             except grpc.RpcError as error:
                 if error.code() is grpc.StatusCode.INVALID_ARGUMENT:  # user or password
                     raise DiscoveryFailed(f"discovery: {error.details()}") from None
@@ -150,7 +150,7 @@ class Registry:
                 self._client = _connect(self._discovery)  # this also renews the auth token
                 continue
             self._backoff_s = FIRST_BACKOFF_S
-            return answer
+            return response
 
 
 def _connect(discovery: Discovery) -> Client:

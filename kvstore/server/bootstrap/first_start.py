@@ -16,9 +16,9 @@ from kvstore.server.bootstrap.join import Remote, check_new, find_cluster
 from kvstore.server.bootstrap.state import State, closed_on_error, identify
 from kvstore.server.config.config import Config
 from kvstore.server.config.rules import verify_bootstrap
-from kvstore.server.members.claim import Claim
 from kvstore.server.members.cluster import Cluster
 from kvstore.server.members.ids import compute_member_id
+from kvstore.server.members.incarnation import DirectoryIncarnation
 from kvstore.server.node.bootstrap import first_position
 from kvstore.server.storage.backend.contract import (
     Backend,
@@ -57,17 +57,23 @@ def first_start(config: Config, wal_dir: Path, snap_dir: Path) -> tuple[State, W
 
 def is_unused(state: State) -> bool:
     """Return whether a directory has no data, and has never taken part in a cluster."""
-    return state.identity is not None and state.identity.history is None and not state.identity.seed
+    return (
+        state.identity is not None
+        and state.identity.cluster_incarnation is None
+        and not state.identity.seed
+    )
 
 
 def join_again(config: Config, wal_dir: Path, state: State, wal: Wal) -> tuple[State, Wal]:
     """Go on with a join that was cut short, or begin anew if it has led to no id."""
     assert state.identity is not None
-    claim = state.identity.claim
+    dir_incarnation = state.identity.dir_incarnation
     with closed_on_error(state, wal):
-        member_id, remote = _join(config, state.snap_dir, claim)
+        member_id, remote = _join(config, state.snap_dir, dir_incarnation)
     same = (member_id, remote.cluster_id) == (state.member_id, state.cluster.cluster_id)
-    if same and (state.identity.seed is None or remote.members[member_id].claim == claim):
+    if same and (
+        state.identity.seed is None or remote.members[member_id].dir_incarnation == dir_incarnation
+    ):
         return state, wal
     wal.close()
     state.backend.close()
@@ -80,7 +86,7 @@ def _start_empty(
 ) -> tuple[State, Wal]:
     """Start with an empty log: the leader sends a snapshot, which contains the configuration."""
     backend = _empty_backend(snap_dir)
-    members = [replace(info, claim=None) for info in remote.members.values()]
+    members = [replace(info, dir_incarnation=None) for info in remote.members.values()]
     cluster = Cluster.write(backend, remote.cluster_id, members)
     return _create(wal_dir, snap_dir, backend, cluster, member_id, SnapshotMeta())
 
@@ -97,11 +103,13 @@ def _create(
     return State(member_id, cluster, backend, snap_dir, recovered, applied, True), wal
 
 
-def _join(config: Config, snap_dir: Path, claim: Claim | None = None) -> tuple[int, Remote]:
+def _join(
+    config: Config, snap_dir: Path, dir_incarnation: DirectoryIncarnation | None = None
+) -> tuple[int, Remote]:
     # Imported late, so that other starts need no grpcio.
     from kvstore.server.bootstrap.self_join import join
 
-    joined = join(config, claim)
+    joined = join(config, dir_incarnation)
     (snap_dir / JOINING).touch()
     sync_directory(str(snap_dir))
     return joined

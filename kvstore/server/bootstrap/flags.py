@@ -8,7 +8,7 @@ from typing import Final
 from kvstore.server.bootstrap.datadir import DataDirError, State, has_data
 from kvstore.server.bootstrap.defrag import pack
 from kvstore.server.bootstrap.force_new_cluster import (
-    begin_history,
+    begin_cluster_incarnation,
     require_lost_quorum,
     stand_alone,
 )
@@ -61,13 +61,13 @@ def apply_flags(config: Config, state: State, wal: Wal) -> State:
         )
     elif config.force_new_cluster:
         require_lost_quorum(config, state)
-        state = stand_alone(begin_history(state), wal)
+        state = stand_alone(begin_cluster_incarnation(state), wal)
     elif config.join is not None and not state.fresh:
         # Imported late, so that other starts need no grpcio.
         from kvstore.server.bootstrap.self_join import check_own_cluster
 
         check_own_cluster(config, state.cluster, state.member_id, identity)
-    elif identity.history is None and identity.seed:
+    elif identity.cluster_incarnation is None and identity.seed:
         _check_restored_members(config, state)
     if config.bootstrap_defrag_megabytes:
         _defragment(state.backend, config.bootstrap_defrag_megabytes * MEGABYTE)

@@ -19,11 +19,11 @@ from kvstore.server.bootstrap.datadir import State
 from kvstore.server.bootstrap.errors import DataDirError
 from kvstore.server.bootstrap.join import BOOTSTRAP_TIMEOUT_S, fetch
 from kvstore.server.config.config import Config
-from kvstore.server.identity.values import FORCED, History
+from kvstore.server.identity.values import FORCED, ClusterIncarnation
 from kvstore.server.members import changes
-from kvstore.server.members.claim import Claim
-from kvstore.server.node.claim_entries import claims_in
+from kvstore.server.members.incarnation import DirectoryIncarnation
 from kvstore.server.node.conf_changes import build
+from kvstore.server.node.incarnation_entries import dir_incarnations_in
 from kvstore.server.node.request import Kind
 from kvstore.server.storage.wal.log import Batch, Wal
 from raft import (
@@ -47,15 +47,15 @@ def require_lost_quorum(config: Config, state: State) -> None:
     That happens when the flag was left in place. A copy under other URLs may still be forced.
     """
     own, voters = state.identity, state.cluster.voters()
-    if own is None or own.history is None or own.moved:
+    if own is None or own.cluster_incarnation is None or own.moved:
         return
-    running, same = [], (state.cluster.cluster_id, own.history.id)
+    running, same = [], (state.cluster.cluster_id, own.cluster_incarnation.id)
     for info in (each for each in voters if each.id != state.member_id):
         remote = fetch(info.peer_urls, BOOTSTRAP_TIMEOUT_S, config.peer_tls)
         if (
             remote
             and state.member_id in remote.members
-            and (remote.cluster_id, remote.history) == same
+            and (remote.cluster_id, remote.cluster_incarnation) == same
         ):
             running.append(remote.url)
     if running and 1 + len(running) > len(voters) // 2:
@@ -65,15 +65,29 @@ def require_lost_quorum(config: Config, state: State) -> None:
         )
 
 
-def begin_history(state: State) -> State:
+def begin_cluster_incarnation(state: State) -> State:
     """Durably give the directory a new history, before the log changes. Raises DataDirError."""
     assert state.identity is not None
     # This directory has the id from now on, even if a copy of it has run.
-    claims = [state.identity.claim, state.cluster.members[state.member_id].claim]
-    claims += [claim for claim, _ in claims_in(state.recovered.entries, state.member_id)]
-    claim = Claim(1 + max(each.number for each in claims if each), identity_file.draw())
-    history = History(identity_file.draw(), seed=FORCED)
-    identity = replace(state.identity, claim=claim, history=history, earlier=(), provisional=False)
+    dir_incarnations = [
+        state.identity.dir_incarnation,
+        state.cluster.members[state.member_id].dir_incarnation,
+    ]
+    dir_incarnations += [
+        dir_incarnation
+        for dir_incarnation, _ in dir_incarnations_in(state.recovered.entries, state.member_id)
+    ]
+    dir_incarnation = DirectoryIncarnation(
+        1 + max(each.number for each in dir_incarnations if each), identity_file.draw()
+    )
+    cluster_incarnation = ClusterIncarnation(identity_file.draw(), seed=FORCED)
+    identity = replace(
+        state.identity,
+        dir_incarnation=dir_incarnation,
+        cluster_incarnation=cluster_incarnation,
+        earlier=(),
+        provisional=False,
+    )
     try:
         identity_file.save(state.snap_dir, identity)
     except OSError as error:

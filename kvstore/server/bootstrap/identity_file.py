@@ -18,13 +18,13 @@ from typing import Final
 
 from kvstore.server.bootstrap.errors import DataDirError
 from kvstore.server.config.config import Config
+from kvstore.server.identity.admissions import next_start
 from kvstore.server.identity.advice import if_lost
-from kvstore.server.identity.claims import next_start
 from kvstore.server.identity.values import NO_DATA, UNNAMED, Identity, decode_identity, encode
-from kvstore.server.members.claim import Claim
 from kvstore.server.members.cluster import Cluster
+from kvstore.server.members.incarnation import DirectoryIncarnation
 from kvstore.server.mvcc.compaction import META_SCHEDULED, NEVER, load_meta
-from kvstore.server.node.claim_entries import claims_in
+from kvstore.server.node.incarnation_entries import dir_incarnations_in
 from kvstore.server.storage.backend.contract import ALARMS, AUTH, LEASES, REVISIONS, Readable
 from kvstore.server.storage.durable import replace_durably, sync_data, write_all
 from raft import Entry
@@ -111,7 +111,7 @@ def for_start(
         DataDirError, OSError
     """
     path, urls = snap_dir / NAME, config.initial_advertise_peer_urls
-    recorded = cluster.members[member_id].claim if member_id in cluster.members else None
+    recorded = cluster.members[member_id].dir_incarnation if member_id in cluster.members else None
     try:
         stored = load(snap_dir)
     except DataDirError:
@@ -124,10 +124,10 @@ def for_start(
             f" member, start it once with --force-new-cluster. {_remedy(config.directories)}"
         )
     check_founding(config, snap_dir, stored, directory)
-    identity = stored or Identity(directory, Claim(1, draw()), None, seed, urls=urls)
-    if identity.history is None and (not directory or entries or cluster.decided):
-        identity = replace(identity, history=UNNAMED)  # an earlier release has run here
-    logged = [claim for claim, _ in claims_in(entries, member_id)]
+    identity = stored or Identity(directory, DirectoryIncarnation(1, draw()), None, seed, urls=urls)
+    if identity.cluster_incarnation is None and (not directory or entries or cluster.decided):
+        identity = replace(identity, cluster_incarnation=UNNAMED)  # an earlier release has run here
+    logged = [dir_incarnation for dir_incarnation, _ in dir_incarnations_in(entries, member_id)]
     identity = next_start(identity, recorded, logged, urls, draw)
     try:
         if identity != stored:
@@ -137,5 +137,5 @@ def for_start(
             raise
         # A member must start on a full disk, so that its operator can make room.
         log.warning("cannot note this start in %s: %s", path, error.strerror)
-        return replace(identity, claim=stored.claim, earlier=stored.earlier)
+        return replace(identity, dir_incarnation=stored.dir_incarnation, earlier=stored.earlier)
     return identity

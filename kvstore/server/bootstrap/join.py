@@ -20,13 +20,13 @@ from kvstore.server.config.rules import verify_join
 from kvstore.server.config.urls import same_addresses
 from kvstore.server.formats import LEVEL, too_old_for
 from kvstore.server.identity import advice
-from kvstore.server.members.claim import Claim
 from kvstore.server.members.cluster import MemberInfo
+from kvstore.server.members.incarnation import DirectoryIncarnation
 from kvstore.server.peer.handshake import (
-    CLAIMS_HEADER,
+    CLUSTER_INCARNATION_HEADER,
     CLUSTER_LEVEL_HEADER,
     CONNECTED_HEADER,
-    HISTORY_HEADER,
+    DIR_INCARNATIONS_HEADER,
     PEER_PROTOCOL_HEADER,
     SEED_HEADER,
 )
@@ -54,7 +54,7 @@ class Remote:
     """Whether that peer runs this server, not etcd."""
     level: int
     """The cluster level."""
-    history: int = 0
+    cluster_incarnation: int = 0
     """The id of that peer's history; 0 if it has none."""
     seed: str = ""
     """Empty unless that history began with data, as after a restore or ``--force-new-cluster``."""
@@ -62,23 +62,23 @@ class Remote:
     """The members that are connected to that peer. Earlier releases do not say."""
 
     @property
-    def answerer(self) -> int:
+    def responder_id(self) -> int:
         """The id of the peer that was asked; 0 if it is not listed at that URL."""
         return next((i for i, info in self.members.items() if self.url in info.peer_urls), 0)
 
     def has_quorum_without(self, member_id: int) -> bool | None:
         """Return whether that peer is connected to enough voters; None if it does not say."""
-        if not self.history:
+        if not self.cluster_incarnation:
             return None
         voters = {info.id for info in self.members.values() if not info.is_learner}
-        is_learner = self.answerer in self.members.keys() - voters
+        is_learner = self.responder_id in self.members.keys() - voters
         present = len(self.connected & voters - {member_id}) + (0 if is_learner else 1)
         return 2 * present > len(voters)
 
     def expects_data_of(self, member_id: int) -> bool:
         """Return whether a member has run in that cluster, or should have been restored with it."""
         info = self.members.get(member_id)
-        return info is not None and bool(info.client_urls or info.claim or self.seed)
+        return info is not None and bool(info.client_urls or info.dir_incarnation or self.seed)
 
 
 class JoinError(Exception):
@@ -169,11 +169,11 @@ def match(config: Config, remote: Remote) -> int:
     if problem or not own:
         known = _describe(remote)
         text = f"error validating peerURLs {known}: {problem or 'no match found'}"
-        raise JoinError(text + _present_flag(config, remote))
+        raise JoinError(text + _initial_cluster_advice(config, remote))
     return own
 
 
-def _present_flag(config: Config, remote: Remote) -> str:
+def _initial_cluster_advice(config: Config, remote: Remote) -> str:
     """Return advice for a member that is listed, but whose flags have an outdated list."""
     own = config.initial_advertise_peer_urls
     listed = [info.id for info in remote.members.values() if same_addresses(info.peer_urls, own)]
@@ -220,18 +220,22 @@ def fetch(urls: Iterable[str], timeout_s: float, tls: TlsSettings = NO_TLS) -> R
             members = {info.id: info for info in map(_member, json.loads(body))}
             cluster_id = int(headers["X-Etcd-Cluster-Id"] or "", 16)
             level = int(headers[CLUSTER_LEVEL_HEADER] or 0)
-            history = int(headers[HISTORY_HEADER] or "0", 16)
+            cluster_incarnation = int(headers[CLUSTER_INCARNATION_HEADER] or "0", 16)
             connected = frozenset(int(i, 16) for i in (headers[CONNECTED_HEADER] or "").split())
-            for text in (headers[CLAIMS_HEADER] or "").split():
-                member_id, number, token = (int(part, 16) for part in text.split(":"))
-                members[member_id] = replace(members[member_id], claim=Claim(number, token))
+            for text in (headers[DIR_INCARNATIONS_HEADER] or "").split():
+                member_id, number, nonce = (int(part, 16) for part in text.split(":"))
+                members[member_id] = replace(
+                    members[member_id], dir_incarnation=DirectoryIncarnation(number, nonce)
+                )
         except (OSError, ValueError, KeyError, TypeError) as error:
             log.info("could not get the members from %s: %s", url, error)
             continue
         if members:
             ours = headers[PEER_PROTOCOL_HEADER] is not None
             seed = headers[SEED_HEADER] or ""
-            return Remote(cluster_id, members, url, ours, level, history, seed, connected)
+            return Remote(
+                cluster_id, members, url, ours, level, cluster_incarnation, seed, connected
+            )
     return None
 
 

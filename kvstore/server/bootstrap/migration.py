@@ -170,10 +170,10 @@ def _convert(wal_dir: Path, old: Recovered, min_ttl_s: int) -> list[Batch]:
     """Return all entries, committed or not, in the current format."""
     batches: list[Batch] = []
     entries: list[Entry] = []
-    room = 0
+    bytes_left = 0
     for index, entry in enumerate(old.entries, old.snapshot.index + 1):
-        if room <= 0:
-            entries, room = [], _BATCH_BYTES
+        if bytes_left <= 0:
+            entries, bytes_left = [], _BATCH_BYTES
             batches.append(Batch(first_index=index, entries=entries))
         try:
             entries.append(format1.convert_entry(entry, min_ttl_s))
@@ -182,7 +182,7 @@ def _convert(wal_dir: Path, old: Recovered, min_ttl_s: int) -> list[Batch]:
                 f"cannot migrate entry {index} of the log in {wal_dir}: {error}. Save a snapshot"
                 " with the version that wrote it, and restore that"
             ) from error
-        room -= len(entry[2]) + _ENTRY_BYTES
+        bytes_left -= len(entry[2]) + _ENTRY_BYTES
     return batches
 
 

@@ -12,7 +12,7 @@ from kvstore.server.sockets import unix_path
 from kvstore.tls.contexts import ClientTls
 from kvstore.tls.settings import TlsSettings
 
-MAX_ANSWER_BYTES = 4 * 1024 * 1024
+MAX_RESPONSE_BYTES = 4 * 1024 * 1024
 
 
 class _UnixConnection(http.client.HTTPConnection):
@@ -48,12 +48,12 @@ def get(
     connection = _connection(url, tls, timeout_s)
     try:
         connection.request("GET", path)
-        answer = connection.getresponse()
-        body = answer.read(MAX_ANSWER_BYTES + 1)
+        response = connection.getresponse()
+        body = response.read(MAX_RESPONSE_BYTES + 1)
     except http.client.HTTPException as error:
         raise OSError(str(error)) from error
     finally:
         connection.close()
-    if answer.status != http.client.OK or len(body) > MAX_ANSWER_BYTES:
-        raise OSError(f"status {answer.status}, {len(body)} bytes")
-    return body, answer.headers
+    if response.status != http.client.OK or len(body) > MAX_RESPONSE_BYTES:
+        raise OSError(f"status {response.status}, {len(body)} bytes")
+    return body, response.headers

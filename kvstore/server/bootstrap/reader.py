@@ -31,14 +31,14 @@ from kvstore.server.storage.backend.readonly import LmdbFile
 
 log = logging.getLogger("server")
 
-LEAST_BYTES: Final = 64 << 20
+MIN_FILE_BYTES: Final = 64 << 20
 """Size from which a file is worth a process. Reading 64 MiB takes half a second."""
 
 _SIZE: Final = Struct("=I")
 """Size of the slice that follows, encoded by `marshal`. 0 ends the last one."""
 
 
-class _Ended(Exception):
+class _EndedEarly(Exception):
     """The process has not sent everything as it should."""
 
 
@@ -60,7 +60,7 @@ class Reader:
         """
         try:
             return drain(build_steps(tables, self._revisions()))
-        except _Ended:
+        except _EndedEarly:
             log.warning("the process that reads the database has ended early: reading it again")
             return None
 
@@ -69,10 +69,10 @@ class Reader:
             try:
                 found = marshal.loads(encoded)
             except (EOFError, TypeError, ValueError) as error:
-                raise _Ended from error
+                raise _EndedEarly from error
             yield found
         if encoded is None:
-            raise _Ended
+            raise _EndedEarly
 
     def _receive(self) -> None:
         """Take what the process sends, so that it never waits for this one."""
@@ -100,7 +100,7 @@ def reading(path: Path) -> Iterator[Reader | None]:
 
     Yields None if that is not worth it: the file is small, or there is only one processor.
     """
-    if not path.exists() or path.stat().st_size < LEAST_BYTES or (os.cpu_count() or 1) < 2:
+    if not path.exists() or path.stat().st_size < MIN_FILE_BYTES or (os.cpu_count() or 1) < 2:
         yield None
         return
     command = (sys.executable, "-P", "-m", "kvstore.server.bootstrap.reader", str(path))

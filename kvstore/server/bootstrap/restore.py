@@ -74,7 +74,7 @@ def restore_member(config: Config, restore: Restore) -> Loaded:
         progress=restore.progress,
     ) as database:
         try:
-            with _claimed(data_dir, wal_dir) as unfinished:
+            with _staging_directory(data_dir, wal_dir) as unfinished:
                 loaded = _fill(config, database, restore, unfinished, wal_dir)
                 replace_durably(str(unfinished), str(data_dir / "member"))
         except (SnapshotError, BoltDamaged) as error:
@@ -111,28 +111,28 @@ def _fill(
 
 
 @contextmanager
-def _claimed(data_dir: Path, wal_dir: Path | None) -> Iterator[Path]:
+def _staging_directory(data_dir: Path, wal_dir: Path | None) -> Iterator[Path]:
     """Check that no data exists yet, and yield a new directory that is removed unless renamed."""
-    made = not data_dir.exists()
+    is_new = not data_dir.exists()
     unfinished = data_dir / UNFINISHED
     make_directory(str(data_dir))
     descriptor = lock(data_dir)
     try:
         if set(os.listdir(data_dir)) - {LOCK_FILE, UNFINISHED}:
             raise DataDirError(f'data-dir "{data_dir}" not empty or could not be read')
-        ours = [unfinished]
+        created_paths = [unfinished]
         try:
             if wal_dir is not None and wal_dir.exists():
                 raise DataDirError(f'wal-dir "{wal_dir}" exists')
             if wal_dir is not None:
-                ours.append(wal_dir)
+                created_paths.append(wal_dir)
             shutil.rmtree(unfinished, ignore_errors=True)
             make_directory(str(unfinished))
             yield unfinished
         except BaseException:
-            for path in ours:
+            for path in created_paths:
                 shutil.rmtree(path, ignore_errors=True)
-            if made:
+            if is_new:
                 with suppress(OSError):
                     data_dir.rmdir()
             raise

@@ -35,9 +35,9 @@ from kvstore.server.config.config import Config
 from kvstore.server.config.urls import same_address
 from kvstore.server.identity import advice
 from kvstore.server.identity.values import Identity
-from kvstore.server.members.claim import Claim
 from kvstore.server.members.cluster import Cluster, MemberInfo
 from kvstore.server.members.ids import compute_cluster_id, compute_member_id
+from kvstore.server.members.incarnation import DirectoryIncarnation
 from kvstore.server.members.joining import Add, Refuse, Replace, Start, next_step
 
 log = logging.getLogger("server")
@@ -49,14 +49,14 @@ CONTACT_S: Final = 20.0
 """Time for the cluster to notice that a member has gone without closing its connections."""
 PEER_TIMEOUT_S: Final = 3.0
 """Longest wait for a member's answer at its peer URL."""
-ANSWER_S: Final = 2.0
+RESPONSE_TIMEOUT_S: Final = 2.0
 """Longest wait of a member with data for an endpoint's answer."""
 _REFUSED: Final = "--join: the cluster refuses: "
-_ADDED: Final = (
+_VOTER_ADVICE: Final = (
     "If `member add` has made this member a voter, start it without --join, and with"
     " --initial-cluster-state=existing and all members in --initial-cluster"
 )
-_PASSING: Final = frozenset(
+_TRANSIENT_ERRORS: Final = frozenset(
     status.message
     for status in (
         *(errors.UNHEALTHY, errors.TOO_MANY_LEARNERS, errors.MEMBER_NOT_ENOUGH_STARTED),
@@ -73,22 +73,22 @@ class _StillConnected(_NotYet):
     """The member that is to be replaced is connected to another, or has only just gone."""
 
 
-def join(config: Config, claim: Claim | None = None) -> tuple[int, Remote]:
+def join(config: Config, dir_incarnation: DirectoryIncarnation | None = None) -> tuple[int, Remote]:
     """Return this member's id and its cluster. It waits for as long as that takes.
 
     Args:
-        claim: that of this directory, if an earlier attempt has left one.
+        dir_incarnation: that of this directory, if an earlier attempt has left one.
 
     Raises:
         JoinError: waiting would not help; the text says what does.
     """
     assert config.join is not None
     endpoints = config.join.endpoints
-    said, said_at, in_contact_until = "", 0.0, math.inf
+    logged_reason, logged_at, in_contact_until = "", 0.0, math.inf
     with _connect(config, endpoints) as client:
         while True:
             try:
-                if joined := _step(config, client, claim):
+                if joined := _step(config, client, dir_incarnation):
                     return joined
                 continue
             except _StillConnected as error:
@@ -99,25 +99,28 @@ def join(config: Config, claim: Claim | None = None) -> tuple[int, Remote]:
             except _NotYet as error:
                 why = str(error)
             except Unreachable as error:
-                why = f"no member answers at {', '.join(endpoints)} ({error}). {_ADDED}"
+                why = f"no member answers at {', '.join(endpoints)} ({error}). {_VOTER_ADVICE}"
             except (Unavailable, OutcomeUnknown) as error:
                 why = (
                     f"no quorum answers through {', '.join(endpoints)}; if that member is cut off"
-                    f" from the others, name more endpoints in --join ({error.details()}). {_ADDED}"
+                    f" from the others, name more endpoints in --join ({error.details()})."
+                    f" {_VOTER_ADVICE}"
                 )
             except (AuthenticationFailed, PermissionDenied) as error:
                 advice = "--join-user or --join-cert must have the role root"
                 raise JoinError(f"{_REFUSED}{error.details()}; {advice}") from None
             except ClientError as error:
-                if (why := error.details()) not in _PASSING:
+                if (why := error.details()) not in _TRANSIENT_ERRORS:
                     raise JoinError(f"{_REFUSED}{why}") from None
-            if why != said or time.monotonic() > said_at + REPEAT_S:
-                said, said_at = why, time.monotonic()
+            if why != logged_reason or time.monotonic() > logged_at + REPEAT_S:
+                logged_reason, logged_at = why, time.monotonic()
                 log.warning("cannot join yet: %s", why, extra={"endpoints": endpoints})
             time.sleep(RETRY_S)
 
 
-def _step(config: Config, client: Client, claim: Claim | None) -> tuple[int, Remote] | None:
+def _step(
+    config: Config, client: Client, dir_incarnation: DirectoryIncarnation | None
+) -> tuple[int, Remote] | None:
     own = config.initial_advertise_peer_urls
 
     def has_own_url(member: MemberInfo) -> bool:
@@ -141,9 +144,9 @@ def _step(config: Config, client: Client, claim: Claim | None) -> tuple[int, Rem
     others.sort(key=lambda each: each.id != listed.header.member_id)
     remote = next(_views(config, others, cluster_id), None)
     if remote is not None:
-        claims = {each.id: each.claim for each in remote.members.values()}
-        members = [replace(each, claim=claims.get(each.id)) for each in members]
-    step = next_step(members, config.name, has_own_url, claim)
+        dir_incarnations = {each.id: each.dir_incarnation for each in remote.members.values()}
+        members = [replace(each, dir_incarnation=dir_incarnations.get(each.id)) for each in members]
+    step = next_step(members, config.name, has_own_url, dir_incarnation)
     if isinstance(step, Refuse):
         raise JoinError(f"--join: {step.reason}. {advice.UPDATE_FIRST}")
     if isinstance(step, Add) and config.join is not None and config.join.replace:
@@ -157,7 +160,7 @@ def _step(config: Config, client: Client, claim: Claim | None) -> tuple[int, Rem
             f"no member answers at {urls}; check the --peer- flags for TLS. {advice.UPDATE_FIRST}"
         )
     check_joinable(remote)
-    _require_room(config, client.status())
+    _require_quota(config, client.status())
     match step:
         case Start(member_id):
             return member_id, replace(remote, members={each.id: each for each in members})
@@ -204,13 +207,13 @@ def _add(config: Config, client: Client, members: Sequence[MemberInfo]) -> None:
                 f"{error.details()}. If this lasts, start the members that `kvstore status` misses,"
                 " or remove them with `kvstore member remove`"
             ) from None
-        if error.details() in _PASSING:
+        if error.details() in _TRANSIENT_ERRORS:
             raise _NotYet(error.details()) from None
         raise
     log.info("added this member as a learner", extra={"member_id": f"{added.ID:x}"})
 
 
-def _require_room(config: Config, status: rpc_pb2.StatusResponse) -> None:
+def _require_quota(config: Config, status: rpc_pb2.StatusResponse) -> None:
     """Raise JoinError if the cluster has more data than this member's smaller quota allows."""
     quota, theirs = config.quota_backend_bytes, status.dbSizeQuota
     if 0 < quota <= status.dbSizeInUse and not 0 < theirs <= quota:
@@ -270,38 +273,41 @@ def check_own_cluster(config: Config, cluster: Cluster, member_id: int, own: Ide
     """Raise JoinError if ``--join`` answers for another cluster than that of this member's data, or
     knows this member by another directory."""
     assert config.join is not None
-    strangers, history = [], own.history.id if own.history else 0
+    mismatches, cluster_incarnation = (
+        [],
+        own.cluster_incarnation.id if own.cluster_incarnation else 0,
+    )
     for endpoint in config.join.endpoints:
         try:
-            with _connect(config, (endpoint,), timeout_s=ANSWER_S) as client:
+            with _connect(config, (endpoint,), timeout_s=RESPONSE_TIMEOUT_S) as client:
                 listed = client.call("Cluster/MemberList", rpc_pb2.MemberListRequest())
         except (ClientError, JoinError) as error:
             log.info("--join: %s does not say which cluster it is of: %s", endpoint, error)
             continue
-        members, answerer = {m.id: m for m in _members(listed)}, listed.header.member_id
+        members, responder_id = {m.id: m for m in _members(listed)}, listed.header.member_id
         if listed.header.cluster_id != cluster.cluster_id:
-            strangers.append(f"{endpoint} is of cluster {listed.header.cluster_id:x}")
+            mismatches.append(f"{endpoint} is of cluster {listed.header.cluster_id:x}")
             continue
-        asked = [members[answerer]] if answerer in members else []
+        asked = [members[responder_id]] if responder_id in members else []
         remote = next(_views(config, asked, cluster.cluster_id), None)
-        if remote is None or not history or not remote.history:
+        if remote is None or not cluster_incarnation or not remote.cluster_incarnation:
             return
-        if remote.history == history:
+        if remote.cluster_incarnation == cluster_incarnation:
             # A member that needs others hears from them, and also which branch they are on.
             alone = [info.id for info in cluster.voters()] == [member_id]
             info = remote.members.get(member_id)
-            if alone and info is not None and own.is_superseded_by(info.claim):
+            if alone and info is not None and own.is_superseded_by(info.dir_incarnation):
                 others_serve = remote.has_quorum_without(member_id)
                 raise JoinError(advice.superseded(member_id, config.directories, others_serve))
             return
         # A peer that has begun again on an empty disk must not stop those that have the data.
-        if remote.seed or answerer not in cluster.members or member_id in members:
-            strangers.append(f"{endpoint} is of history {remote.history:016x}")
-    if strangers:
+        if remote.seed or responder_id not in cluster.members or member_id in members:
+            mismatches.append(f"{endpoint} is of history {remote.cluster_incarnation:016x}")
+    if mismatches:
         raise JoinError(
-            f"--join: {strangers[0]}, but the data in {config.data_dir} is of another cluster"
-            f" (id {cluster.cluster_id:x}, history {history:016x}). To join, move that data aside."
-            " To keep it, correct or remove --join"
+            f"--join: {mismatches[0]}, but the data in {config.data_dir} is of another cluster"
+            f" (id {cluster.cluster_id:x}, history {cluster_incarnation:016x})."
+            " To join, move that data aside. To keep it, correct or remove --join"
         )
 
 

@@ -27,17 +27,17 @@ _FIRST_START: Final = (
 UPDATE_FIRST: Final = (
     "If members have moved, first run the `kvstore member update` commands in their logs"
 )
-_BRANCHES: Final = (
+_FORK_CAUSE: Final = (
     "they have committed different entries, because data directories were put back to earlier"
     " copies, or cloned"
 )
 
 
-def _replace(directories: str = _THIS_DIRECTORY) -> str:
+def _replace_steps(directories: str = _THIS_DIRECTORY) -> str:
     return f"move {directories} aside, and start this member with --join and --join-replace"
 
 
-def _force(which: str = _NEWEST) -> str:
+def _force_steps(which: str = _NEWEST) -> str:
     return (
         f"stop all members, copy their data directories, and start {which} once with"
         " --force-new-cluster. Then move the directories of the others aside, and start them with"
@@ -52,27 +52,28 @@ def if_lost(directories: str, others_serve: bool | None) -> str:
         others_serve: whether the other members have a quorum without it; None if that is unknown.
     """
     if others_serve:
-        return f"If the member's data is lost, {_replace(directories)}"
+        return f"If the member's data is lost, {_replace_steps(directories)}"
     if others_serve is None:
         return (
-            f"If the member's data is lost and the other members serve, {_replace(directories)}."
-            f" If they cannot regain a quorum, {_force()}. Without other members, restore a"
-            " snapshot into a new directory"
+            f"If the member's data is lost and the other members serve,"
+            f" {_replace_steps(directories)}."
+            f" If they cannot regain a quorum, {_force_steps()}. Without other members,"
+            " restore a snapshot into a new directory"
         )
     return (
         "The other members have no quorum at present. If the member's data is lost, start those"
-        f" that are down, and then this one again. If they stay without a quorum, {_force()}"
+        f" that are down, and then this one again. If they stay without a quorum, {_force_steps()}"
     )
 
 
-_FIXED: Final = {
+_FIXED_MESSAGES: Final = {
     Decision.ACCEPT: "",
     # A wait is only sent to the peer. If it lasts, the member without a leader logs a remedy.
     Decision.WAIT_TO_REJOIN: "this member is not admitted yet",
     Decision.WAIT_FOR_ADMISSION: "this member is not admitted yet",
     Decision.WAIT_PEER_IS_NEW: "the cluster has yet to give its id to this directory",
     Decision.WAIT_PEER_HAS_MOVED: "the cluster has yet to give its id to this directory",
-    Decision.WAIT_ID_IS_CLAIMED: "the cluster is giving its id to another directory",
+    Decision.WAIT_ID_IS_REASSIGNED: "the cluster is giving its id to another directory",
     Decision.WAIT_BESIDE_ORIGINAL: "this directory may be a copy, and its original is running",
     Decision.REFUSE_DUPLICATE: "another process with its id is connected. If that has not just"
     " ended, the member runs twice: stop the copy",
@@ -90,7 +91,7 @@ def explain(
     match decision:
         case Decision.STOP_BOOTSTRAPPED:
             text = bootstrapped(own_id, directories, theirs.has_quorum)
-            return f"{text}. {if_obsolete}" if view.own.history else text
+            return f"{text}. {if_obsolete}" if view.own.cluster_incarnation else text
         case Decision.STOP_SUPERSEDED:
             return superseded(own_id, directories, theirs.has_quorum)
         case Decision.STOP_REMOVED:
@@ -107,25 +108,25 @@ def explain(
                 f" has none of its data. {if_obsolete}. Otherwise, this member must not run until"
                 f" its disk is mounted. {if_lost(directories, theirs.has_quorum)}"
             )
-        case Decision.REFUSE_OTHER_HISTORY | Decision.REFUSE_OTHER_SEED:
-            return _other_data(view.own, theirs, has_quorum)
+        case Decision.REFUSE_OTHER_CLUSTER_INCARNATION | Decision.REFUSE_OTHER_SEED:
+            return _explain_other_data(view.own, theirs, has_quorum)
         case Decision.REFUSE_RESTORED_AGAIN:
             return (
                 "it continues a history in which the id of this restored member belongs to another"
                 f" directory. To go back to the snapshot, {_RESTORE}"
-            ) + (f". To keep that history, {_replace()}" if theirs.has_quorum else "")
-        case Decision.REFUSE_OTHER_BRANCH:
-            return _other_branch(urls, has_quorum, bool(theirs.has_quorum))
+            ) + (f". To keep that history, {_replace_steps()}" if theirs.has_quorum else "")
+        case Decision.REFUSE_FORKED:
+            return _explain_fork(urls, has_quorum, bool(theirs.has_quorum))
         case Decision.REFUSE_OTHER_DIRECTORY:
             return (
                 "its id belongs to another data directory, so this one is empty, a copy or an older"
                 " state. Check that its disk is mounted"
             ) + (f". If its data is lost, {_REPLACE_PEER}" if has_quorum else "")
-    return _FIXED[decision]
+    return _FIXED_MESSAGES[decision]
 
 
-def _other_branch(urls: str, has_quorum: bool, peer_has_quorum: bool) -> str:
-    text = f"it runs at {urls}. It and this member are on different branches: {_BRANCHES}"
+def _explain_fork(urls: str, has_quorum: bool, peer_has_quorum: bool) -> str:
+    text = f"it runs at {urls}. It and this member are on different branches: {_FORK_CAUSE}"
     if not has_quorum:
         return f"{text}. Follow the log of each member that stays without a leader"
     if not peer_has_quorum:
@@ -137,18 +138,19 @@ def _other_branch(urls: str, has_quorum: bool, peer_has_quorum: bool) -> str:
     )
 
 
-def _other_data(own: Identity, theirs: Introduction, has_quorum: bool) -> str:
-    other, join = theirs.identity, _replace()
-    if own.history is None or other.history is None:
-        text = f"it {_beginning(other)}, and this member {_beginning(own)}"
+def _explain_other_data(own: Identity, theirs: Introduction, has_quorum: bool) -> str:
+    other, join = theirs.identity, _replace_steps()
+    if own.cluster_incarnation is None or other.cluster_incarnation is None:
+        text = f"it {_describe_origin(other)}, and this member {_describe_origin(own)}"
         restore = f"{_RESTORE} from the same snapshot"
         if theirs.has_quorum and not has_quorum:  # a restore would discard acknowledged writes
             return f"{text}. That side serves. To keep its data, {join}. To discard it, {restore}"
         text += f". To go back to a snapshot, {restore}"
     else:
         text = (
-            f"its data is of {_history(other)}, and this member's of {_history(own)}. One of the"
-            " two was founded again on an empty disk, restored or forced to be a new cluster."
+            f"its data is of {_describe_incarnation(other)}, and this member's of"
+            f" {_describe_incarnation(own)}. One of the two was founded again on an empty disk,"
+            " restored or forced to be a new cluster."
             " Stop the wrong one and check that its disk is mounted. If it serves, first export the"
             " keys that you need"
         )
@@ -157,15 +159,15 @@ def _other_data(own: Identity, theirs: Introduction, has_quorum: bool) -> str:
     return f"{text}. To keep the other's data instead, {join}" if theirs.has_quorum else text
 
 
-def _beginning(identity: Identity) -> str:
-    history = identity.history
-    if history is not None:
-        return f"continues {_history(identity)}, which began with other data"
+def _describe_origin(identity: Identity) -> str:
+    cluster_incarnation = identity.cluster_incarnation
+    if cluster_incarnation is not None:
+        return f"continues {_describe_incarnation(identity)}, which began with other data"
     return f"has the restored data {identity.seed}" if identity.seed else "is empty"
 
 
-def _history(identity: Identity) -> str:
-    known = identity.history is not None and identity.history.id
+def _describe_incarnation(identity: Identity) -> str:
+    known = identity.cluster_incarnation is not None and identity.cluster_incarnation.id
     return f"history {known:016x}" if known else "a history from an earlier release"
 
 
@@ -213,7 +215,8 @@ def left_behind(directories: str, urls: Iterable[str]) -> str:
     """Args: urls: where the members of the other branch run."""
     return (
         f"this member is on another branch than the members that serve at {', '.join(urls)}:"
-        f" {_BRANCHES}. It serves no client. To go on with their data, {_replace(directories)}."
+        f" {_FORK_CAUSE}. It serves no client. To go on with their data,"
+        f" {_replace_steps(directories)}."
         " Writes that only this branch has then stay in the directory that you moved. If they run"
         " on the wrong directories or are clones, export the keys that they have written since,"
         " stop them, and start the right ones"
@@ -254,12 +257,12 @@ def no_quorum(
     )
     if diverged:
         return (
-            f"{text} {_force('one whose data you want to keep')}. Some members are on another"
+            f"{text} {_force_steps('one whose data you want to keep')}. Some members are on another"
             " branch or history, so each side may have writes that the other lacks. Those from"
             " after a rollback are on the members that were put back"
         )
     return (
-        f"{text} {_force()}. The newest data has the highest term and then the highest index,"
+        f"{text} {_force_steps()}. The newest data has the highest term and then the highest index,"
         " unless members have refused each other: then choose by their data"
     )
 
@@ -275,7 +278,7 @@ def not_admitted(own: Identity, cluster_exists: bool, others_serve: bool) -> str
             return f"{text}. If this lasts, check that their leader reaches this member's peer URL"
         return (
             f"{text}. Start the members that are down, and check the network. If they are lost for"
-            f" good, {_force()}"
+            f" good, {_force_steps()}"
         )
     if own.pledge is not None:
         return (

@@ -15,99 +15,124 @@ from __future__ import annotations
 from collections.abc import Callable, Collection
 from dataclasses import replace
 
-from kvstore.server.formats import CLAIMS_LEVEL, TAGS_LEVEL
+from kvstore.server.formats import INCARNATIONS_LEVEL, TAGS_LEVEL
 from kvstore.server.identity.decisions import Action, Decision
-from kvstore.server.identity.values import NO_DATA, SEEN_S, UNNAMED, History, Identity, Introduction
-from kvstore.server.members.claim import Claim
+from kvstore.server.identity.values import (
+    INTRODUCTION_TTL_S,
+    NO_DATA,
+    UNNAMED,
+    ClusterIncarnation,
+    Identity,
+    Introduction,
+)
+from kvstore.server.members.incarnation import DirectoryIncarnation
 
 
 class Founding:
     """A directory without a history. `founders` are the ids in its first member list."""
 
     def __init__(self, own_id: int, founders: Collection[int], draw: Callable[[], int]) -> None:
-        self.drawn: History | None = None
+        self.drawn: ClusterIncarnation | None = None
         self._own_id = own_id
         self._founders = frozenset(founders)
         self._draw = draw
         self._seen: dict[int, tuple[Identity, float]] = {}
-        self._put_off_until = 0.0
+        self._postponed_until = 0.0
         self._level = TAGS_LEVEL  # a founder that is late must not keep tags from the first terms
         self._grants: dict[int, tuple[int, int]] = {}
         """Member that has granted this one's id -> its history and its number of voters."""
 
-    def hear(
+    def note_decision(
         self, own: Identity, peer: int, theirs: Introduction, decision: Decision, now: float
     ) -> Identity:
         """Enter the peer's history if that admits this directory, or else take a `step`."""
-        history = theirs.identity.history
-        if history is not None and decision.action is Action.WAIT:
-            if self._is_admitted_by(own, theirs, history):
-                return replace(own, history=history)
-            if self._is_admitted_provisionally_by(own, peer, theirs, history):
-                return replace(own, history=history, provisional=True)
-            self.put_off(now)
+        cluster_incarnation = theirs.identity.cluster_incarnation
+        if cluster_incarnation is not None and decision.action is Action.WAIT:
+            if self._is_admitted_by(own, theirs, cluster_incarnation):
+                return replace(own, cluster_incarnation=cluster_incarnation)
+            if self._is_admitted_provisionally_by(own, peer, theirs, cluster_incarnation):
+                return replace(own, cluster_incarnation=cluster_incarnation, provisional=True)
+            self.postpone(now)
         # A restored directory is meant to replace a running history, but an empty one is not.
         if decision is Decision.REFUSE_OTHER_SEED and own.seed == NO_DATA:
-            self.put_off(now)
+            self.postpone(now)
         if theirs.has_quorum is None and peer in self._founders:
-            self._level = CLAIMS_LEVEL  # it runs 0.5.0, which does not say
+            self._level = INCARNATIONS_LEVEL  # it runs 0.5.0, which does not say
         return self.step(own, now)
 
-    def _is_admitted_by(self, own: Identity, theirs: Introduction, history: History) -> bool:
-        is_founder = (self._own_id, own.claim.token) in history.founders
-        records_no_claims = history == UNNAMED
-        return theirs.recorded == own.claim or is_founder or records_no_claims
+    def _is_admitted_by(
+        self, own: Identity, theirs: Introduction, cluster_incarnation: ClusterIncarnation
+    ) -> bool:
+        is_founder = (self._own_id, own.dir_incarnation.nonce) in cluster_incarnation.founders
+        records_no_incarnations = cluster_incarnation == UNNAMED
+        return theirs.recorded == own.dir_incarnation or is_founder or records_no_incarnations
 
     def _is_admitted_provisionally_by(
-        self, own: Identity, peer: int, theirs: Introduction, history: History
+        self,
+        own: Identity,
+        peer: int,
+        theirs: Introduction,
+        cluster_incarnation: ClusterIncarnation,
     ) -> bool:
-        grant = history.id, theirs.voters
-        if theirs.granted == own.claim.token and peer in self._founders:
+        grant = cluster_incarnation.id, theirs.voters
+        if theirs.granted == own.dir_incarnation.nonce and peer in self._founders:
             self._grants[peer] = grant
         granted_by_half = 0 < theirs.voters <= 2 * list(self._grants.values()).count(grant)
         # A claim with a higher number would displace a recorded holder, so it needs the grants.
-        return granted_by_half or own.claim == Claim(1, theirs.offered)
+        return granted_by_half or own.dir_incarnation == DirectoryIncarnation(1, theirs.offered)
 
-    def see(self, peer: int, identity: Identity, now: float) -> None:
+    def note_introduction(self, peer: int, identity: Identity, now: float) -> None:
         """Note how another member has introduced itself."""
         if peer in self._founders:
             self._seen[peer] = identity, now
 
-    def put_off(self, now: float) -> None:
+    def postpone(self, now: float) -> None:
         """Found nothing for a while, because another member has data that this cluster may need."""
-        self._put_off_until = now + SEEN_S
+        self._postponed_until = now + INTRODUCTION_TTL_S
 
-    def is_put_off(self, now: float) -> bool:
-        return now < self._put_off_until
+    def is_postponed(self, now: float) -> bool:
+        return now < self._postponed_until
 
     def step(self, own: Identity, now: float) -> Identity:
         """Return this founder's next identity, which must be durable before anybody sees it."""
-        if own.seed is None or own.history is not None:
+        if own.seed is None or own.cluster_incarnation is not None:
             return own
         seed = own.seed
-        seen = {peer: each for peer, (each, at) in self._seen.items() if now < at + SEEN_S}
+        seen = {
+            peer: each for peer, (each, at) in self._seen.items() if now < at + INTRODUCTION_TTL_S
+        }
         if own.pledge is not None:
-            if _binds(own.pledge, seen):
+            if _is_binding(own.pledge, seen):
                 return own
             own = replace(own, pledge=None)
-        peers = {i: each for i, each in seen.items() if each.history is None and each.seed == seed}
+        peers = {
+            i: each
+            for i, each in seen.items()
+            if each.cluster_incarnation is None and each.seed == seed
+        }
         present, majority = {**peers, self._own_id: own}, len(self._founders) // 2 + 1
-        if len(present) < majority or self.is_put_off(now):
+        if len(present) < majority or self.is_postponed(now):
             return own
         lowest = min(member for member, each in present.items() if each.pledge is None)
-        pledge = lowest, present[lowest].claim.token
+        pledge = lowest, present[lowest].dir_incarnation.nonce
         if lowest != self._own_id:
             self._seen.clear()  # those who pledged to this one are about to choose again
             return replace(own, pledge=pledge)
         if 1 + sum(each.pledge == pledge for each in peers.values()) < majority:
             return own
-        named = tuple(sorted((member, each.claim.token) for member, each in present.items()))
-        self.drawn = History(self._draw(), seed=seed, founders=named, level=self._level)
-        return replace(own, history=self.drawn)
+        named = tuple(
+            sorted((member, each.dir_incarnation.nonce) for member, each in present.items())
+        )
+        self.drawn = ClusterIncarnation(self._draw(), seed=seed, founders=named, level=self._level)
+        return replace(own, cluster_incarnation=self.drawn)
 
 
-def _binds(pledge: tuple[int, int], seen: dict[int, Identity]) -> bool:
+def _is_binding(pledge: tuple[int, int], seen: dict[int, Identity]) -> bool:
     """Return whether the receiver of a pledge may still count on it."""
-    member, token = pledge
+    member, nonce = pledge
     found = seen.get(member)
-    return found is None or (found.claim.token, found.pledge, found.history) == (token, None, None)
+    return found is None or (
+        found.dir_incarnation.nonce,
+        found.pledge,
+        found.cluster_incarnation,
+    ) == (nonce, None, None)

@@ -5,17 +5,17 @@ from __future__ import annotations
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass, replace
 
-from kvstore.server.identity.branches import Branches, committed_at
-from kvstore.server.identity.claims import Claims, in_force, last_logged
+from kvstore.server.identity.admissions import Admissions, effective_incarnation, last_logged
 from kvstore.server.identity.decisions import Action, Decision, Facts, decide
+from kvstore.server.identity.forks import ForkDetector, committed_at
 from kvstore.server.identity.founding import Founding
-from kvstore.server.identity.moves import Moves, urls_to_pass_on
+from kvstore.server.identity.moves import Moves, urls_to_relay
 from kvstore.server.identity.processes import Processes
 from kvstore.server.identity.provisional import Provisional, offer
 from kvstore.server.identity.values import UNNAMED, Identity, Introduction, Relation
 from kvstore.server.identity.view import View
 from kvstore.server.identity.waiting import Reason, Waiting
-from kvstore.server.members.claim import Claim
+from kvstore.server.members.incarnation import DirectoryIncarnation
 
 
 @dataclass(slots=True)
@@ -38,110 +38,127 @@ class Introductions:
         self.processes = processes
         self.founding = founding
         self.waiting = waiting
-        self.claims = Claims(processes.stats.connected)
-        self.moves = Moves(processes, self.claims)
+        self.admissions = Admissions(processes.stats.connected)
+        self.moves = Moves(processes, self.admissions)
         self.provisional = Provisional()
-        self.branches = Branches()
+        self.forks = ForkDetector()
         self.accepted: dict[int, Identity] = {}
 
     def introduce(self, view: View, peer: int, *, removed: bool) -> Introduction:
         # The member list of a branch that has been left behind must not stop anybody.
-        is_current = self.waiting.reason is not Reason.BRANCH
+        is_current = self.waiting.reason is not Reason.FORKED
         info = view.cluster.members.get(peer) if is_current else None
-        claimant, _ = self.claims.pending.get(peer, (None, 0.0))
+        applicant, _ = self.admissions.pending.get(peer, (None, 0.0))
         return Introduction(
             replace(view.own, moved=view.has_moved(view.raft.id, view.own)),
             self.process,
-            recorded=info.claim if info else None,
-            granted=self.claims.granted(view, peer),
+            recorded=info.dir_incarnation if info else None,
+            granted=self.admissions.granted(view, peer),
             voters=len(view.raft.conf_state.voters),
             started=info is not None and info.started,
             removed=is_current and removed,
-            connected=self.processes.living(peer),
+            connected=self.processes.live_process(peer),
             committed=committed_at(view, view.raft.commit_index),
-            answer=self.branches.answer_to(view, peer),
+            requested_entry=self.forks.entry_requested_by(view, peer),
             has_quorum=self.has_quorum_without(view, peer),
-            elsewhere=urls_to_pass_on(self.accepted),
-            offered=offer(view, peer, claimant) if claimant else 0,
+            elsewhere=urls_to_relay(self.accepted),
+            offered=offer(view, peer, applicant) if applicant else 0,
             logged=last_logged(view, peer) if info and not info.started else None,
         )
 
     def has_quorum_without(self, view: View, peer: int) -> bool:
         raft, voters = view.raft, view.raft.conf_state.voters
-        present = [i for i in voters if i == raft.id or (i != peer and self.processes.living(i))]
+        present = [
+            i for i in voters if i == raft.id or (i != peer and self.processes.live_process(i))
+        ]
         return raft.leader not in (0, peer) and 2 * len(present) > len(voters)
 
     def meet(self, view: View, peer: int, theirs: Introduction) -> Outcome:
-        """Decide on a peer. If its introduction changes this directory's identity, decide anew."""
-        decision, own = decide(self._gather(view, peer, theirs)), view.own
+        """Decide on a peer. Its introduction may first admit this directory."""
+        if view.own.cluster_incarnation is None:
+            view = view._replace(own=self._seek_admission(view, peer, theirs))
+        facts = view.facts(theirs, view.own.relation_to(theirs.identity))
+        if facts.relation.may_share_cluster and facts.is_admitted and facts.peer_is_admitted:
+            has_duplicate = theirs.connected not in (0, self.process)
+            report_counts = peer in view.cluster.members and not facts.serves
+            relation = self.forks.compare(view, peer, theirs)
+            id_in_use = self.processes.note_duplicate_report(peer, has_duplicate and report_counts)
+            facts = facts._replace(relation=relation, id_in_use=id_in_use)
+        decision = decide(self._gather_facts(view, peer, theirs, facts))
+        return self._record_decision(view, peer, theirs, decision)
+
+    def _seek_admission(self, view: View, peer: int, theirs: Introduction) -> Identity:
+        """Return the next identity of this directory, which no cluster has admitted so far."""
+        facts = view.facts(theirs, view.own.relation_to(theirs.identity))
+        decision, own = decide(self._gather_facts(view, peer, theirs, facts)), view.own
         if decision is Decision.WAIT_TO_REJOIN:
             # The others commit this claim without either directory, and so keep whatever the
             # earlier one has acknowledged.
-            earlier = view.claim_against(theirs)
+            earlier = view.reported_incarnation(theirs)
             assert earlier is not None
-            own = replace(own, claim=Claim(earlier.number + 1, own.claim.token))
-        if own.history is None and decision.action is not Action.STOP:
+            own = replace(
+                own,
+                dir_incarnation=DirectoryIncarnation(earlier.number + 1, own.dir_incarnation.nonce),
+            )
+        if decision.action is not Action.STOP:
             if self.processes.is_preferred(peer, theirs.process):
-                self.founding.see(peer, theirs.identity, view.now)
-            own = self.founding.hear(own, peer, theirs, decision, view.now)
-        if own != view.own:
-            view = view._replace(own=own)
-            decision = decide(self._gather(view, peer, theirs))
-        return self._note(view, peer, theirs, decision)
+                self.founding.note_introduction(peer, theirs.identity, view.now)
+            own = self.founding.note_decision(own, peer, theirs, decision, view.now)
+        return own
 
-    def meet_earlier_release(self, view: View, theirs: Introduction) -> Decision:
+    def decide_on_earlier_release(self, view: View, theirs: Introduction) -> Decision:
         """Decide on a peer without an identity. It fits only a history without an id."""
-        fits = view.own.history == UNNAMED or (view.own.history is None and view.is_empty)
+        fits = view.own.cluster_incarnation == UNNAMED or (
+            view.own.cluster_incarnation is None and view.is_empty
+        )
         relation = Relation.UNKNOWN if fits else Relation.EARLIER_RELEASE
         decision = decide(view.facts(theirs, relation))
         if decision is Decision.WAIT_FOR_ADMISSION:
-            self.founding.put_off(view.now)
+            self.founding.postpone(view.now)
         return decision
 
-    def _gather(self, view: View, peer: int, theirs: Introduction) -> Facts:
+    def _gather_facts(self, view: View, peer: int, theirs: Introduction, facts: Facts) -> Facts:
+        """Add this member's own findings to `facts`. This changes no state."""
         identity, info, processes = theirs.identity, view.cluster.members.get(peer), self.processes
-        facts = view.facts(theirs, view.own.relation_to(identity))
-        if facts.relation.allows_one_history and facts.has_history and facts.peer_has_history:
-            has_duplicate = theirs.connected not in (0, self.process)
-            report_counts = info is not None and not facts.serves
-            facts = facts._replace(
-                relation=self.branches.compare(view, peer, theirs),
-                id_in_use=processes.hear_of_duplicate(peer, has_duplicate and report_counts),
-            )
-        unconfirmed = view.has_moved(view.raft.id, view.own) and theirs.recorded != view.own.claim
+        unconfirmed = (
+            view.has_moved(view.raft.id, view.own) and theirs.recorded != view.own.dir_incarnation
+        )
         return facts._replace(
-            peer_id_taken=info is not None and identity.finds_id_taken(info.claim, info.started),
-            peer_id_in_use=processes.living(peer) not in (0, theirs.process),
-            peer_id_claimed=identity.is_superseded_by(in_force(view, peer)),
-            peer_may_be_a_copy=self.moves.must_wait(view, peer, theirs),
+            peer_id_taken=info is not None
+            and identity.is_id_taken(info.dir_incarnation, info.started),
+            peer_id_in_use=processes.live_process(peer) not in (0, theirs.process),
+            peer_id_reassigned=identity.is_superseded_by(effective_incarnation(view, peer)),
+            peer_may_be_a_clone=self.moves.must_wait(view, peer, theirs),
             is_beside_original=unconfirmed and processes.has_duplicate(),
         )
 
-    def _note(self, view: View, peer: int, theirs: Introduction, decision: Decision) -> Outcome:
+    def _record_decision(
+        self, view: View, peer: int, theirs: Introduction, decision: Decision
+    ) -> Outcome:
         outcome, processes = Outcome(decision, view.own), self.processes
-        self.waiting.hear(view, peer, theirs, decision)
-        if view.own.history and decision.action in (Action.ACCEPT, Action.WAIT):
-            self.moves.see(view, peer, theirs)
-        claims_its_id = decision in (Decision.WAIT_PEER_IS_NEW, Decision.WAIT_PEER_HAS_MOVED)
+        self.waiting.note_decision(view, peer, theirs, decision)
+        if view.own.cluster_incarnation and decision.action in (Action.ACCEPT, Action.WAIT):
+            self.moves.note_introduction(view, peer, theirs)
+        requests_admission = decision in (Decision.WAIT_PEER_IS_NEW, Decision.WAIT_PEER_HAS_MOVED)
         if decision is Decision.ACCEPT:
             outcome.hang_up = processes.accept(peer, theirs.process)
             self.accepted[peer] = theirs.identity
             self.provisional.accept(view, peer, theirs.identity)
             self.moves.note_urls(view, theirs)
-        elif decision is Decision.REFUSE_OTHER_BRANCH:  # it may have connected before the fork
+        elif decision is Decision.REFUSE_FORKED:  # it may have connected before the fork
             outcome.hang_up = processes.may_be_running(peer) == theirs.process
-        elif claims_its_id and processes.is_preferred(peer, theirs.process):
-            outcome.proposals = self.claims.add(view, peer, theirs.identity)
+        elif requests_admission and processes.is_preferred(peer, theirs.process):
+            outcome.proposals = self.admissions.add(view, peer, theirs.identity)
         return outcome
 
     def revoke(self, view: View) -> Iterator[int]:
         """Yield the accepted peers whose facts have changed, so that they must be met again."""
         for peer, identity in list(self.accepted.items()):
-            superseded = identity.is_superseded_by(in_force(view, peer))
-            lapsed = self.claims.has_lapsed(view, peer, identity.claim)
+            superseded = identity.is_superseded_by(effective_incarnation(view, peer))
+            lapsed = self.admissions.has_lapsed(view, peer, identity.dir_incarnation)
             # An upgraded member learns the id of its history while it is connected.
-            other_history = not view.own.relation_to(identity).allows_one_history
-            if superseded or other_history or (lapsed and view.has_moved(peer, identity)):
+            incompatible = not view.own.relation_to(identity).may_share_cluster
+            if superseded or incompatible or (lapsed and view.has_moved(peer, identity)):
                 del self.accepted[peer]
                 yield peer
 
@@ -149,4 +166,4 @@ class Introductions:
         """Forget the peers that have left. Return the claims that this member must propose."""
         self.processes.tick(view.cluster.members)
         self.accepted = {i: each for i, each in self.accepted.items() if i in view.cluster.members}
-        return self.claims.step(view)
+        return self.admissions.step(view)

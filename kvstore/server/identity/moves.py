@@ -1,8 +1,8 @@
 """Members whose directories have started under other peer URLs than the member list has.
 
 Such a directory may be a stale copy, so it usually waits until the others have committed its claim
-without it (`claims`). If a majority has moved, nobody can do that, and they all go on at once.
-Should they be copies after all, they begin a branch (`branches`).
+without it (`admissions`). If a majority has moved, nobody can do that, and they all go on at once.
+Should they be copies after all, they begin a branch (`forks`).
 """
 
 from __future__ import annotations
@@ -12,14 +12,14 @@ from itertools import islice
 from typing import Final
 
 from kvstore.server.config.config import DEFAULT_LISTEN_PEER_URL, Config
-from kvstore.server.formats import CLAIMS_LEVEL
-from kvstore.server.identity.claims import Claims
+from kvstore.server.formats import INCARNATIONS_LEVEL
+from kvstore.server.identity.admissions import Admissions
 from kvstore.server.identity.processes import Processes
-from kvstore.server.identity.values import SEEN_S, Identity, Introduction
+from kvstore.server.identity.values import INTRODUCTION_TTL_S, Identity, Introduction
 from kvstore.server.identity.view import View
-from kvstore.server.members.claim import Claim
+from kvstore.server.members.incarnation import DirectoryIncarnation
 
-MAX_PASSED_ON: Final = 16
+MAX_RELAYED_URLS: Final = 16
 MAX_URL_BYTES: Final = 300
 """Limits on the URLs that an introduction passes on, because it must stay below 64 KiB."""
 
@@ -27,33 +27,37 @@ MAX_URL_BYTES: Final = 300
 class Moves:
     """Decides when a moved member may take part, and where to look for others that have moved."""
 
-    def __init__(self, processes: Processes, claims: Claims) -> None:
+    def __init__(self, processes: Processes, admissions: Admissions) -> None:
         self._processes = processes
-        self._claims = claims
-        self._moved: dict[int, tuple[Claim, float]] = {}
+        self._admissions = admissions
+        self._moved: dict[int, tuple[DirectoryIncarnation, float]] = {}
         """Member id -> the claim of its moved directory, and when that was seen last."""
-        self._passed_on: dict[int, str] = {}
+        self._relayed_urls: dict[int, str] = {}
         """Member id -> the URL under which another member works with it."""
 
     def must_wait(self, view: View, peer: int, theirs: Introduction) -> bool:
         """Return whether another member may take part only once its claim is committed."""
-        if not self._may_be_a_copy(view, peer, theirs):
+        if not self._may_be_a_clone(view, peer, theirs):
             return False
         return self._original_may_run(peer, theirs) or not self._completes_majority(view, peer)
 
-    def see(self, view: View, peer: int, theirs: Introduction) -> None:
+    def note_introduction(self, view: View, peer: int, theirs: Introduction) -> None:
         """Count a peer that was not refused towards the majority, if it has moved."""
-        if self._may_be_a_copy(view, peer, theirs) and not self._original_may_run(peer, theirs):
-            self._moved = self._still_moved(view) | {peer: (theirs.identity.claim, view.now)}
+        if self._may_be_a_clone(view, peer, theirs) and not self._original_may_run(peer, theirs):
+            self._moved = self._still_moved(view) | {
+                peer: (theirs.identity.dir_incarnation, view.now)
+            }
 
-    def _may_be_a_copy(self, view: View, peer: int, theirs: Introduction) -> bool:
+    def _may_be_a_clone(self, view: View, peer: int, theirs: Introduction) -> bool:
         """Return whether a directory has moved, and nothing shows that it is the member's own."""
-        can_claim = peer in view.cluster.members and view.cluster.level >= CLAIMS_LEVEL
-        moved = theirs.identity.history is not None and view.has_moved(peer, theirs.identity)
-        accepted = self._processes.living(peer) == theirs.process
-        granted = self._claims.granted(view, peer) == theirs.identity.claim.token
+        can_be_recorded = peer in view.cluster.members and view.cluster.level >= INCARNATIONS_LEVEL
+        moved = theirs.identity.cluster_incarnation is not None and view.has_moved(
+            peer, theirs.identity
+        )
+        accepted = self._processes.live_process(peer) == theirs.process
+        granted = self._admissions.granted(view, peer) == theirs.identity.dir_incarnation.nonce
         at_listed_url = self._processes.is_at_listed_url(peer, theirs.process)
-        return can_claim and moved and not (accepted or granted or at_listed_url)
+        return can_be_recorded and moved and not (accepted or granted or at_listed_url)
 
     def _original_may_run(self, peer: int, theirs: Introduction) -> bool:
         # An original that has fallen silent may be serving behind a partition. Its clone would then
@@ -68,31 +72,31 @@ class Moves:
         voters = {info.id for info in view.cluster.voters()}
         return 2 * len(moved & voters) > len(voters)
 
-    def _still_moved(self, view: View) -> dict[int, tuple[Claim, float]]:
+    def _still_moved(self, view: View) -> dict[int, tuple[DirectoryIncarnation, float]]:
         return {
-            peer: (claim, at)
-            for peer, (claim, at) in self._moved.items()
-            if view.recorded(peer) != claim
-            if view.now < at + SEEN_S or self._processes.living(peer)
+            peer: (dir_incarnation, at)
+            for peer, (dir_incarnation, at) in self._moved.items()
+            if view.recorded(peer) != dir_incarnation
+            if view.now < at + INTRODUCTION_TTL_S or self._processes.live_process(peer)
         }
 
     def note_urls(self, view: View, theirs: Introduction) -> None:
         """Note the URLs that an accepted member passes on."""
-        self._passed_on |= {i: url for i, url in theirs.elsewhere if i in view.cluster.members}
+        self._relayed_urls |= {i: url for i, url in theirs.elsewhere if i in view.cluster.members}
 
     def other_urls(self, view: View, config: Config) -> dict[int, list[str]]:
         """Return further URLs at which to dial each member, which may have moved too. A member
         that has not moved needs none, because the others dial it."""
         own, members, initial = view.own, view.cluster.members, dict(config.initial_cluster)
         if view.is_listed_at(view.raft.id, own.urls) or own.urls == (DEFAULT_LISTEN_PEER_URL,):
-            self._passed_on.clear()
+            self._relayed_urls.clear()
             return {}
         flag_is_updated = initial.get(config.name) == own.urls
         listed = [url for info in members.values() for url in info.peer_urls]
         swapped = not set(own.urls).isdisjoint(listed)
         return {
             peer: [
-                *([self._passed_on[peer]] if peer in self._passed_on else ()),
+                *([self._relayed_urls[peer]] if peer in self._relayed_urls else ()),
                 *(initial.get(info.name, ()) if flag_is_updated else ()),
                 *(url for url in listed if swapped and url not in own.urls),
             ]
@@ -100,7 +104,7 @@ class Moves:
         }
 
 
-def urls_to_pass_on(accepted: Mapping[int, Identity]) -> tuple[tuple[int, str], ...]:
+def urls_to_relay(accepted: Mapping[int, Identity]) -> tuple[tuple[int, str], ...]:
     """Return (member id, URL) of the accepted members. The receiver's list may be older."""
     found = (
         (peer, identity.urls[0])
@@ -109,4 +113,4 @@ def urls_to_pass_on(accepted: Mapping[int, Identity]) -> tuple[tuple[int, str], 
         if identity.urls and identity.urls[0] != DEFAULT_LISTEN_PEER_URL
         if len(identity.urls[0].encode()) <= MAX_URL_BYTES
     )
-    return tuple(islice(found, MAX_PASSED_ON))
+    return tuple(islice(found, MAX_RELAYED_URLS))

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable, Container
 from typing import Final
 
-from kvstore.server.identity.values import SEEN_S
+from kvstore.server.identity.values import INTRODUCTION_TTL_S
 from kvstore.server.peer.stats import Stats
 
 SILENT_S: Final = 3.0
@@ -24,7 +24,7 @@ class Processes:
     def __init__(self, stats: Stats, clock: Callable[[], float]) -> None:
         self.stats = stats
         self._clock = clock
-        self._heard: dict[int, tuple[int, float]] = {}
+        self._last_traffic: dict[int, tuple[int, float]] = {}
         """Member id -> bytes received from it, and when that number last grew."""
         self._listed: dict[int, tuple[int, float]] = {}
         """Member id -> the process that last answered at its listed URL, and when."""
@@ -33,7 +33,7 @@ class Processes:
         self._duplicates: dict[int, tuple[float, float]] = {}
         """Member id -> when it first and last said that another process has this member's id."""
 
-    def see(self, peer: int, process: int, listed: bool) -> bool:
+    def note_introduction(self, peer: int, process: int, listed: bool) -> bool:
         """Note an introduction. Return whether it is the first of a process that has dialed in."""
         if listed:
             self._listed[peer] = process, self._clock()
@@ -59,22 +59,22 @@ class Processes:
         before = self.stats.processes.get(peer, process)
         self.stats.processes[peer] = process
         self.stats.ended.discard(peer)
-        self._heard[peer] = self.stats.received[peer], self._clock()
+        self._last_traffic[peer] = self.stats.received[peer], self._clock()
         return before != process
 
-    def living(self, peer: int) -> int:
+    def live_process(self, peer: int) -> int:
         """Return the process that is connected for a member and not silent, or 0."""
-        if peer not in self.stats.connected or peer not in self._heard:
+        if peer not in self.stats.connected or peer not in self._last_traffic:
             return 0
-        received, at = self._heard[peer]
-        heard = received != self.stats.received[peer] or self._clock() < at + SILENT_S
-        return self.stats.processes.get(peer, 0) if heard else 0
+        received, at = self._last_traffic[peer]
+        is_active = received != self.stats.received[peer] or self._clock() < at + SILENT_S
+        return self.stats.processes.get(peer, 0) if is_active else 0
 
     def may_be_running(self, peer: int) -> int:
         """Return the process that was accepted last, or 0 if it is known to have ended."""
         return 0 if peer in self.stats.ended else self.stats.processes.get(peer, 0)
 
-    def hear_of_duplicate(self, peer: int, reported: bool) -> bool:
+    def note_duplicate_report(self, peer: int, reported: bool) -> bool:
         """Note whether a peer reports a duplicate of this member. Return whether that counts."""
         now = self._clock()
         first, last = self._duplicates.pop(peer, (now, now))
@@ -84,17 +84,19 @@ class Processes:
         return reported and now > since + DUPLICATE_S
 
     def has_duplicate(self) -> bool:
-        return any(self._clock() < last + SEEN_S for _, last in self._duplicates.values())
+        return any(
+            self._clock() < last + INTRODUCTION_TTL_S for _, last in self._duplicates.values()
+        )
 
     def tick(self, members: Container[int]) -> None:
         """Note which processes have sent something, and forget the strangers that have gone."""
         stats, now = self.stats, self._clock()
-        for peer, (received, at) in list(self._heard.items()):
+        for peer, (received, at) in list(self._last_traffic.items()):
             if peer not in stats.processes:
-                del self._heard[peer]
+                del self._last_traffic[peer]
             elif stats.received[peer] != received:
-                self._heard[peer] = stats.received[peer], now
+                self._last_traffic[peer] = stats.received[peer], now
             elif peer not in members and peer not in stats.connected and now >= at + SILENT_S:
-                for table in (self._heard, self._listed, self._unlisted, stats.processes):
+                for table in (self._last_traffic, self._listed, self._unlisted, stats.processes):
                     table.pop(peer, None)
                 stats.ended.discard(peer)

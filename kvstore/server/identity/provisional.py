@@ -8,40 +8,45 @@ No id then votes twice. Count in halves: a quorum of n voters has more than n, s
 more than 2n together, and more than 2n + 2 if one of them has a further voter. Some id therefore
 gives them more than two halves, which means that it is in both and counts in full in one. So its
 claim was committed before. The other quorum's candidate or leader has that claim in its log too
-(Raft's Leader Completeness), and accepts no other directory (`claims.in_force`). The two quorums
-thus share a directory, which is all that Raft's proof asks of them.
+(Raft's Leader Completeness), and accepts no other directory (`admissions.effective_incarnation`).
+The two quorums thus share a directory, which is all that Raft's proof asks of them.
 
 A later directory is provisional too, but its predecessor may count in full, so this argument does
-not cover it. It needs the grants of `claims`.
+not cover it. It needs the grants of `admissions`.
 
 The trade-off: a bare majority of an odd number of voters cannot include a provisional one.
 """
 
 from __future__ import annotations
 
-from kvstore.server.formats import CLAIMS_LEVEL
-from kvstore.server.identity.claims import last_logged
+from kvstore.server.formats import INCARNATIONS_LEVEL
+from kvstore.server.identity.admissions import last_logged
 from kvstore.server.identity.values import Identity
 from kvstore.server.identity.view import View
-from kvstore.server.members.changes import encode_claim
+from kvstore.server.members.changes import encode_dir_incarnation
 from raft import Role
 
 
-def offer(view: View, member_id: int, claimant: Identity) -> int:
+def offer(view: View, member_id: int, applicant: Identity) -> int:
     """Return the token of a new directory if it may take part provisionally, or else 0.
 
     Where half a vote cannot complete a quorum, it waits for the commit of its claim instead.
     """
-    history, voters = view.own.history, view.raft.conf_state.voters
-    if history is None or claimant.history is not None:
+    cluster_incarnation, voters = view.own.cluster_incarnation, view.raft.conf_state.voters
+    if cluster_incarnation is None or applicant.cluster_incarnation is not None:
         return 0
     # A founder counts in full before its claim is committed.
-    known = {member for member, _ in history.founders}
-    known |= {info.id for info in view.cluster.members.values() if info.claim or info.started}
-    unclaimed = set(voters) - known
-    completes_quorum = len(voters) % 2 == 0 or len(unclaimed) > 1
-    is_free = member_id in unclaimed and last_logged(view, member_id) in (None, claimant.claim)
-    return claimant.claim.token if is_free and completes_quorum else 0
+    known = {member for member, _ in cluster_incarnation.founders}
+    known |= {
+        info.id for info in view.cluster.members.values() if info.dir_incarnation or info.started
+    }
+    unrecorded = set(voters) - known
+    completes_quorum = len(voters) % 2 == 0 or len(unrecorded) > 1
+    is_free = member_id in unrecorded and last_logged(view, member_id) in (
+        None,
+        applicant.dir_incarnation,
+    )
+    return applicant.dir_incarnation.nonce if is_free and completes_quorum else 0
 
 
 class Provisional:
@@ -60,19 +65,19 @@ class Provisional:
     def members(self, view: View) -> dict[int, Identity]:
         """Return the ids that count half, this member's included, with their directories."""
         for peer, identity in list(self._accepted.items()):
-            if identity.is_reached_by(view.recorded(peer)) or peer in view.cluster.removed:
+            if identity.is_recorded_by(view.recorded(peer)) or peer in view.cluster.removed:
                 del self._accepted[peer]
         own_id, own = view.raft.id, view.own
-        counts_half = own.provisional and not own.is_reached_by(view.recorded(own_id))
+        counts_half = own.provisional and not own.is_recorded_by(view.recorded(own_id))
         return self._accepted | ({own_id: own} if counts_half else {})
 
-    def claims_to_propose(self, view: View) -> list[bytes]:
+    def pending_proposals(self, view: View) -> list[bytes]:
         """Return the claims that a leader lacks. It appends them before their votes count."""
-        if view.raft.role is not Role.LEADER or view.cluster.level < CLAIMS_LEVEL:
+        if view.raft.role is not Role.LEADER or view.cluster.level < INCARNATIONS_LEVEL:
             return []
         return [
-            encode_claim(member_id, identity.claim, new=False)
+            encode_dir_incarnation(member_id, identity.dir_incarnation, new=False)
             for member_id, identity in self.members(view).items()
             if member_id in view.cluster.members
-            if not identity.is_reached_by(last_logged(view, member_id))
+            if not identity.is_recorded_by(last_logged(view, member_id))
         ]

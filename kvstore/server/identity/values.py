@@ -11,8 +11,13 @@ from dataclasses import asdict, dataclass
 from enum import Enum, auto
 from typing import Any, Final
 
-from kvstore.server.formats import CLAIMS_LEVEL
-from kvstore.server.members.claim import Claim, claim_of, number_of, pair_of
+from kvstore.server.formats import INCARNATIONS_LEVEL
+from kvstore.server.members.incarnation import (
+    DirectoryIncarnation,
+    parse_dir_incarnation,
+    parse_pair,
+    parse_uint64,
+)
 from kvstore.server.members.terms import Position
 from raft import EntryTerm
 
@@ -20,30 +25,30 @@ NO_DATA: Final = ""
 """The seed of a cluster that begins empty."""
 FORCED: Final = "forced"
 """The seed of a history that ``--force-new-cluster`` began. No founder has it."""
-EARLIER_CLAIMS: Final = 64
+MAX_EARLIER_NONCES: Final = 64
 """How many of its claims a directory remembers, besides the latest."""
-SEEN_S: Final = 3.0
+INTRODUCTION_TTL_S: Final = 3.0
 """How long an introduction counts. Members that are not connected repeat it ten times a second."""
 
 
 class Relation(Enum):
     """How the data of a peer relates to that of this member."""
 
-    SAME_BRANCH = auto()  # the committed entries of one begin with those of the other
+    SAME_LOG = auto()  # the committed entries of one begin with those of the other
     UNKNOWN = auto()  # nothing shows a difference so far
-    OTHER_BRANCH = auto()
+    FORKED = auto()
     OTHER_SEED = auto()  # one has no history yet, and they began with different data
-    OTHER_HISTORY = auto()
+    OTHER_CLUSTER_INCARNATION = auto()
     EARLIER_RELEASE = auto()  # it has no identity, and this member needs it to have one
     OTHER_CLUSTER = auto()
 
     @property
-    def allows_one_history(self) -> bool:
-        return self in (Relation.SAME_BRANCH, Relation.UNKNOWN, Relation.OTHER_BRANCH)
+    def may_share_cluster(self) -> bool:
+        return self in (Relation.SAME_LOG, Relation.UNKNOWN, Relation.FORKED)
 
 
 @dataclass(frozen=True, slots=True)
-class History:
+class ClusterIncarnation:
     """Everything that one founding has led to.
 
     Attributes:
@@ -59,10 +64,10 @@ class History:
     inherited: bool = False
     seed: str = NO_DATA
     founders: tuple[tuple[int, int], ...] = ()
-    level: int = CLAIMS_LEVEL
+    level: int = INCARNATIONS_LEVEL
 
 
-UNNAMED: Final = History(0, inherited=True)
+UNNAMED: Final = ClusterIncarnation(0, inherited=True)
 """The history of a cluster from an earlier release, until all its members are upgraded."""
 
 
@@ -72,7 +77,8 @@ class Identity:
 
     Attributes:
         directory: random, and also in the log's header; 0 if an earlier release created the log.
-        history: None until the directory has been admitted. It takes no part in Raft before.
+        cluster_incarnation: None until the directory has been admitted. It takes no part in Raft
+            before.
         seed: a digest of the data with which it would found a cluster; None if it joins one.
         pledge: (member id, token) of the founder that it waits for; see `identity.founding`.
         urls: the peer URLs that it advertises.
@@ -83,8 +89,8 @@ class Identity:
     """
 
     directory: int
-    claim: Claim
-    history: History | None
+    dir_incarnation: DirectoryIncarnation
+    cluster_incarnation: ClusterIncarnation | None
     seed: str | None = None
     pledge: tuple[int, int] | None = None
     urls: tuple[str, ...] = ()
@@ -92,32 +98,40 @@ class Identity:
     earlier: tuple[int, ...] = ()
     provisional: bool = False
 
-    def is_superseded_by(self, recorded: Claim | None) -> bool:
+    def is_superseded_by(self, recorded: DirectoryIncarnation | None) -> bool:
         """Return whether a recorded claim is that of another directory."""
-        back = self.claim.number - recorded.number if recorded else 0
-        if recorded is not None and 0 < back <= len(self.earlier):
-            return self.earlier[back - 1] != recorded.token
-        return self.claim.is_superseded_by(recorded)
+        age = self.dir_incarnation.number - recorded.number if recorded else 0
+        if recorded is not None and 0 < age <= len(self.earlier):
+            return self.earlier[age - 1] != recorded.nonce
+        return self.dir_incarnation.is_superseded_by(recorded)
 
-    def is_reached_by(self, recorded: Claim | None) -> bool:
+    def is_recorded_by(self, recorded: DirectoryIncarnation | None) -> bool:
         """Return whether a claim is this directory's or a later one's, and not a predecessor's."""
-        return recorded is not None and recorded.number >= self.claim.number - len(self.earlier)
+        return recorded is not None and recorded.number >= self.dir_incarnation.number - len(
+            self.earlier
+        )
 
-    def finds_id_taken(self, recorded: Claim | None, started: bool) -> bool:
+    def is_id_taken(self, recorded: DirectoryIncarnation | None, started: bool) -> bool:
         """Return whether a member id, as a member list has it, belongs to another directory."""
-        started_elsewhere = started and self.history is None and recorded != self.claim
+        started_elsewhere = (
+            started and self.cluster_incarnation is None and recorded != self.dir_incarnation
+        )
         return started_elsewhere or self.is_superseded_by(recorded)
 
     def relation_to(self, other: Identity) -> Relation:
         """Return why two directories can never be of one cluster, or else UNKNOWN."""
-        if self.history is None or other.history is None:
-            seeds = {each.history.seed if each.history else each.seed for each in (self, other)}
+        if self.cluster_incarnation is None or other.cluster_incarnation is None:
+            seeds = {
+                each.cluster_incarnation.seed if each.cluster_incarnation else each.seed
+                for each in (self, other)
+            }
             return Relation.OTHER_SEED if len(seeds - {None}) > 1 else Relation.UNKNOWN
-        if UNNAMED in (self.history, other.history):
-            same = self.history.inherited and other.history.inherited  # one has yet to learn the id
+        if UNNAMED in (self.cluster_incarnation, other.cluster_incarnation):
+            # One has yet to learn the id.
+            same = self.cluster_incarnation.inherited and other.cluster_incarnation.inherited
         else:
-            same = self.history.id == other.history.id
-        return Relation.UNKNOWN if same else Relation.OTHER_HISTORY
+            same = self.cluster_incarnation.id == other.cluster_incarnation.id
+        return Relation.UNKNOWN if same else Relation.OTHER_CLUSTER_INCARNATION
 
 
 @dataclass(frozen=True, slots=True)
@@ -133,7 +147,7 @@ class Introduction:
         removed: that id was removed for good.
         connected: the process with that id that the sender is working with, or 0.
         committed: the sender's last committed entry. 0.5.0 sends neither this nor the rest.
-        answer: its committed entry at the index that the other member named last.
+        requested_entry: its committed entry at the index that the other member named last.
         has_quorum: it has a leader, and is connected to a quorum without that id.
         elsewhere: (member id, URL) of members that it works with, for a receiver that has moved.
         offered: the token that the sender admits to that id provisionally, or 0. Releases up to
@@ -143,85 +157,99 @@ class Introduction:
 
     identity: Identity
     process: int
-    recorded: Claim | None = None
+    recorded: DirectoryIncarnation | None = None
     granted: int = 0
     voters: int = 0
     started: bool = False
     removed: bool = False
     connected: int = 0
     committed: Position | None = None
-    answer: Position | None = None
+    requested_entry: Position | None = None
     has_quorum: bool | None = None
     elsewhere: tuple[tuple[int, str], ...] = ()
     offered: int = 0
-    logged: Claim | None = None
+    logged: DirectoryIncarnation | None = None
 
 
-WITHOUT_IDENTITY: Final = Introduction(Identity(0, Claim(0, 0), UNNAMED), process=0)
+WITHOUT_IDENTITY: Final = Introduction(Identity(0, DirectoryIncarnation(0, 0), UNNAMED), process=0)
 """Stands for a peer that sends no introduction: one of an earlier release or another cluster."""
 
 
+_JSON_KEYS: Final = {
+    "cluster_incarnation": "history",
+    "dir_incarnation": "claim",
+    "requested_entry": "answer",
+}
+"""The fields that have another name in the released JSON format."""
+
+
 def encode(value: Identity | Introduction) -> bytes:
-    return json.dumps(asdict(value), separators=(",", ":")).encode()
+    record = asdict(value, dict_factory=lambda pairs: {_JSON_KEYS.get(k, k): v for k, v in pairs})
+    return json.dumps(record, separators=(",", ":")).encode()
 
 
 def decode_identity(data: bytes) -> Identity:
     try:
-        return _identity(json.loads(data))
+        return _parse_identity(json.loads(data))
     except (KeyError, TypeError, RecursionError) as error:
         raise ValueError(f"not an identity: {error!r}") from None
 
 
 def decode_introduction(data: bytes) -> Introduction:
     try:
-        found = json.loads(data)
+        record = json.loads(data)
         return Introduction(
-            _identity(found["identity"]),
-            number_of(found["process"]),
-            _claim(found["recorded"]),
-            number_of(found["granted"]),
-            number_of(found["voters"]),
-            bool(found["started"]),
-            bool(found["removed"]),
-            number_of(found["connected"]),
-            _position(found.get("committed")),
-            _position(found.get("answer")),
-            None if found.get("has_quorum") is None else bool(found["has_quorum"]),
-            tuple((number_of(member), str(url)) for member, url in found.get("elsewhere", ())),
-            number_of(found.get("offered", 0)),
-            _claim(found.get("logged")),
+            _parse_identity(record["identity"]),
+            parse_uint64(record["process"]),
+            _parse_optional_incarnation(record["recorded"]),
+            parse_uint64(record["granted"]),
+            parse_uint64(record["voters"]),
+            bool(record["started"]),
+            bool(record["removed"]),
+            parse_uint64(record["connected"]),
+            _parse_position(record.get("committed")),
+            _parse_position(record.get("answer")),
+            None if record.get("has_quorum") is None else bool(record["has_quorum"]),
+            tuple((parse_uint64(member), str(url)) for member, url in record.get("elsewhere", ())),
+            parse_uint64(record.get("offered", 0)),
+            _parse_optional_incarnation(record.get("logged")),
         )
     except (KeyError, TypeError, RecursionError) as error:
         raise ValueError(f"not an introduction: {error!r}") from None
 
 
-def _identity(found: Any) -> Identity:
-    history, seed, pledge = found["history"], found["seed"], found["pledge"]
+def _parse_identity(record: Any) -> Identity:
+    cluster_incarnation, seed, pledge = record["history"], record["seed"], record["pledge"]
     return Identity(
-        number_of(found["directory"]),
-        claim_of(found["claim"]),
-        None if history is None else _history(history),
+        parse_uint64(record["directory"]),
+        parse_dir_incarnation(record["claim"]),
+        None if cluster_incarnation is None else _parse_cluster_incarnation(cluster_incarnation),
         None if seed is None else str(seed),
-        None if pledge is None else pair_of(pledge),
-        tuple(map(str, found["urls"])),
-        bool(found["moved"]),
-        tuple(map(number_of, found["earlier"])),
-        bool(found.get("provisional")),
+        None if pledge is None else parse_pair(pledge),
+        tuple(map(str, record["urls"])),
+        bool(record["moved"]),
+        tuple(map(parse_uint64, record["earlier"])),
+        bool(record.get("provisional")),
     )
 
 
-def _claim(found: Any) -> Claim | None:
-    return None if found is None else claim_of(found)
+def _parse_optional_incarnation(record: Any) -> DirectoryIncarnation | None:
+    return None if record is None else parse_dir_incarnation(record)
 
 
-def _history(found: Any) -> History:
-    founders = tuple(map(pair_of, found["founders"]))
-    inherited, level = bool(found["inherited"]), number_of(found.get("level", CLAIMS_LEVEL))
-    return History(number_of(found["id"]), inherited, str(found["seed"]), founders, level)
+def _parse_cluster_incarnation(record: Any) -> ClusterIncarnation:
+    founders = tuple(map(parse_pair, record["founders"]))
+    inherited, level = (
+        bool(record["inherited"]),
+        parse_uint64(record.get("level", INCARNATIONS_LEVEL)),
+    )
+    return ClusterIncarnation(
+        parse_uint64(record["id"]), inherited, str(record["seed"]), founders, level
+    )
 
 
-def _position(found: Any) -> Position | None:
-    if found is None:
+def _parse_position(record: Any) -> Position | None:
+    if record is None:
         return None
-    index, term = pair_of(found)
+    index, term = parse_pair(record)
     return Position(index, EntryTerm(term))

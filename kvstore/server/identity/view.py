@@ -7,8 +7,8 @@ from typing import NamedTuple
 
 from kvstore.server.identity.decisions import Facts
 from kvstore.server.identity.values import Identity, Introduction, Relation
-from kvstore.server.members.claim import Claim
 from kvstore.server.members.cluster import Cluster
+from kvstore.server.members.incarnation import DirectoryIncarnation
 from raft import Entry, Raft, Role
 
 
@@ -25,38 +25,42 @@ class View(NamedTuple):
         own = self.own
         return Facts(
             relation,
-            has_history=own.history is not None,
+            is_admitted=own.cluster_incarnation is not None,
             is_empty=self.is_empty,
             serves=self._serves(relation),
             is_sole_voter=self.is_sole_voter,
-            peer_has_history=theirs.identity.history is not None,
+            peer_is_admitted=theirs.identity.cluster_incarnation is not None,
             peer_has_quorum=bool(theirs.has_quorum),
-            id_superseded=own.is_superseded_by(self.claim_against(theirs)),
-            id_started=theirs.started and theirs.recorded != own.claim,
+            id_superseded=own.is_superseded_by(self.reported_incarnation(theirs)),
+            id_started=theirs.started and theirs.recorded != own.dir_incarnation,
             id_removed=theirs.removed,
         )
 
     def _serves(self, relation: Relation) -> bool:
-        history, has_served = self.own.history, self.recorded(self.raft.id) is not None
-        if history is None:
+        cluster_incarnation, has_served = (
+            self.own.cluster_incarnation,
+            self.recorded(self.raft.id) is not None,
+        )
+        if cluster_incarnation is None:
             return False
-        if not relation.allows_one_history:
+        if not relation.may_share_cluster:
             # A leftover member keeps dialing, and would hit the next election or restart.
             return has_served
-        is_upgrading = history.inherited and not has_served  # claims begin when that is over
+        # Claims begin when that is over.
+        is_upgrading = cluster_incarnation.inherited and not has_served
         return bool(self.raft.leader) and (self.is_recorded or is_upgrading)
 
     @property
     def is_empty(self) -> bool:
-        history = self.own.history
-        if history is None:
+        cluster_incarnation = self.own.cluster_incarnation
+        if cluster_incarnation is None:
             return not self.own.seed
-        return not (history.seed or history.inherited or self.has_data)
+        return not (cluster_incarnation.seed or cluster_incarnation.inherited or self.has_data)
 
     @property
     def is_recorded(self) -> bool:
         """Whether the member list has the claim of this start."""
-        return self.recorded(self.raft.id) == self.own.claim
+        return self.recorded(self.raft.id) == self.own.dir_incarnation
 
     @property
     def is_sole_voter(self) -> bool:
@@ -67,18 +71,18 @@ class View(NamedTuple):
         """Whether this member collects votes or acknowledgements."""
         return self.raft.role in (Role.CANDIDATE, Role.LEADER)
 
-    def claim_against(self, theirs: Introduction) -> Claim | None:
+    def reported_incarnation(self, theirs: Introduction) -> DirectoryIncarnation | None:
         """Return the claim to this member's id with which this directory must compare its own.
 
         An empty directory also minds a claim that may be uncommitted, because a candidate that has
         it in its log would refuse this directory, and may need its vote.
         """
-        is_unused = self.own.history is None and self.is_empty
+        is_unused = self.own.cluster_incarnation is None and self.is_empty
         return (theirs.logged if is_unused else None) or theirs.recorded
 
-    def recorded(self, member_id: int) -> Claim | None:
+    def recorded(self, member_id: int) -> DirectoryIncarnation | None:
         info = self.cluster.members.get(member_id)
-        return info.claim if info else None
+        return info.dir_incarnation if info else None
 
     def is_listed_at(self, member_id: int, urls: tuple[str, ...]) -> bool:
         info = self.cluster.members.get(member_id)
@@ -86,7 +90,7 @@ class View(NamedTuple):
 
     def has_moved(self, member_id: int, identity: Identity) -> bool:
         """Return whether a directory has new peer URLs, and the member list does not know of it."""
-        recorded = self.recorded(member_id) == identity.claim
+        recorded = self.recorded(member_id) == identity.dir_incarnation
         return identity.moved and not recorded and not self.is_listed_at(member_id, identity.urls)
 
     def unapplied(self) -> list[Entry]:

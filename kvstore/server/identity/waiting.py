@@ -7,16 +7,16 @@ from typing import Final
 
 from kvstore.server.identity import advice
 from kvstore.server.identity.decisions import Decision
-from kvstore.server.identity.values import SEEN_S, Introduction
+from kvstore.server.identity.values import INTRODUCTION_TTL_S, Introduction
 from kvstore.server.identity.view import View
 from kvstore.server.problems import REPEAT_S
 from raft import untagged
 
-PATIENCE_S: Final = 5.0
+ADVICE_DELAY_S: Final = 5.0
 """Time without a leader after which a member says what it waits for."""
-ELECTIONS: Final = 4
+ADVICE_DELAY_ELECTIONS: Final = 4
 """The same in election timeouts, if that is longer: enough for a split vote and a second try."""
-MEET_S: Final = SEEN_S * 2 / 3
+REINTRODUCE_S: Final = INTRODUCTION_TTL_S * 2 / 3
 """Time between new introductions while there is no leader. Each comes before the last expires."""
 
 
@@ -28,7 +28,7 @@ class Reason(StrEnum):
     PROVISIONAL = "provisional"
     """It takes part, but with half a vote."""
     MOVED = "moved"
-    BRANCH = "branch"
+    FORKED = "branch"
     """The members that have a quorum are on another branch."""
 
 
@@ -37,7 +37,7 @@ _REASONS: Final = {
     Decision.WAIT_PEER_HAS_MOVED: Reason.MOVED,
 }
 _OTHER_DATA: Final = {
-    Decision.REFUSE_OTHER_HISTORY,
+    Decision.REFUSE_OTHER_CLUSTER_INCARNATION,
     Decision.REFUSE_OTHER_SEED,
     Decision.REFUSE_RESTORED_AGAIN,
 }
@@ -57,28 +57,33 @@ class Waiting:
         self.others_serve = False
         self.advice, self._log_at = "", 0.0
         self._directories = directories
-        self._patience_s = max(PATIENCE_S, ELECTIONS * election_s)
-        self._heard: dict[int, tuple[Introduction, Decision, float]] = {}
-        self._led_at = self._met_at = now
+        self._advice_delay_s = max(ADVICE_DELAY_S, ADVICE_DELAY_ELECTIONS * election_s)
+        self._recent_decisions: dict[int, tuple[Introduction, Decision, float]] = {}
+        self._had_leader_at = self._introduced_at = now
         self._provisional: frozenset[int] = frozenset()
 
-    def hear(self, view: View, peer: int, theirs: Introduction, decision: Decision) -> None:
+    def note_decision(
+        self, view: View, peer: int, theirs: Introduction, decision: Decision
+    ) -> None:
         if peer in view.cluster.members:
-            self._heard[peer] = theirs, decision, view.now
+            self._recent_decisions[peer] = theirs, decision, view.now
         elif theirs.has_quorum:  # strangers share one place, because any number of them may come
-            self._heard[0] = theirs, decision, view.now
+            self._recent_decisions[0] = theirs, decision, view.now
 
     def members(self, own_id: int) -> dict[int, Reason]:
         """Return the members that are known to wait, this one included."""
-        found = {peer: _REASONS.get(decision) for peer, (_, decision, _) in self._heard.items()}
+        found = {
+            peer: _REASONS.get(decision)
+            for peer, (_, decision, _) in self._recent_decisions.items()
+        }
         found |= {own_id: self.reason}
-        halved = dict.fromkeys(self._provisional if self.advice else (), Reason.PROVISIONAL)
-        return halved | {i: reason for i, reason in found.items() if i and reason}
+        provisional = dict.fromkeys(self._provisional if self.advice else (), Reason.PROVISIONAL)
+        return provisional | {i: reason for i, reason in found.items() if i and reason}
 
-    def take_due_meeting(self, now: float) -> bool:
+    def take_due_reintroduction(self, now: float) -> bool:
         """Return whether to meet the connected peers again, which may have found a quorum."""
-        if due := now > max(self._led_at, self._met_at) + MEET_S:
-            self._met_at = now
+        if due := now > max(self._had_leader_at, self._introduced_at) + REINTRODUCE_S:
+            self._introduced_at = now
         return due
 
     def tick(self, view: View, *, cluster_exists: bool) -> bool:
@@ -88,18 +93,22 @@ class Waiting:
             cluster_exists: this directory has no history, and has met data that it may need.
         """
         now, self._provisional = view.now, view.raft.tracker.provisional
-        self._heard = {i: heard for i, heard in self._heard.items() if now < heard[2] + SEEN_S}
+        self._recent_decisions = {
+            i: recent
+            for i, recent in self._recent_decisions.items()
+            if now < recent[2] + INTRODUCTION_TTL_S
+        }
         if view.raft.leader:
-            self._led_at, self.reason, self.others_serve, self.advice = now, None, False, ""
+            self._had_leader_at, self.reason, self.others_serve, self.advice = now, None, False, ""
             return False
-        others_serve = any(theirs.has_quorum for theirs, _, _ in self._heard.values())
+        others_serve = any(theirs.has_quorum for theirs, _, _ in self._recent_decisions.values())
         reason, text = self._diagnose(view, others_serve, cluster_exists)
-        if now < self._led_at + self._patience_s and reason is not Reason.BRANCH:
+        if now < self._had_leader_at + self._advice_delay_s and reason is not Reason.FORKED:
             return False
         if text != self.advice:
             # A change may be progress, such as a member's return. Give the election its time.
-            at_once = not self.advice or reason is Reason.BRANCH
-            self._log_at = now + (0 if at_once else self._patience_s / 2)
+            at_once = not self.advice or reason is Reason.FORKED
+            self._log_at = now + (0 if at_once else self._advice_delay_s / 2)
         self.reason, self.others_serve, self.advice = reason, others_serve, text
         if due := now >= self._log_at:
             self._log_at = now + REPEAT_S
@@ -108,19 +117,19 @@ class Waiting:
     def _diagnose(
         self, view: View, others_serve: bool, cluster_exists: bool
     ) -> tuple[Reason | None, str]:
-        own, raft, heard = view.own, view.raft, self._heard.values()
+        own, raft, recent = view.own, view.raft, self._recent_decisions.values()
         if raft.id in view.cluster.removed:
             return None, advice.retiring(raft.id)
-        apart = [each for each, decision, _ in heard if decision is Decision.REFUSE_OTHER_BRANCH]
-        if serving := [each.identity for each in apart if each.has_quorum]:
+        forked = [each for each, decision, _ in recent if decision is Decision.REFUSE_FORKED]
+        if serving := [each.identity for each in forked if each.has_quorum]:
             urls = sorted(url for each in serving for url in each.urls)
-            return Reason.BRANCH, advice.left_behind(self._directories, urls)
-        other_data = [each for each, decision, _ in heard if decision in _OTHER_DATA]
-        own_data_served = any(each.has_quorum for each, _, _ in heard if each not in other_data)
+            return Reason.FORKED, advice.left_behind(self._directories, urls)
+        other_data = [each for each, decision, _ in recent if decision in _OTHER_DATA]
+        own_data_served = any(each.has_quorum for each, _, _ in recent if each not in other_data)
         # A member with data that sees no quorum at all needs the advice on regaining one.
-        if other_data and not own_data_served and (others_serve or own.history is None):
-            return None if own.history else Reason.NEW, advice.OTHER_DATA
-        if own.history is None:
+        if other_data and not own_data_served and (others_serve or own.cluster_incarnation is None):
+            return None if own.cluster_incarnation else Reason.NEW, advice.OTHER_DATA
+        if own.cluster_incarnation is None:
             return Reason.NEW, advice.not_admitted(own, cluster_exists, others_serve)
         if view.has_moved(raft.id, own):
             return Reason.MOVED, advice.moved(view, others_serve)
@@ -131,7 +140,9 @@ class Waiting:
             return None, advice.others_have_moved(moved)
         new = {i for i, reason in waits if reason is Reason.NEW} - {raft.id}
         new = (new | self._provisional) & set(raft.conf_state.voters)
-        term, diverged = untagged(raft.log.last_term), bool(apart or other_data)
-        missing = [i for i in view.cluster.voters() if i.id not in (raft.id, *self._heard)]
+        term, diverged = untagged(raft.log.last_term), bool(forked or other_data)
+        missing = [
+            i for i in view.cluster.voters() if i.id not in (raft.id, *self._recent_decisions)
+        ]
         text = advice.no_quorum(term, raft.last_index, diverged=diverged, new=new, missing=missing)
         return None, text

@@ -12,7 +12,7 @@ from kvstore.server.front.router import GrpcRouter
 from kvstore.server.node.member import Member
 from kvstore.server.watch.hub import WatchHub
 
-QUIET_S: Final = 0.3
+IDLE_S: Final = 0.3
 """Time without a call of the KV service after which a member without watches is quiet, seconds."""
 
 
@@ -24,12 +24,12 @@ class ClientActivity:
         self._hub = hub
         self._member = member
         self._calls = 0
-        self._quiet_at = -math.inf
+        self._idle_at = -math.inf
 
     def has_clients(self) -> bool:
         calls = 0
         for method in self._methods:
             calls += method.started
         if calls != self._calls:
-            self._calls, self._quiet_at = calls, self._member.now + QUIET_S
-        return self._member.now < self._quiet_at or bool(self._hub.streams)
+            self._calls, self._idle_at = calls, self._member.now + IDLE_S
+        return self._member.now < self._idle_at or bool(self._hub.streams)

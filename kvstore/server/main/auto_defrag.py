@@ -33,8 +33,8 @@ ROUND_ELECTIONS: Final = 5
 """Time between two rounds, in election timeouts."""
 RETRY_ROUNDS: Final = 60
 """A member whose defragmentation has failed, as on a full disk, sits out so many."""
-WORTH_BYTES: Final = 64 * 1024 * 1024
-WORTH_OF_QUOTA: Final = 0.1
+MIN_FREED_BYTES: Final = 64 * 1024 * 1024
+MIN_FREED_SHARE: Final = 0.1
 """The lesser of these two must be freed. Well below the quota, it must also be half of the file."""
 WELL_BELOW: Final = 0.75
 """Share of the quota."""
@@ -60,7 +60,7 @@ class Space(NamedTuple):
 def is_worthwhile(size: int, in_use: int, quota: int) -> bool:
     """Return whether a defragmentation would free enough. All are bytes."""
     free = size - in_use
-    enough = free >= min(WORTH_BYTES, WORTH_OF_QUOTA * quota)
+    enough = free >= min(MIN_FREED_BYTES, MIN_FREED_SHARE * quota)
     return enough and (2 * free >= size or size > WELL_BELOW * quota)
 
 
@@ -73,13 +73,13 @@ class AutoDefrag:
         self._core, self._backend, self._defragmenter, self._on = core, backend, defragmenter, on
         self._interval_s = ROUND_ELECTIONS * core.election_s
         self._rounds = 0
-        self._answered = b""
+        self._newest_round = b""
         self._freed_at = self._failed_at = -math.inf
-        self._obeying: asyncio.Task[bytes] | None = None
-        self._said = ""
+        self._defrag_task: asyncio.Task[bytes] | None = None
+        self._logged_reason = ""
         self._handlers: dict[PeerMethod, Handler] = {
-            PeerMethod.SPACE: self._space,
-            PeerMethod.DEFRAGMENT: self._obey,
+            PeerMethod.SPACE: self._serve_space,
+            PeerMethod.DEFRAGMENT: self._serve_defragment,
         }
         for method, handler in self._handlers.items():
             calls.register(method, handler)
@@ -96,18 +96,20 @@ class AutoDefrag:
             self._freed_at = self._core.loop.time()
             freed_space.note(self._backend)
 
-    async def _space(self, round_: bytes) -> bytes:
-        if round_ < self._answered:
+    async def _serve_space(self, round_: bytes) -> bytes:
+        if round_ < self._newest_round:
             raise EtcdError(LEADER_CHANGED)
-        self._answered, quota = round_, self._core.member.quota
+        self._newest_round, quota = round_, self._core.member.quota
         if not self._alarms() and self._core.loop.time() > self._freed_at + self._interval_s:
             freed_space.forget(self._backend)
         well_below = quota.size + self._backend.uncommitted_bytes <= WELL_BELOW * quota.limit
         freed = freed_space.is_noted(self._backend)
-        running = self._defragmenter.running or not (self._obeying is None or self._obeying.done())
-        return _SPACE.pack(*Space(self._wants(), running, well_below, freed))
+        running = self._defragmenter.running or not (
+            self._defrag_task is None or self._defrag_task.done()
+        )
+        return _SPACE.pack(*Space(self._wants_defrag(), running, well_below, freed))
 
-    def _wants(self) -> bool:
+    def _wants_defrag(self) -> bool:
         core, backend = self._core, self._backend
         return (
             self._on
@@ -116,12 +118,12 @@ class AutoDefrag:
             and is_worthwhile(backend.size(), backend.size_in_use(), core.member.quota.limit)
         )
 
-    async def _obey(self, round_: bytes) -> bytes:
-        if round_ != self._answered:
+    async def _serve_defragment(self, round_: bytes) -> bytes:
+        if round_ != self._newest_round:
             raise EtcdError(LEADER_CHANGED)
         # The leader may stop waiting, but the outcome must be noted.
-        self._obeying = asyncio.ensure_future(self._defragment())
-        return await asyncio.shield(self._obeying)
+        self._defrag_task = asyncio.ensure_future(self._defragment())
+        return await asyncio.shield(self._defrag_task)
 
     async def _defragment(self) -> bytes:
         """Return b"" unless it has freed space."""
@@ -149,11 +151,11 @@ class AutoDefrag:
         raft, self._rounds = self._core.member.raft, self._rounds + 1
         round_ = _ROUND.pack(raft.term, self._rounds)
         ids = sorted(self._core.cluster.members, key=lambda each: (each == raft.id, each))
-        answers = await asyncio.gather(*(self._ask(i, PeerMethod.SPACE, round_) for i in ids))
+        responses = await asyncio.gather(*(self._ask(i, PeerMethod.SPACE, round_) for i in ids))
         spaces = {
-            member_id: Space(*_SPACE.unpack_from(answer))
-            for member_id, answer in zip(ids, answers, strict=True)
-            if answer
+            member_id: Space(*_SPACE.unpack_from(response))
+            for member_id, response in zip(ids, responses, strict=True)
+            if response
         }
         if 2 * len(spaces) <= len(ids) or any(space.running for space in spaces.values()):
             return False
@@ -175,10 +177,10 @@ class AutoDefrag:
 
     async def _clear(self, ids: list[int], spaces: dict[int, Space]) -> None:
         alarms = self._alarms()
-        why = _why_it_stays(ids, spaces) if alarms else ""
-        if why and why != self._said:
+        why = _why_alarm_stays(ids, spaces) if alarms else ""
+        if why and why != self._logged_reason:
             log.warning("the NOSPACE alarm is not cleared automatically: %s", why)
-        self._said = why
+        self._logged_reason = why
         if why or not alarms:
             return
         log.info("clearing the NOSPACE alarm: all members are well below their quotas")
@@ -191,7 +193,7 @@ class AutoDefrag:
                 return
 
 
-def _why_it_stays(ids: list[int], spaces: dict[int, Space]) -> str:
+def _why_alarm_stays(ids: list[int], spaces: dict[int, Space]) -> str:
     for member_id in ids:
         if member_id not in spaces:
             return f"member {member_id:x} does not answer"

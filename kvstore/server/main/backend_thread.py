@@ -6,8 +6,8 @@ and the moment when a received snapshot is handed to Raft, because its installat
 file. The trade-off: while a defragmentation copies, applied writes pile up in the pending buffer
 (the quota counts them there) and the log is not compacted.
 
-Writes also wait while a nearly full disk has borrowers (`loans`), so that a backup or a snapshot
-does not make the file grow. Once too many wait, the borrowers are aborted.
+Writes also wait while a nearly full disk has borrowers (`reclaimable`), so that a backup or a
+snapshot does not make the file grow. Once too many wait, the borrowers are aborted.
 """
 
 from __future__ import annotations
@@ -22,11 +22,11 @@ from threading import Event, Lock
 from typing import TypeVar
 
 from kvstore.server.main.freeing import close_after_readers
-from kvstore.server.main.loans import RECALLED, Failure, Loans
+from kvstore.server.main.reclaimable_space import RECLAIMED, Failure, ReclaimableSpace
 from kvstore.server.node.member import Member
 from kvstore.server.storage.backend.contract import Backend, OldFile
 from kvstore.server.storage.errors import CopyFailed
-from kvstore.server.storage.room import COMMITS_BYTES, SPARE_BYTES
+from kvstore.server.storage.free_space import COMMITS_BYTES, SPARE_BYTES
 
 T = TypeVar("T")
 
@@ -43,7 +43,7 @@ class BackendThread:
 
     Attributes:
         lock: held while the backend's file is written or replaced.
-        loans: work that uses disk space which the member may need.
+        reclaimable: work that uses disk space which the member may need.
     """
 
     def __init__(
@@ -58,7 +58,7 @@ class BackendThread:
         thread: has exactly one thread, used for nothing else.
         """
         self.lock = asyncio.Lock()
-        self.loans = Loans()
+        self.reclaimable = ReclaimableSpace()
         self._member = member
         self._backend = backend
         self._observe_commit = observe_commit
@@ -82,7 +82,7 @@ class BackendThread:
     def close_later(self, file: OldFile) -> asyncio.Task[None]:
         """Close the backend's old file after its last reader. Its space is a loan until then."""
         closing = asyncio.ensure_future(close_after_readers(file))
-        self.loans.until_done(closing)
+        self.reclaimable.until_done(closing)
         return closing
 
     # Commits.
@@ -104,12 +104,15 @@ class BackendThread:
     def _is_short_of_space(self) -> bool:
         """Return whether there are borrowers, and a commit would leave the disk nearly full."""
         backend = self._backend
-        return bool(self.loans) and backend.room() < SPARE_BYTES + GROWTH * backend.pending_bytes
+        return (
+            bool(self.reclaimable)
+            and backend.free_space() < SPARE_BYTES + GROWTH * backend.pending_bytes
+        )
 
     def _writes_can_wait(self) -> bool:
         """Return whether the pending writes are few, and need at most half of the space left."""
         backend = self._backend
-        left = backend.room() + backend.size() - backend.size_in_use()
+        left = backend.free_space() + backend.size() - backend.size_in_use()
         return backend.pending_bytes <= min(COMMITS_BYTES, left // (2 * GROWTH))
 
     def commit_due(self) -> None:
@@ -129,9 +132,10 @@ class BackendThread:
 
     @asynccontextmanager
     async def reading_commit(self, failure: Failure) -> AsyncIterator[None]:
-        """Commit, then let the caller keep that commit or a later one (`Loans.until_recalled`)."""
+        """Commit, then let the caller keep that commit or a later one
+        (`ReclaimableSpace.until_reclaimed`)."""
         await self.commit()
-        async with self.loans.until_recalled(failure):
+        async with self.reclaimable.until_reclaimed(failure):
             yield
 
     async def _commit_alone(self) -> None:
@@ -140,7 +144,7 @@ class BackendThread:
 
     async def _commit_locked(self) -> None:
         if self._is_short_of_space() and not self._writes_can_wait():
-            await self.loans.recall()
+            await self.reclaimable.reclaim()
         begun: asyncio.Future[asyncio.Future[None] | None] = self._loop.create_future()
         self._member.machine.between_entries(partial(self._begin_commit, begun))
         commit = await begun
@@ -181,13 +185,13 @@ class BackendThread:
                 if stop():
                     raise CopyFailed("the backend", "the server is stopping")
                 await asyncio.sleep(INSTALL_POLL_S)
-            recalled = Event()
-            with self.loans.borrow(recalled.set):
+            reclaimed = Event()
+            with self.reclaimable.occupy(reclaimed.set):
                 try:
-                    await self.run(lambda: self._backend.pack(lambda: stop() or recalled.is_set()))
+                    await self.run(lambda: self._backend.pack(lambda: stop() or reclaimed.is_set()))
                 except CopyFailed as error:
-                    if recalled.is_set():
-                        raise CopyFailed(error.path, RECALLED) from error
+                    if reclaimed.is_set():
+                        raise CopyFailed(error.path, RECLAIMED) from error
                     raise
                 old = self._backend.switch()
                 self._member.quota.measure()

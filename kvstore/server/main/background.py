@@ -40,7 +40,7 @@ class Tasks:
 
     def spawn(self, work: Awaitable[None]) -> None:
         """Run `work` until it ends or `cancel` is called."""
-        task = asyncio.ensure_future(self._guarded(_Work(work)))
+        task = asyncio.ensure_future(self._run_or_exit(_Work(work)))
         self._running.add(task)
         task.add_done_callback(self._running.discard)
 
@@ -50,7 +50,7 @@ class Tasks:
             task.cancel()
         await asyncio.gather(*self._running, return_exceptions=True)
 
-    async def _guarded(self, work: _Work) -> None:
+    async def _run_or_exit(self, work: _Work) -> None:
         try:
             await work.awaitable
         except asyncio.CancelledError:
@@ -89,7 +89,7 @@ class Ticker:
             await asyncio.sleep(max(0.0, due - loop.time()))
             now = loop.time()
             if now - due > interval:
-                self._late(now - due)
+                self._report_late_tick(now - due)
             if now - due > core.election_s:
                 # Renewals sent during the stall are still unread.
                 core.lessor.extend(now - due, latest=now + core.election_s)
@@ -105,7 +105,7 @@ class Ticker:
             self._membership.tick(now)
             self._quota_warning.check()
 
-    def _late(self, late_s: float) -> None:
+    def _report_late_tick(self, late_s: float) -> None:
         """Report late heartbeats."""
         core = self._core
         if not core.member.is_leader:

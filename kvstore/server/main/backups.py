@@ -7,7 +7,7 @@ If the disk has room, the image is an unnamed file in the data directory: the cl
 time, and nothing is left behind however this process ends. Otherwise the client receives the image
 while it is being made. The trade-off there: the store keeps an old commit until the client has
 everything, so the database grows with everything written meanwhile. Either kind is aborted if the
-member needs the space (`loans`).
+member needs the space (`reclaimable`).
 """
 
 from __future__ import annotations
@@ -25,17 +25,17 @@ from typing import BinaryIO
 
 from kvstore.server.main import freeing
 from kvstore.server.main.conversion import Conversion, failed
-from kvstore.server.main.loans import Failure
+from kvstore.server.main.reclaimable_space import Failure
 from kvstore.server.rpc.snapshot import PIECE_BYTES, Backup
 from kvstore.server.storage.backend.contract import Backend
-from kvstore.server.storage.room import SPARE_BYTES
+from kvstore.server.storage.free_space import SPARE_BYTES
 from kvstore.system.files import reopenable
 
 log = logging.getLogger("snapshot")
 
 
 @dataclass(slots=True)
-class FileImage:
+class FileBackup:
     """A complete image. See `rpc.snapshot.Backup`."""
 
     file: BinaryIO
@@ -55,7 +55,7 @@ class FileImage:
 
 
 @dataclass(slots=True)
-class PipedImage:
+class PipedBackup:
     """An image that is still being made. See `rpc.snapshot.Backup`."""
 
     conversion: Conversion
@@ -70,11 +70,11 @@ class PipedImage:
         try:
             return await self.pipe.readexactly(count)
         except asyncio.IncompleteReadError:
-            await self.conversion.told("sha256")  # raises the reason
+            await self.conversion.read_field("sha256")  # raises the reason
             raise
 
     async def digest(self) -> bytes:
-        return bytes.fromhex(await self.conversion.told("sha256"))
+        return bytes.fromhex(await self.conversion.read_field("sha256"))
 
 
 class Backups:
@@ -99,7 +99,7 @@ class Backups:
         self._reading_commit = reading_commit
         self._commits = commits
         self._observe = observe
-        self._one = asyncio.Lock()
+        self._one_at_a_time = asyncio.Lock()
 
     @asynccontextmanager
     async def open(self) -> AsyncIterator[Backup]:
@@ -111,22 +111,22 @@ class Backups:
         file: BinaryIO | None = None
         async with AsyncExitStack() as held:
             try:
-                async with self._one:
+                async with self._one_at_a_time:
                     started = time.perf_counter()
                     await held.enter_async_context(self._reading_commit(failed))
                     need = self._backend.size_in_use() * 5 // 4 + SPARE_BYTES
-                    if self._backend.room() < need:
-                        image: Backup = await self._pipe(held)
+                    if self._backend.free_space() < need:
+                        backup: Backup = await self._pipe(held)
                     else:
                         file = self._unnamed_file()
-                        image = await self._fill(file)
+                        backup = await self._fill(file)
                     took = time.perf_counter() - started
                 self._observe(took)
                 log.info(
                     "sending database snapshot to client",
-                    extra={"total-bytes": image.size, "took": f"{took:.3f}s"},
+                    extra={"total-bytes": backup.size, "took": f"{took:.3f}s"},
                 )
-                yield image
+                yield backup
             finally:
                 # Not in `held`: a callback that is cancelled there leaves a reference cycle.
                 if file is not None:
@@ -138,15 +138,15 @@ class Backups:
         except OSError as error:
             raise failed(f"cannot create a file in {self._directory}: {error}") from error
 
-    async def _fill(self, file: BinaryIO) -> FileImage:
+    async def _fill(self, file: BinaryIO) -> FileBackup:
         async with AsyncExitStack() as until_made:
             conversion = await self._convert(file.fileno(), until_made)
-            size = await conversion.told("size")
-            digest = bytes.fromhex(await conversion.told("sha256"))
+            size = await conversion.read_field("size")
+            digest = bytes.fromhex(await conversion.read_field("sha256"))
         file.seek(0)
-        return FileImage(file, size, digest)
+        return FileBackup(file, size, digest)
 
-    async def _pipe(self, held: AsyncExitStack) -> PipedImage:
+    async def _pipe(self, held: AsyncExitStack) -> PipedBackup:
         out, into = os.pipe()
         reader = asyncio.StreamReader(limit=PIECE_BYTES)
         protocol = asyncio.StreamReaderProtocol(reader)
@@ -157,7 +157,7 @@ class Backups:
             conversion = await self._convert(into, held)
         finally:
             os.close(into)
-        return PipedImage(conversion, reader, await conversion.told("size"))
+        return PipedBackup(conversion, reader, await conversion.read_field("size"))
 
     async def _convert(self, target: int, held: AsyncExitStack) -> Conversion:
         """Start writing an image. The store keeps the image's state until `held` closes."""

@@ -59,7 +59,7 @@ class Conversion:
         if line != OPENED:
             raise await self._failure(line)
 
-    async def told(self, field: str) -> Any:
+    async def read_field(self, field: str) -> Any:
         """Wait for one of the fields that `kvstore.server.snapshot.convert` reports."""
         line = await self._line()
         try:

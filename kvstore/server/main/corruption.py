@@ -15,8 +15,8 @@ from kvstore.api.errors import LEADER_CHANGED, EtcdError
 from kvstore.pb import rpc_pb2
 from kvstore.server.mvcc.hash import HashKV
 from kvstore.server.node.corruption import (
-    Answer,
-    Answers,
+    HashResponse,
+    HashResponses,
     compare,
     differing,
     suspects_of_periodic_check,
@@ -50,20 +50,20 @@ class CorruptionChecker:
         self._hash_kv = hash_kv
         self._checked_revision = 0
         """The newest compaction at which all members' hashes matched."""
-        self._alarming: dict[int, asyncio.Task[None]] = {}
+        self._alarm_tasks: dict[int, asyncio.Task[None]] = {}
         """Member id -> proposal of its alarm, in flight."""
-        calls.register(PeerMethod.HASH_KV, self._answer)
+        calls.register(PeerMethod.HASH_KV, self._serve_hash)
 
     # Asking and answering.
 
-    async def _answer(self, payload: bytes) -> bytes:
+    async def _serve_hash(self, payload: bytes) -> bytes:
         """Hash for another member; wait up to `CATCH_UP_S` until the revision is applied."""
         store, loop = self._core.store, self._core.loop
         revision = rpc_pb2.HashKVRequest.FromString(payload).revision
-        give_up = loop.time() + CATCH_UP_S
-        while revision > store.revision and loop.time() < give_up:
+        deadline = loop.time() + CATCH_UP_S
+        while revision > store.revision and loop.time() < deadline:
             await asyncio.sleep(POLL_S)
-        found = await self._own(revision)
+        found = await self._local_hash(revision)
         response = rpc_pb2.HashKVResponse(
             header=rpc_pb2.ResponseHeader(revision=store.revision),
             hash=found.hash,
@@ -72,21 +72,21 @@ class CorruptionChecker:
         )
         return response.SerializeToString()
 
-    async def _own(self, revision: int) -> HashKV:
+    async def _local_hash(self, revision: int) -> HashKV:
         try:
             return await self._hash_kv(revision)
         except CorruptBackend as error:
             self.damaged(error)
             raise
 
-    async def _ask_all(self, revision: int) -> Answers:
+    async def _ask_all(self, revision: int) -> HashResponses:
         """Ask every other member at the same time."""
         own_id = self._core.member.raft.id
         others = [peer for peer in sorted(self._core.cluster.members) if peer != own_id]
-        answers = await asyncio.gather(*(self._ask(peer, revision) for peer in others))
-        return dict(zip(others, answers, strict=True))
+        responses = await asyncio.gather(*(self._ask(peer, revision) for peer in others))
+        return dict(zip(others, responses, strict=True))
 
-    async def _ask(self, member_id: int, revision: int) -> Answer | None:
+    async def _ask(self, member_id: int, revision: int) -> HashResponse | None:
         payload = rpc_pb2.HashKVRequest(revision=revision).SerializeToString()
         timeout = self._core.request_timeout_s
         try:
@@ -101,7 +101,7 @@ class CorruptionChecker:
             return None
         response = rpc_pb2.HashKVResponse.FromString(raw)
         found = HashKV(response.hash, response.compact_revision, response.hash_revision)
-        return Answer(found, response.header.revision)
+        return HashResponse(found, response.header.revision)
 
     # The initial check.
 
@@ -116,15 +116,15 @@ class CorruptionChecker:
         """
         while True:
             try:
-                own = await self._own(0)
+                own = await self._local_hash(0)
                 break
             except EtcdError as error:
                 if error.status != LEADER_CHANGED:
                     raise  # otherwise a snapshot was installed meanwhile: hash the new data
         loop, own_id = self._core.loop, self._core.member.raft.id
-        give_up = loop.time() + CONNECT_S
+        deadline = loop.time() + CONNECT_S
         others = [peer for peer in self._core.cluster.members if peer != own_id]
-        while not all(map(connected, others)) and loop.time() < give_up:
+        while not all(map(connected, others)) and loop.time() < deadline:
             await asyncio.sleep(POLL_S)
         found = differing(own, await self._ask_all(own.hash_revision))
         if found:
@@ -148,13 +148,13 @@ class CorruptionChecker:
                     log.warning("failed to check hash KV: %s", error)
 
     async def _check_data(self) -> None:
-        before = await self._own(0)
-        answers = await self._ask_all(before.hash_revision)
+        before = await self._local_hash(0)
+        responses = await self._ask_all(before.hash_revision)
         await self._core.read_index()
-        after = Answer(await self._own(0), self._core.store.revision)
+        after = HashResponse(await self._local_hash(0), self._core.store.revision)
         own_id = self._core.member.raft.id
-        self._blame(suspects_of_periodic_check(own_id, before, after, answers), before)
-        checked = sum(answer is not None for answer in answers.values())
+        self._blame(suspects_of_periodic_check(own_id, before, after, responses), before)
+        checked = sum(response is not None for response in responses.values())
         log.info("finished peer corruption check", extra={"number-of-peers-checked": checked})
 
     async def check_compactions(self, interval_s: float) -> None:
@@ -210,10 +210,10 @@ class CorruptionChecker:
         """Propose the CORRUPT alarm unless it is raised. If that fails, the next check retries."""
         if self._core.member.applier.alarms.has(member_id, rpc_pb2.CORRUPT):
             return
-        if member_id not in self._alarming:
+        if member_id not in self._alarm_tasks:
             task = asyncio.ensure_future(self._propose_alarm(member_id))
-            self._alarming[member_id] = task
-            task.add_done_callback(lambda _: self._alarming.pop(member_id))
+            self._alarm_tasks[member_id] = task
+            task.add_done_callback(lambda _: self._alarm_tasks.pop(member_id))
 
     async def _propose_alarm(self, member_id: int) -> None:
         request = rpc_pb2.AlarmRequest(

@@ -64,7 +64,7 @@ def build_sites(
     config: Config, core: Core, router: GrpcRouter, health: HealthChecks, metrics: ServerMetrics
 ) -> Sites:
     """Build the sites around the router of the gRPC services."""
-    watched = {
+    monitoring = {
         **metrics_routes(metrics.scrape),
         **health_routes(health.health),
         **health.probe_routes(),
@@ -81,8 +81,8 @@ def build_sites(
         dashboard = os.environ.get(DASHBOARD_VARIABLE, "")
         return welcome_page(raft.id, raft.leader, list(members.values()), lost, alarms, dashboard)
 
-    http = HttpRouter({**watched, **status, **welcome_routes(page)})
-    guarded = AccessControl(http, origins=config.cors, hosts=config.host_whitelist)
+    http = HttpRouter({**monitoring, **status, **welcome_routes(page)})
+    restricted = AccessControl(http, origins=config.cors, hosts=config.host_whitelist)
     if config.enable_grpc_gateway:
         gateway = Gateway(router)
         http.mount(PREFIX, gateway)
@@ -96,9 +96,11 @@ def build_sites(
         body_bytes=JSON_PER_BYTE * router.max_recv_bytes,
     )
     http_limits = Limits(names_users=limits.names_users, body_bytes=limits.body_bytes)
-    shared = _not_grpc if config.listen_client_http_urls else guarded
+    shared = _not_grpc if config.listen_client_http_urls else restricted
     return Sites(
-        Site(shared, router, limits), Site(guarded, limits=http_limits), Site(HttpRouter(watched))
+        Site(shared, router, limits),
+        Site(restricted, limits=http_limits),
+        Site(HttpRouter(monitoring)),
     )
 
 

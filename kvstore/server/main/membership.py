@@ -25,10 +25,10 @@ from kvstore.server.members.cluster import MemberInfo
 from kvstore.server.node.request import Kind
 from kvstore.server.node.retirement import Retirement
 from kvstore.server.peer.handshake import (
-    CLAIMS_HEADER,
+    CLUSTER_INCARNATION_HEADER,
     CLUSTER_LEVEL_HEADER,
     CONNECTED_HEADER,
-    HISTORY_HEADER,
+    DIR_INCARNATIONS_HEADER,
     PEER_PROTOCOL_HEADER,
     SEED_HEADER,
     Standing,
@@ -71,7 +71,7 @@ class Membership:
         self._transport = transport
         self._router = router
         self._stopping = False
-        self._said = False
+        self._removal_logged = False
         self._known_level = 0
 
     def changed(self) -> None:
@@ -93,7 +93,7 @@ class Membership:
 
     def told_removed(self, by: int) -> None:
         """Note that another member refuses this one because it was removed."""
-        self.retirement.told(by, self._core.loop.time())
+        self.retirement.refused_by(by, self._core.loop.time())
 
     def level(self) -> int:
         """Return the level that all members support, as far as this member knows."""
@@ -105,9 +105,9 @@ class Membership:
             self._core.member.raft.start_tagging()
             self._core.member.wake()
 
-    def history(self) -> int:
+    def cluster_incarnation(self) -> int:
         """Return the id of this member's history, 0 while it has none."""
-        return self._identities.history if self._identities else 0
+        return self._identities.cluster_incarnation if self._identities else 0
 
     def decide_level(self) -> None:
         """As the leader, raise the cluster level if all members are there and support more."""
@@ -130,8 +130,8 @@ class Membership:
         retirement.note_leader(self._core.member.raft.leader, voters)
         if not retirement.noticed or self._stopping:
             return
-        if not self._said:
-            self._said = True
+        if not self._removal_logged:
+            self._removal_logged = True
             log.error("%s", self.removal, extra={"member_id": f"{self._own_id:x}"})
         if retirement.due(voters, now):
             self._stopping = True
@@ -157,14 +157,20 @@ class Membership:
             if self._core.member.raft.leader:
                 async with asyncio.timeout(FRESH_S):
                     await self._core.read_index()
-        claims = ((i, *info.claim) for i, info in self._cluster.members.items() if info.claim)
+        dir_incarnations = (
+            (i, *info.dir_incarnation)
+            for i, info in self._cluster.members.items()
+            if info.dir_incarnation
+        )
         headers = {
             "X-Etcd-Cluster-Id": f"{self._cluster.cluster_id:x}",
             PEER_PROTOCOL_HEADER: VERSION,
             CLUSTER_LEVEL_HEADER: str(self.level()),
-            HISTORY_HEADER: f"{self.history():x}",
+            CLUSTER_INCARNATION_HEADER: f"{self.cluster_incarnation():x}",
             SEED_HEADER: self._identities.seed if self._identities else "",
-            CLAIMS_HEADER: " ".join("{:x}:{:x}:{:x}".format(*claim) for claim in claims),
+            DIR_INCARNATIONS_HEADER: " ".join(
+                "{:x}:{:x}:{:x}".format(*dir_incarnation) for dir_incarnation in dir_incarnations
+            ),
             CONNECTED_HEADER: " ".join(f"{peer:x}" for peer in self._transport.stats.connected),
         }
         members = [_json_member(info) for _, info in sorted(self._cluster.members.items())]

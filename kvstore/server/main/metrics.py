@@ -62,25 +62,25 @@ class ServerMetrics:
         self._certificates = certificate_files(config)
         self._scrapes = {"200": 0, "500": 0, "503": 0}
         self._text = exposition(self, SPECS)
-        self._fresh: bytes | None = None
+        self._cached_scrape: bytes | None = None
 
     def scrape(self) -> bytes:
         """Return the text of one scrape. Those of one turn of the event loop share it."""
-        if self._fresh is not None:
+        if self._cached_scrape is not None:
             self._scrapes["200"] += 1
-            return self._fresh
+            return self._cached_scrape
         try:
             text = self._text()
         except Exception:
             self._scrapes["500"] += 1
             raise
         self._scrapes["200"] += 1
-        self._fresh = text
-        asyncio.get_running_loop().call_soon(self._forget)
+        self._cached_scrape = text
+        asyncio.get_running_loop().call_soon(self._clear_cache)
         return text
 
-    def _forget(self) -> None:
-        self._fresh = None
+    def _clear_cache(self) -> None:
+        self._cached_scrape = None
 
     def metrics(self) -> Mapping[str, Value]:
         """Return the values by etcd's names (`MetricsSource`)."""
@@ -151,8 +151,8 @@ class ServerMetrics:
         if version:
             values["etcd_cluster_version"] = {(version.rpartition(".")[0],): 1}
         if identities := self._identities:
-            if identities.history:
-                values["kvstore_server_history"] = {(f"{identities.history:016x}",): 1}
+            if identities.cluster_incarnation:
+                values["kvstore_server_history"] = {(f"{identities.cluster_incarnation:016x}",): 1}
             values["kvstore_server_others_serve"] = int(identities.waiting.others_serve)
             values["kvstore_server_member_waiting"] = {
                 (f"{member_id:x}", reason.value): 1

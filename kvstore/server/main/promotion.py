@@ -26,7 +26,7 @@ async def become_voter(
     Args:
         new_urls: its peer URLs, if they have changed since it added itself.
     """
-    own_id, said = core.member.raft.id, ""
+    own_id, logged_reason = core.member.raft.id, ""
     while own_id not in core.member.raft.conf_state.voters:
         if own_id in core.cluster.removed:
             return
@@ -38,11 +38,11 @@ async def become_voter(
                     new_urls = ()
                 await cluster.promote(own_id)
         except (EtcdError, TimeoutError) as error:
-            if (why := str(error) or "no answer") != said:
+            if (why := str(error) or "no answer") != logged_reason:
                 missing = why.removeprefix(f"{LEARNER_NOT_READY.message}: ")
                 level = logging.INFO if missing == why else logging.WARNING
                 log.log(level, "this learner is not promoted yet: %s", missing)
-                said = why
+                logged_reason = why
             await asyncio.sleep(core.election_s / 2)
     log.info("this member has joined the cluster, and votes")
     if len(core.member.raft.conf_state.voters) == 2:

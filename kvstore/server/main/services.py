@@ -75,7 +75,7 @@ def register_services(
     thread: BackendThread,
 ) -> Services:
     """Create all services of a member and register them."""
-    made = Services(
+    services = Services(
         KVService(core),
         LeaseService(core, calls),
         ClusterService(core, calls, reconfiguration),
@@ -88,32 +88,32 @@ def register_services(
         ),
         HealthService(),
     )
-    queues = WaitQueues(core, made.kv, made.lease)
+    queues = WaitQueues(core, services.kv, services.lease)
     _watch_users(router, core)
     router.has_leader = lambda: bool(core.member.raft.leader)
     router.upload_memory.backlog = core.member.proposals.backlog
-    register(router, "KV", made.kv, RangeStreamService(core))
+    register(router, "KV", services.kv, RangeStreamService(core))
     register(router, "Watch", WatchService(core))
-    register(router, "Lease", made.lease)
-    register(router, "Cluster", made.cluster)
+    register(router, "Lease", services.lease)
+    register(router, "Cluster", services.cluster)
     snapshots = SnapshotService(backups.open, core.admit)
-    register(router, "Maintenance", made.maintenance, DowngradeService(core), snapshots)
+    register(router, "Maintenance", services.maintenance, DowngradeService(core), snapshots)
     register(router, "Auth", AuthService(core, config.bcrypt_cost))
     register(router, "v3lockpb.Lock", LockService(core, queues))
     register(router, "v3electionpb.Election", ElectionService(core, queues))
-    register(router, "grpc.health.v1.Health", made.health)
+    register(router, "grpc.health.v1.Health", services.health)
     # This parser counts the operations on the wire, before it builds anything from them.
     router.methods[TXN_PATH].parse = partial(parse_txn, max_txn_ops=core.max_txn_ops)
-    router.methods[TXN_PATH].fast_path = made.kv.fast_txn
-    router.methods[RANGE_PATH].fast_path = made.kv.fast_get
-    router.methods[PUT_PATH].fast_path = made.kv.fast_put
+    router.methods[TXN_PATH].fast_path = services.kv.fast_txn
+    router.methods[RANGE_PATH].fast_path = services.kv.fast_get
+    router.methods[PUT_PATH].fast_path = services.kv.fast_put
     for path, allowed in ON_LEARNER.items():
         router.methods[path].on_learner = allowed
     SlowRequests(config, core.member.apply_times).watch(router)
     for path, method in router.methods.items():
         if path == RANGE_PATH or config.metrics == "extensive":
             method.timing = Timing()
-    return made
+    return services
 
 
 def _watch_users(router: GrpcRouter, core: Core) -> None:

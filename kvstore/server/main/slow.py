@@ -41,9 +41,9 @@ class SlowRequests:
     ) -> None:
         if seconds > self._times.warning_s and (prefix := _read_prefix(request)):
             self._times.slow_count += 1
-            if self._times.lines.due():
+            if self._times.log_limit.due():
                 self._times.warn(seconds, prefix, describe(request) if request else "", "")
-        if self._all or (seconds > self._warning_s and self._times.lines.due()):
+        if self._all or (seconds > self._warning_s and self._times.log_limit.due()):
             level = logging.DEBUG if self._all else logging.WARNING
             log.log(level, "request stats", extra=_stats(call, request, response, seconds))
 

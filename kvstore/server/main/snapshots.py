@@ -112,14 +112,14 @@ class MemberSnapshots:
         commit = backend.last_commit()
         message.snapshot = meta = load_applied(commit) or SnapshotMeta()
 
-        def useless() -> str:
+        def abort_reason() -> str:
             if raft.term != message.term:
                 return "this member is no longer the leader"
             if raft.log.snapshot_index > meta.index:
                 return "the log now begins after it"
             return ""
 
-        source = OutgoingSnapshot(commit, useless, self.chunk_bytes)
+        source = OutgoingSnapshot(commit, abort_reason, self.chunk_bytes)
         fields = {"to": f"{message.to:x}", "index": meta.index, "bytes": source.size}
         log.info("sending a snapshot", extra=fields)
         started = time.perf_counter()
@@ -142,8 +142,8 @@ class MemberSnapshots:
         meta, member = message.snapshot, self.core.member
         assert meta is not None
         path = received_snapshot(self._folder, meta.index)
-        borrowing = self.thread.loans.until_recalled(partial(CopyFailed, str(path)))
-        async with self._receiving, borrowing:
+        abortable = self.thread.reclaimable.until_reclaimed(partial(CopyFailed, str(path)))
+        async with self._receiving, abortable:
             await self._installed()  # the last sender may have gone before that
             file = self._backend.new_file(str(path), chunks.size)
             try:

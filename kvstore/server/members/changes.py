@@ -19,8 +19,8 @@ import json
 from typing import Any
 
 from kvstore.server.formats import LEVELS
-from kvstore.server.members.claim import Claim, claim_of
 from kvstore.server.members.cluster import MemberInfo
+from kvstore.server.members.incarnation import DirectoryIncarnation, parse_dir_incarnation
 
 
 def encode_add(info: MemberInfo, max_learners: int) -> bytes:
@@ -70,14 +70,16 @@ def decode_publish(body: bytes) -> tuple[int, str, tuple[str, ...]]:
     return _id(record), _text(record["name"]), _urls(record["client_urls"])
 
 
-def encode_claim(member_id: int, claim: Claim, *, new: bool) -> bytes:
-    return json.dumps({"id": member_id, "claim": claim, "new": new}).encode()
+def encode_dir_incarnation(
+    member_id: int, dir_incarnation: DirectoryIncarnation, *, new: bool
+) -> bytes:
+    return json.dumps({"id": member_id, "claim": dir_incarnation, "new": new}).encode()
 
 
-def decode_claim(body: bytes) -> tuple[int, Claim, bool]:
+def decode_dir_incarnation(body: bytes) -> tuple[int, DirectoryIncarnation, bool]:
     """Return id, claim, and whether the directory has yet to be admitted."""
     record = json.loads(body)
-    return _id(record), claim_of(record["claim"]), bool(record["new"])
+    return _id(record), parse_dir_incarnation(record["claim"]), bool(record["new"])
 
 
 def encode_level(level: int) -> bytes:
@@ -102,14 +104,14 @@ def _id(record: Any) -> int:
     return member_id
 
 
-def _urls(found: Any) -> tuple[str, ...]:
-    if not isinstance(found, list):
+def _urls(value: Any) -> tuple[str, ...]:
+    if not isinstance(value, list):
         raise TypeError("URLs are not a list")
-    return tuple(_text(url) for url in found)
+    return tuple(_text(url) for url in value)
 
 
-def _text(found: Any) -> str:
-    if not isinstance(found, str):
-        raise TypeError(f"{found!r} is not a string")
-    found.encode()  # JSON allows lone surrogates, which cannot be encoded in a response
-    return found
+def _text(value: Any) -> str:
+    if not isinstance(value, str):
+        raise TypeError(f"{value!r} is not a string")
+    value.encode()  # JSON allows lone surrogates, which cannot be encoded in a response
+    return value

@@ -27,14 +27,14 @@ from kvstore.api.errors import (
 )
 from kvstore.pb import rpc_pb2
 from kvstore.server.formats import FIRST_LEVEL, LEVELS
-from kvstore.server.members.claim import Claim
 from kvstore.server.members.ids import compute_cluster_id, compute_member_id
+from kvstore.server.members.incarnation import DirectoryIncarnation
 from kvstore.server.members.terms import AppliedTerms
 from kvstore.server.storage.backend.contract import MEMBERS, META, Backend, Readable
 
 _CLUSTER_ID = b"cluster_id"
 _LEVEL = b"cluster_level"
-_FIRST_TOKEN = b"first_token"
+_FIRST_NONCE = b"first_token"
 
 
 @dataclass(frozen=True, slots=True)
@@ -46,7 +46,7 @@ class MemberInfo:
     peer_urls: tuple[str, ...]
     client_urls: tuple[str, ...] = ()
     is_learner: bool = False
-    claim: Claim | None = None
+    dir_incarnation: DirectoryIncarnation | None = None
     """The latest start of the data directory that has this id."""
 
     @property
@@ -74,7 +74,7 @@ def load_members(backend: Readable) -> list[MemberInfo]:
             tuple(record["peer_urls"]),
             tuple(record["client_urls"]),
             record["is_learner"],
-            Claim(*record["claim"]) if "claim" in record else None,
+            DirectoryIncarnation(*record["claim"]) if "claim" in record else None,
         )
         for member_id, record in _records(backend)
         if "removed" not in record
@@ -106,7 +106,7 @@ class Cluster:
         removed: ids of former members, and of refused additions.
         decided: whether a leader has decided on a level yet.
         level: the cluster level (`formats`). It never goes back.
-        first_token: that of the first recorded claim, or 0. It names an inherited history.
+        first_nonce: that of the first recorded claim, or 0. It names an inherited history.
         terms: those of the applied entries.
     """
 
@@ -117,7 +117,7 @@ class Cluster:
         self.removed: set[int] = set()
         self.decided = False
         self.level = FIRST_LEVEL
-        self.first_token = 0
+        self.first_nonce = 0
         self.terms = AppliedTerms(backend)
 
     @property
@@ -127,13 +127,13 @@ class Cluster:
 
     @classmethod
     def bootstrap(
-        cls, backend: Backend, initial: Mapping[str, tuple[str, ...]], token: str
+        cls, backend: Backend, initial: Mapping[str, tuple[str, ...]], nonce: str
     ) -> Cluster:
         """Write the first member list of a new cluster, from the flags: name -> peer URLs.
 
         If the backend came from another cluster's snapshot, its member list is dropped.
         """
-        infos = [MemberInfo(compute_member_id(urls, token), "", urls) for urls in initial.values()]
+        infos = [MemberInfo(compute_member_id(urls, nonce), "", urls) for urls in initial.values()]
         return cls.write(backend, compute_cluster_id(info.id for info in infos), infos)
 
     @classmethod
@@ -142,8 +142,8 @@ class Cluster:
         for key, _ in backend.scan(MEMBERS, b"", None):
             backend.delete(MEMBERS, key)
         backend.delete(META, _LEVEL)
-        if backend.get(META, _FIRST_TOKEN):
-            backend.delete(META, _FIRST_TOKEN)
+        if backend.get(META, _FIRST_NONCE):
+            backend.delete(META, _FIRST_NONCE)
         cluster = cls(backend, cluster_id)
         cluster.terms.delete()
         backend.put(META, _CLUSTER_ID, cluster_id.to_bytes(8, "big"))
@@ -168,7 +168,7 @@ class Cluster:
         self.decided, self.level = stored is not None, stored or FIRST_LEVEL
         self.members = {info.id: info for info in load_members(backend)}
         self.removed = load_removed(backend)
-        self.first_token = int(backend.get(META, _FIRST_TOKEN) or 0)
+        self.first_nonce = int(backend.get(META, _FIRST_NONCE) or 0)
         self.terms = AppliedTerms(backend)
         self.terms.load()
 
@@ -180,8 +180,8 @@ class Cluster:
             "client_urls": info.client_urls,
             "is_learner": info.is_learner,
         }
-        if info.claim is not None:
-            record["claim"] = info.claim
+        if info.dir_incarnation is not None:
+            record["claim"] = info.dir_incarnation
         self._put(info.id, record)
 
     def _put(self, member_id: int, record: dict[str, object]) -> None:
@@ -266,19 +266,25 @@ class Cluster:
         if info is not None:
             self._store(replace(info, name=name, client_urls=client_urls))
 
-    def record_claim(self, member_id: int, claim: Claim, new: bool) -> None:
+    def record_dir_incarnation(
+        self, member_id: int, dir_incarnation: DirectoryIncarnation, new: bool
+    ) -> None:
         """Apply a directory's claim to an id, unless another directory has the id.
 
         Args:
             new: the directory has yet to be admitted, so it cannot be the one that has published.
         """
         info = self.members.get(member_id)
-        if info is None or (new and info.started) or claim.is_superseded_by(info.claim):
+        if (
+            info is None
+            or (new and info.started)
+            or dir_incarnation.is_superseded_by(info.dir_incarnation)
+        ):
             return
-        self._store(replace(info, claim=claim))
-        if not self.first_token:
-            self.first_token = claim.token
-            self._backend.put(META, _FIRST_TOKEN, str(claim.token).encode())
+        self._store(replace(info, dir_incarnation=dir_incarnation))
+        if not self.first_nonce:
+            self.first_nonce = dir_incarnation.nonce
+            self._backend.put(META, _FIRST_NONCE, str(dir_incarnation.nonce).encode())
 
     def raise_level(self, level: int) -> None:
         """Apply the leader's decision on the level. A lower one than before has no effect."""

@@ -9,8 +9,8 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable
 from dataclasses import dataclass
 
-from kvstore.server.members.claim import Claim
 from kvstore.server.members.cluster import MemberInfo
+from kvstore.server.members.incarnation import DirectoryIncarnation
 
 
 @dataclass(frozen=True, slots=True)
@@ -41,16 +41,16 @@ def next_step(
     members: Iterable[MemberInfo],
     name: str,
     has_own_url: Callable[[MemberInfo], bool],
-    claim: Claim | None = None,
+    dir_incarnation: DirectoryIncarnation | None = None,
 ) -> Add | Start | Replace | Refuse:
     """Return what the member with this name has to do.
 
     Args:
-        claim: that of its directory, if an earlier attempt has left one.
+        dir_incarnation: that of its directory, if an earlier attempt has left one.
     """
     members = list(members)
     for each in members:
-        if claim is not None and each.claim == claim:
+        if dir_incarnation is not None and each.dir_incarnation == dir_incarnation:
             return Start(each.id)
     same = [each for each in members if each.name == name or has_own_url(each)]
     if not same:

@@ -34,12 +34,12 @@ class AppliedTerms:
 
     def __init__(self, backend: Backend) -> None:
         self._backend = backend
-        self._firsts: list[int] = []
+        self._first_indexes: list[int] = []
         self._terms: list[EntryTerm] = []
 
     def load(self) -> None:
         for key, value in self._backend.scan(META, _PREFIX, _END):
-            self._firsts.append(int.from_bytes(key[len(_PREFIX) :], "big"))
+            self._first_indexes.append(int.from_bytes(key[len(_PREFIX) :], "big"))
             self._terms.append(EntryTerm(int.from_bytes(value, "big")))
 
     def delete(self) -> None:
@@ -51,13 +51,13 @@ class AppliedTerms:
         """Apply a leader's first entry of a term."""
         # Before the first tag there may be members of 0.5.0, whose databases must stay the same.
         if self._terms or _is_tagged(term):
-            self._firsts.append(index)
+            self._first_indexes.append(index)
             self._terms.append(term)
             self._backend.put(META, _PREFIX + index.to_bytes(8, "big"), term.to_bytes(8, "big"))
 
     def at(self, index: int) -> EntryTerm:
         """Return the term of an applied entry."""
-        row = bisect_right(self._firsts, index)
+        row = bisect_right(self._first_indexes, index)
         return self._terms[row - 1] if row else SOME_UNTAGGED
 
 

@@ -17,7 +17,7 @@ from kvstore.pb import rpc_pb2
 from kvstore.server.apply.describe import describe
 from kvstore.server.histogram import FAST_S, Histogram
 from kvstore.server.node.as_user import decode_as
-from kvstore.server.node.log_lines import LogLines
+from kvstore.server.node.log_lines import LogRateLimit
 from kvstore.server.node.request import HEADER_SIZE, Kind
 
 log = logging.getLogger("apply")
@@ -35,14 +35,14 @@ OPERATIONS: Final = {
     Kind.ALARM: "Alarm",
     Kind.LEASE_CHECKPOINT: "LeaseCheckpoint",
     Kind.LEASE_EXPIRE: "LeaseExpire",
-    Kind.BEGIN_LIFE: "BeginLife",
+    Kind.BEGIN_SESSION: "BeginLife",
     Kind.MEMBER_UPDATE: "MemberUpdate",
     Kind.MEMBER_ADD: "MemberAdd",
     Kind.MEMBER_REMOVE: "MemberRemove",
     Kind.MEMBER_PROMOTE: "MemberPromote",
     Kind.AUTH: "Auth",
     Kind.AS_USER: "AsUser",
-    Kind.CLAIM: "Claim",
+    Kind.DIR_INCARNATION: "Claim",
 }
 """etcd's names for the kinds of requests, used in metrics and in the log. LeaseExpire,
 BeginLife and Claim are our own."""
@@ -69,16 +69,16 @@ class ApplyTimes:
     Attributes:
         warning_s: slower applies are logged (``--warning-apply-duration``).
         slow_count: number of slower applies.
-        lines: limits their log lines.
+        log_limit: limits their log lines.
         ok, failed: durations by kind. As in etcd, the answer "compacted" counts as success.
     """
 
-    __slots__ = ("failed", "lines", "ok", "slow_count", "warning_s")
+    __slots__ = ("failed", "log_limit", "ok", "slow_count", "warning_s")
 
     def __init__(self, warning_s: float, clock: Callable[[], float]) -> None:
         """`clock`: seconds of any steady clock."""
         self.warning_s = warning_s
-        self.lines = LogLines(clock)
+        self.log_limit = LogRateLimit(clock)
         self.slow_count = 0
         self.ok: dict[int, Histogram] = {kind: Histogram(FAST_S) for kind in Kind}
         self.failed: dict[int, Histogram] = {kind: Histogram(FAST_S) for kind in Kind}
@@ -86,7 +86,7 @@ class ApplyTimes:
     def slow(self, data: bytes, took: float, error: Status | None = None) -> None:
         """Count and log an entry that took longer than ``warning_s``."""
         self.slow_count += 1
-        if not self.lines.due():
+        if not self.log_limit.due():
             return
         if data[0] == Kind.AS_USER:
             with contextlib.suppress(EtcdError):
@@ -119,7 +119,7 @@ class ApplyTimes:
             "expected-duration": f"{self.warning_s * 1000:g}ms",
             "prefix": prefix,
             "request": request,
-            **self.lines.left_out(),
+            **self.log_limit.left_out(),
         }
         if error:
             fields["error"] = error

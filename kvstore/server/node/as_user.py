@@ -36,33 +36,33 @@ if that is on once the entry is applied."""
 SERVER: Final = Identity("", 0)
 """Stands for the server itself."""
 
-_NOTHING: Final[Callable[[bytes], Any]] = lambda body: None  # noqa: E731
+_SKIP_PARSING: Final[Callable[[bytes], Any]] = lambda body: None  # noqa: E731
 """For rules that do not look at the request."""
 
-GUARDED: Final[dict[int, tuple[str, Callable[[bytes], Any]]]] = {
+AUTHORIZED_KINDS: Final[dict[int, tuple[str, Callable[[bytes], Any]]]] = {
     Kind.PUT: ("/etcdserverpb.KV/Put", rpc_pb2.PutRequest.FromString),
     Kind.DELETE_RANGE: ("/etcdserverpb.KV/DeleteRange", rpc_pb2.DeleteRangeRequest.FromString),
     Kind.TXN: ("/etcdserverpb.KV/Txn", rpc_pb2.TxnRequest.FromString),
-    Kind.COMPACT: ("/etcdserverpb.KV/Compact", _NOTHING),
-    Kind.LEASE_GRANT: ("/etcdserverpb.Lease/LeaseGrant", _NOTHING),
+    Kind.COMPACT: ("/etcdserverpb.KV/Compact", _SKIP_PARSING),
+    Kind.LEASE_GRANT: ("/etcdserverpb.Lease/LeaseGrant", _SKIP_PARSING),
     Kind.LEASE_REVOKE: ("/etcdserverpb.Lease/LeaseRevoke", rpc_pb2.LeaseRevokeRequest.FromString),
     Kind.ALARM: ("/etcdserverpb.Maintenance/Alarm", rpc_pb2.AlarmRequest.FromString),
-    Kind.MEMBER_UPDATE: ("/etcdserverpb.Cluster/MemberUpdate", _NOTHING),
-    Kind.AUTH: ("", _NOTHING),
+    Kind.MEMBER_UPDATE: ("/etcdserverpb.Cluster/MemberUpdate", _SKIP_PARSING),
+    Kind.AUTH: ("", _SKIP_PARSING),
 }
 """Kinds of requests that clients send, with the RPC whose rule holds and the parser for it."""
 
-_NAMED: Final = frozenset((*GUARDED, Kind.PUBLISH))
+_WRAPPED_KINDS: Final = frozenset((*AUTHORIZED_KINDS, Kind.PUBLISH))
 """Kinds that may be inside. A member publishes itself, with an empty name, at each start."""
 
 
 def encode_as(identity: Identity, kind: int, body: bytes) -> bytes:
     """Return the body of an AS_USER entry."""
-    return _begin(identity, kind) + body
+    return _encode_prefix(identity, kind) + body
 
 
 @lru_cache(1024)
-def _begin(identity: Identity, kind: int) -> bytes:
+def _encode_prefix(identity: Identity, kind: int) -> bytes:
     name = identity.user.encode()
     return _USER.pack(identity.revision, len(name)) + name + bytes((kind,))
 
@@ -97,10 +97,10 @@ def decode_as(data: bytes) -> tuple[Identity, bytes]:
         name, kind = data[start:at].decode(), data[at]
     except (struct.error, UnicodeDecodeError, IndexError):
         raise EtcdError(UNREADABLE_ENTRY) from None
-    if kind not in _NAMED:
+    if kind not in _WRAPPED_KINDS:
         raise EtcdError(UNREADABLE_ENTRY)
-    _, level, life, number = HEADER.unpack_from(data)
-    return Identity(name, revision), HEADER.pack(kind, level, life, number) + data[at + 1 :]
+    _, level, session, number = HEADER.unpack_from(data)
+    return Identity(name, revision), HEADER.pack(kind, level, session, number) + data[at + 1 :]
 
 
 def check(users: Users, identity: Identity | None, data: bytes, request: Any = None) -> None:
@@ -117,13 +117,17 @@ def check(users: Users, identity: Identity | None, data: bytes, request: Any = N
         EtcdError: USER_EMPTY, PERMISSION_DENIED, AUTH_OLD_REVISION or UNREADABLE_ENTRY.
     """
     kind = data[0]
-    if kind not in GUARDED or identity is SERVER or (identity is not None and not identity.user):
+    if (
+        kind not in AUTHORIZED_KINDS
+        or identity is SERVER
+        or (identity is not None and not identity.user)
+    ):
         return
-    path, parse = GUARDED[kind]
+    path, parse = AUTHORIZED_KINDS[kind]
     body = data[HEADER_SIZE:]
     if identity is None:
         # Members raise alarms of their own without knowing of users.
-        if kind == Kind.ALARM and _raises(body):
+        if kind == Kind.ALARM and _activates_alarm(body):
             return
         if kind == Kind.AUTH and path_of(body).endswith("/Authenticate"):
             return
@@ -154,7 +158,7 @@ def _is_usual_txn(body: bytes) -> bool:
     return short and not lease and txn[3] in ([], [(compared, 0, False)])
 
 
-def _raises(body: bytes) -> bool:
+def _activates_alarm(body: bytes) -> bool:
     try:
         action = rpc_pb2.AlarmRequest.FromString(body).action
     except Exception:

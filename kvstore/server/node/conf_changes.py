@@ -42,7 +42,7 @@ Done = Callable[[bytes | Status], None]
 
 
 @dataclass(slots=True)
-class _Own:
+class _LocalChange:
     """A change that a client requested from this member."""
 
     change: ConfChange
@@ -59,15 +59,15 @@ def build(kind: int, request_id: int, body: bytes) -> ConfChange:
     """
     if kind == Kind.MEMBER_ADD:
         info, _ = changes.decode_add(body)
-        what = ConfChangeType.ADD_LEARNER if info.is_learner else ConfChangeType.ADD_VOTER
-        one = (what, info.id)
+        change_type = ConfChangeType.ADD_LEARNER if info.is_learner else ConfChangeType.ADD_VOTER
+        change = (change_type, info.id)
     elif kind == Kind.MEMBER_REMOVE:
-        one = (ConfChangeType.REMOVE, changes.decode_id(body))
+        change = (ConfChangeType.REMOVE, changes.decode_id(body))
     elif kind == Kind.MEMBER_PROMOTE:
-        one = (ConfChangeType.ADD_VOTER, changes.decode_id(body))
+        change = (ConfChangeType.ADD_VOTER, changes.decode_id(body))
     else:
         raise ValueError(f"request kind {kind} changes no voters")
-    return ConfChange((one,), context=encode(kind, body, number=request_id))
+    return ConfChange((change,), context=encode(kind, body, number=request_id))
 
 
 def read(data: bytes) -> ConfChange | None:
@@ -90,8 +90,8 @@ class ChangeQueue:
     """The queue of changes; see the module docstring."""
 
     def __init__(self) -> None:
-        self._own: dict[int, _Own] = {}
-        self._line: dict[int, ConfChange] = {}
+        self._own: dict[int, _LocalChange] = {}
+        self._leader_queue: dict[int, ConfChange] = {}
         """Leader only: queued changes. The first may already be in the log."""
         self._proposed = (0, 0)
         """Term and request id of the change that this leader has in the log, unapplied."""
@@ -107,23 +107,23 @@ class ChangeQueue:
         if len(self._own) >= MAX_WAITING:
             raise EtcdError(REQUEST_TOO_MANY_REQUESTS)
         request_id = request_id_of(change)
-        self._own[request_id] = _Own(change, done)
+        self._own[request_id] = _LocalChange(change, done)
         return request_id
 
     def forget(self, request_id: int) -> None:
         """Stop resending a change whose caller has gone. It may still be applied."""
         self._own.pop(request_id, None)
         if request_id != self._proposed[1]:
-            self._line.pop(request_id, None)
+            self._leader_queue.pop(request_id, None)
 
     def forwarded(self, change: ConfChange) -> None:
         """Queue a change forwarded to this leader. If the queue is full, the sender must retry."""
-        if len(self._line) < MAX_WAITING:
-            self._line.setdefault(request_id_of(change), change)
+        if len(self._leader_queue) < MAX_WAITING:
+            self._leader_queue.setdefault(request_id_of(change), change)
 
     def start(self, raft: Raft, now: float) -> None:
         """Propose the next change if this member leads. Otherwise forward changes to the leader."""
-        if not (self._own or self._line) or not raft.leader:
+        if not (self._own or self._leader_queue) or not raft.leader:
             return
         if raft.role is Role.LEADER:
             self._start_as_leader(raft, now)
@@ -140,9 +140,9 @@ class ChangeQueue:
         for request_id, own in self._own.items():
             if own.sent_at is None:
                 own.sent_at = now
-                self._line.setdefault(request_id, own.change)
-        while self._line and self._proposed[0] != raft.term:
-            request_id, change = next(iter(self._line.items()))
+                self._leader_queue.setdefault(request_id, own.change)
+        while self._leader_queue and self._proposed[0] != raft.term:
+            request_id, change = next(iter(self._leader_queue.items()))
             try:
                 raft.propose_conf_change(change)
             except ProposalDropped as dropped:
@@ -150,7 +150,7 @@ class ChangeQueue:
                     return  # retry later: another change is pending, or the leadership is moving
                 # Only removing the last voter is invalid. `finish` answers a caller on this member;
                 # one on another member gets no answer from here.
-                del self._line[request_id]
+                del self._leader_queue[request_id]
                 self.finish(request_id, MEMBER_NOT_ENOUGH_STARTED)
                 continue
             self._proposed = (raft.term, request_id)
@@ -159,7 +159,7 @@ class ChangeQueue:
 
     def applied(self, request_id: int) -> Done | None:
         """Remove a change that was applied, or refused then. Return its waiting callback."""
-        self._line.pop(request_id, None)
+        self._leader_queue.pop(request_id, None)
         if request_id == self._proposed[1]:
             self._proposed = (0, 0)
         own = self._own.pop(request_id, None)
@@ -173,12 +173,12 @@ class ChangeQueue:
 
     def leader_changed(self) -> None:
         """Start over with the new leader. Other members resend their changes to it themselves."""
-        self._line.clear()
+        self._leader_queue.clear()
         self._proposed = (0, 0)
         for own in self._own.values():
             own.sent_at = None
 
-    def swallowed(self) -> None:
+    def snapshot_installed(self) -> None:
         """Fail the changes already sent, after a snapshot was installed. The snapshot may include
         them, and then no entry will ever report them."""
         for request_id in [i for i, own in self._own.items() if own.ever_sent]:

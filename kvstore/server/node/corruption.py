@@ -16,7 +16,7 @@ WHOLE_CLUSTER: Final = 0
 """Blamed if there is no majority, because nobody knows which member is damaged."""
 
 
-class Answer(NamedTuple):
+class HashResponse(NamedTuple):
     """A member's answer to the hash request."""
 
     hash: HashKV
@@ -24,7 +24,7 @@ class Answer(NamedTuple):
     """The revision of the member's store when it answered."""
 
 
-Answers = Mapping[int, Answer | None]
+HashResponses = Mapping[int, HashResponse | None]
 """Member id -> answer. None if it cannot be compared (member unreachable, behind, compacted)."""
 
 
@@ -37,31 +37,31 @@ class Verdict(NamedTuple):
     """Whether this revision is settled: all members were compared, or a suspect was found."""
 
 
-def differing(own: HashKV, answers: Answers) -> list[int]:
+def differing(own: HashKV, responses: HashResponses) -> list[int]:
     """Return the members with a different hash at an equal compact revision (the initial check)."""
     return [
         member_id
-        for member_id, answer in sorted(answers.items())
-        if answer is not None
-        and answer.hash.compact_revision == own.compact_revision
-        and answer.hash.hash != own.hash
+        for member_id, response in sorted(responses.items())
+        if response is not None
+        and response.hash.compact_revision == own.compact_revision
+        and response.hash.hash != own.hash
     ]
 
 
-def compare(own_id: int, own: HashKV, answers: Answers) -> Verdict:
+def compare(own_id: int, own: HashKV, responses: HashResponses) -> Verdict:
     """Group all members by hash, and blame those outside the majority.
 
     The majority is counted over all members, including those that did not answer.
     """
     groups: dict[int, list[int]] = {own.hash: [own_id]}
     compared = 0
-    for member_id, answer in sorted(answers.items()):
-        if answer is not None and answer.hash.compact_revision == own.compact_revision:
-            groups.setdefault(answer.hash.hash, []).append(member_id)
+    for member_id, response in sorted(responses.items()):
+        if response is not None and response.hash.compact_revision == own.compact_revision:
+            groups.setdefault(response.hash.hash, []).append(member_id)
             compared += 1
     if len(groups) == 1:
-        return Verdict([], complete=compared == len(answers))
-    quorum = (len(answers) + 1) // 2 + 1
+        return Verdict([], complete=compared == len(responses))
+    quorum = (len(responses) + 1) // 2 + 1
     if not any(len(group) >= quorum for group in groups.values()):
         return Verdict([WHOLE_CLUSTER], complete=True)
     minority = [m for group in groups.values() if len(group) < quorum for m in group]
@@ -69,11 +69,11 @@ def compare(own_id: int, own: HashKV, answers: Answers) -> Verdict:
 
 
 def suspects_of_periodic_check(
-    own_id: int, before: HashKV, after: Answer, answers: Answers
+    own_id: int, before: HashKV, after: HashResponse, responses: HashResponses
 ) -> list[int]:
     """Evaluate the leader's periodic check.
 
-    `before` is the leader's hash, and `answers` are the other members' at the same revision.
+    `before` is the leader's hash, and `responses` are the other members' at the same revision.
     `after` is a second hash of the leader, taken once everything acknowledged was applied here. As
     in etcd, at most one member is blamed for being ahead of the leader. Unlike in etcd, every
     member with a hash outside the majority is blamed, even the leader.
@@ -84,10 +84,10 @@ def suspects_of_periodic_check(
         before.compact_revision,
     ) and later.hash != before.hash:
         return [own_id]
-    for member_id, answer in sorted(answers.items()):
-        if answer is not None and (
-            answer.revision > after.revision
-            or answer.hash.compact_revision > later.compact_revision
+    for member_id, response in sorted(responses.items()):
+        if response is not None and (
+            response.revision > after.revision
+            or response.hash.compact_revision > later.compact_revision
         ):
             return [member_id]
-    return compare(own_id, before, answers).suspects
+    return compare(own_id, before, responses).suspects

@@ -49,8 +49,8 @@ class LeaseKeeper:
         self._member = member
         self._lessor = member.applier.lessor
         self._now = now
-        self._taking_back: set[int] = set()
-        """Leases for which the entry of `_take_back` is in flight."""
+        self._cancelling: set[int] = set()
+        """Leases for which the entry of `_cancel_checkpoints` is in flight."""
 
     def tick(self) -> None:
         """Propose revocations and checkpoints that are due. Call this every heartbeat interval."""
@@ -120,9 +120,9 @@ class LeaseKeeper:
         lessor, now = self._lessor, self._now()
         ttls = [lessor.renew(lease_id, now, now - arrived) for lease_id in lease_ids]
         checkpointed = set(filter(lessor.is_checkpointed, lease_ids))
-        if new := checkpointed - self._taking_back:
-            self._take_back(sorted(new))
-        if undecided := checkpointed | self._changing():
+        if new := checkpointed - self._cancelling:
+            self._cancel_checkpoints(sorted(new))
+        if undecided := checkpointed | self._leases_in_flux():
             pairs = zip(lease_ids, ttls, strict=True)
             ttls = [RENEW_EXPIRED if i in undecided else ttl for i, ttl in pairs]
         return ttls
@@ -136,7 +136,7 @@ class LeaseKeeper:
         lessor, raft = self._lessor, self._member.raft
         if not self._member.is_leader or raft.commit_index < raft.term_start:
             return NO_LEADER
-        undecided = self._changing().union(*map(_decided_by_leader, self._unapplied()))
+        undecided = self._leases_in_flux().union(*map(_decided_by_leader, self._unapplied()))
         return [
             lessor.ttl(i)
             if lessor.exists(i) and i not in undecided and not lessor.is_checkpointed(i)
@@ -144,7 +144,7 @@ class LeaseKeeper:
             for i in lease_ids
         ]
 
-    def _changing(self) -> set[int]:
+    def _leases_in_flux(self) -> set[int]:
         """Return the leases that committed, unapplied entries grant or revoke. A faster member may
         have acknowledged those entries already (LSE-10)."""
         return set(map(_lease_of, self._unapplied())) - {0}
@@ -157,7 +157,7 @@ class LeaseKeeper:
         entries = log.slice(first, log.commit_index + 1, sys.maxsize)
         return [data for _, kind, data in entries if kind == NORMAL and data]
 
-    def _take_back(self, lease_ids: Sequence[int]) -> None:
+    def _cancel_checkpoints(self, lease_ids: Sequence[int]) -> None:
         """Replicate an entry that restores the full TTL of leases. If that fails, the next renewal
         tries again."""
         lessor = self._lessor
@@ -165,14 +165,14 @@ class LeaseKeeper:
         body = encoding.encode_checkpoints([(i, lessor.grant_of(i), 0) for i in lease_ids])
 
         def applied(result: Result) -> None:
-            self._taking_back.difference_update(lease_ids)
+            self._cancelling.difference_update(lease_ids)
             if not isinstance(result, Status):
                 for lease_id, mark in marks:
                     lessor.settle_checkpoints(lease_id, mark)
 
         with suppress(EtcdError):
             self._member.propose(Kind.LEASE_CHECKPOINT, body, applied)
-            self._taking_back.update(lease_ids)
+            self._cancelling.update(lease_ids)
 
 
 def _decided_by_leader(data: bytes) -> list[int]:

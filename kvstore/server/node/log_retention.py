@@ -42,16 +42,16 @@ def cut_index(
             range(start, durable), -MAX_LOG_BYTES // 4, key=lambda index: -log.bytes_after(index)
         )
         cut = max(cut, start + enough)
-    cut = min([cut, *_needed(raft, max(store_bytes, MAX_LOG_BYTES))])
+    cut = min([cut, *_needed_by_followers(raft, max(store_bytes, MAX_LOG_BYTES))])
     large = size - log.bytes_after(max(cut, start)) >= MAX_LOG_BYTES // 4
     return cut if large or cut - start >= snapshot_count else 0
 
 
-def _needed(raft: Raft, most_bytes: int) -> list[int]:
+def _needed_by_followers(raft: Raft, max_bytes: int) -> list[int]:
     """Return the index after which each follower needs the log, if it is alive or receiving a
     snapshot.
 
-    A follower that needs more than `most_bytes`, or entries already dropped, gets another snapshot
+    A follower that needs more than `max_bytes`, or entries already dropped, gets another snapshot
     anyway, so it keeps nothing.
     """
     if raft.role is not Role.LEADER:
@@ -62,5 +62,5 @@ def _needed(raft: Raft, most_bytes: int) -> list[int]:
     return [
         index
         for index in needed
-        if index >= log.snapshot_index and log.bytes_after(index) <= most_bytes
+        if index >= log.snapshot_index and log.bytes_after(index) <= max_bytes
     ]

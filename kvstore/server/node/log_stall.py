@@ -13,7 +13,7 @@ from raft import Message, MessageKind, Raft
 
 log = logging.getLogger("member")
 
-_SIGNS_OF_LIFE = {
+_LIVENESS_MESSAGES = {
     MessageKind.HEARTBEAT_RESPONSE,
     MessageKind.PRE_VOTE,
     MessageKind.PRE_VOTE_RESPONSE,
@@ -48,13 +48,13 @@ class LogStall:
         if self.ticks < self._limit or raft.leader != raft.id or raft.transferee:
             return
         progress = raft.tracker.progress
-        heard = [i for i in raft.conf_state.voters if progress[i].is_heard]
-        ahead = max(heard, key=lambda i: progress[i].match, default=raft.id)
+        active = [i for i in raft.conf_state.voters if progress[i].is_heard]
+        ahead = max(active, key=lambda i: progress[i].match, default=raft.id)
         if progress[ahead].match > progress[raft.id].match:
             raft.transfer_leadership(ahead)
 
-    def without_signs_of_life(self, messages: list[Message]) -> list[Message]:
+    def without_liveness_messages(self, messages: list[Message]) -> list[Message]:
         """Return the messages that this member may send."""
         if self.ticks < self._limit:
             return messages
-        return [each for each in messages if each.kind not in _SIGNS_OF_LIFE]
+        return [each for each in messages if each.kind not in _LIVENESS_MESSAGES]

@@ -2,8 +2,8 @@
 
 A request waits in the queue until there is a leader that can take it. If that leader then fails, or
 the connection to it, nobody knows whether the request was lost. So it is handed over again, under
-the same number, for as long as its caller waits. `apply.lives` makes sure that only one copy takes
-effect.
+the same number, for as long as its caller waits. `apply.sessions` makes sure that only one copy
+takes effect.
 
 The queue, the callers and Raft meet in `Member`. Time is a parameter here.
 """
@@ -28,12 +28,12 @@ from kvstore.api.errors import (
     Status,
 )
 from kvstore.pb.rpc_pb2 import TxnRequest
-from kvstore.server.apply.lives import NO_LIFE, WINDOW, Window, encode_begin
+from kvstore.server.apply.sessions import DEDUP_WINDOW, NO_SESSION, DedupWindow, encode_begin
 from kvstore.server.apply.simple import SimpleTxn
 from kvstore.server.node.request import HEADER, HEADER_SIZE, Kind, encode
 from raft import DropReason, ProposalDropped, Raft
 
-MAX_TURN_BYTES: Final = 16 * 1024 * 1024
+MAX_BATCH_BYTES: Final = 16 * 1024 * 1024
 """Maximum bytes handed to a leading Raft at once (but always at least one request). A queue that
 grew while there was no leader can exceed what the log accepts at once."""
 
@@ -51,9 +51,9 @@ Others are parsed again when they are applied."""
 Result = bytes | Status
 """The encoded response to a request, or the error."""
 Done = Callable[[Result], None]
-HasLeft = Callable[[], bool]
+IsCancelled = Callable[[], bool]
 """Returns whether a caller has stopped waiting."""
-Waiter = tuple[Done, float, float, bytes, HasLeft | None]
+Waiter = tuple[Done, float, float, bytes, IsCancelled | None]
 """(callback, deadline and time of the request in seconds, entry, has the caller left). The entry is
 empty if the request must not be handed over again."""
 
@@ -69,17 +69,35 @@ class Proposals:
         parsed: number of a transaction -> its content, so that applying need not parse it again.
         failed: number of requests answered with an error before they were applied here.
         repeated: number of requests handed to Raft again.
-        life: this process's life in the log, or NO_LIFE until it has begun.
-        mark: identifies this process in the entry that begins its life.
+        session: this process's life in the log, or NO_LIFE until it has begun.
+        nonce: identifies this process in the entry that begins its life.
         full: whether requests should be refused because those that wait take too much memory.
     """
 
-    __slots__ = ("_added_bytes", "_begun_at", "_election_s", "_large", "_large_bytes",
-                 "_lead_lost_at", "_member_id", "_next", "_oldest", "_queued", "_taker",
-                 "_timeout_s", "_unsent", "failed", "full", "life", "mark", "parsed",
-                 "repeated", "waiting")  # fmt: skip
+    __slots__ = (
+        "_added_bytes",
+        "_begun_at",
+        "_election_s",
+        "_large",
+        "_large_bytes",
+        "_lead_lost_at",
+        "_member_id",
+        "_next",
+        "_oldest",
+        "_proposed_to",
+        "_queued",
+        "_timeout_s",
+        "_unsent",
+        "failed",
+        "full",
+        "nonce",
+        "parsed",
+        "repeated",
+        "session",
+        "waiting",
+    )  # fmt: skip
 
-    def __init__(self, member_id: int, mark: int, timeout_s: float, election_s: float) -> None:
+    def __init__(self, member_id: int, nonce: int, timeout_s: float, election_s: float) -> None:
         self.waiting: dict[int, Waiter] = {}
         self.parsed: dict[int, TxnRequest | SimpleTxn] = {}
         self.full = False
@@ -90,14 +108,14 @@ class Proposals:
         self._large_bytes = 0
         self.failed = 0
         self.repeated = 0
-        self.life = NO_LIFE
-        self.mark = mark
+        self.session = NO_SESSION
+        self.nonce = nonce
         self._member_id = member_id
         self._queued: list[bytes] = []
         self._next = self._unsent = 1
         self._oldest = 1
         """No waiting request that was handed over has a lower number."""
-        self._taker = (0, 0)
+        self._proposed_to = (0, 0)
         """(term, leader) that requests were last handed to."""
         self._begun_at = -math.inf
         """When the entry that begins this life was proposed."""
@@ -106,13 +124,18 @@ class Proposals:
         self._lead_lost_at = -math.inf
 
     def add(
-        self, kind: Kind, body: bytes, done: Done, now: float, has_left: HasLeft | None = None
+        self,
+        kind: Kind,
+        body: bytes,
+        done: Done,
+        now: float,
+        is_cancelled: IsCancelled | None = None,
     ) -> int:
         """Queue a request and return its number."""
         number = self._next
         self._next = number + 1
-        entry = encode(kind, body, self.life, number)
-        self.waiting[number] = (done, now + self._timeout_s, now, entry, has_left)
+        entry = encode(kind, body, self.session, number)
+        self.waiting[number] = (done, now + self._timeout_s, now, entry, is_cancelled)
         self._queued.append(entry)
         size = len(entry)
         if size > LARGE_BYTES:
@@ -153,8 +176,8 @@ class Proposals:
         """Whether there is something to hand over to the current leader."""
         return bool(raft.leader) and (
             bool(self._queued)
-            or self.life == NO_LIFE
-            or (bool(self.waiting) and self._taker != (raft.term, raft.leader))
+            or self.session == NO_SESSION
+            or (bool(self.waiting) and self._proposed_to != (raft.term, raft.leader))
         )
 
     def hand_over(self, raft: Raft, reaches: Callable[[int], bool], now: float) -> bool:
@@ -165,12 +188,12 @@ class Proposals:
         """
         if raft.leader != raft.id and not reaches(raft.leader):
             return False
-        if self.life == NO_LIFE:
-            self._begin(raft, now)
+        if self.session == NO_SESSION:
+            self._begin_session(raft, now)
             return False
-        if self._taker != (raft.term, raft.leader):
-            self._repeat()
-            self._taker = (raft.term, raft.leader)
+        if self._proposed_to != (raft.term, raft.leader):
+            self._requeue()
+            self._proposed_to = (raft.term, raft.leader)
         batch = self._next_batch(raft)
         if not batch:
             return False
@@ -184,17 +207,20 @@ class Proposals:
         self._unsent = max(self._unsent, _number(batch[-1]) + 1)
         return bool(self._queued)
 
-    def _begin(self, raft: Raft, now: float) -> None:
+    def _begin_session(self, raft: Raft, now: float) -> None:
         """Propose the entry that begins this life, unless one is on its way. It may come twice.
         `follow` notes when it is applied."""
-        if self._taker == (raft.term, raft.leader) and now < self._begun_at + self._election_s:
+        if (
+            self._proposed_to == (raft.term, raft.leader)
+            and now < self._begun_at + self._election_s
+        ):
             return
-        body = encode_begin(self._member_id, self.mark, self._unsent)
+        body = encode_begin(self._member_id, self.nonce, self._unsent)
         with suppress(ProposalDropped):
-            raft.propose([encode(Kind.BEGIN_LIFE, body)])
-            self._taker, self._begun_at = (raft.term, raft.leader), now
+            raft.propose([encode(Kind.BEGIN_SESSION, body)])
+            self._proposed_to, self._begun_at = (raft.term, raft.leader), now
 
-    def _repeat(self) -> None:
+    def _requeue(self) -> None:
         """Queue everything again that was handed over and is still awaited, in its order."""
         self._drop_cancelled(0)
         entries = {number: waiter[3] for number, waiter in self.waiting.items() if waiter[3]}
@@ -204,15 +230,17 @@ class Proposals:
     def _next_batch(self, raft: Raft) -> list[bytes]:
         """Return the first queued requests: as many as the limits of this turn allow."""
         queued = self._queued
-        most = MAX_TURN_BYTES if raft.leader == raft.id else raft.config.max_message_bytes
+        max_bytes = MAX_BATCH_BYTES if raft.leader == raft.id else raft.config.max_message_bytes
         count = len(queued)
-        if sum(map(len, queued)) > most:
-            count = bisect_right(list(accumulate(map(len, queued))), most) or 1
-        if count and _number(queued[count - 1]) >= self._oldest + WINDOW:
+        if sum(map(len, queued)) > max_bytes:
+            count = bisect_right(list(accumulate(map(len, queued))), max_bytes) or 1
+        if count and _number(queued[count - 1]) >= self._oldest + DEDUP_WINDOW:
             # A request that falls out of the window could not be repeated.
-            open_ones = (n for n, w in self.waiting.items() if w[3] and not _is_cancelled(w))
-            self._oldest = next(open_ones, self._next)
-            count = min(count, sum(_number(entry) < self._oldest + WINDOW for entry in queued))
+            pending_numbers = (n for n, w in self.waiting.items() if w[3] and not _is_cancelled(w))
+            self._oldest = next(pending_numbers, self._next)
+            count = min(
+                count, sum(_number(entry) < self._oldest + DEDUP_WINDOW for entry in queued)
+            )
         return queued[:count]
 
     def _drop(self, batch: list[bytes]) -> None:
@@ -226,27 +254,27 @@ class Proposals:
     def lost(self) -> None:
         """Note that requests on their way to the leader may have been lost: hand them over
         again."""
-        self._taker = (0, 0)
+        self._proposed_to = (0, 0)
 
     # This process's life.
 
-    def follow(self, begun: tuple[int, Window] | None) -> None:
+    def follow(self, begun: tuple[int, DedupWindow] | None) -> None:
         """Follow the replicated state: this process's life has begun, or another start has ended
         it. Requests handed over in an ended life are never repeated."""
-        life = begun[0] if begun is not None else NO_LIFE
-        if life == self.life:
+        session = begun[0] if begun is not None else NO_SESSION
+        if session == self.session:
             return
-        self.life = life
-        self._taker = (0, 0)
-        for number, (done, deadline, since, entry, has_left) in list(self.waiting.items()):
+        self.session = session
+        self._proposed_to = (0, 0)
+        for number, (done, deadline, since, entry, is_cancelled) in list(self.waiting.items()):
             if number < self._unsent:
                 entry = b""
             elif entry:
-                entry = encode(entry[0], entry[HEADER_SIZE:], life, number)
-            self.waiting[number] = (done, deadline, since, entry, has_left)
+                entry = encode(entry[0], entry[HEADER_SIZE:], session, number)
+            self.waiting[number] = (done, deadline, since, entry, is_cancelled)
         self._queued = [waiter[3] for waiter in self.waiting.values() if waiter[3]]
 
-    def installed(self, begun: tuple[int, Window] | None) -> None:
+    def installed(self, begun: tuple[int, DedupWindow] | None) -> None:
         """Follow a snapshot that replaced the log. If it includes a request, no entry will ever
         answer the caller, and the response is not known."""
         window = begun[1] if begun is not None else None
@@ -296,10 +324,15 @@ class Proposals:
         self._queued = [entry for entry in self._queued if _number(entry) not in expired]
         for number, since in expired.items():
             # Never handed to Raft, so the plain gRPC deadline code is safe (GEN-11).
-            never = number >= self._unsent
-            self.fail(number, CONTEXT_DEADLINE_EXCEEDED if never else self._late(since, has_leader))
+            never_proposed = number >= self._unsent
+            self.fail(
+                number,
+                CONTEXT_DEADLINE_EXCEEDED
+                if never_proposed
+                else self._timeout_status(since, has_leader),
+            )
 
-    def _late(self, since: float, has_leader: bool) -> Status:
+    def _timeout_status(self, since: float, has_leader: bool) -> Status:
         """Return the time-out error that fits, one of three (RFT-06)."""
         if self._lead_lost_at >= since - self._election_s:
             return TIMEOUT_DUE_TO_LEADER_FAIL
@@ -312,8 +345,8 @@ class Proposals:
 
 
 def _is_cancelled(waiter: Waiter) -> bool:
-    has_left = waiter[4]
-    return has_left is not None and has_left()
+    is_cancelled = waiter[4]
+    return is_cancelled is not None and is_cancelled()
 
 
 def _number(entry: bytes) -> int:

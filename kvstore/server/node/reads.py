@@ -29,7 +29,7 @@ class ReadQueue:
 
     Attributes:
         waiting: the reads for `start_round`.
-        free: the reads for `serve`.
+        servable: the reads for `serve`.
         slow: number of rounds that had to be sent again.
         failed: number of rounds, and of waits for one, that ended without an index.
     """
@@ -41,7 +41,7 @@ class ReadQueue:
         "_round",
         "_sent_at",
         "failed",
-        "free",
+        "servable",
         "slow",
         "waiting",
     )
@@ -51,7 +51,7 @@ class ReadQueue:
         self.waiting: _Waiting = []
         self._round: _Waiting = []
         self._ready: deque[tuple[int, _Waiting]] = deque()
-        self.free: deque[tuple[ReadDone, float]] = deque()
+        self.servable: deque[tuple[ReadDone, float]] = deque()
         self._context = first_context
         self._first = 0
         self._sent_at = 0.0
@@ -90,7 +90,7 @@ class ReadQueue:
             return
         served, self._round = self._round, []
         if index <= applied:
-            self.free.extend(served)
+            self.servable.extend(served)
             return
         self._ready.append((index, served))
         if len(self._ready) > 1 and self._ready[-2][0] > index:
@@ -102,19 +102,19 @@ class ReadQueue:
         """Note that everything up to an index is applied: some reads may now be served."""
         ready = self._ready
         while ready and ready[0][0] <= index:
-            self.free.extend(ready.popleft()[1])
+            self.servable.extend(ready.popleft()[1])
 
     def serve(self, has_time: Callable[[], bool] = lambda: True) -> bool:
         """Serve the reads that need not wait any longer, step by step while there is time.
 
         Returns whether some are left.
         """
-        free = self.free
-        while free:
-            free.popleft()[0](None)
-            if not len(free) % STEP_READS and not has_time():
+        servable = self.servable
+        while servable:
+            servable.popleft()[0](None)
+            if not len(servable) % STEP_READS and not has_time():
                 break
-        return bool(free)
+        return bool(servable)
 
     def leader_changed(self) -> None:
         """Let the reads in flight wait for the next leader.
@@ -129,9 +129,9 @@ class ReadQueue:
 
     def tick(self, raft: Raft, now: float) -> None:
         """Resend a lost round, and fail reads past their deadline."""
-        waiting, under_way = self._expire(self.waiting, now), self._expire(self._round, now)
-        self.failed += len(waiting) < len(self.waiting) or len(under_way) < len(self._round)
-        self.waiting, self._round = waiting, under_way
+        waiting, in_flight = self._expire(self.waiting, now), self._expire(self._round, now)
+        self.failed += len(waiting) < len(self.waiting) or len(in_flight) < len(self._round)
+        self.waiting, self._round = waiting, in_flight
         left = ((index, self._expire(waiting, now)) for index, waiting in self._ready)
         self._ready = deque((index, waiting) for index, waiting in left if waiting)
         if self._round and now - self._sent_at >= RETRY_S:
@@ -151,9 +151,9 @@ class ReadQueue:
         waiting = [*self.waiting, *self._round]
         for _, reads in self._ready:
             waiting += reads
-        waiting += self.free
+        waiting += self.servable
         self.waiting, self._round = [], []
         self._ready.clear()
-        self.free.clear()
+        self.servable.clear()
         for done, _ in waiting:
             done(error)

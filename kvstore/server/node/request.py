@@ -9,10 +9,10 @@ message, once it has been checked. Membership changes are JSON objects
 (`members.changes`). Those that change the voters travel as the context of a conf change, in the
 same layout.
 
-`level` is the lowest cluster level at which all members can apply the entry. `life` and `number`
-identify a request, so that a repeated one is applied only once (`apply.lives`), and the proposing
-member finds the waiting caller. Entries that are never repeated have life 0. Conf changes, too:
-their numbers only serve to find the caller.
+`level` is the lowest cluster level at which all members can apply the entry. `session` and `number`
+identify a request, so that a repeated one is applied only once (`apply.sessions`), and the
+proposing member finds the waiting caller. Entries that are never repeated have life 0. Conf
+changes, too: their numbers only serve to find the caller.
 """
 
 from __future__ import annotations
@@ -21,8 +21,8 @@ import struct
 from enum import IntEnum
 from typing import Final
 
-from kvstore.server.apply.lives import NO_LIFE
-from kvstore.server.formats import CLAIMS_LEVEL, FIRST_LEVEL, MIGRATED_LEVEL, USERS_LEVEL
+from kvstore.server.apply.sessions import NO_SESSION
+from kvstore.server.formats import FIRST_LEVEL, INCARNATIONS_LEVEL, MIGRATED_LEVEL, USERS_LEVEL
 from kvstore.server.lease.lessor import RandomBits
 
 HEADER: Final = struct.Struct(">BBQQ")
@@ -50,8 +50,8 @@ class Kind(IntEnum):
     """The leader's own revocation of an expired lease (`lease.encoding`)."""
     LEASE_CHECKPOINT = 12
     """10 was an older checkpoint format that did not identify the grant of the lease."""
-    BEGIN_LIFE = 13
-    """The proposer starts to number its requests (`apply.lives`)."""
+    BEGIN_SESSION = 13
+    """The proposer starts to number its requests (`apply.sessions`)."""
     CLUSTER_LEVEL = 14
     """8 was the cluster version, which follows from the level now."""
     MIGRATED_LEASE_GRANT = 15
@@ -65,7 +65,7 @@ class Kind(IntEnum):
     """A change of users or roles, or a login (`apply.users`)."""
     AS_USER = 21
     """Another request, and who has sent it (`node.as_user`)."""
-    CLAIM = 22
+    DIR_INCARNATION = 22
     """A start of a member's data directory (`identity.values`)."""
 
 
@@ -73,18 +73,18 @@ NEEDS: Final[dict[int, int]] = {
     Kind.AUTH: USERS_LEVEL,
     Kind.AS_USER: USERS_LEVEL,
     Kind.MIGRATED_LEASE_GRANT: MIGRATED_LEVEL,
-    Kind.CLAIM: CLAIMS_LEVEL,
+    Kind.DIR_INCARNATION: INCARNATIONS_LEVEL,
 }
 """Kind -> the cluster level that it needs, for kinds that came after `FIRST_LEVEL`. A request that
 means something new to the members that apply it takes a new kind."""
 
 
 def encode(
-    kind: int, body: bytes, life: int = NO_LIFE, number: int = 0, level: int | None = None
+    kind: int, body: bytes, session: int = NO_SESSION, number: int = 0, level: int | None = None
 ) -> bytes:
     """Return the data of a log entry. By default, its level is that of its kind."""
     needs = NEEDS.get(kind, FIRST_LEVEL) if level is None else level
-    return HEADER.pack(kind, needs, life, number) + body
+    return HEADER.pack(kind, needs, session, number) + body
 
 
 def level_of(data: bytes) -> int:

@@ -20,7 +20,7 @@ STAY_S = 1.0
 """Seconds that a member stays after applying its removal, so that callers get their answers."""
 STAY_LIMIT_S = 30.0
 """Maximum seconds to wait for the other voters, once one has refused this member."""
-TOLD_LIMIT_S = 5.0
+REFUSED_LIMIT_S = 5.0
 """Like STAY_LIMIT_S, for a member that was told of its removal but has not applied it. Its member
 list may be stale, so it may be waiting for members that no longer exist."""
 
@@ -30,35 +30,35 @@ class Retirement:
 
     def __init__(self) -> None:
         self._applied_at: float | None = None
-        self._told_at: float | None = None
-        self._tellers: set[int] = set()
+        self._refused_at: float | None = None
+        self._refusing_voters: set[int] = set()
 
     @property
     def noticed(self) -> bool:
         """Whether this member knows that it was removed."""
-        return self._applied_at is not None or self._told_at is not None
+        return self._applied_at is not None or self._refused_at is not None
 
     def applied(self, now: float) -> None:
         """Note that this member has applied its own removal. Repeated calls are harmless."""
         if self._applied_at is None:
             self._applied_at = now
 
-    def told(self, by: int, now: float) -> None:
+    def refused_by(self, by: int, now: float) -> None:
         """Note that a voter durably refuses this member as removed."""
-        self._tellers.add(by)
-        if self._told_at is None:
-            self._told_at = now
+        self._refusing_voters.add(by)
+        if self._refused_at is None:
+            self._refused_at = now
 
     def note_leader(self, leader: int, voters: Collection[int]) -> None:
         """Drop the report of a minority while a leader works with this member.
 
         After a rollback, the removal may be on a discarded branch. A true report is repeated.
         """
-        if leader and leader not in self._tellers and not self._majority_knows(voters):
-            self._told_at = None
+        if leader and leader not in self._refusing_voters and not self._majority_knows(voters):
+            self._refused_at = None
 
     def _majority_knows(self, voters: Collection[int]) -> bool:
-        return len(self._tellers.intersection(voters)) > len(voters) // 2
+        return len(self._refusing_voters.intersection(voters)) > len(voters) // 2
 
     def serves(self, now: float) -> bool:
         """Whether clients are still served. A member that stays longer only votes."""
@@ -70,9 +70,9 @@ class Retirement:
         Args:
             voters: the remaining voters, as far as this member knows.
         """
-        if self._told_at is None:
+        if self._refused_at is None:
             return False
-        limit_s = TOLD_LIMIT_S if self._applied_at is None else STAY_LIMIT_S
+        limit_s = REFUSED_LIMIT_S if self._applied_at is None else STAY_LIMIT_S
         has_answered_callers = self._applied_at is None or not self.serves(now)
-        is_unneeded = self._majority_knows(voters) or now - self._told_at >= limit_s
+        is_unneeded = self._majority_knows(voters) or now - self._refused_at >= limit_s
         return has_answered_callers and is_unneeded

@@ -22,7 +22,7 @@ accept, or for as many as Raft's max_message_bytes (1 MiB) allows, each with a l
 MAX_NUMBER = (1 << 63) - 1
 """Highest term and index accepted, so that their successors still fit in 64 bits."""
 MIN_PROGRESS_BYTES = 256 * 1024
-"""How much an unfinished frame must grow between two calls of `FrameReader.stands_still`."""
+"""How much an unfinished frame must grow between two calls of `FrameReader.is_stalled`."""
 
 FRAME_HEAD = struct.Struct(">IB")
 _MESSAGE = struct.Struct(">BBQQQQQQQQ")
@@ -180,7 +180,7 @@ class FrameReader:
         """Bytes kept of a frame that is still incomplete."""
         return len(self._rest)
 
-    def stands_still(self) -> bool:
+    def is_stalled(self) -> bool:
         """Return whether an unfinished frame has hardly grown since the last call.
 
         Members write each frame in one go, so a sender whose frame grows by less than

@@ -31,7 +31,7 @@ PROTOCOL_VERSION = PEER_MAJOR
 MAX_URLS_BYTES = 65_535
 
 _HEAD = struct.Struct(">7sBBQQQBBBH")
-_ANSWER = struct.Struct(">BH")
+_RESPONSE = struct.Struct(">BH")
 _VERSION_AT = len(MAGIC)
 _MAX_TEXT_BYTES = 1000
 
@@ -40,11 +40,11 @@ PEER_PROTOCOL_HEADER = "X-Kvstore-Peer-Protocol"
 """Header of the answer to ``/members``. It marks our members: etcd's cannot be joined."""
 CLUSTER_LEVEL_HEADER = "X-Kvstore-Cluster-Level"
 """Header of the same answer: the level that a joining member must support."""
-HISTORY_HEADER = "X-Kvstore-History"
+CLUSTER_INCARNATION_HEADER = "X-Kvstore-History"
 """The id of the member's history, in hexadecimal; 0 while it has none."""
 SEED_HEADER = "X-Kvstore-Seed"
 """The seed of that history; empty if it began without data."""
-CLAIMS_HEADER = "X-Kvstore-Claims"
+DIR_INCARNATIONS_HEADER = "X-Kvstore-Claims"
 """``id:number:token`` of each recorded claim, in hexadecimal and separated by blanks."""
 CONNECTED_HEADER = "X-Kvstore-Connected"
 """The ids of the members that are connected to this one, in the same notation."""
@@ -107,9 +107,9 @@ class Support(NamedTuple):
     """Highest cluster level (`formats`)."""
 
 
-OWN: Final = Support(PEER_PROTOCOL.oldest, PEER_PROTOCOL.newest, LEVEL)
+OWN_SUPPORT: Final = Support(PEER_PROTOCOL.oldest, PEER_PROTOCOL.newest, LEVEL)
 """What this program supports."""
-WITHOUT_INTRODUCTIONS: Final = OWN._replace(newest=0)
+WITHOUT_INTRODUCTIONS: Final = OWN_SUPPORT._replace(newest=0)
 
 
 class Handshake(NamedTuple):
@@ -121,7 +121,7 @@ class Handshake(NamedTuple):
     from_id: int
     to_id: int
     urls: tuple[str, ...] = ()
-    support: Support = OWN
+    support: Support = OWN_SUPPORT
 
     def encode(self) -> bytes:
         """Return the bytes to send, without the URLs that exceed MAX_URLS_BYTES."""
@@ -169,16 +169,16 @@ def take_handshake(data: bytes) -> tuple[Handshake, int] | None:
     return shake, end
 
 
-def encode_answer(
-    status: Verdict, text: str = "", support: Support = OWN, introduction: bytes = b""
+def encode_response(
+    status: Verdict, text: str = "", support: Support = OWN_SUPPORT, introduction: bytes = b""
 ) -> bytes:
     """Return the answer to a handshake. `text` is the reason of a refusal; long ones are cut."""
     accepted = status is Verdict.ACCEPTED
     content = bytes(support) + introduction if accepted else text.encode()[:_MAX_TEXT_BYTES]
-    return _ANSWER.pack(status, len(content)) + content
+    return _RESPONSE.pack(status, len(content)) + content
 
 
-class Answer(NamedTuple):
+class HandshakeResponse(NamedTuple):
     """The answer to a handshake.
 
     Attributes:
@@ -194,23 +194,25 @@ class Answer(NamedTuple):
     introduction: bytes = b""
 
 
-def take_answer(data: bytes) -> Answer | None:
+def take_response(data: bytes) -> HandshakeResponse | None:
     """Parse the answer at the start of `data`; return None while it is incomplete.
 
     Raises CodecError if it accepts without the versions.
     """
-    if len(data) < _ANSWER.size:
+    if len(data) < _RESPONSE.size:
         return None
-    status, length = _ANSWER.unpack_from(data)
-    end = _ANSWER.size + length
+    status, length = _RESPONSE.unpack_from(data)
+    end = _RESPONSE.size + length
     if len(data) < end:
         return None
-    content = data[_ANSWER.size : end]
+    content = data[_RESPONSE.size : end]
     if status != Verdict.ACCEPTED:
-        return Answer(status, content.decode(errors="replace"), OWN, end)
-    if length < len(OWN):
+        return HandshakeResponse(status, content.decode(errors="replace"), OWN_SUPPORT, end)
+    if length < len(OWN_SUPPORT):
         raise CodecError("the other member does not say which versions it supports")
-    return Answer(status, "", Support(*content[: len(OWN)]), end, content[len(OWN) :])
+    return HandshakeResponse(
+        status, "", Support(*content[: len(OWN_SUPPORT)]), end, content[len(OWN_SUPPORT) :]
+    )
 
 
 def problem_with(member_id: int, support: Support, level: int) -> str:

@@ -51,10 +51,10 @@ def may_begin(data: bytes) -> bool:
 def take_request(data: bytes) -> Request | bytes | None:
     """Parse a request head. Return None while it is incomplete, or the answer if it is bad."""
     if b"\r\n\r\n" not in data[:MAX_HEAD_BYTES]:
-        return _answer(431, b"", _TEXT) if len(data) >= MAX_HEAD_BYTES else None
+        return _response(431, b"", _TEXT) if len(data) >= MAX_HEAD_BYTES else None
     words = data.partition(b"\r\n")[0].decode("latin-1").split(" ")
     if len(words) != 3 or not words[2].startswith("HTTP/1."):
-        return _answer(400, b"400 Bad Request", _TEXT)
+        return _response(400, b"400 Bad Request", _TEXT)
     return Request(words[0], words[1].partition("?")[0])
 
 
@@ -62,19 +62,19 @@ async def respond(request: Request, pages: Pages) -> bytes:
     """Return the whole answer to a request. Raises what the page raises."""
     page = pages.get(request.path)
     if page is None:
-        return _answer(404, b"404 page not found\n", _TEXT)
+        return _response(404, b"404 page not found\n", _TEXT)
     if request.method != "GET":
-        return _answer(405, b"Method Not Allowed\n", _TEXT, {"Allow": "GET"})
-    made = await page()
-    return _answer(200, made.body, "application/json", made.headers)
+        return _response(405, b"Method Not Allowed\n", _TEXT, {"Allow": "GET"})
+    document = await page()
+    return _response(200, document.body, "application/json", document.headers)
 
 
 def failed() -> bytes:
     """Return the answer for a page that could not be made."""
-    return _answer(500, b"Internal Server Error\n", _TEXT)
+    return _response(500, b"Internal Server Error\n", _TEXT)
 
 
-def _answer(
+def _response(
     status: int, body: bytes, content_type: str, headers: Mapping[str, str] | None = None
 ) -> bytes:
     lines = [

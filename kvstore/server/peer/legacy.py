@@ -57,14 +57,14 @@ def accepts_handler(init: Method) -> Method:
     """Also accept ``PeerTransport(handler, cluster_id, member_id, ...)``."""
 
     @wraps(init)
-    def either(self: Any, *args: Any, handler: object = None, **kwargs: Any) -> None:
+    def wrapper(self: Any, *args: Any, handler: object = None, **kwargs: Any) -> None:
         if args and not isinstance(args[0], int):
             handler, args = args[0], args[1:]
         init(self, *args, **kwargs)
         if handler is not None:
             self.handler = _Handler(handler)
 
-    return cast(Method, either)
+    return cast(Method, wrapper)
 
 
 def accepts_path(send: Method) -> Method:
@@ -86,12 +86,12 @@ def accepts_path(send: Method) -> Method:
             self.handler.snapshot_sent(message.to, ok)
 
     @wraps(send)
-    def either(self: Any, message: Message, source: object = None, path: object = None) -> Any:
+    def wrapper(self: Any, message: Message, source: object = None, path: object = None) -> Any:
         if isinstance(file := path or source, Path):
             return self.keep(asyncio.ensure_future(send_file(self, message, file)))
         return send(self, message, source)
 
-    return cast(Method, either)
+    return cast(Method, wrapper)
 
 
 def accepts_no_peer(take: Method) -> Method:
@@ -102,7 +102,7 @@ def accepts_no_peer(take: Method) -> Method:
         take(self, peer, call_id, status, payload)
 
     @wraps(take)
-    def either(self: Any, *args: Any, **kwargs: Any) -> None:
+    def wrapper(self: Any, *args: Any, **kwargs: Any) -> None:
         (from_called if len(args) + len(kwargs) == 3 else take)(self, *args, **kwargs)
 
-    return cast(Method, either)
+    return cast(Method, wrapper)

@@ -33,33 +33,33 @@ class Resolver:
         """Return the names of an address. Raises OSError if there are none."""
         return await self._share(address, _names)
 
-    async def _share(self, asked: str, look_up: _LookUp) -> list[str]:
-        running = self._running.get((asked, look_up))
+    async def _share(self, query: str, look_up: _LookUp) -> list[str]:
+        running = self._running.get((query, look_up))
         if running is None:
             if len(self._running) >= MAX_LOOKUPS:
-                raise OSError(f"{asked}: {MAX_LOOKUPS} names are being looked up already")
-            running = self._start(asked, look_up)
+                raise OSError(f"{query}: {MAX_LOOKUPS} names are being looked up already")
+            running = self._start(query, look_up)
         found = await asyncio.shield(running)
         if isinstance(found, OSError):
             raise found
         return found
 
-    def _start(self, asked: str, look_up: _LookUp) -> asyncio.Future[_Found]:
+    def _start(self, query: str, look_up: _LookUp) -> asyncio.Future[_Found]:
         loop = asyncio.get_running_loop()
         running: asyncio.Future[_Found] = loop.create_future()
 
         def finish(found: _Found) -> None:
-            del self._running[asked, look_up]
+            del self._running[query, look_up]
             running.set_result(found)
 
         def work() -> None:
-            found = look_up(asked)
+            found = look_up(query)
             with contextlib.suppress(RuntimeError):  # the loop has ended meanwhile
                 loop.call_soon_threadsafe(finish, found)
 
         # A daemon thread, so that the process can end while a lookup hangs.
         threading.Thread(target=work, name="peer-resolver", daemon=True).start()
-        self._running[asked, look_up] = running
+        self._running[query, look_up] = running
         return running
 
 

@@ -1,7 +1,7 @@
 """TLS between members: who may connect, and with which files.
 
-A connection on an https URL first meets the `Entrance`. Only when its certificate has been checked
-does `streams.Incoming` hear of it, so a stranger learns nothing, not even the member list.
+A connection on an https URL first meets the `IncomingTls`. Only when its certificate has been
+checked does `streams.Incoming` hear of it, so a stranger learns nothing, not even the member list.
 
 As in etcd, a certificate with names in it must belong to the address that the member calls from.
 """
@@ -17,7 +17,7 @@ from functools import cached_property
 from ipaddress import IPv6Address, ip_address
 from typing import TYPE_CHECKING, cast
 
-from kvstore.server.peer.handshake import MAGIC, Verdict, encode_answer
+from kvstore.server.peer.handshake import MAGIC, Verdict, encode_response
 from kvstore.server.peer.resolver import Resolver
 from kvstore.server.peer.streams import HANDSHAKE_S, Incoming
 from kvstore.server.sockets import end_sending, peer_of
@@ -63,18 +63,18 @@ class PeerTls:
         """Read all files now, so that a fault in them ends the start. Raises TlsError."""
         _ = self.server, self.client
 
-    async def check(self, shown: Sequence[bytes], host: str) -> None:
+    async def check(self, chain: Sequence[bytes], host: str) -> None:
         """Decide about a member that calls from the address `host`. Raises Refused.
 
         Args:
-            shown: its certificate and those of its authorities (`contexts.peer_chain`).
+            chain: its certificate and those of its authorities (`contexts.peer_chain`).
         """
-        self.server.check(shown, host)
-        if not shown or self._settings.skip_client_san:
+        self.server.check(chain, host)
+        if not chain or self._settings.skip_client_san:
             return
-        identity = identify(shown[0])
+        identity = identify(chain[0])
         names = names_to_look_up(identity, host)
-        if names and not await self._belongs(identity, names, host):
+        if names and not await self._matches_address(identity, names, host):
             listed = " ".join(f'"{name}"' for name in names)
             raise Refused(f'tls: "{host}" does not match any of DNSNames [{listed}]')
 
@@ -88,38 +88,38 @@ class PeerTls:
             verified = [] if self._settings.auto else peer_chain(session)
             self.server.check(verified, None)
 
-    async def _belongs(self, identity: Identity, names: Iterable[str], host: str) -> bool:
+    async def _matches_address(self, identity: Identity, names: Iterable[str], host: str) -> bool:
         """Return whether a name in a certificate is one of an address.
 
         Both directions are looked up at a time: networks often have no names for addresses, and
         some take long to say so.
         """
 
-        async def is_called() -> bool:
+        async def reverse_lookup() -> bool:
             with contextlib.suppress(OSError):
                 found = await self._resolver.names_of(host)
                 return any(is_valid_for(identity, name) for name in found)
             return False
 
-        async def is_found() -> bool:
+        async def forward_lookup() -> bool:
             for name in names:
                 with contextlib.suppress(OSError):
                     if "*" not in name and host in await self._resolver.look_up(name):
                         return True
             return False
 
-        questions = [asyncio.ensure_future(question()) for question in (is_called, is_found)]
+        lookups = [asyncio.ensure_future(lookup()) for lookup in (reverse_lookup, forward_lookup)]
         try:
-            for answer in asyncio.as_completed(questions):
-                if await answer:
+            for response in asyncio.as_completed(lookups):
+                if await response:
                     return True
             return False
         finally:
-            for question in questions:
-                question.cancel()
+            for lookup in lookups:
+                lookup.cancel()
 
 
-class Entrance(asyncio.Protocol):
+class IncomingTls(asyncio.Protocol):
     """An incoming connection until its other end has proved who it is."""
 
     def __init__(self, owner: PeerTransport, tls: PeerTls) -> None:
@@ -171,7 +171,7 @@ class _Rejected(asyncio.Protocol):
 
     def data_received(self, data: bytes) -> None:
         if data.startswith(MAGIC):
-            self._transport.write(encode_answer(Verdict.REFUSED, BAD_CERTIFICATE))
+            self._transport.write(encode_response(Verdict.REFUSED, BAD_CERTIFICATE))
         self._transport.close()
 
 

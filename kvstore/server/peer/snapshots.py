@@ -91,15 +91,15 @@ class SnapshotReader:
         if self._begin is not None:
             self._begin()
             self._begin = None
-        length = int.from_bytes(await _exactly(self._reader, 4), "big")
+        length = int.from_bytes(await _read_exactly(self._reader, 4), "big")
         if length > MAX_CHUNK_BYTES:
             raise CodecError(f"snapshot chunk of {length} bytes")
         self.received += length
-        return await _exactly(self._reader, length)
+        return await _read_exactly(self._reader, length)
 
     async def digest(self) -> bytes:
         """Return the digest that follows the last chunk. Raises as `read` does."""
-        return await _exactly(self._reader, 32)
+        return await _read_exactly(self._reader, 32)
 
 
 Receive = Callable[[Message, Chunks], Awaitable[None]]
@@ -121,7 +121,7 @@ def take_over(transport: asyncio.Transport, rest: bytes = b"") -> asyncio.Stream
     return reader
 
 
-async def _exactly(reader: asyncio.StreamReader, count: int) -> bytes:
+async def _read_exactly(reader: asyncio.StreamReader, count: int) -> bytes:
     """Read `count` bytes. Raises IncompleteReadError; TimeoutError after `IDLE_S` without any."""
     parts, left = [], count
     while left:
@@ -149,8 +149,8 @@ async def send_snapshot(
     `source`.
     """
     transport.write(source.size.to_bytes(8, "big") + codec.encode_message(message))
-    await _answered(reader, _READY)
-    kept = asyncio.ensure_future(_answered(reader, _KEPT))
+    await _expect_line(reader, _READY)
+    kept = asyncio.ensure_future(_expect_line(reader, _KEPT))
     try:
         sent = await _send_chunks(source, transport, kept)
         await kept
@@ -160,7 +160,7 @@ async def send_snapshot(
     return sent
 
 
-async def _answered(reader: asyncio.StreamReader, wanted: bytes) -> None:
+async def _expect_line(reader: asyncio.StreamReader, wanted: bytes) -> None:
     """Wait until the receiver sends the line `wanted`. Raises as `send_snapshot` does."""
     line = _BUSY
     while line == _BUSY:
@@ -178,32 +178,32 @@ async def _answered(reader: asyncio.StreamReader, wanted: bytes) -> None:
 
 
 async def _send_chunks(
-    source: Source, transport: asyncio.Transport, over: asyncio.Future[None]
+    source: Source, transport: asyncio.Transport, outcome: asyncio.Future[None]
 ) -> int:
     """Send the body, or stop early if the receiver has already decided; return the bytes sent."""
     loop, sent = asyncio.get_running_loop(), 0
-    while not over.done():
+    while not outcome.done():
         chunk = await loop.run_in_executor(None, source.read)
         transport.write(len(chunk).to_bytes(4, "big") + chunk)
         if not chunk:
             transport.write(source.digest())
             break
         sent += len(chunk)
-        await _drained(transport, over)
+        await _drained(transport, outcome)
     return sent
 
 
-async def _drained(transport: asyncio.Transport, over: asyncio.Future[None]) -> None:
+async def _drained(transport: asyncio.Transport, outcome: asyncio.Future[None]) -> None:
     """Wait until there is room for more. Raises TimeoutError."""
     clock = asyncio.get_running_loop().time
-    waiting, moved = transport.get_write_buffer_size(), clock()
-    while waiting > BUFFER_BYTES and not over.done():
-        if clock() > moved + IDLE_S:
+    waiting, progress_at = transport.get_write_buffer_size(), clock()
+    while waiting > BUFFER_BYTES and not outcome.done():
+        if clock() > progress_at + IDLE_S:
             raise TimeoutError(f"the receiver has read nothing for {IDLE_S:g} s")
         await asyncio.sleep(0.002)
         before, waiting = waiting, transport.get_write_buffer_size()
         if waiting < before:
-            moved = clock()
+            progress_at = clock()
 
 
 # The receiver.
@@ -216,15 +216,15 @@ async def receive_snapshot(
 
     Raises IncompleteReadError, CodecError, TimeoutError, and the errors of `receive`.
     """
-    size = int.from_bytes(await _exactly(reader, 8), "big")
-    length, _ = codec.FRAME_HEAD.unpack(await _exactly(reader, codec.FRAME_HEAD.size))
+    size = int.from_bytes(await _read_exactly(reader, 8), "big")
+    length, _ = codec.FRAME_HEAD.unpack(await _read_exactly(reader, codec.FRAME_HEAD.size))
     if not 0 < length <= MAX_MESSAGE_BYTES:
         raise CodecError(f"snapshot message of {length} bytes")
-    message = codec.decode_message(memoryview(await _exactly(reader, length - 1)))
+    message = codec.decode_message(memoryview(await _read_exactly(reader, length - 1)))
     if message.kind != MessageKind.SNAPSHOT or message.snapshot is None:
         raise CodecError("not a snapshot message")
     chunks = SnapshotReader(reader, size, lambda: transport.write(_READY))
-    busy = asyncio.ensure_future(_say_busy(transport))
+    busy = asyncio.ensure_future(_send_busy(transport))
     try:
         await receive(message, chunks)
     except (StorageError, OSError) as error:
@@ -237,7 +237,7 @@ async def receive_snapshot(
     return chunks.received
 
 
-async def _say_busy(transport: asyncio.Transport) -> None:
+async def _send_busy(transport: asyncio.Transport) -> None:
     while True:
         await asyncio.sleep(BUSY_S)
         transport.write(_BUSY)

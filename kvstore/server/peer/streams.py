@@ -16,15 +16,15 @@ from kvstore.api.errors import REQUEST_TOO_MANY_REQUESTS, Code, EtcdError, Statu
 from kvstore.server.peer import codec, http
 from kvstore.server.peer.handshake import (
     NOT_OUR_PROTOCOL,
-    OWN,
+    OWN_SUPPORT,
     WITHOUT_INTRODUCTIONS,
-    Answer,
     Handshake,
+    HandshakeResponse,
     Purpose,
     Verdict,
-    encode_answer,
-    take_answer,
+    encode_response,
     take_handshake,
+    take_response,
 )
 from kvstore.server.sockets import SocketOptions, tune
 from kvstore.server.storage.errors import CodecError
@@ -107,7 +107,7 @@ class Incoming(Connection):
         self.dialed = dialed
         self._probed_at = 0.0
         self._head = b""
-        self._shake: Handshake | None = None
+        self._handshake: Handshake | None = None
         """Set while the other end has yet to introduce itself."""
         self._timer: asyncio.TimerHandle | None = None
         self._calls: dict[int, asyncio.Future[None]] = {}
@@ -124,13 +124,13 @@ class Incoming(Connection):
 
     def connection_lost(self, exc: Exception | None) -> None:
         super().connection_lost(exc)
-        self._begun()
+        self._cancel_handshake_timer()
         while self._calls:
             self._calls.popitem()[1].cancel()
         if self._transport is not None:
             self._owner.incoming_lost(self._transport)
 
-    def _begun(self) -> None:
+    def _cancel_handshake_timer(self) -> None:
         if self._timer is not None:
             self._timer.cancel()
             self._timer = None
@@ -140,7 +140,11 @@ class Incoming(Connection):
             if self._timer is None:
                 return  # refused, or an HTTP request that is being answered
             self._head += data
-            data = self._begin() if self._shake is None else self._meet(self._shake)
+            data = (
+                self._read_handshake()
+                if self._handshake is None
+                else self._read_introduction(self._handshake)
+            )
             if not self._peer:
                 return
         try:
@@ -167,7 +171,7 @@ class Incoming(Connection):
             self._probed_at = now
             self._transport.write(codec.encode_reply(0, 0, b""))  # no call has this id
 
-    def _read_on(self) -> None:
+    def _update_reading(self) -> None:
         """Read further frames, unless answers wait."""
         assert self._transport is not None
         if self._transport.is_closing():
@@ -184,13 +188,13 @@ class Incoming(Connection):
     def pause_writing(self) -> None:
         """Stop reading calls while the other end does not read its answers."""
         self._blocked = True
-        self._read_on()
+        self._update_reading()
 
     def resume_writing(self) -> None:
         self._blocked = False
-        self._read_on()
+        self._update_reading()
 
-    def _begin(self) -> bytes:
+    def _read_handshake(self) -> bytes:
         """Find out the purpose of the connection; return the bytes after the handshake."""
         assert self._transport is not None
         head = self._head
@@ -200,88 +204,90 @@ class Incoming(Connection):
             if self.dialed or not http.may_begin(head):
                 self._refuse(Verdict.REFUSED, str(error))
             elif (request := http.take_request(head)) is not None:
-                self._begun()
+                self._cancel_handshake_timer()
                 self._owner.keep(asyncio.ensure_future(self._serve_http(request)))
             return b""
         if taken is None:
             return b""
-        shake, end = taken
+        handshake, end = taken
         self._head = head[end:]
-        problem = self._owner.mismatch(shake)
-        if self.dialed not in (0, shake.from_id):
+        problem = self._owner.mismatch(handshake)
+        if self.dialed not in (0, handshake.from_id):
             problem = f"member {self.dialed:x} was dialed at this address"
         introducer = self._owner.introducer
-        if not problem and introducer is not None and shake.purpose != Purpose.DIAL_BACK:
-            if shake.support.newest > WITHOUT_INTRODUCTIONS.newest:
-                self._shake, own = shake, introducer.introduce(shake.from_id)
-                self._transport.write(encode_answer(Verdict.ACCEPTED, introduction=own))
-                return self._meet(shake)
-            problem = introducer.meet(shake.from_id, b"", listed=False)
+        if not problem and introducer is not None and handshake.purpose != Purpose.DIAL_BACK:
+            if handshake.support.newest > WITHOUT_INTRODUCTIONS.newest:
+                self._handshake, own = handshake, introducer.introduce(handshake.from_id)
+                self._transport.write(encode_response(Verdict.ACCEPTED, introduction=own))
+                return self._read_introduction(handshake)
+            problem = introducer.meet(handshake.from_id, b"", listed=False)
         if problem:
-            self._refuse(Verdict.REFUSED, problem, shake.from_id)
+            self._refuse(Verdict.REFUSED, problem, handshake.from_id)
             return b""
-        return self._accept(shake)
+        return self._accept(handshake)
 
-    def _meet(self, shake: Handshake) -> bytes:
+    def _read_introduction(self, handshake: Handshake) -> bytes:
         """Read the other end's introduction; return the bytes after it."""
         assert self._transport is not None and self._owner.introducer is not None
         try:
-            answer = take_answer(self._head)
+            response = take_response(self._head)
         except CodecError as error:
-            self._refuse(Verdict.REFUSED, str(error), shake.from_id)
+            self._refuse(Verdict.REFUSED, str(error), handshake.from_id)
             return b""
-        if answer is None:
+        if response is None:
             return b""
-        self._head = self._head[answer.size :]
-        if problem := self._owner.introducer.meet(shake.from_id, answer.introduction, listed=False):
-            self._begun()
-            self._transport.write(encode_answer(Verdict.NOT_ADMITTED, problem))
+        self._head = self._head[response.size :]
+        if problem := self._owner.introducer.meet(
+            handshake.from_id, response.introduction, listed=False
+        ):
+            self._cancel_handshake_timer()
+            self._transport.write(encode_response(Verdict.NOT_ADMITTED, problem))
             close(self._transport)
             return b""
-        return self._accept(shake)
+        return self._accept(handshake)
 
-    def _accept(self, shake: Handshake) -> bytes:
+    def _accept(self, handshake: Handshake) -> bytes:
         """Give the final answer to a handshake; return the bytes that have followed it."""
         assert self._transport is not None
-        status, problem = self._owner.check_handshake(shake)
+        status, problem = self._owner.check_handshake(handshake)
         if status is not Verdict.ACCEPTED:
-            self._refuse(status, problem, shake.from_id)
+            self._refuse(status, problem, handshake.from_id)
             return b""
-        self._begun()
+        self._cancel_handshake_timer()
         rest, self._head = self._head, b""
-        if shake.purpose == Purpose.DIAL_BACK:
-            self._owner.dial_back.arrived(self._transport, shake.from_id)
+        if handshake.purpose == Purpose.DIAL_BACK:
+            self._owner.dial_back.arrived(self._transport, handshake.from_id)
             return b""
-        self._owner.accepted(self._transport, shake)
-        self._transport.write(encode_answer(Verdict.ACCEPTED))
-        if shake.purpose == Purpose.SNAPSHOT:
-            self._owner.take_over_for_snapshot(self._transport, shake.from_id, rest)
+        self._owner.accepted(self._transport, handshake)
+        self._transport.write(encode_response(Verdict.ACCEPTED))
+        if handshake.purpose == Purpose.SNAPSHOT:
+            self._owner.take_over_for_snapshot(self._transport, handshake.from_id, rest)
             return b""
-        self._peer = shake.from_id
+        self._peer = handshake.from_id
         self._probed_at = asyncio.get_running_loop().time()
         return rest
 
     def _refuse(self, status: Verdict, problem: str, peer: int = 0) -> None:
         assert self._transport is not None
-        self._begun()
+        self._cancel_handshake_timer()
         if self._owner.guard.problems.is_due(peer, problem):
             address = self._transport.get_extra_info("peername")
             log.warning("refused a peer connection: %s", problem, extra={"remote": str(address)})
-        self._transport.write(encode_answer(status, problem))
+        self._transport.write(encode_response(status, problem))
         close(self._transport)
 
     async def _serve_http(self, request: http.Request | bytes) -> None:
         try:
             if isinstance(request, bytes):
-                answer = request
+                response = request
             else:
-                answer = await http.respond(request, self._owner.handler.pages())
+                response = await http.respond(request, self._owner.handler.pages())
         except Exception as error:
             if self._owner.guard.problems.is_due("http", type(error).__name__):
                 log.exception("an HTTP request to the peer port failed")
-            answer = http.failed()
+            response = http.failed()
         if self._transport is not None and not self._transport.is_closing():
-            self._transport.write(answer)
+            self._transport.write(response)
             self._transport.close()
 
     def _dispatch(self, frame_type: int, body: memoryview) -> None:
@@ -309,13 +315,13 @@ class Incoming(Connection):
                 self._calls.pop(call_id).cancel()
         elif len(self._calls) >= MAX_CALLS or call_id in self._calls:
             self._transport.write(_refusal(call_id, REQUEST_TOO_MANY_REQUESTS))
-        elif (answer := self._owner.quick_call(self._peer, method, payload)) is not None:
-            self._transport.write(codec.encode_reply(call_id, 0, answer))
+        elif (response := self._owner.quick_call(self._peer, method, payload)) is not None:
+            self._transport.write(codec.encode_reply(call_id, 0, response))
         else:
-            self._calls[call_id] = asyncio.ensure_future(self._answer(call_id, method, payload))
+            self._calls[call_id] = asyncio.ensure_future(self._serve_call(call_id, method, payload))
             self._owner.keep(self._calls[call_id])
 
-    async def _answer(self, call_id: int, method: int, payload: bytes) -> None:
+    async def _serve_call(self, call_id: int, method: int, payload: bytes) -> None:
         task = asyncio.current_task()
         try:
             frame = codec.encode_reply(
@@ -360,7 +366,7 @@ class Outgoing(Connection):
         """Why this member refused the other one when it introduced itself."""
         self.url = ""
         self.listed = False
-        self.support = OWN
+        self.support = OWN_SUPPORT
         self.received = 0
         self.accepted: asyncio.Future[None] = asyncio.get_running_loop().create_future()
         self.closed: asyncio.Future[None] = asyncio.get_running_loop().create_future()
@@ -385,14 +391,14 @@ class Outgoing(Connection):
         try:
             while self._head is not None:
                 self._head += data
-                answer = take_answer(self._head)
-                if answer is None:
+                response = take_response(self._head)
+                if response is None:
                     return
-                data, self._head = self._head[answer.size :], None
-                if self._reply_to_introduction(answer):
+                data, self._head = self._head[response.size :], None
+                if self._reply_to_introduction(response):
                     self._head = b""
                 else:
-                    self._take_answer(answer)
+                    self._take_response(response)
             for frame_type, body in self.feed(data):
                 if frame_type == codec.FrameType.REPLY:
                     self._owner.take_reply(self._peer, *codec.decode_reply(body))
@@ -401,36 +407,36 @@ class Outgoing(Connection):
         except CodecError as error:
             self.give_up(error)
 
-    def _reply_to_introduction(self, answer: Answer) -> bool:
+    def _reply_to_introduction(self, response: HandshakeResponse) -> bool:
         """Return whether an answer is the provisional one. Even a refused member gets a reply."""
         introducer = self._owner.introducer
-        if introducer is None or self._introduction or not answer.introduction:
+        if introducer is None or self._introduction or not response.introduction:
             return False
         assert self._transport is not None
-        self._introduction = answer.introduction
-        self._objection = introducer.meet(self._peer, answer.introduction, listed=self.listed)
+        self._introduction = response.introduction
+        self._objection = introducer.meet(self._peer, response.introduction, listed=self.listed)
         own = introducer.introduce(self._peer)
-        self._transport.write(encode_answer(Verdict.ACCEPTED, introduction=own))
+        self._transport.write(encode_response(Verdict.ACCEPTED, introduction=own))
         return True
 
-    def _take_answer(self, answer: Answer) -> None:
+    def _take_response(self, response: HandshakeResponse) -> None:
         if self.accepted.done():
             return
         introducer, objection = self._owner.introducer, self._objection
         # Ask again: another process with this id may have connected meanwhile. And a member of
         # another history cannot remove this one.
-        if introducer and not objection and answer.status in (Verdict.ACCEPTED, Verdict.REMOVED):
+        if introducer and not objection and response.status in (Verdict.ACCEPTED, Verdict.REMOVED):
             objection = introducer.meet(self._peer, self._introduction, listed=self.listed)
-        if objection or answer.status == Verdict.NOT_ADMITTED:
-            self.accepted.set_exception(NotAdmitted(objection or answer.text))
-        elif answer.status == Verdict.REMOVED:
-            self.accepted.set_exception(Removed(answer.text))
-        elif answer.status != Verdict.ACCEPTED:
-            self.accepted.set_exception(ConnectionRefusedError(answer.text or NOT_OUR_PROTOCOL))
-        elif problem := self._owner.problem_with(self._peer, answer.support):
+        if objection or response.status == Verdict.NOT_ADMITTED:
+            self.accepted.set_exception(NotAdmitted(objection or response.text))
+        elif response.status == Verdict.REMOVED:
+            self.accepted.set_exception(Removed(response.text))
+        elif response.status != Verdict.ACCEPTED:
+            self.accepted.set_exception(ConnectionRefusedError(response.text or NOT_OUR_PROTOCOL))
+        elif problem := self._owner.problem_with(self._peer, response.support):
             self.accepted.set_exception(ConnectionRefusedError(problem))
         else:
-            self.support = answer.support
+            self.support = response.support
             self.accepted.set_result(None)
 
     def connection_lost(self, exc: Exception | None) -> None:

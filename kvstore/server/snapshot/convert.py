@@ -41,21 +41,21 @@ def main(source: str, target: str) -> int:
             if file.seekable():
                 size = export(tables, file)
                 file.flush()
-                _say(size=size)
+                _report(size=size)
                 with open(where, "rb", closefd=isinstance(where, str)) as written:
                     digest = sha256_of(written, size)
             else:
                 stream = DatabaseStream(tables)
-                _say(size=stream.size)
+                _report(size=stream.size)
                 digest = stream.write(file)
     except (OSError, StorageError) as error:
-        _say(error=str(error))
+        _report(error=str(error))
         return 1
-    _say(sha256=digest.hex())
+    _report(sha256=digest.hex())
     return 0
 
 
-def _say(**fields: str | int) -> None:
+def _report(**fields: str | int) -> None:
     print(json.dumps(fields), flush=True)
 
 

@@ -73,7 +73,7 @@ def load(
         buckets[schema.KEY], backend, lambda pages: progress("Loading", pages * page_bytes, size)
     )
     compacted = _compact_revision(buckets[schema.META])
-    if newest.main > compacted and newest.is_mark:
+    if newest.main > compacted and newest.is_placeholder:
         raise SnapshotError(
             f"bucket 'key': revision {newest.main} is empty but not compacted: a restore with"
             " --bump-revision was cut short"
@@ -105,13 +105,13 @@ def load(
 
 class _Newest(NamedTuple):
     main: int
-    is_mark: bool
+    is_placeholder: bool
     """The revision is empty: etcdutl wrote it to raise the store's revision."""
 
 
 def _load_revisions(bucket: Bucket, backend: Backend, report: Callable[[int], None]) -> _Newest:
     """Load the bucket 'key'. `report` gets the number of pages loaded so far."""
-    main, is_mark, pages = 0, False, 0
+    main, is_placeholder, pages = 0, False, 0
     for page, elements in bucket.leaves():
         report(pages)
         pages += page.pages
@@ -121,7 +121,7 @@ def _load_revisions(bucket: Bucket, backend: Backend, report: Callable[[int], No
                     raise ValueError("it is a bucket")
                 key = schema.own_revision_key(stored)
                 main = decode_revision_key(key)[0]
-                is_mark = not value
+                is_placeholder = not value
                 if value:
                     backend.put(REVISIONS, key, _key_value(key, main, value))
             except (ValueError, DecodeError) as error:
@@ -130,7 +130,7 @@ def _load_revisions(bucket: Bucket, backend: Backend, report: Callable[[int], No
                 ) from error
         if backend.pending_bytes >= COMMIT_BYTES:
             backend.commit()
-    return _Newest(main, is_mark)
+    return _Newest(main, is_placeholder)
 
 
 def _key_value(key: bytes, main: int, value: bytes) -> bytes:
@@ -144,8 +144,8 @@ def _key_value(key: bytes, main: int, value: bytes) -> bytes:
         raise ValueError(f"the KeyValue says mod_revision {message.mod_revision}")
     if value.startswith(_KEY_FIRST):
         return value
-    again: bytes = message.SerializeToString()
-    return again
+    reencoded: bytes = message.SerializeToString()
+    return reencoded
 
 
 def _compact_revision(meta: Bucket) -> int:

@@ -61,7 +61,7 @@ def status(database: Database) -> Status:
                 joined = b"".join([part for key, value, _ in elements for part in (key, value)])
                 checksum = google_crc32c.extend(checksum, joined)
                 if name == schema.KEY:
-                    revision = _follow(elements, live, revision)
+                    revision = _update_live_keys(elements, live, revision)
             if name == schema.META:
                 version = _find(bucket, schema.STORAGE_VERSION_KEY)
     except BoltDamaged as error:
@@ -76,7 +76,7 @@ def status(database: Database) -> Status:
     )
 
 
-class _Nowhere:
+class _NullFile:
     """A file that keeps nothing."""
 
     def seek(self, offset: int) -> int:
@@ -103,16 +103,16 @@ def own_status(tables: Readable) -> Status:
         for key, value in pairs:
             checksum = google_crc32c.extend(checksum, key + value)
             if name == schema.KEY:
-                revision = _follow([(key, value, 0)], live, revision)
+                revision = _update_live_keys([(key, value, 0)], live, revision)
             yield key, value
 
-    writer = BoltWriter(_Nowhere())
+    writer = BoltWriter(_NullFile())
     for name, pairs in sorted(buckets(tables).items()):
         writer.bucket(name, summed(name, pairs))
     return Status(checksum, revision, len(live), writer.finish(), STORAGE_VERSION)
 
 
-def _follow(elements: list[LeafElement], live: set[bytes], revision: int) -> int:
+def _update_live_keys(elements: list[LeafElement], live: set[bytes], revision: int) -> int:
     """Update the set of live keys with a page of revisions; return the newest revision."""
     for stored, value, _ in elements:
         try:

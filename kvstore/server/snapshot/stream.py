@@ -14,19 +14,19 @@ from kvstore.server.snapshot.export import export
 from kvstore.server.storage.backend.contract import Readable
 
 
-class _Front:
+class _HeadCapture:
     """Keeps the beginning of a file, which is written in one go."""
 
     def __init__(self) -> None:
         self.content = b""
-        self._behind = False
+        self._past_head = False
 
     def seek(self, offset: int) -> int:
-        self._behind = offset > 0
+        self._past_head = offset > 0
         return offset
 
     def write(self, data: bytes) -> int:
-        if not self._behind:
+        if not self._past_head:
             self.content = data
         return len(data)
 
@@ -34,21 +34,21 @@ class _Front:
         """Do nothing, because there is nothing to flush."""
 
 
-class _Rest:
+class _BodyWriter:
     """Passes on everything written after the beginning of a file."""
 
-    def __init__(self, front: bytes, to: BinaryIO) -> None:
+    def __init__(self, head: bytes, to: BinaryIO) -> None:
         self.digest = hashlib.sha256()
         self._to = to
-        self._behind = True
-        self.write(front)
+        self._past_head = True
+        self.write(head)
 
     def seek(self, offset: int) -> int:
-        self._behind = offset > 0
+        self._past_head = offset > 0
         return offset
 
     def write(self, data: bytes) -> int:
-        if self._behind:
+        if self._past_head:
             self.digest.update(data)
             self._to.write(data)
         return len(data)
@@ -66,13 +66,13 @@ class DatabaseStream:
 
     def __init__(self, tables: Readable) -> None:
         """Determine the size. Args and errors as for `export`."""
-        front = _Front()
-        self.size = export(tables, front)
-        self._front = front.content
+        head = _HeadCapture()
+        self.size = export(tables, head)
+        self._head = head.content
         self._tables = tables
 
     def write(self, to: BinaryIO) -> bytes:
         """Write the database; return its SHA-256. Raises CorruptBackend, OSError."""
-        rest = _Rest(self._front, to)
+        rest = _BodyWriter(self._head, to)
         export(self._tables, rest)
         return rest.digest.digest()

@@ -94,8 +94,8 @@ class CorruptBackend(BackendError):
     """
 
     def __init__(self, table: str, key: bytes, reason: str) -> None:
-        place = f"table {table!r} key {key.hex()}: " if table else ""
-        super().__init__(f"backend is corrupt: {place}{reason}")
+        location = f"table {table!r} key {key.hex()}: " if table else ""
+        super().__init__(f"backend is corrupt: {location}{reason}")
         self.table = table
         self.key = key
         self.reason = reason

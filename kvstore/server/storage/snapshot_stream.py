@@ -61,18 +61,18 @@ class OutgoingSnapshot:
     """
 
     def __init__(
-        self, commit: Commit, useless: Callable[[], str], chunk_bytes: int = CHUNK_BYTES
+        self, commit: Commit, abort_reason: Callable[[], str], chunk_bytes: int = CHUNK_BYTES
     ) -> None:
         """Start to send a commit. `close` also closes the commit.
 
         Args:
-            useless: called before each chunk. It returns a reason not to send the rest, or "". A
-                reason ends the stream with `CopyFailed`.
+            abort_reason: called before each chunk. It returns a reason not to send the rest, or "".
+                A reason ends the stream with `CopyFailed`.
             chunk_bytes: bytes of keys and values after which a chunk ends.
         """
         self.size = commit.size()
         self._commit = commit
-        self._useless = useless
+        self._abort_reason = abort_reason
         self._chunks = _chunks(commit, chunk_bytes)
         self._digest = hashlib.sha256()
         self._reading = Lock()
@@ -80,7 +80,7 @@ class OutgoingSnapshot:
     def read(self) -> bytes:
         """Return the next chunk, b"" after the last. Raises `CorruptBackend`, `CopyFailed`."""
         with self._reading:
-            if reason := self._useless():
+            if reason := self._abort_reason():
                 raise CopyFailed("another member", reason)
             chunk = next(self._chunks, b"")
             self._digest.update(chunk)

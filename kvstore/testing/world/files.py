@@ -25,7 +25,7 @@ from kvstore.server.storage.backend.memory import MemoryBackend
 from kvstore.server.storage.backend.pack import PackedFile
 from kvstore.server.storage.backend.readonly import SUMS, LmdbCommit
 from kvstore.server.storage.errors import CopyFailed
-from kvstore.server.storage.room import MARGIN_BYTES
+from kvstore.server.storage.free_space import MARGIN_BYTES
 from kvstore.server.storage.wal.frame import SECTOR_BYTES
 from kvstore.server.storage.wal.log import Batch, Recovered, Wal
 from kvstore.server.storage.wal.replay import LogState
@@ -96,7 +96,7 @@ class FileBackend(LmdbBackend):
         survivor.free_bytes = self.free_bytes
         return survivor
 
-    def room(self) -> int:
+    def free_space(self) -> int:
         return self.free_bytes
 
     @property

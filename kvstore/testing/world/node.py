@@ -132,7 +132,7 @@ def bootstrapped(
 def joining(cluster: Cluster) -> tuple[MemoryBackend, LogState]:
     """The backend and log of a member that joins a cluster, of which it has been told."""
     backend = MemoryBackend()
-    members = [replace(info, claim=None) for info in cluster.members.values()]
+    members = [replace(info, dir_incarnation=None) for info in cluster.members.values()]
     Cluster.write(backend, cluster.cluster_id, members)
     store_format(backend)
     store_applied(backend, SnapshotMeta())

@@ -13,7 +13,7 @@ from functools import cache, partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, cast
 
-from kvstore.server.apply.operations import Answer
+from kvstore.server.apply.operations import Response
 from kvstore.server.auth.passwords import is_correct
 from kvstore.server.bootstrap.datadir import State
 from kvstore.server.main.assembly import Parts, PeerEvents, Sizes
@@ -192,7 +192,7 @@ def _follow_users(node: Node, parts: Parts) -> None:
     users = parts.member.applier.users
     carry_out = users.carry_out
 
-    def carried_out(body: bytes, revision: int, index: int) -> Answer:
+    def carried_out(body: bytes, revision: int, index: int) -> Response:
         answer = carry_out(body, revision, index)
         node.observer.changed_users(node, body, index)
         return answer

@@ -14,7 +14,7 @@ from collections.abc import Callable, Iterable
 from functools import partial
 from typing import TYPE_CHECKING, Any, Final, TypeVar
 
-from kvstore.server.apply.operations import Answer, Pieces
+from kvstore.server.apply.operations import Pieces, Response
 from kvstore.server.main.assembly import Parts
 from kvstore.server.mvcc.steps import Steps
 from kvstore.server.node.state_machine import Handler
@@ -125,7 +125,7 @@ class Processor:
 
     # The work.
 
-    def _apply(self, handler: Handler, body: bytes, answered: bool) -> Answer | Steps[Pieces]:
+    def _apply(self, handler: Handler, body: bytes, answered: bool) -> Response | Steps[Pieces]:
         outcome = handler(body, answered)
         if isinstance(outcome, tuple):
             self._spend()

@@ -9,7 +9,7 @@ import pytest
 from kvstore.api.errors import CORRUPT, NO_SPACE, EtcdError
 from kvstore.pb import rpc_pb2
 from kvstore.server.apply.applier import Applier
-from kvstore.server.apply.operations import whole
+from kvstore.server.apply.operations import run_to_end
 from kvstore.server.lease import encoding
 from kvstore.server.lease.lessor import Lessor
 from kvstore.server.members.cluster import Cluster
@@ -52,7 +52,7 @@ def put(applier: Applier) -> None:
 
 
 def delete(applier: Applier) -> None:
-    whole(applier.delete_range_steps(rpc_pb2.DeleteRangeRequest(key=b"k").SerializeToString()))
+    run_to_end(applier.delete_range_steps(rpc_pb2.DeleteRangeRequest(key=b"k").SerializeToString()))
 
 
 def grant(applier: Applier, lease: int = 8) -> None:
@@ -61,11 +61,11 @@ def grant(applier: Applier, lease: int = 8) -> None:
 
 
 def revoke(applier: Applier) -> None:
-    whole(applier.lease_revoke_steps(rpc_pb2.LeaseRevokeRequest(ID=7).SerializeToString()))
+    run_to_end(applier.lease_revoke_steps(rpc_pb2.LeaseRevokeRequest(ID=7).SerializeToString()))
 
 
 def expire(applier: Applier) -> None:
-    whole(applier.lease_expire_steps(encoding.encode_expiry(7, GRANT)))
+    run_to_end(applier.lease_expire_steps(encoding.encode_expiry(7, GRANT)))
 
 
 def compact(applier: Applier) -> None:
@@ -82,7 +82,7 @@ DELETE_OP = op(request_delete_range=rpc_pb2.DeleteRangeRequest(key=b"t"))
 
 def txn(success: list[rpc_pb2.RequestOp], failure: list[rpc_pb2.RequestOp]) -> Apply:
     request = rpc_pb2.TxnRequest(success=success, failure=failure)
-    return lambda applier: whole(applier.txn_steps(request.SerializeToString()))
+    return lambda applier: run_to_end(applier.txn_steps(request.SerializeToString()))
 
 
 Apply = Callable[[Applier], object]

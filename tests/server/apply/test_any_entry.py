@@ -15,7 +15,7 @@ from hypothesis import strategies as st
 from kvstore.api.errors import UNREADABLE_ENTRY, EtcdError, Status
 from kvstore.pb import rpc_pb2
 from kvstore.server.apply.applier import Applier
-from kvstore.server.apply.operations import whole
+from kvstore.server.apply.operations import run_to_end
 from kvstore.server.lease.lessor import Lessor
 from kvstore.server.members.cluster import Cluster, MemberInfo
 from kvstore.server.mvcc.store import Store
@@ -142,7 +142,7 @@ def carry_out(applier: Applier, name: str, body: bytes, answered: bool) -> Statu
         if name in CHANGES:
             getattr(applier, name)(body)
         elif name in IN_STEPS:
-            whole(getattr(applier, f"{name}_steps")(body, answered))
+            run_to_end(getattr(applier, f"{name}_steps")(body, answered))
         else:
             getattr(applier, name)(body, answered)
     except EtcdError as error:

@@ -10,7 +10,7 @@ from hypothesis import strategies as st
 
 from kvstore.api.errors import DUPLICATE_KEY, EtcdError
 from kvstore.pb.rpc_pb2 import RequestOp, TxnRequest
-from kvstore.server.apply.duplicates import Writes, Written, written
+from kvstore.server.apply.duplicates import Writes, WriteSet, collect_writes
 from tests.harness.kv_member import delete_op, put_op
 from tests.server.apply.naive_duplicates import Interval, meets, naive, one_key
 
@@ -57,7 +57,7 @@ def test_writes_meet_where_pairs_of_them_do(branch: list[RequestOp]) -> None:
     except EtcdError:
         puts, deletes = None, []
     try:
-        found = written(writes_of(branch))
+        found = collect_writes(writes_of(branch))
     except EtcdError as refused:
         assert refused.status is DUPLICATE_KEY
         assert puts is None
@@ -68,7 +68,7 @@ def test_writes_meet_where_pairs_of_them_do(branch: list[RequestOp]) -> None:
     assert apart(found)
 
 
-def apart(found: Written) -> bool:
+def apart(found: WriteSet) -> bool:
     """The intervals are not empty, ascend, and do not touch."""
 
     def borders() -> Iterator[bytes]:

@@ -6,7 +6,7 @@ import pytest
 
 from kvstore.pb import rpc_pb2
 from kvstore.server.apply.applier import Applier
-from kvstore.server.apply.operations import whole
+from kvstore.server.apply.operations import run_to_end
 from kvstore.server.lease import encoding
 from kvstore.server.lease.lessor import Lessor
 from kvstore.server.members.cluster import Cluster
@@ -33,7 +33,7 @@ def grant(to: Applier, index: int, ttl: int = 60) -> int:
 
 
 def revoke(to: Applier) -> None:
-    whole(to.lease_revoke_steps(rpc_pb2.LeaseRevokeRequest(ID=LEASE).SerializeToString()))
+    run_to_end(to.lease_revoke_steps(rpc_pb2.LeaseRevokeRequest(ID=LEASE).SerializeToString()))
 
 
 def test_members_with_other_election_timeouts_grant_the_same_ttl() -> None:
@@ -48,7 +48,7 @@ def test_an_expiry_takes_the_keys_of_the_lease_with_it() -> None:
     """LSE-12, LSE-20."""
     member = applier()
     grant(member, 5)
-    revision, _ = whole(member.lease_expire_steps(encoding.encode_expiry(LEASE, 5)))
+    revision, _ = run_to_end(member.lease_expire_steps(encoding.encode_expiry(LEASE, 5)))
     assert revision == member.store.revision == 3
     assert member.store.get(b"k") is None
     assert not member.lessor.exists(LEASE)
@@ -66,9 +66,9 @@ def test_an_expiry_does_nothing_to_a_later_lease_of_the_same_id(restarted: bool)
         backend.commit()
         member = applier(backend=backend.crash())
     before = member.store.revision
-    assert whole(member.lease_expire_steps(encoding.encode_expiry(LEASE, 5))) == (before, b"")
+    assert run_to_end(member.lease_expire_steps(encoding.encode_expiry(LEASE, 5))) == (before, b"")
     assert member.lessor.keys(LEASE) == [b"k"]
-    whole(member.lease_expire_steps(encoding.encode_expiry(LEASE, 8)))
+    run_to_end(member.lease_expire_steps(encoding.encode_expiry(LEASE, 8)))
     assert not member.lessor.exists(LEASE)
 
 
@@ -78,7 +78,7 @@ def test_an_expiry_of_a_lease_that_is_gone_does_nothing() -> None:
     grant(member, 5)
     revoke(member)
     before = member.store.revision
-    assert whole(member.lease_expire_steps(encoding.encode_expiry(LEASE, 5))) == (before, b"")
+    assert run_to_end(member.lease_expire_steps(encoding.encode_expiry(LEASE, 5))) == (before, b"")
 
 
 def test_leases_stored_before_there_were_grants_are_loaded() -> None:

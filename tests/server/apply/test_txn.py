@@ -538,7 +538,7 @@ def test_an_answer_beyond_the_limit_is_an_error_and_the_writes_stay(member: KvMe
 def test_previous_values_beyond_the_limit_are_an_error_and_the_deletion_stays(
     member: KvMember, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(operations, "MAX_ANSWER_BYTES", 2000)
+    monkeypatch.setattr(operations, "MAX_RESPONSE_BYTES", 2000)
     for number in range(4):
         member.put(b"k%d" % number, bytes(900))
     assert len(member.delete(b"k0", b"k2", prev_kv=True).prev_kvs) == 2

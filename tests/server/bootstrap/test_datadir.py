@@ -73,7 +73,7 @@ def test_a_restarted_member_has_what_another_process_read(
     write(store, [(b"a", b"1", 0), (b"b", b"2", 0), b"a"])
     store.backend.commit()
     store.backend.close()
-    monkeypatch.setattr(reader, "LEAST_BYTES", 1)
+    monkeypatch.setattr(reader, "MIN_FILE_BYTES", 1)
     monkeypatch.setattr("os.cpu_count", lambda: 2)
     again = opened(config)
     assert again.contents is not None

@@ -7,8 +7,8 @@ import pytest
 
 from kvstore.server.bootstrap import identity_file
 from kvstore.server.config.config import Config
-from kvstore.server.identity.values import NO_DATA, UNNAMED, History
-from kvstore.server.members.changes import encode_claim
+from kvstore.server.identity.values import NO_DATA, UNNAMED, ClusterIncarnation
+from kvstore.server.members.changes import encode_dir_incarnation
 from kvstore.server.members.cluster import Cluster, MemberInfo
 from kvstore.server.node.request import Kind, encode
 from kvstore.server.storage.backend.contract import LEASES
@@ -29,34 +29,41 @@ def start(folder, cluster, url="http://a:1", *, directory=5, entries=()):
 
 
 def admitted(folder, cluster):
-    identity = replace(start(folder, cluster), history=History(7))
+    identity = replace(start(folder, cluster), cluster_incarnation=ClusterIncarnation(7))
     identity_file.save(folder, identity)
-    cluster.record_claim(1, identity.claim, False)
+    cluster.record_dir_incarnation(1, identity.dir_incarnation, False)
     return identity
 
 
 def test_a_start_takes_the_next_number_only_once_the_last_one_is_in_its_log(tmp_path, cluster):
     first = admitted(tmp_path, cluster)
     second = start(tmp_path, cluster)
-    assert second.claim.number == first.claim.number + 1
+    assert second.dir_incarnation.number == first.dir_incarnation.number + 1
     assert start(tmp_path, cluster) == second
-    logged = (2, NORMAL, encode(Kind.CLAIM, encode_claim(1, second.claim, new=False)))
+    logged = (
+        2,
+        NORMAL,
+        encode(Kind.DIR_INCARNATION, encode_dir_incarnation(1, second.dir_incarnation, new=False)),
+    )
     third = start(tmp_path, cluster, entries=[logged])
-    assert (third.claim.number, third.earlier) == (3, (second.claim.token, first.claim.token))
+    assert (third.dir_incarnation.number, third.earlier) == (
+        3,
+        (second.dir_incarnation.nonce, first.dir_incarnation.nonce),
+    )
 
 
 def test_a_directory_counts_as_moved_until_a_start_at_the_new_urls_is_recorded(tmp_path, cluster):
     admitted(tmp_path, cluster)
     moved = start(tmp_path, cluster, "http://b:1")
     assert moved.moved and start(tmp_path, cluster, "http://b:1") == moved
-    assert start(tmp_path, cluster, "http://c:1").claim == moved.claim
-    cluster.record_claim(1, moved.claim, False)
+    assert start(tmp_path, cluster, "http://c:1").dir_incarnation == moved.dir_incarnation
+    cluster.record_dir_incarnation(1, moved.dir_incarnation, False)
     assert not start(tmp_path, cluster, "http://c:1").moved
 
 
 @pytest.mark.parametrize("evidence", [{"directory": 0}, {"entries": [(2, NORMAL, b"")]}])
 def test_data_of_an_earlier_release_is_not_taken_for_a_founder(tmp_path, cluster, evidence):
-    assert start(tmp_path, cluster, **evidence).history == UNNAMED
+    assert start(tmp_path, cluster, **evidence).cluster_incarnation == UNNAMED
 
 
 def test_a_member_starts_with_its_last_claim_on_a_full_disk(tmp_path, cluster, monkeypatch):

@@ -21,7 +21,7 @@ from tests.server.mvcc.contents import described, write
 @pytest.fixture
 def store(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Store]:
     """A store on disk, with deleted keys and a lease, and large enough for a process."""
-    monkeypatch.setattr(reader, "LEAST_BYTES", 1)
+    monkeypatch.setattr(reader, "MIN_FILE_BYTES", 1)
     monkeypatch.setattr("os.cpu_count", lambda: 2)
     store = Store(LmdbBackend(tmp_path / "db"))
     for number in range(1500):
@@ -85,7 +85,7 @@ def test_damage_is_left_to_the_member_to_find(store: Store, tmp_path: Path) -> N
 def test_a_small_database_needs_no_process(
     store: Store, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(reader, "LEAST_BYTES", 64 << 20)
+    monkeypatch.setattr(reader, "MIN_FILE_BYTES", 64 << 20)
     for path in (tmp_path / "db", tmp_path / "missing"):
         with reading(path) as process:
             assert process is None

@@ -7,12 +7,12 @@ from kvstore.server.formats import LEVEL
 from kvstore.server.identity.founding import Founding
 from kvstore.server.identity.introductions import Introductions
 from kvstore.server.identity.processes import Processes
-from kvstore.server.identity.values import NO_DATA, History, Identity, Introduction
+from kvstore.server.identity.values import NO_DATA, ClusterIncarnation, Identity, Introduction
 from kvstore.server.identity.view import View
 from kvstore.server.identity.waiting import Waiting
-from kvstore.server.members.changes import encode_claim
-from kvstore.server.members.claim import Claim
+from kvstore.server.members.changes import encode_dir_incarnation
 from kvstore.server.members.cluster import Cluster, MemberInfo
+from kvstore.server.members.incarnation import DirectoryIncarnation
 from kvstore.server.node.request import Kind, encode
 from kvstore.server.peer.stats import Stats
 from kvstore.server.storage.backend.memory import MemoryBackend
@@ -20,7 +20,7 @@ from raft import NORMAL, Config, ConfState, HardState, Raft, Role, SnapshotMeta
 
 BOTH = (False, True)
 NOW = 100.0
-HISTORY = History(0xAB)
+CLUSTER_INCARNATION = ClusterIncarnation(0xAB)
 DIRECTORY = "/data/m1"
 NEW_URLS = ("http://new:1", "http://new:2")
 STRANGER = 9
@@ -31,17 +31,20 @@ def urls(member):
     return (f"http://m{member}:1",)
 
 
-def claim(member, number=1):
-    return Claim(number, 100 * number + member)
+def dir_incarnation(member, number=1):
+    return DirectoryIncarnation(number, 100 * number + member)
 
 
 def directory(member, **fields):
     """Return the directory that the member list knows, unless `fields` say otherwise."""
-    return replace(Identity(7, claim(member), HISTORY, NO_DATA, urls=urls(member)), **fields)
+    return replace(
+        Identity(7, dir_incarnation(member), CLUSTER_INCARNATION, NO_DATA, urls=urls(member)),
+        **fields,
+    )
 
 
 def moved(member):
-    return directory(member, claim=claim(member, 2), urls=NEW_URLS, moved=True)
+    return directory(member, dir_incarnation=dir_incarnation(member, 2), urls=NEW_URLS, moved=True)
 
 
 def introduction(member, identity=None, **fields):
@@ -51,7 +54,11 @@ def introduction(member, identity=None, **fields):
 
 
 def claim_entry(member, claimed, new=False):
-    return TERM, NORMAL, encode(Kind.CLAIM, encode_claim(member, claimed, new=new))
+    return (
+        TERM,
+        NORMAL,
+        encode(Kind.DIR_INCARNATION, encode_dir_incarnation(member, claimed, new=new)),
+    )
 
 
 class Member:
@@ -61,7 +68,10 @@ class Member:
         ids = range(1, voters + 1)
         infos = [MemberInfo(i, "", urls(i), is_learner=i in learners) for i in ids]
         if started:
-            infos = [replace(info, name=f"m{info.id}", claim=claim(info.id)) for info in infos]
+            infos = [
+                replace(info, name=f"m{info.id}", dir_incarnation=dir_incarnation(info.id))
+                for info in infos
+            ]
         self.cluster = Cluster.write(MemoryBackend(), 5, infos)
         self.cluster.raise_level(LEVEL)
         conf = ConfState(tuple(i for i in ids if i not in learners), learners=tuple(learners))
@@ -80,7 +90,7 @@ class Member:
         self.founding = Founding(own_id, ids, lambda: 1000 + own_id)
         self.waiting = Waiting(DIRECTORY, 1.0, NOW)
         self.protocol = Introductions(10 * own_id, self.processes, self.founding, self.waiting)
-        self.claims, self.moves = self.protocol.claims, self.protocol.moves
+        self.admissions, self.moves = self.protocol.admissions, self.protocol.moves
 
     @property
     def view(self):
@@ -98,7 +108,7 @@ class Member:
 
     def meet(self, peer, theirs, listed=True):
         if peer in self.cluster.members:
-            self.processes.see(peer, theirs.process, listed)
+            self.processes.note_introduction(peer, theirs.process, listed)
         outcome = self.protocol.meet(self.view, peer, theirs)
         self.own = outcome.own
         return outcome

@@ -7,17 +7,17 @@ import pytest
 
 from kvstore.server.identity import advice
 from kvstore.server.identity.decisions import Decision
-from kvstore.server.identity.values import NO_DATA, UNNAMED, History, Identity
-from kvstore.server.members.claim import Claim
+from kvstore.server.identity.values import NO_DATA, UNNAMED, ClusterIncarnation, Identity
 from kvstore.server.members.cluster import MemberInfo
+from kvstore.server.members.incarnation import DirectoryIncarnation
 from tests.server.identity.states import BOTH, DIRECTORY, Member, introduction
 
 URLS = ("http://a:1", "http://b:2")
 FLAG_VALUE = "http://a:1,http://b:2"
 
 
-def directory(history=None, seed=NO_DATA, pledge=None):
-    return Identity(9, Claim(1, 1), history, seed, pledge, URLS)
+def directory(cluster_incarnation=None, seed=NO_DATA, pledge=None):
+    return Identity(9, DirectoryIncarnation(1, 1), cluster_incarnation, seed, pledge, URLS)
 
 
 def explain(decision, serves=False, they_serve=None, own=None, other=None):
@@ -53,7 +53,7 @@ def test_a_member_that_exits_names_its_id_and_its_directory():
 
 def test_a_member_of_a_new_cluster_that_exits_says_where_the_old_cluster_runs():
     for decision in (Decision.STOP_OTHER_CLUSTER, Decision.STOP_BOOTSTRAPPED):
-        text = explain(decision, they_serve=True, own=directory(History(1)))
+        text = explain(decision, they_serve=True, own=directory(ClusterIncarnation(1)))
         check(text, "member ab ", DIRECTORY, f"{FLAG_VALUE} is obsolete", replace_own=True)
 
 
@@ -69,15 +69,15 @@ def test_a_member_is_told_to_join_only_a_side_that_serves():
             "snapshot",
             replace_own=they_serve,
         )
-        text = explain(Decision.REFUSE_OTHER_BRANCH, serves, they_serve)
+        text = explain(Decision.REFUSE_FORKED, serves, they_serve)
         check(text, FLAG_VALUE, "branches", replace_other=serves)
         assert ("export" in text) == (serves and they_serve)
     check(advice.left_behind(DIRECTORY, URLS), *URLS, DIRECTORY, replace_own=True)
 
 
 DESCRIPTIONS = {
-    directory(History(0xAB)): "history 00000000000000ab",
-    directory(History(0xCD)): "history 00000000000000cd",
+    directory(ClusterIncarnation(0xAB)): "history 00000000000000ab",
+    directory(ClusterIncarnation(0xCD)): "history 00000000000000cd",
     directory(UNNAMED): "earlier release",
     directory(seed="5eed"): "restored data 5eed",
     directory(): "is empty",
@@ -86,8 +86,10 @@ DESCRIPTIONS = {
 
 def test_a_conflict_describes_the_data_of_both_sides_and_how_to_keep_that_of_one_that_serves():
     for own, other, serves, they_serve in product(DESCRIPTIONS, DESCRIPTIONS, BOTH, BOTH):
-        restores = not (own.history and other.history)
-        decision = Decision.REFUSE_OTHER_SEED if restores else Decision.REFUSE_OTHER_HISTORY
+        restores = not (own.cluster_incarnation and other.cluster_incarnation)
+        decision = (
+            Decision.REFUSE_OTHER_SEED if restores else Decision.REFUSE_OTHER_CLUSTER_INCARNATION
+        )
         text = explain(decision, serves, they_serve, own, other)
         facts = DESCRIPTIONS[other], "this member", DESCRIPTIONS[own]
         check(text, *facts, replace_own=they_serve, replace_other=serves)
@@ -96,10 +98,10 @@ def test_a_conflict_describes_the_data_of_both_sides_and_how_to_keep_that_of_one
 
 
 def test_without_a_quorum_the_newest_data_wins_unless_there_are_branches():
-    for branches in BOTH:
-        text = advice.no_quorum(3, 17, diverged=branches)
+    for forks in BOTH:
+        text = advice.no_quorum(3, 17, diverged=forks)
         check(text, "term 3, index 17", force=True)
-        assert ("newest" in text, "you want to keep" in text) == (not branches, branches)
+        assert ("newest" in text, "you want to keep" in text) == (not forks, forks)
 
 
 def test_a_new_directory_says_whom_it_waits_for():

@@ -12,10 +12,17 @@ from kvstore.server.identity import advice
 from kvstore.server.identity.decisions import Action, Decision, Facts, decide
 from kvstore.server.identity.values import Relation
 from tests.server.identity.remedies import check_remedy
-from tests.server.identity.states import BOTH, DIRECTORY, HISTORY, Member, directory, introduction
+from tests.server.identity.states import (
+    BOTH,
+    CLUSTER_INCARNATION,
+    DIRECTORY,
+    Member,
+    directory,
+    introduction,
+)
 
-ONE_BRANCH = (Relation.SAME_BRANCH, Relation.UNKNOWN)
-ONE_HISTORY = (*ONE_BRANCH, Relation.OTHER_BRANCH)
+ONE_BRANCH = (Relation.SAME_LOG, Relation.UNKNOWN)
+ONE_HISTORY = (*ONE_BRANCH, Relation.FORKED)
 
 
 @pytest.fixture(scope="module")
@@ -36,7 +43,7 @@ def not_leading_to(table, *actions):
 
 
 def share_a_history(f):
-    return f.has_history and f.peer_has_history and f.relation in ONE_HISTORY
+    return f.is_admitted and f.peer_is_admitted and f.relation in ONE_HISTORY
 
 
 def id_is_taken(f):
@@ -44,8 +51,8 @@ def id_is_taken(f):
 
 
 def is_in_doubt(f):
-    has_rival = f.peer_id_taken or f.peer_id_in_use or f.peer_id_claimed
-    return has_rival or f.peer_may_be_a_copy or f.is_beside_original
+    has_rival = f.peer_id_taken or f.peer_id_in_use or f.peer_id_reassigned
+    return has_rival or f.peer_may_be_a_clone or f.is_beside_original
 
 
 # A good member is left alone.
@@ -58,7 +65,7 @@ def test_a_peer_without_a_quorum_never_stops_a_member_that_serves(table):
 
 def test_a_peer_without_a_history_stops_nobody(table):
     for f in leading_to(table, Action.STOP):
-        assert f.peer_has_history, f
+        assert f.peer_is_admitted, f
 
 
 def test_only_its_own_history_stops_a_member_with_data(table):
@@ -68,7 +75,7 @@ def test_only_its_own_history_stops_a_member_with_data(table):
 
 def test_a_peer_that_may_be_outdated_stops_only_a_sole_voter_and_only_with_a_quorum(table):
     for f in filter(share_a_history, leading_to(table, Action.STOP)):
-        if f.serves or f.relation is not Relation.SAME_BRANCH:
+        if f.serves or f.relation is not Relation.SAME_LOG:
             assert f.is_sole_voter and f.peer_has_quorum and f.id_superseded, f
 
 
@@ -79,12 +86,12 @@ def test_members_of_one_branch_accept_each_other_unless_an_id_is_in_doubt(table)
 
 def test_a_new_directory_whose_id_is_free_only_waits(table):
     for f in not_leading_to(table, Action.WAIT):
-        assert f.has_history or f.relation not in ONE_HISTORY or id_is_taken(f) or f.id_removed, f
+        assert f.is_admitted or f.relation not in ONE_HISTORY or id_is_taken(f) or f.id_removed, f
 
 
 def test_a_join_can_be_repeated_on_an_empty_disk_until_the_member_has_started(table):
     for f in not_leading_to(table, Action.WAIT):
-        if f.is_empty and not (f.has_history or f.serves) and f.relation in ONE_HISTORY:
+        if f.is_empty and not (f.is_admitted or f.serves) and f.relation in ONE_HISTORY:
             assert f.id_started or f.id_removed, f
 
 
@@ -108,18 +115,18 @@ def test_no_peer_is_accepted_while_an_id_may_have_two_holders(table):
 def test_a_conflict_that_needs_an_operator_is_never_a_silent_wait(table):
     for f in leading_to(table, Action.WAIT):
         assert f.relation in ONE_HISTORY, f
-        if f.has_history:
+        if f.is_admitted:
             assert f.relation in ONE_BRANCH and not (f.peer_id_taken or f.peer_id_in_use), f
 
 
 def test_a_directory_never_seeks_admission_under_an_id_that_it_cannot_have(table):
     for f in table[Decision.WAIT_FOR_ADMISSION]:
-        assert not f.peer_has_history or not (id_is_taken(f) or f.id_removed), f
+        assert not f.peer_is_admitted or not (id_is_taken(f) or f.id_removed), f
 
 
 def test_an_old_copy_or_a_duplicate_stops_before_it_serves(table):
     for f in filter(share_a_history, not_leading_to(table, Action.STOP)):
-        if f.relation is Relation.SAME_BRANCH and not f.serves:
+        if f.relation is Relation.SAME_LOG and not f.serves:
             assert not (f.id_superseded or f.id_in_use), f
 
 
@@ -130,30 +137,30 @@ def test_an_old_copy_never_serves_alone_beside_the_quorum_of_its_cluster(table):
 
 def test_an_empty_directory_in_the_place_of_a_member_stops_whenever_the_rules_above_allow(table):
     for f in not_leading_to(table, Action.STOP):
-        may_be_stopped = f.is_empty and f.peer_has_history and (f.peer_has_quorum or not f.serves)
+        may_be_stopped = f.is_empty and f.peer_is_admitted and (f.peer_has_quorum or not f.serves)
         if may_be_stopped and f.relation is Relation.OTHER_CLUSTER:
             assert not (f.id_started and f.is_sole_voter), f
         elif may_be_stopped and not share_a_history(f):
             assert not f.id_started, f
-            assert not f.id_removed or f.has_history or f.id_superseded, f
+            assert not f.id_removed or f.is_admitted or f.id_superseded, f
 
 
 # The messages are true, and their advice works.
 
 CLAIMED_BY_MESSAGE = {
     "WAIT_TO_REJOIN": lambda f: (
-        f.is_empty and f.id_superseded and not (f.id_started or f.has_history)
+        f.is_empty and f.id_superseded and not (f.id_started or f.is_admitted)
     ),
-    "WAIT_FOR_ADMISSION": lambda f: not f.has_history,
-    "WAIT_PEER_IS_NEW": lambda f: f.has_history and not f.peer_has_history,
-    "WAIT_PEER_HAS_MOVED": lambda f: f.peer_may_be_a_copy,
-    "WAIT_ID_IS_CLAIMED": lambda f: f.peer_id_claimed,
+    "WAIT_FOR_ADMISSION": lambda f: not f.is_admitted,
+    "WAIT_PEER_IS_NEW": lambda f: f.is_admitted and not f.peer_is_admitted,
+    "WAIT_PEER_HAS_MOVED": lambda f: f.peer_may_be_a_clone,
+    "WAIT_ID_IS_REASSIGNED": lambda f: f.peer_id_reassigned,
     "WAIT_BESIDE_ORIGINAL": lambda f: f.is_beside_original,
     **{
         f"REFUSE_{relation.name}": lambda f, relation=relation: f.relation is relation
         for relation in Relation
     },
-    "REFUSE_RESTORED_AGAIN": lambda f: f.peer_has_history and not f.has_history,
+    "REFUSE_RESTORED_AGAIN": lambda f: f.peer_is_admitted and not f.is_admitted,
     "REFUSE_OTHER_DIRECTORY": lambda f: f.peer_id_taken,
     "REFUSE_DUPLICATE": lambda f: f.peer_id_in_use,
     "STOP_OTHER_CLUSTER": lambda f: (
@@ -162,7 +169,7 @@ CLAIMED_BY_MESSAGE = {
     "STOP_SUPERSEDED": lambda f: f.id_superseded and share_a_history(f),
     "STOP_DUPLICATE": lambda f: f.id_in_use and share_a_history(f),
     "STOP_BOOTSTRAPPED": lambda f: id_is_taken(f) and f.relation is not Relation.OTHER_CLUSTER,
-    "STOP_REMOVED": lambda f: f.id_removed and not f.has_history,
+    "STOP_REMOVED": lambda f: f.id_removed and not f.is_admitted,
 }
 
 
@@ -177,9 +184,9 @@ def test_every_refusal_and_stop_has_advice_that_works_in_its_state(table):
     """The advice for a wait depends on all peers, so `test_waiting` checks it."""
 
     @cache
-    def check(decision, has_history, peer_has_history, peer_has_quorum):
-        view = Member(history=HISTORY if has_history else None).view
-        peer = directory(2, history=HISTORY if peer_has_history else None)
+    def check(decision, is_admitted, peer_is_admitted, peer_has_quorum):
+        view = Member(cluster_incarnation=CLUSTER_INCARNATION if is_admitted else None).view
+        peer = directory(2, cluster_incarnation=CLUSTER_INCARNATION if peer_is_admitted else None)
         for has_quorum, reported in product(BOTH, [True] if peer_has_quorum else [False, None]):
             theirs = introduction(2, peer, has_quorum=reported)
             text = advice.explain(decision, view, theirs, DIRECTORY, has_quorum)
@@ -189,7 +196,7 @@ def test_every_refusal_and_stop_has_advice_that_works_in_its_state(table):
 
     for decision, combinations in table.items():
         for f in combinations:
-            check(decision, f.has_history, f.peer_has_history, f.peer_has_quorum)
+            check(decision, f.is_admitted, f.peer_is_admitted, f.peer_has_quorum)
 
 
 def test_the_manual_has_every_row_of_the_table_in_its_order():

@@ -9,14 +9,14 @@ from hypothesis import strategies as st
 
 from kvstore.server.formats import TAGS_LEVEL
 from kvstore.server.identity.founding import Founding
-from kvstore.server.identity.values import NO_DATA, SEEN_S, History, Identity
-from kvstore.server.members.claim import Claim
+from kvstore.server.identity.values import INTRODUCTION_TTL_S, NO_DATA, ClusterIncarnation, Identity
+from kvstore.server.members.incarnation import DirectoryIncarnation
 
 NOW = 100.0
 
 
 def founder(member, **fields):
-    return replace(Identity(9, Claim(1, 100 + member), None, "s"), **fields)
+    return replace(Identity(9, DirectoryIncarnation(1, 100 + member), None, "s"), **fields)
 
 
 def pledge_to(member):
@@ -36,16 +36,16 @@ class Founders:
         self.draw = count(1).__next__
         self.views = {i: Founding(i, self.ids, self.draw) for i in self.ids}
 
-    def hear(self, one, other):
+    def note_decision(self, one, other):
         own, theirs = self.own[one], self.own[other]
-        if own.history is not None:
+        if own.cluster_incarnation is not None:
             return
-        if theirs.history is not None:
-            if (one, own.claim.token) in theirs.history.founders:
-                self.own[one] = replace(own, history=theirs.history)
+        if theirs.cluster_incarnation is not None:
+            if (one, own.dir_incarnation.nonce) in theirs.cluster_incarnation.founders:
+                self.own[one] = replace(own, cluster_incarnation=theirs.cluster_incarnation)
                 return
-            self.views[one].put_off(0.0)
-        self.views[one].see(other, theirs, 0.0)
+            self.views[one].postpone(0.0)
+        self.views[one].note_introduction(other, theirs, 0.0)
         self.own[one] = self.views[one].step(own, 0.0)
 
 
@@ -55,12 +55,14 @@ def test_founders_draw_one_history_whatever_the_order_of_meetings_and_crashes(da
     pairs = list(permutations(founders.ids, 2))
     meetings = st.lists(st.tuples(st.sampled_from(pairs), st.booleans()))
     for (one, other), crash in data.draw(meetings):
-        founders.hear(one, other)
+        founders.note_decision(one, other)
         if crash:
             founders.views[one] = Founding(one, founders.ids, founders.draw)
     for pair in data.draw(st.permutations(pairs)) * size * 2:
-        founders.hear(*pair)
-    histories = [own.history.id for own in founders.own.values() if own.history]
+        founders.note_decision(*pair)
+    histories = [
+        own.cluster_incarnation.id for own in founders.own.values() if own.cluster_incarnation
+    ]
     assert set(histories) == {1} and len(histories) > size // 2
 
 
@@ -74,14 +76,14 @@ def test_a_founder_that_sees_a_majority_pledges_to_the_lowest_or_founds_with_the
         None,
         loyal | {"seed": NO_DATA},
         loyal | {"seed": None},
-        loyal | {"history": History(3)},
+        loyal | {"cluster_incarnation": ClusterIncarnation(3)},
     )
     for states in product(counted + ignored, repeat=len(others)):
         view, present = Founding(own_id, ids, draw), {own_id: free}
-        view.see(9, founder(9, **loyal), NOW)
+        view.note_introduction(9, founder(9, **loyal), NOW)
         for peer, state in zip(others, states, strict=True):
             if state is not None:
-                view.see(peer, founder(peer, **state), NOW)
+                view.note_introduction(peer, founder(peer, **state), NOW)
             if state in counted:
                 present[peer] = state
         lowest = min(member for member, state in present.items() if state is free)
@@ -90,7 +92,12 @@ def test_a_founder_that_sees_a_majority_pledges_to_the_lowest_or_founds_with_the
             expected = replace(own, pledge=pledge_to(lowest))
         elif 2 * (1 + states.count(loyal)) > size:
             named = tuple(map(pledge_to, sorted(present)))
-            expected = replace(own, history=History(7, seed="s", founders=named, level=TAGS_LEVEL))
+            expected = replace(
+                own,
+                cluster_incarnation=ClusterIncarnation(
+                    7, seed="s", founders=named, level=TAGS_LEVEL
+                ),
+            )
         assert view.step(own, NOW) == expected, states
 
 
@@ -100,31 +107,35 @@ def test_a_member_that_joins_founds_nothing():
 
 
 def test_an_introduction_counts_and_a_founding_is_put_off_only_for_a_while():
-    for age_s in (0, SEEN_S - 0.25, SEEN_S, SEEN_S + 1):
-        recent = age_s < SEEN_S
+    for age_s in (0, INTRODUCTION_TTL_S - 0.25, INTRODUCTION_TTL_S, INTRODUCTION_TTL_S + 1):
+        recent = age_s < INTRODUCTION_TTL_S
         seeing, waiting = Founding(1, (1, 2, 3), draw), Founding(1, [1], draw)
-        seeing.see(2, founder(2, pledge=pledge_to(1)), NOW)
-        waiting.put_off(NOW)
-        assert bool(seeing.step(founder(1), NOW + age_s).history) == recent
-        assert bool(waiting.step(founder(1), NOW + age_s).history) != recent
-        assert waiting.is_put_off(NOW + age_s) == recent
+        seeing.note_introduction(2, founder(2, pledge=pledge_to(1)), NOW)
+        waiting.postpone(NOW)
+        assert bool(seeing.step(founder(1), NOW + age_s).cluster_incarnation) == recent
+        assert bool(waiting.step(founder(1), NOW + age_s).cluster_incarnation) != recent
+        assert waiting.is_postponed(NOW + age_s) == recent
 
 
 def test_a_pledge_ends_only_when_its_receiver_is_seen_to_have_given_up_or_finished():
     own = founder(3, pledge=pledge_to(2))
-    endings = ({"claim": Claim(1, 999)}, {"pledge": pledge_to(1)}, {"history": History(3)})
-    for state, age_s, size in product(({}, *endings), (0, SEEN_S), (3, 7)):
+    endings = (
+        {"dir_incarnation": DirectoryIncarnation(1, 999)},
+        {"pledge": pledge_to(1)},
+        {"cluster_incarnation": ClusterIncarnation(3)},
+    )
+    for state, age_s, size in product(({}, *endings), (0, INTRODUCTION_TTL_S), (3, 7)):
         view = Founding(3, range(1, size + 1), draw)
-        view.see(1, founder(1), NOW)
-        view.see(2, founder(2, **state), NOW - age_s)
+        view.note_introduction(1, founder(1), NOW)
+        view.note_introduction(2, founder(2, **state), NOW - age_s)
         released = founder(3, pledge=pledge_to(1) if size == 3 else None)
         assert view.step(own, NOW) == (released if state and not age_s else own)
 
 
 def test_a_founder_that_has_pledged_no_longer_counts_on_the_pledges_that_it_had():
     view = Founding(2, (1, 2, 3), draw)
-    view.see(3, founder(3, pledge=pledge_to(2)), NOW)
-    view.see(1, founder(1), NOW)
+    view.note_introduction(3, founder(3, pledge=pledge_to(2)), NOW)
+    view.note_introduction(1, founder(1), NOW)
     pledged = view.step(founder(2), NOW)
-    view.see(1, founder(1, history=History(3)), NOW)
+    view.note_introduction(1, founder(1, cluster_incarnation=ClusterIncarnation(3)), NOW)
     assert view.step(pledged, NOW) == founder(2)

@@ -9,19 +9,27 @@ import pytest
 from kvstore.server.identity.values import (
     FORCED,
     UNNAMED,
-    History,
+    ClusterIncarnation,
     Identity,
     Introduction,
     decode_identity,
     decode_introduction,
     encode,
 )
-from kvstore.server.members.claim import Claim
+from kvstore.server.members.incarnation import DirectoryIncarnation
 from kvstore.server.members.terms import Position
 
-HISTORY = History(104, True, FORCED, ((105, 106),), 107)
+CLUSTER_INCARNATION = ClusterIncarnation(104, True, FORCED, ((105, 106),), 107)
 IDENTITY = Identity(
-    101, Claim(102, 103), HISTORY, "s", (108, 109), ("u", "v"), True, (110, 111), provisional=True
+    101,
+    DirectoryIncarnation(102, 103),
+    CLUSTER_INCARNATION,
+    "s",
+    (108, 109),
+    ("u", "v"),
+    True,
+    (110, 111),
+    provisional=True,
 )
 STORED = (
     b'{"directory":101,"claim":[102,103],"history":{"id":104,"inherited":true,"seed":"forced",'
@@ -31,18 +39,18 @@ STORED = (
 INTRODUCTION = Introduction(
     IDENTITY,
     process=112,
-    recorded=Claim(113, 114),
+    recorded=DirectoryIncarnation(113, 114),
     granted=115,
     voters=116,
     started=True,
     removed=True,
     connected=117,
     committed=Position(118, 119),
-    answer=Position(120, 121),
+    requested_entry=Position(120, 121),
     has_quorum=True,
     elsewhere=((122, "w"),),
     offered=123,
-    logged=Claim(124, 125),
+    logged=DirectoryIncarnation(124, 125),
 )
 SENT = (
     b'{"identity":%s,"process":112,"recorded":[113,114],"granted":115,"voters":116,"started":true,'
@@ -59,18 +67,20 @@ def test_every_field_keeps_its_name_and_form():
 
 
 def test_absent_empty_and_false_values_stay_apart():
-    for history, seed, started, has_quorum in product(
-        (None, History(1)), (None, ""), (False, True), (None, False)
+    for cluster_incarnation, seed, started, has_quorum in product(
+        (None, ClusterIncarnation(1)), (None, ""), (False, True), (None, False)
     ):
-        identity = Identity(0, Claim(0, 0), history, seed)
+        identity = Identity(0, DirectoryIncarnation(0, 0), cluster_incarnation, seed)
         sent = Introduction(identity, 0, started=started, has_quorum=has_quorum)
         assert decode_introduction(encode(sent)) == sent
 
 
 def test_a_directory_of_an_earlier_release_keeps_its_unnamed_history():
-    history = {"id": 0, "inherited": True, "seed": "", "founders": []}
-    found = decode_identity(json.dumps(json.loads(STORED) | {"history": history}).encode())
-    assert (found.history, found.history.level) == (UNNAMED, 4)
+    cluster_incarnation = {"id": 0, "inherited": True, "seed": "", "founders": []}
+    found = decode_identity(
+        json.dumps(json.loads(STORED) | {"history": cluster_incarnation}).encode()
+    )
+    assert (found.cluster_incarnation, found.cluster_incarnation.level) == (UNNAMED, 4)
 
 
 def test_only_the_fields_that_earlier_releases_do_not_send_may_be_missing():
@@ -80,7 +90,8 @@ def test_only_the_fields_that_earlier_releases_do_not_send_may_be_missing():
             record["unknown"] = record.pop(name)
             without = json.dumps(record).encode()
             if name in OPTIONAL:
-                assert decode(without) == replace(decode(data), **{name: OPTIONAL[name]})
+                field = "requested_entry" if name == "answer" else name
+                assert decode(without) == replace(decode(data), **{field: OPTIONAL[name]})
             else:
                 with pytest.raises(ValueError, match=name):
                     decode(without)

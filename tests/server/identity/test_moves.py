@@ -6,16 +6,16 @@ from itertools import product
 import pytest
 
 from kvstore.server.config.config import DEFAULT_LISTEN_PEER_URL, Config
-from kvstore.server.formats import CLAIMS_LEVEL
-from kvstore.server.identity.moves import MAX_PASSED_ON, MAX_URL_BYTES, urls_to_pass_on
+from kvstore.server.formats import INCARNATIONS_LEVEL
+from kvstore.server.identity.moves import MAX_RELAYED_URLS, MAX_URL_BYTES, urls_to_relay
 from kvstore.server.identity.processes import HEAD_START_S
-from kvstore.server.identity.values import SEEN_S
+from kvstore.server.identity.values import INTRODUCTION_TTL_S
 from tests.server.identity.states import (
     BOTH,
     NEW_URLS,
     STRANGER,
     Member,
-    claim,
+    dir_incarnation,
     directory,
     introduction,
     moved,
@@ -26,24 +26,26 @@ from tests.server.identity.states import (
 def dial_in(member, *peers):
     """Let the peers call for so long that nobody is expected at their listed URLs any more."""
     for peer in peers:
-        member.processes.see(peer, 10 * peer, listed=False)
+        member.processes.note_introduction(peer, 10 * peer, listed=False)
     member.now += HEAD_START_S
 
 
 def waits(member, peer, identity=None):
     theirs = introduction(peer, identity or moved(peer))
     result = member.moves.must_wait(member.view, peer, theirs)
-    member.moves.see(member.view, peer, theirs)
+    member.moves.note_introduction(member.view, peer, theirs)
     return result
 
 
 EXPLANATIONS = {
-    "its claim is recorded": lambda m: m.cluster.record_claim(2, claim(2, 2), False),
+    "its claim is recorded": lambda m: m.cluster.record_dir_incarnation(
+        2, dir_incarnation(2, 2), False
+    ),
     "its URL is listed": lambda m: m.cluster.update(2, NEW_URLS[1:]),
-    "it answers at the listed URL": lambda m: m.processes.see(2, 20, listed=True),
+    "it answers at the listed URL": lambda m: m.processes.note_introduction(2, 20, listed=True),
     "it is connected": lambda m: m.connect(2),
-    "it has a grant": lambda m: m.claims.add(m.view, 2, moved(2)),
-    "the level has no claims": lambda m: setattr(m.cluster, "level", CLAIMS_LEVEL - 1),
+    "it has a grant": lambda m: m.admissions.add(m.view, 2, moved(2)),
+    "the level has no claims": lambda m: setattr(m.cluster, "level", INCARNATIONS_LEVEL - 1),
     "it is not a member": lambda m: m.cluster.remove(2),
 }
 
@@ -51,7 +53,7 @@ EXPLANATIONS = {
 @pytest.mark.parametrize("explanation", EXPLANATIONS)
 def test_a_moved_directory_waits_until_its_move_is_explained(explanation):
     member = Member(4)
-    member.cluster.level = CLAIMS_LEVEL
+    member.cluster.level = INCARNATIONS_LEVEL
     assert waits(member, 2)
     EXPLANATIONS[explanation](member)
     assert not waits(member, 2)
@@ -73,7 +75,7 @@ def test_a_clone_does_not_count_while_its_original_may_run(original, order):
     member = Member()
     dial_in(member, 2, 3)
     if original == "at the listed URL":
-        member.processes.see(2, 21, listed=True)
+        member.processes.note_introduction(2, 21, listed=True)
     else:
         member.processes.accept(2, 20 if original == "itself" else 21)
     if original == "ended":
@@ -82,7 +84,9 @@ def test_a_clone_does_not_count_while_its_original_may_run(original, order):
 
 
 def test_a_move_counts_while_its_directory_is_there_and_its_claim_is_not_recorded():
-    for age_s, connected, recorded in product((SEEN_S - 0.25, SEEN_S), BOTH, BOTH):
+    for age_s, connected, recorded in product(
+        (INTRODUCTION_TTL_S - 0.25, INTRODUCTION_TTL_S), BOTH, BOTH
+    ):
         member = Member()
         dial_in(member, 2, 3)
         assert waits(member, 2)
@@ -90,11 +94,11 @@ def test_a_move_counts_while_its_directory_is_there_and_its_claim_is_not_recorde
         if connected:
             member.connect(2)
         if recorded:
-            member.cluster.record_claim(2, claim(2, 2), False)
-        assert waits(member, 3) == (recorded or not (connected or age_s < SEEN_S))
+            member.cluster.record_dir_incarnation(2, dir_incarnation(2, 2), False)
+        assert waits(member, 3) == (recorded or not (connected or age_s < INTRODUCTION_TTL_S))
 
 
-@pytest.mark.parametrize("fields", [{"moved": False}, {"history": None}])
+@pytest.mark.parametrize("fields", [{"moved": False}, {"cluster_incarnation": None}])
 def test_a_directory_that_has_not_moved_with_data_completes_no_majority(fields):
     member = Member()
     dial_in(member, 2, 3)
@@ -130,6 +134,6 @@ def test_only_real_urls_are_passed_on_and_only_as_many_as_fit():
     longest = "x" * MAX_URL_BYTES
     given = ((), (DEFAULT_LISTEN_PEER_URL,), (longest + "x",), (longest,), NEW_URLS)
     accepted = {peer: directory(peer, urls=each) for peer, each in enumerate(given)}
-    assert urls_to_pass_on(accepted) == ((3, longest), (4, NEW_URLS[0]))
-    many = {peer: directory(peer) for peer in range(MAX_PASSED_ON + 1)}
-    assert len(urls_to_pass_on(many)) == MAX_PASSED_ON
+    assert urls_to_relay(accepted) == ((3, longest), (4, NEW_URLS[0]))
+    many = {peer: directory(peer) for peer in range(MAX_RELAYED_URLS + 1)}
+    assert len(urls_to_relay(many)) == MAX_RELAYED_URLS

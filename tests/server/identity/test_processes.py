@@ -3,7 +3,7 @@
 from itertools import product
 
 from kvstore.server.identity.processes import DUPLICATE_S, HEAD_START_S, SILENT_S
-from kvstore.server.identity.values import SEEN_S
+from kvstore.server.identity.values import INTRODUCTION_TTL_S
 from kvstore.server.peer.stats import MAX_REFUSED, REFUSED_S, Stats
 from tests.server.identity.states import BOTH, STRANGER, Member
 
@@ -12,13 +12,17 @@ def test_a_process_that_only_dials_in_is_preferred_once_nobody_answers_at_the_li
     member = Member()
     processes = member.processes
     assert not processes.is_preferred(2, 21)
-    assert processes.see(2, 21, listed=False)
+    assert processes.note_introduction(2, 21, listed=False)
     for _ in range(2):
         member.now += HEAD_START_S - 0.25
-        assert not processes.see(2, 21, listed=False) and not processes.is_preferred(2, 21)
+        assert not processes.note_introduction(2, 21, listed=False) and not processes.is_preferred(
+            2, 21
+        )
         member.now += 0.25
         assert processes.is_preferred(2, 21) and not processes.is_preferred(2, 23)
-        assert not processes.see(2, 22, listed=True) and not processes.see(2, 22, listed=False)
+        assert not processes.note_introduction(
+            2, 22, listed=True
+        ) and not processes.note_introduction(2, 22, listed=False)
         assert processes.is_preferred(2, 22)
 
 
@@ -27,16 +31,16 @@ def test_a_connected_process_keeps_others_out_until_it_falls_silent():
     processes = member.processes
     member.stats.connect(3, member.now)
     processes.accept(2, 20)
-    assert processes.living(2) == processes.living(3) == 0
+    assert processes.live_process(2) == processes.live_process(3) == 0
     member.stats.connect(2, member.now)
     for _ in range(2):
         member.now += SILENT_S - 0.25
         member.protocol.tick(member.view)
-        assert processes.living(2) == 20
+        assert processes.live_process(2) == 20
         member.now += 0.25
-        assert processes.living(2) == 0
+        assert processes.live_process(2) == 0
         member.stats.received[2] += 1
-        assert processes.living(2) == 20
+        assert processes.live_process(2) == 20
         member.protocol.tick(member.view)
 
 
@@ -72,10 +76,10 @@ def test_a_duplicate_counts_only_if_one_peer_reports_it_for_long_and_without_a_b
             if since is None or pause_s >= DUPLICATE_S or not reported:
                 since = member.now if reported else None
             counts = reported and member.now - since > DUPLICATE_S
-            assert not member.processes.hear_of_duplicate(3, False)
-            assert member.processes.hear_of_duplicate(2, reported) == counts
+            assert not member.processes.note_duplicate_report(3, False)
+            assert member.processes.note_duplicate_report(2, reported) == counts
             assert member.processes.has_duplicate() == reported
-        member.now += SEEN_S
+        member.now += INTRODUCTION_TTL_S
         assert not member.processes.has_duplicate()
 
 

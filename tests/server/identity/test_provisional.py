@@ -5,33 +5,35 @@ from itertools import product
 
 import pytest
 
-from kvstore.server.formats import CLAIMS_LEVEL
+from kvstore.server.formats import INCARNATIONS_LEVEL
 from kvstore.server.identity.decisions import Decision
 from kvstore.server.identity.provisional import offer
-from kvstore.server.members.changes import decode_claim
-from kvstore.server.members.claim import Claim
+from kvstore.server.members.changes import decode_dir_incarnation
+from kvstore.server.members.incarnation import DirectoryIncarnation
 from raft import CONF_CHANGE, Role
 from tests.server.identity.states import (
     BOTH,
-    HISTORY,
+    CLUSTER_INCARNATION,
     TERM,
     Member,
-    claim,
     claim_entry,
+    dir_incarnation,
     directory,
     introduction,
 )
 
-NEW = directory(2, history=None)
+NEW = directory(2, cluster_incarnation=None)
 HALF = directory(2, provisional=True)
-OTHER = Claim(1, 999)
+OTHER = DirectoryIncarnation(1, 999)
 
 
-def voter(size=4, unclaimed=(2,), **fields):
+def voter(size=4, unrecorded=(2,), **fields):
     """Return member 1 of a cluster in which all have started, except for some."""
     member = Member(size, **fields)
-    for each in unclaimed:
-        member.cluster.members[each] = replace(member.cluster.members[each], name="", claim=None)
+    for each in unrecorded:
+        member.cluster.members[each] = replace(
+            member.cluster.members[each], name="", dir_incarnation=None
+        )
     return member
 
 
@@ -44,18 +46,18 @@ def test_half_a_vote_is_offered_wherever_it_can_complete_a_quorum(size):
     for count, entries in product(range(1, size), ([], [(TERM, CONF_CHANGE, b"")])):
         member = voter(size, range(2, 2 + count), entries=entries)
         helps = size // 2 + count / 2 > size / 2  # beside one voter less than a majority
-        assert offer(member.view, 2, NEW) == (NEW.claim.token if helps else 0)
+        assert offer(member.view, 2, NEW) == (NEW.dir_incarnation.nonce if helps else 0)
 
 
 def test_nothing_is_offered_for_an_id_that_another_directory_may_hold():
     recorded, published = voter(), voter()
-    recorded.cluster.record_claim(2, OTHER, new=True)
+    recorded.cluster.record_dir_incarnation(2, OTHER, new=True)
     published.cluster.publish(2, "m2", ())
     logged = voter(entries=[claim_entry(2, OTHER)])
-    founded = voter(history=replace(HISTORY, founders=((2, OTHER.token),)))
+    founded = voter(cluster_incarnation=replace(CLUSTER_INCARNATION, founders=((2, OTHER.nonce),)))
     for member in recorded, published, logged, founded:
         assert not offer(member.view, 2, NEW)
-    assert offer(voter(entries=[claim_entry(2, NEW.claim)]).view, 2, NEW)
+    assert offer(voter(entries=[claim_entry(2, NEW.dir_incarnation)]).view, 2, NEW)
 
 
 def test_nothing_is_offered_to_a_learner_or_to_a_directory_with_data():
@@ -65,28 +67,30 @@ def test_nothing_is_offered_to_a_learner_or_to_a_directory_with_data():
 
 @pytest.mark.parametrize("size", [2, 4])
 def test_one_offer_admits_a_directory_with_half_a_vote(size):
-    first, new = voter(size), Member(size, own_id=2, started=False, history=None)
+    first, new = voter(size), Member(size, own_id=2, started=False, cluster_incarnation=None)
     first.meet(2, new.introduce(1))
     new.meet(1, first.introduce(2))
-    assert (new.own.history, halves(new)) == (HISTORY, {2})
+    assert (new.own.cluster_incarnation, halves(new)) == (CLUSTER_INCARNATION, {2})
     assert first.meet(2, new.introduce(1)).decision is Decision.ACCEPT
     assert halves(first) == {2}
 
 
 def test_a_directory_that_would_displace_a_holder_takes_no_offer():
-    new = Member(4, own_id=2, started=False, history=None, claim=claim(2, 2))
-    new.meet(1, introduction(1, offered=new.own.claim.token))
-    assert new.own.history is None
+    new = Member(
+        4, own_id=2, started=False, cluster_incarnation=None, dir_incarnation=dir_incarnation(2, 2)
+    )
+    new.meet(1, introduction(1, offered=new.own.dir_incarnation.nonce))
+    assert new.own.cluster_incarnation is None
 
 
 def test_an_empty_directory_outnumbers_a_claim_that_is_only_in_a_log():
     first = voter(2, entries=[claim_entry(2, OTHER)])
-    new = Member(2, own_id=2, started=False, history=None, seed=None)
+    new = Member(2, own_id=2, started=False, cluster_incarnation=None, seed=None)
     for _ in range(2):
         new.meet(1, first.introduce(2))
         first.meet(2, new.introduce(1))
     first.raft.role = Role.CANDIDATE
-    assert (new.own.claim.number, new.own.provisional) == (2, True)
+    assert (new.own.dir_incarnation.number, new.own.provisional) == (2, True)
     assert first.meet(2, new.introduce(1)).decision is Decision.ACCEPT
 
 
@@ -100,28 +104,33 @@ def test_a_vote_that_was_given_as_half_never_counts_in_full_for_another_director
     member = voter()
     member.meet(2, introduction(2, HALF))
     member.raft.role = role
-    member.meet(2, introduction(2, directory(2, claim=OTHER), process=21))
+    member.meet(2, introduction(2, directory(2, dir_incarnation=OTHER), process=21))
     assert halves(member) == ({2} if role in (Role.CANDIDATE, Role.LEADER) else set())
 
 
 def test_a_member_counts_in_full_once_its_claim_is_applied_and_not_when_it_is_logged():
-    member = voter(unclaimed=(1, 2), provisional=True, entries=[claim_entry(2, HALF.claim)])
+    member = voter(
+        unrecorded=(1, 2), provisional=True, entries=[claim_entry(2, HALF.dir_incarnation)]
+    )
     member.meet(2, introduction(2, HALF))
     assert halves(member) == {1, 2}
-    member.cluster.record_claim(2, HALF.claim, new=False)
+    member.cluster.record_dir_incarnation(2, HALF.dir_incarnation, new=False)
     assert halves(member) == {1}
-    member.cluster.record_claim(1, member.own.claim, new=False)
+    member.cluster.record_dir_incarnation(1, member.own.dir_incarnation, new=False)
     assert not halves(member)
 
 
 def test_a_later_directory_counts_half_until_its_own_claim_is_applied():
-    member, later = voter(), directory(2, claim=claim(2, 3), earlier=(202,), provisional=True)
-    member.cluster.record_claim(2, OTHER, new=True)
+    member, later = (
+        voter(),
+        directory(2, dir_incarnation=dir_incarnation(2, 3), earlier=(202,), provisional=True),
+    )
+    member.cluster.record_dir_incarnation(2, OTHER, new=True)
     member.meet(2, introduction(2, later))
     member.lead()
     assert halves(member) == {2}
-    assert member.protocol.provisional.claims_to_propose(member.view)
-    member.cluster.record_claim(2, claim(2, 2), new=False)
+    assert member.protocol.provisional.pending_proposals(member.view)
+    member.cluster.record_dir_incarnation(2, dir_incarnation(2, 2), new=False)
     assert not halves(member)
 
 
@@ -145,10 +154,13 @@ def test_a_stranger_still_has_half_a_vote_when_it_becomes_a_member():
 
 
 def test_a_leader_proposes_each_claim_that_its_log_lacks():
-    for role, level, is_logged in product(Role, (CLAIMS_LEVEL - 1, CLAIMS_LEVEL), BOTH):
-        member = voter(entries=[claim_entry(2, HALF.claim)] * is_logged)
+    for role, level, is_logged in product(Role, (INCARNATIONS_LEVEL - 1, INCARNATIONS_LEVEL), BOTH):
+        member = voter(entries=[claim_entry(2, HALF.dir_incarnation)] * is_logged)
         member.meet(2, introduction(2, HALF))
         member.raft.role, member.cluster.level = role, level
-        proposed = member.protocol.provisional.claims_to_propose(member.view)
-        is_due = role is Role.LEADER and level == CLAIMS_LEVEL and not is_logged
-        assert list(map(decode_claim, proposed)) == [(2, HALF.claim, False)] * is_due
+        proposed = member.protocol.provisional.pending_proposals(member.view)
+        is_due = role is Role.LEADER and level == INCARNATIONS_LEVEL and not is_logged
+        assert (
+            list(map(decode_dir_incarnation, proposed))
+            == [(2, HALF.dir_incarnation, False)] * is_due
+        )

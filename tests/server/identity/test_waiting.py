@@ -5,8 +5,14 @@ from itertools import combinations_with_replacement, product
 import pytest
 
 from kvstore.server.identity.decisions import Action, Decision
-from kvstore.server.identity.values import SEEN_S
-from kvstore.server.identity.waiting import ELECTIONS, MEET_S, PATIENCE_S, Reason, Waiting
+from kvstore.server.identity.values import INTRODUCTION_TTL_S
+from kvstore.server.identity.waiting import (
+    ADVICE_DELAY_ELECTIONS,
+    ADVICE_DELAY_S,
+    REINTRODUCE_S,
+    Reason,
+    Waiting,
+)
 from kvstore.server.problems import REPEAT_S
 from raft import NORMAL
 from tests.server.identity.remedies import check_remedy
@@ -28,12 +34,12 @@ from tests.server.identity.states import (
 DIRECTORIES = {
     "own": directory(1),
     "moved": moved(1),
-    "joiner": directory(1, history=None, seed=None),
-    "founder": directory(1, history=None),
-    "pledged": directory(1, history=None, pledge=(2, 7)),
+    "joiner": directory(1, cluster_incarnation=None, seed=None),
+    "founder": directory(1, cluster_incarnation=None),
+    "pledged": directory(1, cluster_incarnation=None, pledge=(2, 7)),
 }
 OTHER_DATA = (
-    Decision.REFUSE_OTHER_HISTORY,
+    Decision.REFUSE_OTHER_CLUSTER_INCARNATION,
     Decision.REFUSE_OTHER_SEED,
     Decision.REFUSE_RESTORED_AGAIN,
 )
@@ -41,8 +47,10 @@ PEERS = [None, *product([each for each in Decision if each.action is not Action.
 """A peer is unheard of, or it has led to a decision, with or without a quorum."""
 
 
-def hear(member, peer, decision, has_quorum=False):
-    member.waiting.hear(member.view, peer, introduction(peer, has_quorum=has_quorum), decision)
+def note_decision(member, peer, decision, has_quorum=False):
+    member.waiting.note_decision(
+        member.view, peer, introduction(peer, has_quorum=has_quorum), decision
+    )
 
 
 def tick(member, after_s=0.0, cluster_exists=False):
@@ -53,22 +61,28 @@ def tick(member, after_s=0.0, cluster_exists=False):
 @pytest.mark.parametrize("own", DIRECTORIES)
 def test_every_wait_has_advice_that_works_whatever_was_decided_on_the_peers(own):
     member = Member()
-    member.own, member.now = DIRECTORIES[own], NOW + PATIENCE_S
+    member.own, member.now = DIRECTORIES[own], NOW + ADVICE_DELAY_S
     for peers, cluster_exists in product(combinations_with_replacement(PEERS, 2), BOTH):
         member.waiting = waiting = Waiting(DIRECTORY, 1.0, NOW)
         for peer, state in enumerate(filter(None, peers), 2):
-            hear(member, peer, *state)
+            note_decision(member, peer, *state)
         assert tick(member, cluster_exists=cluster_exists)
 
         serving = {decision for decision, has_quorum in filter(None, peers) if has_quorum}
         assert waiting.others_serve == bool(serving)
         check_remedy(waiting.advice, others_serve=bool(serving))
-        left_behind = Decision.REFUSE_OTHER_BRANCH in serving
-        assert (waiting.reason is Reason.BRANCH) == left_behind
-        assert (waiting.reason is Reason.NEW) == (not member.own.history and not left_behind)
+        left_behind = Decision.REFUSE_FORKED in serving
+        assert (waiting.reason is Reason.FORKED) == left_behind
+        assert (waiting.reason is Reason.NEW) == (
+            not member.own.cluster_incarnation and not left_behind
+        )
         # Those that serve other data never accept this member, and their list must not change.
         refuses = any(decision in OTHER_DATA for decision, _ in filter(None, peers))
-        is_hopeless = serving <= set(OTHER_DATA) if serving else refuses and not member.own.history
+        is_hopeless = (
+            serving <= set(OTHER_DATA)
+            if serving
+            else refuses and not member.own.cluster_incarnation
+        )
         assert ("never accept" in waiting.advice) == is_hopeless, waiting.advice
         # Terms and indexes of different histories cannot be compared.
         assert not (refuses and "newest data" in waiting.advice)
@@ -78,9 +92,9 @@ def test_every_wait_has_advice_that_works_whatever_was_decided_on_the_peers(own)
 
 
 def advice_after(member, *peers, cluster_exists=False):
-    member.now += PATIENCE_S
+    member.now += ADVICE_DELAY_S
     for peer in peers:
-        hear(member, *peer)
+        note_decision(member, *peer)
     tick(member, cluster_exists=cluster_exists)
     return member.waiting.advice
 
@@ -89,7 +103,7 @@ def test_the_advice_names_the_facts_that_its_step_needs():
     member = Member(entries=[(1 << 50 | TERM, NORMAL, b"")])
     assert f"term {TERM}, index {SNAPSHOT_INDEX + 1}." in advice_after(member)
     assert "newest data" in advice_after(member, (2, Decision.WAIT_PEER_IS_NEW))
-    apart = Decision.REFUSE_OTHER_BRANCH
+    apart = Decision.REFUSE_FORKED
     assert "you want to keep" in advice_after(member, (2, apart))
     text = advice_after(member, (2, apart), (3, apart, True))
     assert f"serve at {urls(3)[0]}:" in text and DIRECTORY in text
@@ -106,7 +120,10 @@ def test_the_advice_names_the_facts_that_its_step_needs():
 
 @pytest.mark.parametrize("election_s", [0.5, 3.0])
 def test_advice_waits_for_an_election_is_repeated_seldom_and_ends_with_a_leader(election_s):
-    member, patience_s = Member(history=None), max(PATIENCE_S, ELECTIONS * election_s)
+    member, patience_s = (
+        Member(cluster_incarnation=None),
+        max(ADVICE_DELAY_S, ADVICE_DELAY_ELECTIONS * election_s),
+    )
     member.waiting = waiting = Waiting(DIRECTORY, election_s, NOW)
     for _ in range(2):
         assert not tick(member, patience_s - 0.25)
@@ -119,21 +136,21 @@ def test_advice_waits_for_an_election_is_repeated_seldom_and_ends_with_a_leader(
         member.raft.leader = 0
 
 
-@pytest.mark.parametrize("waited_s", [0, PATIENCE_S])
+@pytest.mark.parametrize("waited_s", [0, ADVICE_DELAY_S])
 def test_a_member_on_another_branch_says_so_at_once(waited_s):
     member = Member()
     tick(member, waited_s)
-    hear(member, 2, Decision.REFUSE_OTHER_BRANCH, has_quorum=True)
-    assert tick(member) and member.waiting.members(1) == {1: Reason.BRANCH}
+    note_decision(member, 2, Decision.REFUSE_FORKED, has_quorum=True)
+    assert tick(member) and member.waiting.members(1) == {1: Reason.FORKED}
 
 
 def test_listed_peers_count_as_waiting_for_as_long_as_they_keep_asking():
     member = Member(4)
-    hear(member, 2, Decision.WAIT_PEER_IS_NEW)
-    hear(member, 3, Decision.WAIT_PEER_HAS_MOVED)
-    hear(member, 4, Decision.ACCEPT)
-    hear(member, STRANGER, Decision.WAIT_PEER_IS_NEW, has_quorum=True)
-    tick(member, SEEN_S - 0.25)
+    note_decision(member, 2, Decision.WAIT_PEER_IS_NEW)
+    note_decision(member, 3, Decision.WAIT_PEER_HAS_MOVED)
+    note_decision(member, 4, Decision.ACCEPT)
+    note_decision(member, STRANGER, Decision.WAIT_PEER_IS_NEW, has_quorum=True)
+    tick(member, INTRODUCTION_TTL_S - 0.25)
     assert member.waiting.members(7) == {2: Reason.NEW, 3: Reason.MOVED}
     tick(member, 0.25)
     assert member.waiting.members(7) == {}
@@ -160,6 +177,6 @@ def test_only_a_member_without_a_leader_meets_its_peers_again(leader):
     member.raft.leader = leader
     for _ in range(20):
         tick(member, 0.25)
-        if member.waiting.take_due_meeting(member.now):
+        if member.waiting.take_due_reintroduction(member.now):
             meetings.append(member.now - NOW)
-    assert meetings == ([] if leader else [MEET_S + 0.25, 2 * (MEET_S + 0.25)])
+    assert meetings == ([] if leader else [REINTRODUCE_S + 0.25, 2 * (REINTRODUCE_S + 0.25)])

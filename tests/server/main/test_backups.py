@@ -18,8 +18,8 @@ from kvstore.server.bbolt.check import check
 from kvstore.server.bbolt.reader import Database
 from kvstore.server.main import backups as images_module
 from kvstore.server.main import conversion
-from kvstore.server.main.backups import Backups, FileImage, PipedImage
-from kvstore.server.main.loans import Failure, Loans
+from kvstore.server.main.backups import Backups, FileBackup, PipedBackup
+from kvstore.server.main.reclaimable_space import Failure, ReclaimableSpace
 from kvstore.server.mvcc.keyvalue import encode_key_value, mod_revision_field, revision_key
 from kvstore.server.rpc.snapshot import Backup
 from kvstore.server.storage.backend.contract import META, REVISIONS
@@ -39,7 +39,7 @@ class Store:
         self.commits = asyncio.Lock()
         self.folder = folder
         self.times: list[float] = []
-        self.loans = Loans()
+        self.reclaimable = ReclaimableSpace()
         self.images = Backups(folder, self.backend, self.reading, self.commits, self.times.append)
 
     def fill(self, generation: int, count: int = COUNT) -> None:
@@ -56,7 +56,7 @@ class Store:
     @contextlib.asynccontextmanager
     async def reading(self, failure: Failure) -> AsyncIterator[None]:
         await self.commit()
-        async with self.loans.until_recalled(failure):
+        async with self.reclaimable.until_reclaimed(failure):
             yield
 
 
@@ -64,11 +64,11 @@ def run(work: Coroutine[Any, Any, None]) -> None:
     asyncio.run(asyncio.wait_for(work, 120))
 
 
-async def content(image: Backup) -> bytes:
+async def content(backup: Backup) -> bytes:
     data = b""
-    while len(data) < image.size:
-        data += await image.read(min(1 << 18, image.size - len(data)))
-    assert hashlib.sha256(data).digest() == await image.digest()
+    while len(data) < backup.size:
+        data += await backup.read(min(1 << 18, backup.size - len(data)))
+    assert hashlib.sha256(data).digest() == await backup.digest()
     return data
 
 
@@ -141,8 +141,8 @@ def test_an_image_is_of_one_point_in_time(tmp_path: Path) -> None:
                     store.backend.pack()
                     store.backend.switch().close()
             await asyncio.sleep(0)
-        image = await taking
-        found = values(await content(image))
+        backup = await taking
+        found = values(await content(backup))
         assert len(found) == COUNT
         assert all(value.endswith(b"generation 0") for value in found)
         assert commits > 2
@@ -159,11 +159,11 @@ def test_an_image_has_what_was_written_just_before_and_leaves_nothing_behind(
     async def work() -> None:
         store = Store(tmp_path)
         store.fill(7, count=1)
-        async with store.images.open() as image:
+        async with store.images.open() as backup:
             # At most a file whose name is gone by the time anybody could look at it.
             assert sorted(os.listdir(tmp_path)) == ["db", "db-lock"]
-            assert values(await content(image))[0].endswith(b"generation 7")
-            assert image.size % 512 == 0
+            assert values(await content(backup))[0].endswith(b"generation 7")
+            assert backup.size % 512 == 0
         assert left() == set()
         store.backend.close()
 
@@ -201,8 +201,8 @@ def test_a_process_that_is_killed_is_told_and_the_next_one_works(tmp_path: Path)
         with pytest.raises(EtcdError) as caught:
             await taking
         assert caught.value.message == "could not take a snapshot: it ended with -9"
-        async with store.images.open() as image:
-            assert len(values(await content(image))) == FEW
+        async with store.images.open() as backup:
+            assert len(values(await content(backup))) == FEW
         store.backend.close()
 
     run(work())
@@ -221,8 +221,8 @@ def test_who_gives_up_ends_the_process(tmp_path: Path, left: Callable[[], set[in
             await taking
         assert left() == set()
         await store.commit()
-        async with store.images.open() as image:
-            assert len(values(await content(image))) == FEW
+        async with store.images.open() as backup:
+            assert len(values(await content(backup))) == FEW
         store.backend.close()
 
     run(work())
@@ -238,16 +238,16 @@ def test_an_image_that_has_no_room_is_sent_while_it_is_made(
     async def work() -> None:
         store = Store(tmp_path)
         store.fill(0)
-        async with store.images.open() as image:
-            assert isinstance(image, PipedImage)
-            assert image.urgent is True
-            data = await content(image)
+        async with store.images.open() as backup:
+            assert isinstance(backup, PipedBackup)
+            assert backup.urgent is True
+            data = await content(backup)
         assert len(values(data)) == COUNT
         monkeypatch.setattr(images_module, "SPARE_BYTES", 0)
-        async with store.images.open() as image:
-            assert isinstance(image, FileImage)
-            assert image.urgent is False
-            assert await content(image) == data
+        async with store.images.open() as backup:
+            assert isinstance(backup, FileBackup)
+            assert backup.urgent is False
+            assert await content(backup) == data
         store.backend.close()
 
     run(work())
@@ -267,7 +267,7 @@ def test_an_image_ends_when_the_member_needs_its_space(
         store.fill(0)
         holding = asyncio.ensure_future(hold(store, taken))
         await taken.wait()
-        await store.loans.recall()
+        await store.reclaimable.reclaim()
         assert (left(), store.backend.open_reads()) == (set(), 1)
         with pytest.raises(EtcdError, match="no space left on device"):
             await holding

@@ -13,7 +13,7 @@ from sortedcontainers import SortedList
 
 from kvstore.server.main import freeing
 from kvstore.server.main.backups import Backups
-from kvstore.server.main.loans import Loans
+from kvstore.server.main.reclaimable_space import ReclaimableSpace
 from kvstore.server.storage.backend.contract import REVISIONS
 from tests.server.main.running import put, run_member, until
 
@@ -94,11 +94,11 @@ def test_only_worker_threads_free_files_whichever_reader_ends_last(tmp_path, see
             await put(parts, b"k", 100)
             await parts.thread.commit()
             assert nameless(tmp_path) == kept
-            assert parts.thread.loans
+            assert parts.thread.reclaimable
         finally:
             pool.may_work.set()
         await asyncio.gather(*ends)
-        await until(lambda: not parts.thread.loans)
+        await until(lambda: not parts.thread.reclaimable)
         assert nameless(tmp_path) == set()
 
     run_member(tmp_path, scenario)
@@ -112,21 +112,21 @@ def test_a_recall_waits_for_space_that_is_being_freed():
         began.set()
         ended.append(may_end.wait(60))
 
-    async def borrow(loans):
-        async with loans.until_recalled(OSError):
+    async def occupy(reclaimable):
+        async with reclaimable.until_reclaimed(OSError):
             await freeing.in_thread(free)
 
     async def scenario():
-        loans = Loans()
-        borrower = asyncio.ensure_future(borrow(loans))
+        reclaimable = ReclaimableSpace()
+        borrower = asyncio.ensure_future(occupy(reclaimable))
         await until(began.is_set)
-        recall = asyncio.ensure_future(loans.recall())
+        reclaim = asyncio.ensure_future(reclaimable.reclaim())
         await until(borrower.cancelling)
         for _ in range(10):
             await asyncio.sleep(0)
-        assert not recall.done()
+        assert not reclaim.done()
         may_end.set()
-        await recall
+        await reclaim
         assert ended == [True]
         with pytest.raises(OSError, match="no space"):
             await borrower

@@ -51,7 +51,7 @@ def test_a_backup_needs_no_space_and_small_writes_do_not_take_any(disk: Path) ->
     async def scenario(parts: Parts) -> None:
         await fill(parts, 8)
         leave_free(disk, 0)
-        async with backups_of(parts).open() as image:
+        async with backups_of(parts).open() as backup:
             leave_free(disk, MIB // 4)
             size = parts.state.backend.size()
             await until(lambda: parts.member.commits_wait)
@@ -60,8 +60,8 @@ def test_a_backup_needs_no_space_and_small_writes_do_not_take_any(disk: Path) ->
                 await put(parts, b"small", 10)
                 await asyncio.sleep(parts.config.backend_batch_interval_s)
             assert parts.state.backend.size() == size
-            assert hashlib.sha256(await image.read(image.size)).digest() == await image.digest()
-            assert image.size > 8 * MIB
+            assert hashlib.sha256(await backup.read(backup.size)).digest() == await backup.digest()
+            assert backup.size > 8 * MIB
         await until(lambda: is_settled(parts))
 
     run_member(disk, scenario)
@@ -105,7 +105,7 @@ def test_a_defragmentation_needs_only_the_space_of_its_result(disk: Path) -> Non
         await until(lambda: is_settled(parts))
         leave_free(disk, MIB // 2)
         await parts.defragmenter.defragment()
-        assert parts.state.backend.room() > 8 * MIB
+        assert parts.state.backend.free_space() > 8 * MIB
 
     run_member(disk, scenario)
     leave_free(disk, MIB // 2)
@@ -117,12 +117,12 @@ def test_a_defragmentation_makes_way_for_the_next_segment_of_the_log(
     disk: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setitem(Wal.create.__kwdefaults__, "segment_bytes", 10 * MIB)
-    append, copied, recalled = PackedFile.append_stored, Event(), Event()
+    append, copied, reclaimed = PackedFile.append_stored, Event(), Event()
 
     def append_and_wait(*arguments: object) -> None:
         append(*arguments)
         copied.set()
-        recalled.wait(PATIENCE_S)
+        reclaimed.wait(PATIENCE_S)
 
     async def scenario(parts: Parts) -> None:
         await fill(parts, 8)
@@ -130,13 +130,13 @@ def test_a_defragmentation_makes_way_for_the_next_segment_of_the_log(
         monkeypatch.setattr(PackedFile, "append_stored", append_and_wait)
         defragmenting = asyncio.ensure_future(parts.defragmenter.defragment())
         await until(copied.is_set)
-        with_copy = parts.state.backend.room()
+        with_copy = parts.state.backend.free_space()
 
         async def go_on_when_recalled() -> None:
             ended = asyncio.Event()
-            with parts.thread.loans.borrow(ended.set):
+            with parts.thread.reclaimable.occupy(ended.set):
                 await ended.wait()
-            recalled.set()
+            reclaimed.set()
 
         waiting = asyncio.ensure_future(go_on_when_recalled())
         await put(parts, b"a", MIB)
@@ -150,4 +150,4 @@ def test_a_defragmentation_makes_way_for_the_next_segment_of_the_log(
     try:
         run_member(disk, scenario)
     finally:
-        recalled.set()
+        reclaimed.set()

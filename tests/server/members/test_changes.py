@@ -6,8 +6,8 @@ import pytest
 
 from kvstore.server.formats import LEVELS
 from kvstore.server.members import changes
-from kvstore.server.members.claim import Claim
 from kvstore.server.members.cluster import MemberInfo
+from kvstore.server.members.incarnation import DirectoryIncarnation
 
 URLS = ("http://b:1", "http://ä:2")
 BAD_URLS = ("http://a:1", {}, None, [1], ["http://a:1", "\ud800"])
@@ -23,7 +23,11 @@ BAD = {
 
 def entries(member, flag):
     """Return each kind's decoder, body, fields besides the id, and decoded value."""
-    info, claim, urls = MemberInfo(member, "", URLS, (), flag), Claim(3, 4), list(URLS)
+    info, dir_incarnation, urls = (
+        MemberInfo(member, "", URLS, (), flag),
+        DirectoryIncarnation(3, 4),
+        list(URLS),
+    )
     return [
         (
             changes.decode_add,
@@ -45,10 +49,10 @@ def entries(member, flag):
             (member, "zoë", URLS),
         ),
         (
-            changes.decode_claim,
-            changes.encode_claim(member, claim, new=flag),
+            changes.decode_dir_incarnation,
+            changes.encode_dir_incarnation(member, dir_incarnation, new=flag),
             {"claim": [3, 4], "new": flag},
-            (member, claim, flag),
+            (member, dir_incarnation, flag),
         ),
     ]
 

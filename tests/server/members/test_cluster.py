@@ -16,9 +16,9 @@ from kvstore.api.errors import (
 from kvstore.api.version import VERSION
 from kvstore.pb.rpc_pb2 import Member
 from kvstore.server.formats import FIRST_LEVEL, LEVEL, LEVELS
-from kvstore.server.members.claim import Claim
 from kvstore.server.members.cluster import Cluster, MemberInfo
 from kvstore.server.members.ids import compute_cluster_id, compute_member_id, fresh_member_id
+from kvstore.server.members.incarnation import DirectoryIncarnation
 from kvstore.server.storage.backend.contract import MEMBERS, META
 from kvstore.server.storage.backend.memory import MemoryBackend
 
@@ -215,7 +215,7 @@ def change_everything(cluster):
     added(cluster, 3, "q")
     cluster.remove(3)
     cluster.publish(1, "one", ("c",))
-    cluster.record_claim(1, Claim(6, 70), new=False)
+    cluster.record_dir_incarnation(1, DirectoryIncarnation(6, 70), new=False)
     cluster.raise_level(4)
     cluster.terms.begin(5, (1 << 40) + 2)
 

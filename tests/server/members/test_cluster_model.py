@@ -5,8 +5,8 @@ from dataclasses import replace
 
 from kvstore.api import errors
 from kvstore.api.errors import EtcdError
-from kvstore.server.members.claim import Claim
 from kvstore.server.members.cluster import Cluster, MemberInfo
+from kvstore.server.members.incarnation import DirectoryIncarnation
 from kvstore.server.storage.backend.memory import MemoryBackend
 
 FOUNDER = MemberInfo(1, "", ("a",))
@@ -66,13 +66,13 @@ class Model:
         if member in self.members:
             self.set(member, name=name, client_urls=urls)
 
-    def record_claim(self, member, claim, new):
+    def record_dir_incarnation(self, member, dir_incarnation, new):
         info = self.members.get(member)
         if not info or (new and info.name):
             return
-        if not info.claim or claim.number > info.claim.number:
-            self.set(member, claim=claim)
-            self.tokens.append(claim.token)
+        if not info.dir_incarnation or dir_incarnation.number > info.dir_incarnation.number:
+            self.set(member, dir_incarnation=dir_incarnation)
+            self.tokens.append(dir_incarnation.nonce)
 
 
 def change(draw):
@@ -81,7 +81,15 @@ def change(draw):
     return draw.choice(
         [
             *2 * [("add", MemberInfo(member, "", urls, (), flag), draw.randrange(3))],
-            *2 * [("record_claim", member, Claim(draw.randint(1, 3), draw.randint(5, 7)), flag)],
+            *2
+            * [
+                (
+                    "record_dir_incarnation",
+                    member,
+                    DirectoryIncarnation(draw.randint(1, 3), draw.randint(5, 7)),
+                    flag,
+                )
+            ],
             ("remove", member),
             ("promote", member),
             ("update", member, urls),
@@ -104,4 +112,4 @@ def test_the_member_list_follows_the_model_in_memory_and_in_the_backend():
             assert status == getattr(model, method)(*arguments), (seed, method, arguments)
             for each in (cluster, Cluster.load(backend)):
                 assert (each.members, each.removed) == (model.members, model.removed), seed
-                assert (each.cluster_id, each.first_token) == (7, (*model.tokens, 0)[0]), seed
+                assert (each.cluster_id, each.first_nonce) == (7, (*model.tokens, 0)[0]), seed

@@ -2,18 +2,18 @@
 
 from itertools import product
 
-from kvstore.server.members.claim import Claim
 from kvstore.server.members.cluster import MemberInfo
+from kvstore.server.members.incarnation import DirectoryIncarnation
 from kvstore.server.members.joining import Add, Refuse, Replace, Start, next_step
 
-OWN, RIVAL = Claim(1, 7), Claim(1, 8)
+OWN, RIVAL = DirectoryIncarnation(1, 7), DirectoryIncarnation(1, 8)
 
 
-def variants(member_id, claims):
+def variants(member_id, dir_incarnations):
     return [
-        MemberInfo(member_id, name, (url,), clients, claim=claim)
-        for name, url, clients, claim in product(
-            ("", "own", "owner"), ("here", "there"), ((), ("c",)), claims
+        MemberInfo(member_id, name, (url,), clients, dir_incarnation=dir_incarnation)
+        for name, url, clients, dir_incarnation in product(
+            ("", "own", "owner"), ("here", "there"), ((), ("c",)), dir_incarnations
         )
     ]
 
@@ -30,10 +30,10 @@ def test_a_directory_whose_claim_is_recorded_starts_under_that_id_whatever_else_
 
 def test_any_other_directory_takes_only_an_id_that_has_its_name_or_url_and_has_never_served():
     unclaimed = [None, RIVAL]
-    for *members, claim in product(
+    for *members, dir_incarnation in product(
         variants(0xA1, unclaimed), variants(0xB2, unclaimed), (None, OWN)
     ):
-        step = next_step(iter(members), "own", is_here, claim)
+        step = next_step(iter(members), "own", is_here, dir_incarnation)
         match [each for each in members if each.name == "own" or is_here(each)]:
             case []:
                 assert step == Add()

@@ -89,7 +89,7 @@ class Node:
             snapshots=SimpleNamespace(send=self._send_snapshot, install=self._install),
             schedule=self.driver.soon,
             first_change_id=first_change_id(self.id, random),
-            mark=random.getrandbits(64),
+            nonce=random.getrandbits(64),
             limits=group.limits,
             now=group.now,
             later=self.driver.later,
@@ -274,7 +274,7 @@ class Group:
         for node in self.nodes:
             if node.raft.leader:
                 node.raft.report_gone(node.raft.leader)
-                node.member.pump()
+                node.member.process_ready()
         winner.raft.campaign()
         winner.member.wake()
         self.run()

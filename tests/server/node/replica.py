@@ -73,7 +73,7 @@ class Replica:
             snapshots=self,
             schedule=self._due.append,
             first_change_id=1,
-            mark=1,
+            nonce=1,
             limits=Limits(**limits),
             now=0.0,
             clock=clock,
@@ -193,7 +193,7 @@ class Replica:
 
     def install(self, meta):
         """Take the present state for the snapshot's."""
-        self.applier.lives.store(self.backend)
+        self.applier.sessions.store(self.backend)
 
 
 def put(key=b"a", value=b"v", **options):

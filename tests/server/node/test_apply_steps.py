@@ -185,5 +185,5 @@ def test_a_member_that_has_applied_nothing_is_between_entries():
 
 def test_a_skipped_copy_does_not_end_a_batch(replica):
     replica.late = True
-    replica.commit(*[encode(*put(), replica.member.proposals.life, 1)] * 4)
+    replica.commit(*[encode(*put(), replica.member.proposals.session, 1)] * 4)
     assert replica.step() == 4

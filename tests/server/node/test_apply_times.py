@@ -11,7 +11,7 @@ import pytest
 from kvstore.pb import rpc_pb2
 from kvstore.server.node.apply_times import OPERATIONS, ApplyTimes, operation
 from kvstore.server.node.as_user import SERVER
-from kvstore.server.node.log_lines import LINES
+from kvstore.server.node.log_lines import BURST_LINES
 from kvstore.server.node.member import Limits
 from kvstore.server.node.request import Kind, encode
 from kvstore.server.storage.backend.memory import MemoryBackend
@@ -145,9 +145,9 @@ def test_a_slow_request_is_described_with_or_without_a_user_but_a_password_never
 def test_slow_applies_beyond_the_limit_of_the_log_are_only_counted(caplog):
     now = 0.0
     times = ApplyTimes(WARNING_S, lambda: now)
-    for _ in range(LINES + 3):
+    for _ in range(BURST_LINES + 3):
         times.slow(encode(*put()), 1.0)
-    assert (times.slow_count, len(caplog.records)) == (LINES + 3, LINES)
+    assert (times.slow_count, len(caplog.records)) == (BURST_LINES + 3, BURST_LINES)
     now = 60.0
     times.slow(encode(*put()), 1.0)
     assert vars(caplog.records[-1])["similar-lines-left-out"] == 3

@@ -231,7 +231,7 @@ def test_snapshot_leaves_open_what_was_sent_and_keeps_the_rest() -> None:
     queue.add(adding(4, 40), sent.append)
     queue.start(raft, 0.0)
     queue.add(adding(5, 50), waiting.append)
-    queue.swallowed()
+    queue.snapshot_installed()
     assert (sent, waiting) == ([TIMEOUT], [])
     queue.stop(STOPPED)
     assert (sent, waiting) == ([TIMEOUT], [STOPPED])
@@ -249,7 +249,7 @@ def test_a_snapshot_ends_only_the_change_that_a_former_leader_had_in_its_log():
     queue.add(adding(3, 30), queued.append)
     queue.start(raft, 0.0)
     queue.leader_changed()
-    queue.swallowed()
+    queue.snapshot_installed()
     assert (proposed, queued, len(queue)) == ([TIMEOUT], [], 1)
 
 

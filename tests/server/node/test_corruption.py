@@ -10,7 +10,7 @@ import pytest
 from kvstore.server.mvcc.hash import HashKV
 from kvstore.server.node.corruption import (
     WHOLE_CLUSTER,
-    Answer,
+    HashResponse,
     Verdict,
     compare,
     differing,
@@ -27,8 +27,8 @@ def hashed(value: int, compact: int = 5, revision: int = 9) -> HashKV:
     return HashKV(value, EARLIER + compact, EARLIER + revision)
 
 
-def answer(value: int, compact: int = 5, revision: int = 9) -> Answer:
-    return Answer(hashed(value, compact), EARLIER + revision)
+def answer(value: int, compact: int = 5, revision: int = 9) -> HashResponse:
+    return HashResponse(hashed(value, compact), EARLIER + revision)
 
 
 @pytest.mark.parametrize(
@@ -52,7 +52,7 @@ def answer(value: int, compact: int = 5, revision: int = 9) -> Answer:
     ],
 )
 def test_minority_is_blamed_and_nobody_without_a_majority(
-    answers: dict[int, Answer | None], verdict: Verdict
+    answers: dict[int, HashResponse | None], verdict: Verdict
 ) -> None:
     """MNT-23: the majority is of all members; without one it is member 0."""
     assert compare(LEADER, hashed(GOOD), answers) == verdict
@@ -109,6 +109,6 @@ def test_any_answers_blame_exactly_the_members_that_differ_from_a_majority(size)
 
 def test_writes_and_compactions_during_a_periodic_check_blame_nobody():
     for compact, revision in ((5, 12), (6, 9), (6, 12)):
-        after = Answer(hashed(BAD, compact, revision), EARLIER + revision)
+        after = HashResponse(hashed(BAD, compact, revision), EARLIER + revision)
         others = {2: answer(GOOD, compact, revision), 3: answer(GOOD)}
         assert suspects_of_periodic_check(LEADER, hashed(GOOD), after, others) == []

@@ -7,7 +7,7 @@ from random import Random
 import pytest
 
 from kvstore.pb import rpc_pb2 as pb
-from kvstore.server.apply.lives import NO_LIFE, WINDOW, encode_begin
+from kvstore.server.apply.sessions import DEDUP_WINDOW, NO_SESSION, encode_begin
 from kvstore.server.apply.simple import parse_simple
 from kvstore.server.auth.tokens import Identity
 from kvstore.server.node.as_user import SERVER, UNCHECKED
@@ -79,7 +79,7 @@ def state(replica):
         replica.member.applied_index,
         replica.store.hash_kv(0),
         {lease: (lessor.grant_of(lease), sorted(lessor.keys(lease))) for lease in lessor.ids()},
-        replica.applier.lives.dump(),
+        replica.applier.sessions.dump(),
         {kind: (times.ok[kind].count, times.failed[kind].count) for kind in Kind},
     )
 
@@ -127,18 +127,20 @@ def test_only_the_first_copy_of_a_request_is_applied_and_only_in_its_life(seed):
     results = []
     for _ in range(5):
         replica.member.propose(*put(), results.append)
-    log, lives, current, seen, applied = [], [NO_LIFE], {}, set(), {}
+    log, sessions, current, seen, applied = [], [NO_SESSION], {}, set(), {}
     for index in range(replica.raft.last_index + 1, 120):
         if random.random() < 0.08:
             member = random.choice((PEER, THIRD))
-            log.append(encode(Kind.BEGIN_LIFE, encode_begin(member, index, 1)))
-            lives.append(index)
+            log.append(encode(Kind.BEGIN_SESSION, encode_begin(member, index, 1)))
+            sessions.append(index)
             current[member] = index
             continue
-        life, number, key = random.choice(lives[-3:]), random.randint(1, 4), b"%d" % index
-        log.append(encode(*put(key, prev_kv=random.random() < 0.2), life, number))
-        applied[key] = life == NO_LIFE or (life in current.values() and (life, number) not in seen)
-        seen.add((life, number))
+        session, number, key = random.choice(sessions[-3:]), random.randint(1, 4), b"%d" % index
+        log.append(encode(*put(key, prev_kv=random.random() < 0.2), session, number))
+        applied[key] = session == NO_SESSION or (
+            session in current.values() and (session, number) not in seen
+        )
+        seen.add((session, number))
     replica.commit(*log)
     assert {key: replica.store.get(key) is not None for key in applied} == applied
     assert replica.member.skipped == list(applied.values()).count(False)
@@ -147,9 +149,9 @@ def test_only_the_first_copy_of_a_request_is_applied_and_only_in_its_life(seed):
 
 def test_a_missing_request_is_forgotten_as_later_ones_move_the_window():
     replica = Replica()
-    life = replica.member.proposals.life
-    numbers = (WINDOW, WINDOW + 1, 1, 2)
-    replica.commit(*(encode(*put(b"%d" % number), life, number) for number in numbers))
+    session = replica.member.proposals.session
+    numbers = (DEDUP_WINDOW, DEDUP_WINDOW + 1, 1, 2)
+    replica.commit(*(encode(*put(b"%d" % number), session, number) for number in numbers))
     assert [number for number in numbers if replica.store.get(b"%d" % number) is None] == [1]
 
 
@@ -158,12 +160,12 @@ def test_a_missing_request_is_forgotten_as_later_ones_move_the_window():
 def test_a_parsed_transaction_stands_in_for_its_own_entry_and_no_other(parse, prev_kv):
     replica = Replica()
     alice = replica.enable_auth()
-    replica.replay((Kind.BEGIN_LIFE, encode_begin(PEER, 7, 1)))
+    replica.replay((Kind.BEGIN_SESSION, encode_begin(PEER, 7, 1)))
     other = sent_by(alice, txn([], [put_op(b"b", prev_kv=prev_kv)]))
     parsed = parse(txn([], [put_op(b"a")])[1])
     # Parsing this body a second time would fail.
     own, results = propose(replica, [(alice, (Kind.TXN, b"\xff"))], lambda body: parsed)
-    replica.commit(encode(*other, life=replica.raft.last_index, number=1))
+    replica.commit(encode(*other, session=replica.raft.last_index, number=1))
     assert replica.store.get(b"b") and not replica.store.get(b"a") and not results
     replica.commit(*own)
     assert replica.store.get(b"a") and results

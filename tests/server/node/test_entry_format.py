@@ -5,21 +5,22 @@ from __future__ import annotations
 from itertools import permutations
 
 from kvstore.server.auth.tokens import Identity
-from kvstore.server.members.changes import encode_claim
-from kvstore.server.members.claim import Claim
+from kvstore.server.members.changes import encode_dir_incarnation
+from kvstore.server.members.incarnation import DirectoryIncarnation
 from kvstore.server.node.as_user import SERVER, UNCHECKED, encode_as
 from kvstore.server.node.bootstrap import FIRST_HARD_STATE, first_position
-from kvstore.server.node.claim_entries import claims_in
+from kvstore.server.node.incarnation_entries import dir_incarnations_in
 from kvstore.server.node.request import Kind, encode, level_of
 from raft import CONF_CHANGE, NORMAL, ConfState, HardState, SnapshotMeta
 
 NUMBERS = {
     "PUT": 1, "DELETE_RANGE": 2, "TXN": 3, "COMPACT": 4, "LEASE_GRANT": 5, "LEASE_REVOKE": 6,
-    "PUBLISH": 7, "ALARM": 9, "LEASE_EXPIRE": 11, "LEASE_CHECKPOINT": 12, "BEGIN_LIFE": 13,
+    "PUBLISH": 7, "ALARM": 9, "LEASE_EXPIRE": 11, "LEASE_CHECKPOINT": 12, "BEGIN_SESSION": 13,
     "CLUSTER_LEVEL": 14, "MIGRATED_LEASE_GRANT": 15, "MEMBER_UPDATE": 16, "MEMBER_ADD": 17,
-    "MEMBER_REMOVE": 18, "MEMBER_PROMOTE": 19, "AUTH": 20, "AS_USER": 21, "CLAIM": 22,
+    "MEMBER_REMOVE": 18, "MEMBER_PROMOTE": 19, "AUTH": 20, "AS_USER": 21,
+    "DIR_INCARNATION": 22,
 }  # fmt: skip
-LEVELS = {"AUTH": 2, "AS_USER": 2, "MIGRATED_LEASE_GRANT": 3, "CLAIM": 4}
+LEVELS = {"AUTH": 2, "AS_USER": 2, "MIGRATED_LEASE_GRANT": 3, "DIR_INCARNATION": 4}
 
 
 def test_each_kind_keeps_its_number_and_its_level():
@@ -28,7 +29,7 @@ def test_each_kind_keeps_its_number_and_its_level():
 
 
 def test_an_entry_has_kind_level_life_and_number_before_its_body():
-    data = encode(Kind.TXN, b"\xbb", life=2**63 + 4, number=2**63 + 5, level=200)
+    data = encode(Kind.TXN, b"\xbb", session=2**63 + 4, number=2**63 + 5, level=200)
     assert data == bytes.fromhex("03 c8 8000000000000004 8000000000000005 bb")
     assert [level_of(data[:size]) for size in range(20)] == [0] * 18 + [200] * 2
 
@@ -49,14 +50,19 @@ def test_all_founders_start_after_the_same_committed_entry():
 
 
 def test_the_claims_to_an_id_are_found_in_order_among_any_other_entries():
-    claims = [(Claim(2, 8), True), (Claim(1, 9), False)]
-    first, second = (encode_claim(5, claim, new=new) for claim, new in claims)
-    others = [encode_claim(member, Claim(3, 3), new=True) for member in (4, 6)]
+    dir_incarnations = [(DirectoryIncarnation(2, 8), True), (DirectoryIncarnation(1, 9), False)]
+    first, second = (
+        encode_dir_incarnation(5, dir_incarnation, new=new)
+        for dir_incarnation, new in dir_incarnations
+    )
+    others = [
+        encode_dir_incarnation(member, DirectoryIncarnation(3, 3), new=True) for member in (4, 6)
+    ]
     bodies = [first, *others, b"\xff", b"{}", b"[]", b"[" * 100_000, second]
     entries = [
         (1, NORMAL, b""),
-        (1, CONF_CHANGE, encode(Kind.CLAIM, first)),
+        (1, CONF_CHANGE, encode(Kind.DIR_INCARNATION, first)),
         (1, NORMAL, encode(Kind.PUBLISH, first)),
-        *((1, NORMAL, encode(Kind.CLAIM, body)) for body in bodies),
+        *((1, NORMAL, encode(Kind.DIR_INCARNATION, body)) for body in bodies),
     ]
-    assert claims_in(entries, 5) == claims
+    assert dir_incarnations_in(entries, 5) == dir_incarnations

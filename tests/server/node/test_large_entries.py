@@ -242,6 +242,6 @@ def test_a_new_leader_renews_while_it_applies_what_its_predecessor_has_left():
     LeaseKeeper(member, lambda: 0.0).renew(
         [kept, expired, shortened, revoked, unknown], answers.append
     )
-    member.pump()
+    member.process_ready()
     assert scenario.machine.unfinished
     assert answers == [[9, *[RENEW_EXPIRED] * 4]]

@@ -94,22 +94,22 @@ def test_a_transaction_reads_its_ranges_only_where_somebody_waits(single: Single
 
 def test_each_start_of_a_member_numbers_its_conf_changes_anew() -> None:
     """An uncommitted change of the last start must not answer a caller of this one (GEN-02)."""
-    lives = {first_change_id(0x1_0005, Random(seed)) for seed in range(100)}
-    assert len(lives) == 100
-    assert {life >> 47 for life in lives} == {5 << 1}
-    assert {life >> 46 & 1 for life in lives} == {0, 1}
+    sessions = {first_change_id(0x1_0005, Random(seed)) for seed in range(100)}
+    assert len(sessions) == 100
+    assert {session >> 47 for session in sessions} == {5 << 1}
+    assert {session >> 46 & 1 for session in sessions} == {0, 1}
     assert first_change_id(2**64 - 1, Random(1)) >> 48 == 0xFFFF
 
 
 def test_a_request_from_before_a_restart_is_skipped_and_named(
     single: Single, caplog: pytest.LogCaptureFixture
 ) -> None:
-    single.applier.lives.begin(7, mark=1, life=1000, first=1)
-    single.applier.lives.begin(7, mark=2, life=1001, first=1)
+    single.applier.sessions.begin(7, nonce=1, session=1000, first=1)
+    single.applier.sessions.begin(7, nonce=2, session=1001, first=1)
     request = rpc_pb2.PutRequest(key=b"k").SerializeToString()
     with caplog.at_level(logging.INFO):
-        for life, number in ((1000, 4), (1000, 5), (1001, 1), (1001, 1)):
-            single.member.raft.propose([encode(Kind.PUT, request, life, number)])
+        for session, number in ((1000, 4), (1000, 5), (1001, 1), (1001, 1)):
+            single.member.raft.propose([encode(Kind.PUT, request, session, number)])
         single.member.wake()
         single.run()
     [record] = [r for r in caplog.records if "started again" in r.getMessage()]

@@ -36,7 +36,7 @@ def refusal(request, *arguments):
 
 def test_the_size_limit_counts_the_header_and_spares_only_the_requests_of_the_member_itself():
     (node,) = Group(1, max_request_bytes=100 + HEADER_SIZE).nodes
-    own = (Kind.PUBLISH, Kind.CLAIM, Kind.LEASE_CHECKPOINT)
+    own = (Kind.PUBLISH, Kind.DIR_INCARNATION, Kind.LEASE_CHECKPOINT)
     for kind in Kind:
         assert refusal(node.propose, kind, bytes(100)) is None
         assert refusal(node.propose, kind, bytes(101)) == (

@@ -107,7 +107,7 @@ def test_forwarded_change_of_a_stranger_or_without_sense_is_not_taken() -> None:
     start(cluster, Kind.MEMBER_ADD, learner(7))
     last = cluster.member.raft.last_index
     good = encode_conf_change(build(Kind.MEMBER_ADD, 5, learner(9)))
-    put = encode(Kind.PUT, b"", life=2, number=1)
+    put = encode(Kind.PUT, b"", session=2, number=1)
     odd = [
         (9, [(0, CONF_CHANGE, good)]),
         (7, [(0, CONF_CHANGE, b"junk")]),

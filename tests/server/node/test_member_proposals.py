@@ -166,7 +166,7 @@ def cancellable_put(follower, value):
     """Propose a put. Return the function that cancels it, and the list that gets its result."""
     cancelled, results = Event(), []
     request = rpc_pb2.PutRequest(key=b"k", value=value).SerializeToString()
-    follower.member.propose(Kind.PUT, request, results.append, has_left=cancelled.is_set)
+    follower.member.propose(Kind.PUT, request, results.append, is_cancelled=cancelled.is_set)
     return cancelled.set, results
 
 
@@ -185,7 +185,7 @@ def test_a_request_whose_caller_has_left_is_not_sent_again() -> None:
 
 @pytest.mark.parametrize("new_leader", [False, True])
 def test_a_cancelled_request_keeps_no_place_in_the_window(monkeypatch, new_leader):
-    monkeypatch.setattr(proposals, "WINDOW", 3)
+    monkeypatch.setattr(proposals, "DEDUP_WINDOW", 3)
     follower = Connected()
     follower.follow()
     cancel, _ = cancellable_put(follower, b"lost")
@@ -217,7 +217,7 @@ def test_requests_cancelled_during_an_outage_take_no_memory_and_are_never_sent(m
 
 def test_no_more_is_in_flight_than_members_remember(monkeypatch: pytest.MonkeyPatch) -> None:
     """Otherwise a request could be repeated that all members would refuse as too old."""
-    monkeypatch.setattr(proposals, "WINDOW", 3)
+    monkeypatch.setattr(proposals, "DEDUP_WINDOW", 3)
     follower = Connected()
     follower.follow()
     answers = [follower.begin_put(b"%d" % number) for number in range(5)]
@@ -234,9 +234,9 @@ def test_a_request_that_a_snapshot_may_include_ends_with_an_unknown_outcome() ->
     follower.follow()
     included, open_one = follower.begin_put(b"a"), follower.begin_put(b"b")
     applier, member = follower.applier, follower.member
-    life, number = member.proposals.life, min(member.proposals.waiting)
-    assert applier.lives.take(life, number)
-    member.proposals.installed(applier.lives.find(MEMBER_ID, member.proposals.mark))
+    session, number = member.proposals.session, min(member.proposals.waiting)
+    assert applier.sessions.take(session, number)
+    member.proposals.installed(applier.sessions.find(MEMBER_ID, member.proposals.nonce))
     assert (included, open_one) == ([OUTCOME_UNKNOWN], [])
     follower.forwarded()
     follower.follow(leader=8)
@@ -252,15 +252,15 @@ def test_a_life_that_another_start_has_ended_is_not_gone_on_with() -> None:
     follower.connected = False
     follower.begin_put(b"queued")
     follower.forwarded()
-    proposals_, lives = follower.member.proposals, follower.applier.lives
-    lives.begin(MEMBER_ID, mark=77, life=1000, first=1)
-    proposals_.follow(lives.find(MEMBER_ID, proposals_.mark))
+    proposals_, sessions = follower.member.proposals, follower.applier.sessions
+    sessions.begin(MEMBER_ID, nonce=77, session=1000, first=1)
+    proposals_.follow(sessions.find(MEMBER_ID, proposals_.nonce))
     follower.connected = True
     follower.member.tick(0.1)
     [[begin]] = [[data for _, _, data in message.entries] for message in follower.sent]
-    assert begin[0] == Kind.BEGIN_LIFE
-    lives.begin(MEMBER_ID, proposals_.mark, life=1001, first=1)
-    proposals_.follow(lives.find(MEMBER_ID, proposals_.mark))
+    assert begin[0] == Kind.BEGIN_SESSION
+    sessions.begin(MEMBER_ID, proposals_.nonce, session=1001, first=1)
+    proposals_.follow(sessions.find(MEMBER_ID, proposals_.nonce))
     follower.sent.clear()
     follower.member.tick(0.2)
     assert follower.forwarded() == [[b"queued"]]
@@ -290,7 +290,7 @@ def test_max_turn_bytes_bounds_what_a_leader_appends_at_a_time(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     """A queue that grew while there was no leader could be longer than the log takes at once."""
-    monkeypatch.setattr(proposals, "MAX_TURN_BYTES", 250)
+    monkeypatch.setattr(proposals, "MAX_BATCH_BYTES", 250)
     leader = Connected()
     leader.follow()
     leader.connected = False

@@ -18,7 +18,7 @@ from kvstore.api.errors import (
     TIMEOUT_DUE_TO_LEADER_FAIL,
 )
 from kvstore.pb.rpc_pb2 import TxnRequest
-from kvstore.server.apply.lives import Window, encode_begin
+from kvstore.server.apply.sessions import DedupWindow, encode_begin
 from kvstore.server.node import proposals as module
 from kvstore.server.node.proposals import LARGE_BYTES, PARSED_BYTES, PARSED_TXNS, Proposals
 from kvstore.server.node.request import HEADER, HEADER_SIZE, Kind, encode
@@ -37,7 +37,7 @@ class Proposer:
         self.queue = Proposals(self.raft.id, MARK, TIMEOUT_S, ELECTION_S)
         self.results, self.left = defaultdict(list), set()
         if begun:
-            self.queue.follow((LIFE, Window(1)))
+            self.queue.follow((LIFE, DedupWindow(1)))
 
     def add(self, size=HEADER_SIZE + 1, now=0.0):
         number = None  # `add` may already ask whether the caller has left
@@ -57,7 +57,7 @@ class Proposer:
         """Return the entries that one turn sends to the leader."""
         more = self.hand_over(now)
         entries = [data for message in settle(self.raft) for _, _, data in message.entries]
-        assert more == bool(entries and self.queue.life and self.queue.queued)
+        assert more == bool(entries and self.queue.session and self.queue.queued)
         return entries
 
     def numbers(self):
@@ -69,7 +69,7 @@ class Proposer:
 
 @pytest.mark.parametrize("seed", range(8))
 def test_each_turn_sends_the_oldest_requests_that_fit_the_message_and_the_window(monkeypatch, seed):
-    monkeypatch.setattr(module, "WINDOW", 4)
+    monkeypatch.setattr(module, "DEDUP_WINDOW", 4)
     random, proposer = Random(seed), Proposer(follower_of_2(max_message_bytes=100))
     queue, sizes, queued, sent, repeated = proposer.queue, {}, [], set(), 0
     for _ in range(60):
@@ -99,7 +99,7 @@ def test_each_turn_sends_the_oldest_requests_that_fit_the_message_and_the_window
 
 
 def test_the_window_is_free_when_all_callers_have_left(monkeypatch):
-    monkeypatch.setattr(module, "WINDOW", 2)
+    monkeypatch.setattr(module, "DEDUP_WINDOW", 2)
     proposer = Proposer()
     for _ in range(5):
         proposer.forward()
@@ -117,7 +117,7 @@ def test_nothing_is_due_without_a_leader_or_without_a_request():
 def test_the_beginning_of_a_life_is_repeated_when_it_may_have_been_lost():
     proposer = Proposer(begun=False)
     assert proposer.queue.is_due(proposer.raft)
-    begin = [encode(Kind.BEGIN_LIFE, encode_begin(1, MARK, proposer.add()))]
+    begin = [encode(Kind.BEGIN_SESSION, encode_begin(1, MARK, proposer.add()))]
     assert proposer.forward(10.0) == begin
     assert proposer.forward(10.0 + ELECTION_S - 0.125) == []
     for event in (lambda: None, proposer.queue.lost, proposer.next_term):
@@ -129,13 +129,13 @@ def test_the_beginning_of_a_life_that_raft_refuses_is_tried_again_at_once():
     proposer = Proposer(follower_of_2(max_uncommitted_bytes=1), begun=False)
     proposer.raft.propose([b"takes the room"])
     assert proposer.forward() == [b"takes the room"]
-    assert [entry[0] for entry in proposer.forward()] == [Kind.BEGIN_LIFE]
+    assert [entry[0] for entry in proposer.forward()] == [Kind.BEGIN_SESSION]
 
 
 def test_a_request_can_time_out_between_the_beginning_of_a_life_and_its_first_turn():
     proposer = Proposer(begun=False)
     older, younger = proposer.add(), proposer.add(now=1.0)
-    proposer.queue.follow((LIFE, Window(older)))
+    proposer.queue.follow((LIFE, DedupWindow(older)))
     proposer.queue.expire(TIMEOUT_S, has_leader=True)
     assert proposer.results == {older: [CONTEXT_DEADLINE_EXCEEDED]}
     assert proposer.numbers() == [younger]
@@ -145,15 +145,15 @@ def test_a_new_life_takes_over_only_the_requests_that_were_never_sent():
     proposer = Proposer(begun=False)
     queue, sent = proposer.queue, proposer.add()
     proposer.forward()
-    queue.follow((LIFE, Window(sent)))
+    queue.follow((LIFE, DedupWindow(sent)))
     assert proposer.forward() == [encode(Kind.TXN, b"\0", LIFE, sent)]
     expired, unsent = proposer.add(), proposer.add()
     queue.fail(expired, TIMEOUT)
     queue.listen(expired, pytest.fail, 0.0)
     queue.follow(None)
-    assert proposer.forward() == [encode(Kind.BEGIN_LIFE, encode_begin(1, MARK, sent + 1))]
+    assert proposer.forward() == [encode(Kind.BEGIN_SESSION, encode_begin(1, MARK, sent + 1))]
     for _ in range(2):
-        queue.follow((LIFE + 1, Window(sent + 1)))
+        queue.follow((LIFE + 1, DedupWindow(sent + 1)))
         assert proposer.forward() == [encode(Kind.TXN, b"\0", LIFE + 1, unsent)]
         queue.lost()
     queue.expire(TIMEOUT_S, has_leader=True)
@@ -162,7 +162,7 @@ def test_a_new_life_takes_over_only_the_requests_that_were_never_sent():
 
 @pytest.mark.parametrize(
     ("begun", "unknown"),
-    [(None, [1, 2, 3]), ((LIFE, Window(1)), []), ((LIFE, Window(3, [1])), [2])],
+    [(None, [1, 2, 3]), ((LIFE, DedupWindow(1)), []), ((LIFE, DedupWindow(3, [1])), [2])],
 )
 def test_a_snapshot_ends_the_sent_requests_that_can_no_longer_be_applied(begun, unknown):
     proposer = Proposer()
@@ -171,7 +171,7 @@ def test_a_snapshot_ends_the_sent_requests_that_can_no_longer_be_applied(begun, 
         proposer.add()
     proposer.queue.installed(begun)
     assert proposer.results == {number: [OUTCOME_UNKNOWN] for number in unknown}
-    assert (proposer.queue.life == LIFE, proposer.queue.queued) == (begun is not None, 1)
+    assert (proposer.queue.session == LIFE, proposer.queue.queued) == (begun is not None, 1)
 
 
 def test_a_time_out_promises_no_effect_only_for_a_request_that_was_never_sent():
@@ -203,7 +203,7 @@ def test_a_time_out_promises_no_effect_only_for_a_request_that_was_never_sent():
 @pytest.mark.parametrize("copies", [0, 1, 2, 3])
 def test_a_full_log_refuses_only_requests_of_which_it_can_have_no_copy(monkeypatch, copies):
     """GEN-09."""
-    monkeypatch.setattr(module, "MAX_TURN_BYTES", 3 * 20)
+    monkeypatch.setattr(module, "MAX_BATCH_BYTES", 3 * 20)
     proposer = Proposer(lone_leader(max_uncommitted_bytes=1))
     sent = [proposer.add(20) for _ in range(copies)]
     proposer.forward()

@@ -139,7 +139,7 @@ class Readers:
 
     def serve(self):
         fresh = {read for read, index in self.indexes.items() if index <= self.applied}
-        assert bool(self.queue.free) == bool(fresh)
+        assert bool(self.queue.servable) == bool(fresh)
         assert not self.queue.serve()
         self.expect(fresh, None)
 

@@ -6,12 +6,12 @@ import pytest
 
 from kvstore.api.errors import LEASE_NOT_FOUND, MEMBER_NOT_FOUND, EtcdError
 from kvstore.pb import rpc_pb2 as pb
-from kvstore.server.apply.lives import encode_begin
+from kvstore.server.apply.sessions import encode_begin
 from kvstore.server.apply.users import encode_login
 from kvstore.server.formats import LEVEL
 from kvstore.server.members import changes
-from kvstore.server.members.claim import Claim
 from kvstore.server.members.cluster import MemberInfo
+from kvstore.server.members.incarnation import DirectoryIncarnation
 from kvstore.server.node.conf_changes import build
 from kvstore.server.node.request import Kind, encode
 from raft import CONF_CHANGE, ConfState, Message, MessageKind, SnapshotMeta, encode_conf_change
@@ -107,11 +107,16 @@ def test_entries_about_a_member_change_its_record(replica):
     results = replica.ask(
         (Kind.PUBLISH, changes.encode_publish(PEER, "new", ("http://c:1",))),
         (Kind.MEMBER_UPDATE, changes.encode_update(PEER, ("http://p:1",))),
-        (Kind.CLAIM, changes.encode_claim(PEER, Claim(1, 7), new=False)),
+        (
+            Kind.DIR_INCARNATION,
+            changes.encode_dir_incarnation(PEER, DirectoryIncarnation(1, 7), new=False),
+        ),
         (Kind.CLUSTER_LEVEL, changes.encode_level(LEVEL)),
     )
     assert [type(result) for result in results] == [bytes] * 4
-    wanted = MemberInfo(PEER, "new", ("http://p:1",), ("http://c:1",), claim=Claim(1, 7))
+    wanted = MemberInfo(
+        PEER, "new", ("http://p:1",), ("http://c:1",), dir_incarnation=DirectoryIncarnation(1, 7)
+    )
     assert replica.cluster.members[PEER] == wanted
 
 
@@ -137,15 +142,15 @@ def test_a_refused_conf_change_leaves_the_configuration_alone(replica):
 
 
 def test_no_request_of_a_member_is_applied_after_its_removal(replica):
-    replica.replay((Kind.BEGIN_LIFE, encode_begin(THIRD, 7, 1)))
-    life = replica.raft.last_index
+    replica.replay((Kind.BEGIN_SESSION, encode_begin(THIRD, 7, 1)))
+    session = replica.raft.last_index
     removal = encode_conf_change(build(Kind.MEMBER_REMOVE, 1, changes.encode_id(THIRD)))
-    replica.commit(encode(*put(), life, 1), (CONF_CHANGE, removal), encode(*put(), life, 2))
+    replica.commit(encode(*put(), session, 1), (CONF_CHANGE, removal), encode(*put(), session, 2))
     assert (replica.store.revision, replica.member.skipped) == (2, 1)
 
 
 def test_requests_that_waited_for_the_life_of_their_member_are_proposed_once_it_begins(replica):
-    replica.replay((Kind.BEGIN_LIFE, encode_begin(OWN, 7, 1)))  # of another process
+    replica.replay((Kind.BEGIN_SESSION, encode_begin(OWN, 7, 1)))  # of another process
     results = []
     replica.member.propose(*put(), results.append)
     (begin,) = replica.forwarded()

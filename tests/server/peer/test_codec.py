@@ -118,15 +118,15 @@ def test_a_snapshot_meta_that_makes_no_sense_is_refused(meta: bytes) -> None:
 def test_a_frame_that_stands_still_is_noticed_at_the_second_look() -> None:
     reader = codec.FrameReader()
     frame = codec.encode_call(1, 1, bytes(3 * codec.MIN_PROGRESS_BYTES))
-    assert not reader.stands_still()
+    assert not reader.is_stalled()
     reader.feed(frame[:10])
-    assert not reader.stands_still()
+    assert not reader.is_stalled()
     reader.feed(frame[10 : 10 + codec.MIN_PROGRESS_BYTES])
-    assert not reader.stands_still()
+    assert not reader.is_stalled()
     reader.feed(frame[10 + codec.MIN_PROGRESS_BYTES :][:100])
-    assert reader.stands_still()
+    assert reader.is_stalled()
     reader.feed(frame[110 + codec.MIN_PROGRESS_BYTES :] + frame[:50])
-    assert not reader.stands_still()
+    assert not reader.is_stalled()
 
 
 def test_a_frame_above_the_limit_is_refused_before_it_is_buffered() -> None:

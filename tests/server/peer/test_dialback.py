@@ -15,7 +15,7 @@ from kvstore.server.peer.handshake import (
     Purpose,
     Standing,
     Verdict,
-    encode_answer,
+    encode_response,
     take_handshake,
 )
 from kvstore.server.peer.snapshots import SnapshotRefused
@@ -148,7 +148,7 @@ def test_a_dialed_member_gets_few_connections_and_speaks_only_as_itself(
                 writer.write(said)
                 verdicts.append((await reader.readexactly(1))[0])
             else:
-                writer.write(encode_answer(Verdict.ACCEPTED) + REQUEST * 100)
+                writer.write(encode_response(Verdict.ACCEPTED) + REQUEST * 100)
                 await reader.read()
 
     async def scenario() -> None:

@@ -10,17 +10,17 @@ from kvstore.server.formats import LEVEL
 from kvstore.server.peer.handshake import (
     MAGIC,
     MAX_URLS_BYTES,
-    OWN,
+    OWN_SUPPORT,
     PROTOCOL_VERSION,
     Handshake,
     Purpose,
     Support,
     Verdict,
-    encode_answer,
+    encode_response,
     other_major,
     problem_with,
-    take_answer,
     take_handshake,
+    take_response,
 )
 from kvstore.server.storage.errors import CodecError
 
@@ -71,29 +71,29 @@ def test_another_version_is_known_by_its_number() -> None:
 
 
 def test_answers_come_back() -> None:
-    sent = encode_answer(Verdict.REMOVED, "gone") + b"rest"
-    assert take_answer(sent) == (Verdict.REMOVED, "gone", OWN, len(sent) - 4, b"")
-    assert take_answer(sent[:4]) is None
-    long = take_answer(encode_answer(Verdict.REFUSED, "x" * 5000))
+    sent = encode_response(Verdict.REMOVED, "gone") + b"rest"
+    assert take_response(sent) == (Verdict.REMOVED, "gone", OWN_SUPPORT, len(sent) - 4, b"")
+    assert take_response(sent[:4]) is None
+    long = take_response(encode_response(Verdict.REFUSED, "x" * 5000))
     assert long is not None
     assert len(long.text) == 1000
 
 
 def test_an_accepted_member_learns_the_versions_of_the_other() -> None:
     """Its introduction may follow them."""
-    sent = encode_answer(Verdict.ACCEPTED, support=Support(1, 2, 3))
-    assert take_answer(sent) == (Verdict.ACCEPTED, "", Support(1, 2, 3), len(sent), b"")
+    sent = encode_response(Verdict.ACCEPTED, support=Support(1, 2, 3))
+    assert take_response(sent) == (Verdict.ACCEPTED, "", Support(1, 2, 3), len(sent), b"")
     longer = bytes((Verdict.ACCEPTED, 0, 5, 1, 2, 3, 4, 5))
-    assert take_answer(longer) == (Verdict.ACCEPTED, "", Support(1, 2, 3), len(longer), b"\4\5")
+    assert take_response(longer) == (Verdict.ACCEPTED, "", Support(1, 2, 3), len(longer), b"\4\5")
     with pytest.raises(CodecError, match="does not say which versions"):
-        take_answer(bytes((Verdict.ACCEPTED, 0, 0)))
+        take_response(bytes((Verdict.ACCEPTED, 0, 0)))
 
 
 @pytest.mark.parametrize(
     ("support", "level", "text"),
     [
-        (OWN, LEVEL, ""),
-        (Support(0, OWN.newest + 1, LEVEL + 1), LEVEL, ""),
+        (OWN_SUPPORT, LEVEL, ""),
+        (Support(0, OWN_SUPPORT.newest + 1, LEVEL + 1), LEVEL, ""),
         (Support(8, 9, LEVEL), LEVEL, "member ab speaks peer protocol 4.8 to 4.9, the member that"),
         (Support(0, 0, 2), 3, "member ab supports cluster levels up to 2, and the cluster has"),
     ],

@@ -12,7 +12,7 @@ from kvstore.server.peer.handshake import (
     Handshake,
     Purpose,
     Verdict,
-    encode_answer,
+    encode_response,
 )
 from kvstore.server.peer.snapshots import SnapshotReader, SnapshotRefused
 from kvstore.server.peer.stats import Stats
@@ -69,7 +69,7 @@ def test_what_nobody_can_read_counts_as_a_failure_of_its_sender() -> None:
             reader, writer = await asyncio.open_connection("127.0.0.1", first.port)
             shake = Handshake(PROTOCOL_VERSION, Purpose.STREAM, CLUSTER, from_id=2, to_id=1)
             writer.write(shake.encode() + b"\xff\xff\xff\xff nonsense")
-            assert await reader.read() == encode_answer(Verdict.ACCEPTED)
+            assert await reader.read() == encode_response(Verdict.ACCEPTED)
             writer.close()
             assert first.transport.stats.receive_failures == {2: 1}
 

@@ -22,7 +22,7 @@ from kvstore.server.peer.handshake import (
     Purpose,
     Standing,
     Verdict,
-    encode_answer,
+    encode_response,
 )
 from kvstore.server.peer.http import MAX_HEAD_BYTES
 from kvstore.server.peer.resolver import Resolver
@@ -152,12 +152,12 @@ def test_a_receiver_that_takes_nothing_is_given_up(monkeypatch: pytest.MonkeyPat
     async def scenario() -> None:
         over = asyncio.Event()
 
-        async def stands_still(message: Message, chunks: SnapshotReader) -> None:
+        async def is_stalled(message: Message, chunks: SnapshotReader) -> None:
             await chunks.read()
             await over.wait()
 
         async for first, second in connected():
-            second.handler.receive_snapshot = stands_still  # type: ignore[method-assign]
+            second.handler.receive_snapshot = is_stalled  # type: ignore[method-assign]
             source = Chunks(b"begin", *[bytes(1 << 20)] * 32)  # more than sockets hold
             async with asyncio.timeout(10):
                 assert not await first.transport.send_snapshot(snapshot(), source)
@@ -309,7 +309,7 @@ def test_garbage_after_a_good_handshake_ends_only_that_connection() -> None:
             writer.write(shake.encode() + b"\x00\x00\x00\x05\x01junk")
             async with asyncio.timeout(10):
                 with suppress(ConnectionResetError):
-                    assert await reader.read() == encode_answer(Verdict.ACCEPTED)
+                    assert await reader.read() == encode_response(Verdict.ACCEPTED)
             writer.close()
             assert await first.transport.call(2, 4, b"still", 5) == b"4:still"
 
@@ -522,7 +522,7 @@ def test_a_full_buffer_drops_entries_of_the_log_and_nothing_else() -> None:
 
         async def serve(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
             await reader.read(100)
-            writer.write(encode_answer(Verdict.ACCEPTED))
+            writer.write(encode_response(Verdict.ACCEPTED))
             await reads.wait()
             frames = codec.FrameReader()
             while data := await reader.read(1 << 20):
@@ -599,7 +599,7 @@ def test_member_that_has_ceased_to_answer_is_not_connected(
     async def scenario() -> None:
         async def accept(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
             await reader.read(100)
-            writer.write(encode_answer(Verdict.ACCEPTED))
+            writer.write(encode_response(Verdict.ACCEPTED))
             await reader.read()
             writer.close()
 

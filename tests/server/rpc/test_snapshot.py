@@ -15,7 +15,7 @@ import pytest
 from kvstore.api.errors import PERMISSION_DENIED, Code, EtcdError, Status
 from kvstore.pb.rpc_pb2 import SnapshotRequest, SnapshotResponse
 from kvstore.server.front.calls import Call
-from kvstore.server.main.backups import FileImage
+from kvstore.server.main.backups import FileBackup
 from kvstore.server.rpc.snapshot import BLOB_BYTES, MAX_SNAPSHOTS, Admit, Backup, SnapshotService
 from tests.harness.direct import DIRECT
 from tests.server.front.service import WAIT_S, RawClient, Running, frame, put
@@ -25,7 +25,7 @@ MORE_THAN_IS_BUFFERED = 16_000_000
 """An image of which the server cannot have handed out all while a client reads nothing."""
 
 
-class UrgentImage(FileImage):
+class UrgentImage(FileBackup):
     """One for which the store bears a cost."""
 
     @property
@@ -38,7 +38,7 @@ class Images:
 
     def __init__(self, size: int, *, urgent: bool = False) -> None:
         self.content = os.urandom(size)
-        self.kind = UrgentImage if urgent else FileImage
+        self.kind = UrgentImage if urgent else FileBackup
         self.seen: queue.Queue[str] = queue.Queue()
         self.error: Status | None = None
 

@@ -10,7 +10,7 @@ from kvstore.server.storage.snapshot_stream import IncomingSnapshot, OutgoingSna
 
 def send(backend: Backend, path: str | os.PathLike[str], to: Backend | None = None) -> None:
     """Stream the last commit to a new file at `path`, made by `to` or the same backend."""
-    source = OutgoingSnapshot(backend.last_commit(), useless=str)
+    source = OutgoingSnapshot(backend.last_commit(), abort_reason=lambda: "")
     try:
         incoming = IncomingSnapshot((to or backend).new_file(os.fspath(path), source.size))
         while chunk := source.read():

@@ -65,7 +65,7 @@ def test_a_copy_whose_disk_fills_up_says_no_space(
     disk: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     file = pack.PackedFile(str(disk / "copy"), MIB, 64 * MIB)
-    monkeypatch.setattr(pack, "require_room", lambda *_: leave_free(disk, MIB // 2))
+    monkeypatch.setattr(pack, "require_free_space", lambda *_: leave_free(disk, MIB // 2))
     with pytest.raises(CopyFailed, match="No space left on device"):
         file.append(LEASES, [(b"k", bytes(MIB))])
 

@@ -10,7 +10,7 @@ from pathlib import Path
 
 import pytest
 
-from kvstore.server.storage import room
+from kvstore.server.storage import free_space
 from kvstore.server.storage.backend.contract import LEASES, META, REVISIONS, TABLES
 from kvstore.server.storage.backend.lmdb import LmdbBackend
 from kvstore.server.storage.backend.pack import CHUNK_BYTES
@@ -201,11 +201,11 @@ def test_packing_needs_room_for_the_packed_pairs_and_no_more(
 ) -> None:
     """A limit: besides the copy, MARGIN_BYTES must stay free. The pages in use take more."""
     values = 800 * len(VALUE)
-    monkeypatch.setattr(room, "free_bytes", lambda _: values + room.MARGIN_BYTES)
+    monkeypatch.setattr(free_space, "free_bytes", lambda _: values + free_space.MARGIN_BYTES)
     with pytest.raises(CopyFailed, match="no space left on device"):
         backend.pack()
     assert backend.size_in_use() > values * 1.1
-    monkeypatch.setattr(room, "free_bytes", lambda _: values * 1.1 + room.MARGIN_BYTES)
+    monkeypatch.setattr(free_space, "free_bytes", lambda _: values * 1.1 + free_space.MARGIN_BYTES)
     backend.pack()
 
 

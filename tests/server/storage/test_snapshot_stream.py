@@ -12,7 +12,7 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from kvstore.server.storage import room
+from kvstore.server.storage import free_space
 from kvstore.server.storage.backend.contract import LEASES, META, REVISIONS, TABLES
 from kvstore.server.storage.backend.lmdb import LmdbBackend
 from kvstore.server.storage.backend.memory import MemoryBackend
@@ -75,7 +75,7 @@ def test_a_member_gets_the_state_of_one_commit_while_the_sender_goes_on(
     backend: LmdbBackend, tmp_path: Path
 ) -> None:
     before = {table: list(backend.scan(table, b"", None)) for table in TABLES}
-    source = OutgoingSnapshot(backend.last_commit(), useless=str)
+    source = OutgoingSnapshot(backend.last_commit(), abort_reason=lambda: "")
     incoming = IncomingSnapshot(packed(tmp_path / "received"))
     while chunk := source.read():
         incoming.write(chunk)
@@ -93,8 +93,8 @@ def test_a_member_gets_the_state_of_one_commit_while_the_sender_goes_on(
 def test_a_snapshot_needs_no_room_at_its_sender(
     backend: LmdbBackend, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(room, "free_bytes", lambda directory: 0)
-    source = OutgoingSnapshot(backend.last_commit(), useless=str)
+    monkeypatch.setattr(free_space, "free_bytes", lambda directory: 0)
+    source = OutgoingSnapshot(backend.last_commit(), abort_reason=lambda: "")
     assert sum(map(len, read_all(source))) > 5 * CHUNK_BYTES
     source.close()
     assert sorted(os.listdir(tmp_path)) == ["db", "db-lock"]
@@ -107,7 +107,7 @@ def test_the_pages_of_a_commit_are_used_again_once_it_is_sent(backend: LmdbBacke
             backend.commit()
         return backend.size()
 
-    source = OutgoingSnapshot(backend.last_commit(), useless=str)
+    source = OutgoingSnapshot(backend.last_commit(), abort_reason=lambda: "")
     source.read()
     grown = rewrite(4)
     source.close()
@@ -115,7 +115,7 @@ def test_the_pages_of_a_commit_are_used_again_once_it_is_sent(backend: LmdbBacke
 
 
 def test_the_announced_size_is_what_the_file_takes(backend: LmdbBackend, tmp_path: Path) -> None:
-    source = OutgoingSnapshot(backend.last_commit(), useless=str)
+    source = OutgoingSnapshot(backend.last_commit(), abort_reason=lambda: "")
     source.close()
     send(backend, tmp_path / "copy")
     assert os.path.getsize(tmp_path / "copy") < 1.01 * source.size
@@ -129,7 +129,7 @@ def test_a_damaged_value_is_not_sent(tmp_path: Path) -> None:
     backend.close()
     path.write_bytes(path.read_bytes().replace(b"easy to find", b"easy to fine"))
     backend = LmdbBackend(path)
-    source = OutgoingSnapshot(backend.last_commit(), useless=str)
+    source = OutgoingSnapshot(backend.last_commit(), abort_reason=lambda: "")
     with pytest.raises(CorruptBackend, match=b"weak".hex()):
         read_all(source)
     source.close()
@@ -138,7 +138,7 @@ def test_a_damaged_value_is_not_sent(tmp_path: Path) -> None:
 
 def test_a_snapshot_that_is_of_no_use_any_more_is_not_sent_on(backend: LmdbBackend) -> None:
     answers = iter(["", "it was overtaken"])
-    source = OutgoingSnapshot(backend.last_commit(), useless=lambda: next(answers))
+    source = OutgoingSnapshot(backend.last_commit(), abort_reason=lambda: next(answers))
     assert source.read()
     with pytest.raises(CopyFailed, match="overtaken"):
         source.read()
@@ -149,7 +149,7 @@ def test_a_snapshot_that_is_of_no_use_any_more_is_not_sent_on(backend: LmdbBacke
 def test_a_snapshot_that_lacks_a_chunk_is_rejected(
     backend: LmdbBackend, tmp_path: Path, lost: int
 ) -> None:
-    source = OutgoingSnapshot(backend.last_commit(), useless=str)
+    source = OutgoingSnapshot(backend.last_commit(), abort_reason=lambda: "")
     chunks = read_all(source)
     source.close()
     incoming = IncomingSnapshot(packed(tmp_path / "received"))
@@ -184,7 +184,7 @@ def test_a_chunk_that_no_member_sends_is_rejected(
 
 def test_a_snapshot_without_room_is_refused_before_it_is_sent(tmp_path: Path) -> None:
     """The limit is what the disk has, less `MARGIN_BYTES`."""
-    free = room.free_bytes(tmp_path)
+    free = free_space.free_bytes(tmp_path)
     with pytest.raises(CopyFailed, match=r"no space left on device: \d+ bytes are free"):
         packed(tmp_path / "received", free + (1 << 30))
     with pytest.raises(CopyFailed, match="no space left on device"):
@@ -197,7 +197,7 @@ def test_a_snapshot_larger_than_announced_does_not_fill_the_disk(
 ) -> None:
     incoming = IncomingSnapshot(packed(tmp_path / "received"))
     incoming.write(encode_chunk(META, PAIRS[:50]))
-    monkeypatch.setattr(room, "free_bytes", lambda directory: room.MARGIN_BYTES)
+    monkeypatch.setattr(free_space, "free_bytes", lambda directory: free_space.MARGIN_BYTES)
     with pytest.raises(CopyFailed, match="no space left on device"):
         incoming.write(encode_chunk(META, PAIRS[50:]))
     assert os.listdir(tmp_path) == []
@@ -235,7 +235,7 @@ def test_a_backend_in_memory_sends_the_same_bytes(backend: LmdbBackend) -> None:
     memory.commit()
     sent = []
     for each in (backend, memory):
-        source = OutgoingSnapshot(each.last_commit(), useless=str)
+        source = OutgoingSnapshot(each.last_commit(), abort_reason=lambda: "")
         sent.append(hashlib.sha256(b"".join(read_all(source))).digest())
         source.close()
     assert sent[0] == sent[1]

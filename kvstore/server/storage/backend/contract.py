@@ -177,7 +177,7 @@ class Backend(Readable, Protocol):
     def overhead(self) -> int:
         """Bytes of `size` that even an empty backend takes."""
 
-    def room(self) -> int:
+    def free_space(self) -> int:
         """Return the free bytes on the file's disk."""
 
     @property

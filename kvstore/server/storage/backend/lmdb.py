@@ -55,7 +55,7 @@ from kvstore.server.storage.backend.readonly import (
 from kvstore.server.storage.backend.reads import ReadTransaction, begin_read
 from kvstore.server.storage.durable import preallocate, replace_durably, sync_directory
 from kvstore.server.storage.errors import BackendFailed, CopyFailed, CorruptBackend
-from kvstore.server.storage.room import fitting_map, free_bytes
+from kvstore.server.storage.free_space import fitting_map, free_bytes
 
 MAP_BYTES = 1 << 40
 """Default size of the memory map: the maximum size of the file until the next start."""
@@ -284,7 +284,7 @@ class LmdbBackend:
     def overhead(self) -> int:
         return _OVERHEAD_PAGES * self._page_bytes()
 
-    def room(self) -> int:
+    def free_space(self) -> int:
         return free_bytes(os.path.dirname(self._path) or ".")
 
     def last_commit(self) -> LmdbCommit:

@@ -24,7 +24,7 @@ from kvstore.server.storage.backend.contract import (
     never,
 )
 from kvstore.server.storage.errors import BackendFailed, CopyFailed
-from kvstore.server.storage.room import MARGIN_BYTES
+from kvstore.server.storage.free_space import MARGIN_BYTES
 
 if TYPE_CHECKING:
     from os import PathLike
@@ -116,7 +116,7 @@ class MemoryBackend:
     def overhead(self) -> int:
         return 0
 
-    def room(self) -> int:
+    def free_space(self) -> int:
         return self.free_bytes
 
     def last_commit(self) -> MemoryBackend:

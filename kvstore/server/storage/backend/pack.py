@@ -35,7 +35,7 @@ from kvstore.server.storage.backend.readonly import (
 from kvstore.server.storage.backend.reads import ReadTransaction
 from kvstore.server.storage.durable import sync_directory
 from kvstore.server.storage.errors import CopyFailed, CorruptBackend
-from kvstore.server.storage.room import MARGIN_BYTES, fits, free_bytes, require_room
+from kvstore.server.storage.free_space import MARGIN_BYTES, fits, free_bytes, require_free_space
 
 CHUNK_BYTES = 4 << 20
 """Bytes of values that are read, and then written in one transaction."""
@@ -60,12 +60,12 @@ class PackedFile:
         self._env: lmdb.Environment | None = None
         self._sums = Counter[str]()
         """The sum of the CRCs in each table, as stored in `SUMS`."""
-        self._using = RLock()
+        self._lock = RLock()
         """Prevents `discard` from closing the file during a write."""
         if os.path.exists(path):
             raise CopyFailed(path, "File exists")
         try:
-            require_room(self._directory, size)
+            require_free_space(self._directory, size)
             # Do not sync each transaction: the file is worthless until the sync at the end.
             self._env = lmdb.open(
                 os.fsencode(path),
@@ -91,10 +91,10 @@ class PackedFile:
 
     def append_stored(self, table: str, pairs: Pairs) -> None:
         """Append values in stored form, with their checksums. `SUMS` is a valid table here."""
-        with self._using:
+        with self._lock:
             env = self._open_env()
             try:
-                require_room(self._directory, _packed_bytes(pairs))
+                require_free_space(self._directory, _packed_bytes(pairs))
                 with env.begin(write=True) as txn, txn.cursor(self._tables[table]) as cursor:
                     _, added = cursor.putmulti(pairs, append=True)
             except (lmdb.Error, OSError) as error:
@@ -104,7 +104,7 @@ class PackedFile:
 
     def finish(self) -> LmdbFile:
         """Make the file durable and return its content."""
-        with self._using:
+        with self._lock:
             for table in sorted(self._sums):
                 key, value = table.encode(), SUM.pack(self._sums[table])
                 crc = CRC.pack(crc32(value, crc32(key, SEEDS[SUMS])))
@@ -119,7 +119,7 @@ class PackedFile:
 
     def discard(self) -> None:
         """Remove the file, finished or not. Waits for a write in progress."""
-        with self._using:
+        with self._lock:
             self._close()
             if os.path.exists(self._path):
                 os.unlink(self._path)

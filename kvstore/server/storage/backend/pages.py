@@ -50,7 +50,7 @@ _ORDERS: Final = 0x7F
 """Flags of a tree that describe the order of its entries; 0 means by the keys' bytes."""
 _NUMBERS: Final = 8
 """The order of the tree of free pages: its keys are numbers."""
-_BEHIND_ALL: Final = b"\xff" * 512
+_AFTER_ALL_KEYS: Final = b"\xff" * 512
 """Sorts after every key."""
 
 
@@ -146,8 +146,8 @@ class _Walk:
         # The last pages may be free and never written, but that cannot be most of the file.
         if meta.last_page * self._page_bytes > 2 * len(content):
             raise IndexError("last page")
-        self._met = bytearray(meta.last_page + 1)
-        self._met[:_META_PAGES] = b"\1" * _META_PAGES
+        self._visited = bytearray(meta.last_page + 1)
+        self._visited[:_META_PAGES] = b"\1" * _META_PAGES
 
     def check(self) -> None:
         """Check all tables, then that no free page is in use."""
@@ -171,7 +171,7 @@ class _Walk:
         pages = struct.unpack_from(f"={size // _NUMBER.size}Q", self._content, value)
         free = list(pages[1 : 1 + pages[0]])
         for page in free:
-            self._meet(page)
+            self._visit(page)
         # LMDB relies on the order when it looks for a run of free pages.
         if len(free) != pages[0] or free != sorted(free, reverse=True):
             raise self._damaged(leaf, "its list of free pages is invalid")
@@ -187,7 +187,7 @@ class _Walk:
             raise self._damaged(tree.root, f"the tree below it has the flags {tree.flags}")
         if tree.root == _NO_PAGE:
             return []
-        pages, bounds = [tree.root], [b"", _BEHIND_ALL]
+        pages, bounds = [tree.root], [b"", _AFTER_ALL_KEYS]
         for _ in range(tree.depth - 1):
             pages, bounds = self._check_branches(pages, bounds)
         entries = self._check_leaves(pages, bounds, ordered=ordered)
@@ -206,7 +206,7 @@ class _Walk:
         children: list[int] = []
         starts: list[bytes] = []
         for page, start in zip(pages, bounds[:-1], strict=True):
-            self._meet(page)
+            self._visit(page)
             offsets = self._header(page, _BRANCH)[1]
             children += [self._child(page, offset) for offset in offsets]
             # A branch has no key for its first child.
@@ -218,7 +218,7 @@ class _Walk:
         content, unpack_node, header = self._content, _NODE.unpack_from, _NODE.size
         entries = 0
         for page, (start, end) in zip(pages, pairwise(bounds), strict=True):
-            self._meet(page)
+            self._visit(page)
             upper, offsets = self._header(page, _LEAF)
             entries += len(offsets)
             first = page * self._page_bytes
@@ -247,7 +247,7 @@ class _Walk:
         if (first + count) * self._page_bytes > len(self._content):
             raise IndexError("end of a value")
         for number in range(first, first + count):
-            self._meet(number)
+            self._visit(number)
         number, _, kind, _, _ = _PAGE.unpack_from(self._content, first * self._page_bytes)
         if (number, kind) != (first, _OVERFLOW):
             raise self._damaged(first, f"it does not hold the value that page {page} refers to")
@@ -280,11 +280,11 @@ class _Walk:
     def _number(self, position: int) -> int:
         return int(_NUMBER.unpack_from(self._content, position)[0])
 
-    def _meet(self, page: int) -> None:
+    def _visit(self, page: int) -> None:
         """Mark a page as used. Raise an error if it already is."""
-        if self._met[page]:
+        if self._visited[page]:
             raise self._damaged(page, "it is used twice")
-        self._met[page] = 1
+        self._visited[page] = 1
 
     def _damaged(self, page: int, reason: str) -> CorruptBackend:
         return CorruptBackend("", b"", f"{self._path}, page {page}: {reason}")

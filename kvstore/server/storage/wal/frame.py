@@ -39,12 +39,12 @@ SEAL_BYTES = HEADER_BYTES + ALIGNMENT
 SEGMENT, BATCH, SEAL = 1, 2, 3
 """Kinds: a segment's first frame, a group of batches, the end of a segment with a successor."""
 
-_PLAIN, _GUARDED = 0, 1
+_PLAIN, _STUFFED = 0, 1
 _MAGIC = 0x57A5
 _MAGIC_BYTES = struct.pack("<H", _MAGIC)
 _HEAD = struct.Struct("<HBBIIII")
 _CRC = struct.Struct("<I")
-_GUARD = b"\xa5"
+_STUFFING = b"\xa5"
 _PIECE = SECTOR_BYTES - 1
 _ZERO_RUN = bytes(SECTOR_BYTES // 2)  # any sector with only one non-zero byte has such a run
 _FOOTER = b"\xa5" * ALIGNMENT
@@ -93,8 +93,10 @@ def build_frame(
     """Return the frame as (header, payload, footer), to be written in one call, and its crc."""
     form = _PLAIN
     if _ZERO_RUN in payload:
-        form = _GUARDED
-        payload = _GUARD.join([payload[at : at + _PIECE] for at in range(0, len(payload), _PIECE)])
+        form = _STUFFED
+        payload = _STUFFING.join(
+            [payload[at : at + _PIECE] for at in range(0, len(payload), _PIECE)]
+        )
     length = len(payload)
     head = _HEAD.pack(_MAGIC, kind, form, length, crc32(payload), number, previous)
     crc = crc32(head, salt) or 0xFFFFFFFF
@@ -126,7 +128,7 @@ def read_frame(
     if crc32(payload) != payload_crc or footer != _FOOTER[length % ALIGNMENT :]:
         torn = _extent_is_torn(data, offset, end) and is_zero(data, end, len(data))
         return Broken("the frame's content does not match its checksum", torn)
-    return Frame(kind, _unguard(payload) if form == _GUARDED else payload, crc, end)
+    return Frame(kind, _unstuff(payload) if form == _STUFFED else payload, crc, end)
 
 
 def last_used(data: Content, offset: int) -> int:
@@ -162,7 +164,7 @@ def _read_head(data: Content, offset: int, salt: int) -> tuple[int, ...] | None:
     return (*fields, crc)
 
 
-def _unguard(payload: bytes) -> bytes:
+def _unstuff(payload: bytes) -> bytes:
     return b"".join([payload[at : at + _PIECE] for at in range(0, len(payload), SECTOR_BYTES)])
 
 

@@ -184,7 +184,7 @@ class Wal:
             if _segment_names(path):
                 raise WalExists(path)
             wal._remove_temporary()
-            wal._tail = wal._new_segment(previous=0, room=0)
+            wal._tail = wal._new_segment(previous=0, frame_size=0)
         except BaseException:
             wal.close()
             raise
@@ -201,7 +201,7 @@ class Wal:
         """Read a log and open it for appending after its last valid frame.
 
         A torn write at the very end is cut off and noted. The last frame is written and synced
-        again: before a SIGKILL it may have been written but not synced, or its sync may have
+        is_retry: before a SIGKILL it may have been written but not synced, or its sync may have
         failed. From now on it counts.
 
         Raises `WalNotInitialised`, `WalLocked`, `WalCorrupt` (refuse to start), `WalFailed`.
@@ -402,14 +402,14 @@ class Wal:
         except OSError as error:
             raise self._fail("fdatasync", tail.path, error) from error
 
-    def _rotate(self, full: _Tail, room: int) -> _Tail:
+    def _rotate(self, full: _Tail, frame_size: int) -> _Tail:
         """Start a new segment, then seal the full one.
 
         The order matters, because a seal promises a successor. The successor's header is chained to
         the frame before the seal. So a crash between the two steps loses nothing, and `open` adds
         the seal.
         """
-        fresh = self._new_segment(full.previous, room)
+        fresh = self._new_segment(full.previous, frame_size)
         self._tail = fresh
         try:
             self._write_frame(full, SEAL, b"")
@@ -417,7 +417,7 @@ class Wal:
             os.close(full.fd)
         return fresh
 
-    def _new_segment(self, previous: int, room: int, *, again: bool = False) -> _Tail:
+    def _new_segment(self, previous: int, frame_size: int, *, is_retry: bool = False) -> _Tail:
         """Create the next segment under a temporary name. Rename it once it is durable."""
         state = self._state
         salt = int.from_bytes(os.urandom(4), "little")
@@ -439,7 +439,7 @@ class Wal:
             )
 
         header_bytes = largest_frame(len(header_of(0)))
-        size = max(self._segment_bytes, header_bytes + room + SEAL_BYTES)
+        size = max(self._segment_bytes, header_bytes + frame_size + SEAL_BYTES)
         size += -size % SECTOR_BYTES
         parts, crc = build_frame(SEGMENT, header_of(size), 1, previous, HEADER_SALT)
         fd = -1
@@ -459,9 +459,9 @@ class Wal:
                 with suppress(OSError):  # it may hold the last free space
                     os.unlink(path + _TEMPORARY)
             full = error.errno in (errno.ENOSPC, errno.EDQUOT)
-            if full and self.make_room and not again and not os.path.exists(path):
+            if full and self.make_room and not is_retry and not os.path.exists(path):
                 self.make_room()
-                return self._new_segment(previous, room, again=True)
+                return self._new_segment(previous, frame_size, is_retry=True)
             raise self._fail("create", path, error) from error
         self._sequence = sequence
         self._segments.append((path, state.last_index))

@@ -46,7 +46,8 @@ class LoopWriter:
         self._group_bytes = group_bytes
         self._loop = asyncio.get_running_loop()
         self._thread = ThreadPoolExecutor(1, thread_name_prefix="wal-writer")
-        self._thread.submit(int)  # start it now: when it is needed, there may be too many threads
+        # Start it now: when it is needed, there may be too many threads.
+        self._thread.submit(lambda: None)
         self._waiting: list[tuple[int, Batch] | _Release] = []
         self._busy = False
         self._idle = asyncio.Event()
@@ -56,14 +57,14 @@ class LoopWriter:
         """Queue a batch. `token` must be greater than all earlier ones."""
         self._waiting.append((token, batch))
         if not self._busy:
-            self._go_on()
+            self._start_next()
         return None
 
     def release(self, index: int) -> None:
         """Queue `Wal.release(index)`. It runs between two groups."""
         self._waiting.append(index)
         if not self._busy:
-            self._go_on()
+            self._start_next()
 
     async def close(self) -> None:
         """Wait until all queued batches are written, then close the `Wal`.
@@ -75,7 +76,7 @@ class LoopWriter:
         self._thread.shutdown()
         self._wal.close()
 
-    def _go_on(self) -> None:
+    def _start_next(self) -> None:
         """Start the next work: a group of batches, or the removal of old segments."""
         self._busy = True
         self._idle.clear()
@@ -111,9 +112,9 @@ class LoopWriter:
 
     def _on_thread(self, work: Callable[[], Any], token: int = 0) -> None:
         future = self._loop.run_in_executor(self._thread, work)
-        future.add_done_callback(partial(self._returned, token))
+        future.add_done_callback(partial(self._on_thread_done, token))
 
-    def _returned(self, token: int, work: asyncio.Future[Any]) -> None:
+    def _on_thread_done(self, token: int, work: asyncio.Future[Any]) -> None:
         """Continue after a work of the thread."""
         error = work.exception()
         if error is not None:
@@ -125,7 +126,7 @@ class LoopWriter:
         """Start the next work before this one is reported: the disk should not wait for that."""
         self._busy = False
         if self._waiting:
-            self._go_on()
+            self._start_next()
         if appended is not None:
             if self._metrics is not None:
                 self._metrics(*appended)

@@ -26,8 +26,8 @@ from kvstore.server.storage.errors import CodecError, WrongFormat
 from raft import ConfState, Entry, EntryTerm, HardState, SnapshotMeta
 
 _HARD_STATE, _SNAPSHOT, _ENTRIES = 1, 2, 4
-_THREE = struct.Struct("<QQQ")
-_TWO = struct.Struct("<QQ")
+_HARD_STATE_FIELDS = struct.Struct("<QQQ")
+_INDEX_AND_TERM = struct.Struct("<QQ")
 _COUNTS = struct.Struct("<IIIIB")
 _SEGMENT = struct.Struct("<IIQQQQ")
 _LENGTH = struct.Struct("<I")
@@ -81,11 +81,11 @@ def encode_batches(batches: Sequence[Batch]) -> list[bytes]:
         parts.append(b"")
         if batch.hard_state is not None:
             flags |= _HARD_STATE
-            parts.append(_THREE.pack(*batch.hard_state))
+            parts.append(_HARD_STATE_FIELDS.pack(*batch.hard_state))
         if batch.snapshot is not None:
             flags |= _SNAPSHOT
             index, term, conf_state = batch.snapshot
-            parts += (_TWO.pack(index, term), _encode_conf_state(conf_state))
+            parts += (_INDEX_AND_TERM.pack(index, term), _encode_conf_state(conf_state))
         if batch.entries:
             flags |= _ENTRIES
             parts.append(batch.block or encode_entries(batch.first_index, batch.entries))
@@ -106,11 +106,11 @@ def decode_batches(data: bytes) -> list[Batch]:
         first_index, entries = 0, list[Entry]()
         try:
             if flags & _HARD_STATE:
-                hard_state = HardState(*_THREE.unpack_from(data, offset))
-                offset += _THREE.size
+                hard_state = HardState(*_HARD_STATE_FIELDS.unpack_from(data, offset))
+                offset += _HARD_STATE_FIELDS.size
             if flags & _SNAPSHOT:
-                index, term = _TWO.unpack_from(data, offset)
-                conf_state, offset = _decode_conf_state(data, offset + _TWO.size)
+                index, term = _INDEX_AND_TERM.unpack_from(data, offset)
+                conf_state, offset = _decode_conf_state(data, offset + _INDEX_AND_TERM.size)
                 snapshot = SnapshotMeta(index, term, conf_state)
         except struct.error as error:
             raise CodecError(f"batch is cut at {offset}") from error
@@ -132,7 +132,7 @@ def encode_segment(header: SegmentHeader) -> bytes:
                 header.last_index,
                 header.last_term,
             ),
-            _THREE.pack(*header.hard_state),
+            _HARD_STATE_FIELDS.pack(*header.hard_state),
             _LENGTH.pack(len(header.metadata)),
             header.metadata,
             _encode_conf_state(header.conf_state),
@@ -150,8 +150,8 @@ def decode_segment(data: bytes) -> SegmentHeader:
         version, salt, sequence, size, last_index, last_term = _SEGMENT.unpack_from(data)
         if problem := LOG.problem(version):
             raise WrongFormat(problem)
-        hard_state = HardState(*_THREE.unpack_from(data, _SEGMENT.size))
-        offset = _SEGMENT.size + _THREE.size
+        hard_state = HardState(*_HARD_STATE_FIELDS.unpack_from(data, _SEGMENT.size))
+        offset = _SEGMENT.size + _HARD_STATE_FIELDS.size
         (length,) = _LENGTH.unpack_from(data, offset)
         offset += _LENGTH.size
         metadata = data[offset : offset + length]

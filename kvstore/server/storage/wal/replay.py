@@ -40,8 +40,8 @@ APPLIED_BYTES = 8 << 20
 TRIM_BYTES = 1 << 20
 """Bytes of frames after which applied entries are dropped again."""
 
-_ETCDS_AT = 8
-_ETCDS = b"\x08\x04\x10"
+_ETCD_MAGIC_AT = 8
+_ETCD_MAGIC = b"\x08\x04\x10"
 """How the first record of etcd's segments begins, after its length."""
 
 
@@ -221,7 +221,7 @@ def _read_header(path: str, data: Content) -> Segment:
     chained_to = int.from_bytes(data[16:20], "little")
     first = read_frame(data, 0, 1, chained_to, HEADER_SALT)
     if not isinstance(first, Frame) or first.kind != SEGMENT:
-        if data[_ETCDS_AT : _ETCDS_AT + len(_ETCDS)] == _ETCDS:
+        if data[_ETCD_MAGIC_AT : _ETCD_MAGIC_AT + len(_ETCD_MAGIC)] == _ETCD_MAGIC:
             raise WrongFormat(
                 f"the log {path} was written by etcd: save a snapshot with etcdctl and restore it"
                 " with `kvstore snapshot restore`"

@@ -16,20 +16,20 @@ from contextlib import ExitStack, asynccontextmanager, suppress
 import pytest
 
 from kvstore.api.errors import REQUEST_TOO_MANY_REQUESTS, Code
-from kvstore.server.peer import codec, guard, streams
+from kvstore.server.peer import codec, limits, streams
 from kvstore.server.peer.handshake import (
     PROTOCOL_VERSION,
     Handshake,
     Purpose,
     Verdict,
-    encode_answer,
+    encode_response,
 )
 from kvstore.server.peer.transport import PeerTransport
 from kvstore.server.rpc.peer_calls import PeerMethod
 from raft import Message, MessageKind, SnapshotMeta
 from tests.server.peer.transports import CLUSTER, Peer, two_peers, until
 
-ACCEPTED = encode_answer(Verdict.ACCEPTED)
+ACCEPTED = encode_response(Verdict.ACCEPTED)
 LONG = codec.encode_call(1, 4, bytes(1_000_000))
 
 
@@ -89,7 +89,7 @@ def test_the_connection_that_holds_most_of_unfinished_frames_goes(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     """MAX_HELD_BYTES: what others have begun to send still arrives."""
-    monkeypatch.setattr(guard, "MAX_HELD_BYTES", 1_200_000)
+    monkeypatch.setattr(limits, "MAX_HELD_BYTES", 1_200_000)
 
     async def scenario() -> None:
         async with pair() as (first, second):
@@ -116,7 +116,7 @@ def test_a_connection_on_which_a_frame_stands_still_is_closed(
         async with pair() as (first, second):
             attacker = await Attacker.open(second, LONG[:100])
             await until(lambda: held(second.transport) == [100])
-            monkeypatch.setattr(guard, "STALL_S", 0.05)
+            monkeypatch.setattr(limits, "STALL_S", 0.05)
             second.transport.guard.watch()
             await attacker.ended()
             assert "100 bytes of a frame, and no more come" in caplog.text
@@ -127,7 +127,7 @@ def test_a_connection_on_which_a_frame_stands_still_is_closed(
 
 def test_connections_that_say_nothing_keep_no_member_out(monkeypatch: pytest.MonkeyPatch) -> None:
     """MAX_INCOMING: descriptors are left for clients and for the log."""
-    monkeypatch.setattr(guard, "MAX_INCOMING", 10)
+    monkeypatch.setattr(limits, "MAX_INCOMING", 10)
 
     async def scenario() -> None:
         async with pair() as (first, second):
@@ -148,8 +148,8 @@ def test_connections_that_say_nothing_keep_no_member_out(monkeypatch: pytest.Mon
 
 
 def test_a_crowd_of_connections_takes_few_descriptors(monkeypatch: pytest.MonkeyPatch) -> None:
-    """ACCEPTS: a log without a descriptor for its next segment ends the member."""
-    monkeypatch.setattr(guard, "MAX_INCOMING", 10)
+    """ACCEPTS_PER_ITERATION: a log without a descriptor for its next segment ends the member."""
+    monkeypatch.setattr(limits, "MAX_INCOMING", 10)
 
     async def scenario() -> None:
         async with pair() as (first, second):
@@ -161,7 +161,7 @@ def test_a_crowd_of_connections_takes_few_descriptors(monkeypatch: pytest.Monkey
                 for _ in range(50):
                     await asyncio.sleep(0)
                     most = max(most, len(os.listdir("/dev/fd")))
-                assert before < most <= before + 10 + 4 * guard.ACCEPTS
+                assert before < most <= before + 10 + 4 * limits.ACCEPTS_PER_ITERATION
             assert await first.transport.call(2, 4, b"still", 5) == b"4:still"
 
     asyncio.run(scenario())
@@ -170,7 +170,7 @@ def test_a_crowd_of_connections_takes_few_descriptors(monkeypatch: pytest.Monkey
 def test_no_more_connections_are_taken_when_all_are_members(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    monkeypatch.setattr(guard, "MAX_INCOMING", 3)
+    monkeypatch.setattr(limits, "MAX_INCOMING", 3)
 
     async def scenario() -> None:
         async with pair() as (first, second):
@@ -192,10 +192,10 @@ def test_a_member_has_a_bounded_number_of_streams_and_the_newest_count() -> None
 
     async def scenario() -> None:
         async with pair() as (first, second):
-            attackers = [await Attacker.open(second) for _ in range(guard.MAX_STREAMS)]
+            attackers = [await Attacker.open(second) for _ in range(limits.MAX_STREAMS)]
             # They have pushed out the member's own stream; it dials again, and pushes out theirs.
             await attackers[0].ended()
-            assert len(second.transport.guard.incoming) <= guard.MAX_STREAMS + 1
+            assert len(second.transport.guard.incoming) <= limits.MAX_STREAMS + 1
             await until(lambda: 2 in first.transport.stats.connected)
             assert await first.transport.call(2, 4, b"still", 5) == b"4:still"
             for attacker in attackers:

@@ -22,7 +22,7 @@ from kvstore.server.mvcc.store import Store
 _CREATE, _MOD = Compare.CREATE, Compare.MOD
 _EQUAL, _GREATER, _LESS = Compare.EQUAL, Compare.GREATER, Compare.LESS
 
-_ONE: Final = b"\x20\x01"
+_COUNT_ONE: Final = b"\x20\x01"
 """The field `count` of a RangeResponse, if it is 1."""
 _PUT_HEADS: Final = [
     bytes((0x1A, size + 5, 0x12, size + 3, 0x0A, size + 1, 0x18)) for size in range(11)
@@ -72,20 +72,20 @@ def all_hold(compares: list[Comparison], index: KeyIndex) -> bool:
     return True
 
 
-def puts_answer(revision: int, puts: int) -> bytes:
+def puts_response(revision: int, puts: int) -> bytes:
     """Return the TxnResponse for so many puts, without its header."""
     number = varint(revision)
     return SUCCEEDED + (_PUT_HEADS[len(number)] + number) * puts
 
 
-def read_only_answer(store: Store, txn: SimpleTxn) -> bytes | None:
+def read_only_response(store: Store, txn: SimpleTxn) -> bytes | None:
     """Return the TxnResponse of a transaction without puts, or None to leave it to `apply.txn`."""
     if store.half_written:  # the index is ahead of what may be read
         return None
     compares, _, gets, otherwise = txn
     succeeded = not compares or all_hold(compares, store.index)
     chosen = gets if succeeded else otherwise
-    return gets_answer(store, chosen, succeeded) if are_readable(store, chosen) else None
+    return gets_response(store, chosen, succeeded) if are_readable(store, chosen) else None
 
 
 def are_readable(store: Store, gets: list[Get]) -> bool:
@@ -96,7 +96,7 @@ def are_readable(store: Store, gets: list[Get]) -> bool:
     return True
 
 
-def gets_answer(store: Store, gets: list[Get], succeeded: bool) -> bytes | None:
+def gets_response(store: Store, gets: list[Get], succeeded: bool) -> bytes | None:
     """Return the TxnResponse for readable gets without its header, None if it exceeds a slice."""
     header, records = inner_header(store.revision), store.index.records
     parts, total = [SUCCEEDED] if succeeded else [], 0
@@ -106,9 +106,9 @@ def gets_answer(store: Store, gets: list[Get], succeeded: bool) -> bytes | None:
             found = b""
         elif 0 < revision < record.revisions[-1] >> 1:
             value = store.get(key, revision)
-            found = b"" if value is None else length_delimited(b"\x12", value) + _ONE
+            found = b"" if value is None else length_delimited(b"\x12", value) + _COUNT_ONE
         else:
-            found = store.live_field(key) + _ONE if record.version else b""
+            found = store.live_field(key) + _COUNT_ONE if record.version else b""
         size = len(header) + len(found)
         total += size
         if total > SLICE_BYTES:

@@ -1,7 +1,7 @@
 """Disk and address space: how much may be taken without endangering the member.
 
 A log or a commit that cannot be written ends the process. Copies may use nearly all free space all
-the same, because the member takes it back when it needs it (`main.loans`).
+the same, because the member takes it back when it needs it (`main.reclaimable_space`).
 """
 
 from __future__ import annotations
@@ -31,7 +31,7 @@ def fits(directory: str | os.PathLike[str], need: int) -> bool:
     return free_bytes(directory) >= need + MARGIN_BYTES
 
 
-def require_room(directory: str | os.PathLike[str], need: int) -> None:
+def require_free_space(directory: str | os.PathLike[str], need: int) -> None:
     """Raise OSError unless `need` bytes fit."""
     if not fits(directory, need):
         free = free_bytes(directory)

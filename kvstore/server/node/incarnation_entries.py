@@ -4,23 +4,25 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 
-from kvstore.server.members.changes import decode_claim
-from kvstore.server.members.claim import Claim
+from kvstore.server.members.changes import decode_dir_incarnation
+from kvstore.server.members.incarnation import DirectoryIncarnation
 from kvstore.server.node.request import HEADER_SIZE, Kind
 from raft import CONF_CHANGE, Entry
 
-_KIND = bytes([Kind.CLAIM])
+_KIND = bytes([Kind.DIR_INCARNATION])
 
 
-def claims_in(entries: Iterable[Entry], member_id: int) -> list[tuple[Claim, bool]]:
+def dir_incarnations_in(
+    entries: Iterable[Entry], member_id: int
+) -> list[tuple[DirectoryIncarnation, bool]]:
     """Return the claims to an id in log order, each with whether its directory was new."""
     found = []
     for _, kind, data in entries:
         if kind != CONF_CHANGE and data[:1] == _KIND:
             try:
-                claimed, claim, new = decode_claim(data[HEADER_SIZE:])
+                entry_member_id, dir_incarnation, new = decode_dir_incarnation(data[HEADER_SIZE:])
             except (ValueError, KeyError, TypeError, RecursionError):
                 continue  # no member applies it
-            if claimed == member_id:
-                found.append((claim, new))
+            if entry_member_id == member_id:
+                found.append((dir_incarnation, new))
     return found

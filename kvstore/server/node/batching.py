@@ -17,25 +17,25 @@ from typing import Final
 
 WAIT_S: Final = 0.003
 """Longest wait for the clients that a round has answered."""
-FORGET: Final = 1 / 16
+ESTIMATE_DECAY: Final = 1 / 16
 """Share of the clients seen in earlier rounds that each round forgets."""
-MOST: Final = 0.95
+TARGET_SHARE: Final = 0.95
 """Share of the expected requests that ends the wait."""
-FEW: Final = 0.5
+MIN_USEFUL_SHARE: Final = 0.5
 """A wait that brings less than this share of them was in vain."""
-FEWEST: Final = 1.6
+MIN_CLIENTS: Final = 1.6
 """Minimum estimate of the clients that is worth a wait. Two stay above it for three rounds."""
-HANDFUL: Final = 7
+SMALL_BATCH: Final = 7
 """Below this number of expected requests, a wait is also in vain if it lacks one of them, or holds
 the first for longer than the rounds that it saves would take. Else a slow client would set the pace
 of a fast one."""
-MOST_SAVED: Final = 2
+MAX_ROUNDS_SAVED: Final = 2
 """Maximum number of rounds that a wait saves, because requests that miss a round share the next."""
 MAX_PAUSE: Final = 64
 """Maximum number of rounds without a wait, after many in vain."""
 
 
-class Gathering:
+class ProposalBatching:
     """Decides whether a leader waits for more requests.
 
     Attributes:
@@ -84,16 +84,16 @@ class Gathering:
         """
         count = min(entries, self._in_flight)  # a leader also writes entries of its own
         self._in_flight -= count
-        self._clients = max(count + self._queued(), self._clients * (1 - FORGET))
+        self._clients = max(count + self._queued(), self._clients * (1 - ESTIMATE_DECAY))
         if self.expected:
             return
         self._round += 1
         if self._pause:
             self._pause -= 1
-        elif self._later is not None and self._clients >= FEWEST:
-            self.expected = round(self._clients * MOST)
+        elif self._later is not None and self._clients >= MIN_CLIENTS:
+            self.expected = round(self._clients * TARGET_SHARE)
             self._round_s, self._held_since = self._clock() - self._began_at, None
-            self._later(WAIT_S, partial(self._give_up, self._round))
+            self._later(WAIT_S, partial(self._on_timeout, self._round))
 
     def leader_changed(self) -> None:
         """Forget the rounds in flight."""
@@ -108,8 +108,8 @@ class Gathering:
             if queued and self._held_since is None:
                 self._held_since = self._clock()
             return True
-        saved_s = min(self.expected - 1, MOST_SAVED) * self._round_s
-        if self.expected >= HANDFUL:
+        saved_s = min(self.expected - 1, MAX_ROUNDS_SAVED) * self._round_s
+        if self.expected >= SMALL_BATCH:
             self._penalty = 0
         elif self._held_since is not None and self._clock() - self._held_since > saved_s:
             self._back_off()
@@ -118,11 +118,11 @@ class Gathering:
         self.expected = 0
         return False
 
-    def _give_up(self, round_: int) -> None:
+    def _on_timeout(self, round_: int) -> None:
         if round_ != self._round or not self.expected:
             return
         self._clients = 0
-        if self.expected < HANDFUL or self._queued() < self.expected * FEW:
+        if self.expected < SMALL_BATCH or self._queued() < self.expected * MIN_USEFUL_SHARE:
             self._back_off()
         self.expected = 0
         self._resume()

@@ -6,8 +6,9 @@ therefore names its proposer's life and a number:
 
 - A life begins with an entry of its own, once for each start of a member, and is identified by the
   index of that entry. It ends the member's previous life. No life ever comes back.
-- Within a life, numbers count up. `Window` remembers which of the last `WINDOW` numbers have not
-  been applied. An older number is refused, because nobody remembers whether it was applied.
+- Within a life, numbers count up. `DedupWindow` remembers which of the last `DEDUP_WINDOW` numbers
+  have not been applied. An older number is refused, because nobody remembers whether it was
+  applied.
 
 All members decide alike, because only log entries change this state. It is stored with each commit
 of the backend, and it moves with snapshots between members. Exported snapshots leave it out.
@@ -23,29 +24,29 @@ from typing import Final
 
 from kvstore.server.storage.backend.contract import META, Backend
 
-WINDOW: Final = 16_384
+DEDUP_WINDOW: Final = 16_384
 """How far a number may lie behind the highest one of its life. All members must use the same."""
 
-NO_LIFE: Final = 0
+NO_SESSION: Final = 0
 """The life of entries that are never repeated, such as a leader's own decisions."""
 
 _BEGIN: Final = struct.Struct(">QQQ")
 
-_LIVES: Final = b"lives"
+_SESSIONS_KEY: Final = b"lives"
 
 
-def encode_begin(member: int, mark: int, first: int) -> bytes:
-    """Return the body of the entry that begins a life; see `Lives.begin`."""
-    return _BEGIN.pack(member, mark, first)
+def encode_begin(member: int, nonce: int, first: int) -> bytes:
+    """Return the body of the entry that begins a life; see `Sessions.begin`."""
+    return _BEGIN.pack(member, nonce, first)
 
 
 def decode_begin(body: bytes) -> tuple[int, int, int]:
     """Reverse `encode_begin`. Raises struct.error."""
-    member, mark, first = _BEGIN.unpack(body)
-    return member, mark, first
+    member, nonce, first = _BEGIN.unpack(body)
+    return member, nonce, first
 
 
-class Window:
+class DedupWindow:
     """The numbers of one life that were applied.
 
     Attributes:
@@ -67,10 +68,10 @@ class Window:
             del self.missing[number]
             return True
         if number > self.next:
-            gap = range(max(self.next, number - WINDOW + 1), number)
+            gap = range(max(self.next, number - DEDUP_WINDOW + 1), number)
             self.missing.update(OrderedDict.fromkeys(gap))
         self.next = number + 1
-        while self.missing and next(iter(self.missing)) < self.next - WINDOW:
+        while self.missing and next(iter(self.missing)) < self.next - DEDUP_WINDOW:
             self.missing.popitem(last=False)
         return True
 
@@ -89,70 +90,72 @@ class Window:
         return found
 
 
-class Lives:
+class Sessions:
     """The current life of each member; see the module docstring."""
 
     def __init__(self, backend: Backend) -> None:
-        self._of: dict[int, tuple[int, int]] = {}
+        self._by_member: dict[int, tuple[int, int]] = {}
         """Member id -> (life, mark)."""
-        self._windows: dict[int, Window] = {}
+        self._windows: dict[int, DedupWindow] = {}
         """Life -> what of it was applied."""
         self.restore(backend)
 
-    def begin(self, member: int, mark: int, life: int, first: int) -> None:
+    def begin(self, member: int, nonce: int, session: int, first: int) -> None:
         """Begin a life and end the member's previous one.
 
         Args:
-            mark: a random number drawn by the process. It tells a repeated entry from a new start.
-            life: the index of the entry.
+            nonce: a random number drawn by the process. It tells a repeated entry from a new start.
+            session: the index of the entry.
             first: the first number of the new life.
         """
-        current, known = self._of.get(member, (NO_LIFE, -1))
-        if known != mark:
+        current, known_nonce = self._by_member.get(member, (NO_SESSION, -1))
+        if known_nonce != nonce:
             self._windows.pop(current, None)
-            self._of[member] = (life, mark)
-            self._windows[life] = Window(first)
+            self._by_member[member] = (session, nonce)
+            self._windows[session] = DedupWindow(first)
 
     def end(self, member: int) -> None:
         """End the life of a removed member."""
-        life, _ = self._of.pop(member, (NO_LIFE, 0))
-        self._windows.pop(life, None)
+        session, _ = self._by_member.pop(member, (NO_SESSION, 0))
+        self._windows.pop(session, None)
 
-    def take(self, life: int, number: int) -> bool:
+    def take(self, session: int, number: int) -> bool:
         """Return whether to apply an entry, and note that it is applied."""
-        window = self._windows.get(life)
+        window = self._windows.get(session)
         if window is None:
-            return life == NO_LIFE
+            return session == NO_SESSION
         if number == window.next and not window.missing:  # the usual case, without another call
             window.next = number + 1
             return True
         return window.take(number)
 
-    def is_current(self, life: int) -> bool:
+    def is_current(self, session: int) -> bool:
         """Whether a life has begun and not ended."""
-        return life in self._windows
+        return session in self._windows
 
-    def find(self, member: int, mark: int) -> tuple[int, Window] | None:
+    def find(self, member: int, nonce: int) -> tuple[int, DedupWindow] | None:
         """Return the life that a process has begun, unless another one has ended it."""
-        life, known = self._of.get(member, (NO_LIFE, -1))
-        return (life, self._windows[life]) if known == mark else None
+        session, known_nonce = self._by_member.get(member, (NO_SESSION, -1))
+        return (session, self._windows[session]) if known_nonce == nonce else None
 
     def store(self, backend: Backend) -> None:
         """Write the state, in the same commit as the data that it belongs to."""
-        backend.put(META, _LIVES, json.dumps(self.dump()).encode())
+        backend.put(META, _SESSIONS_KEY, json.dumps(self.dump()).encode())
 
     def dump(self) -> list[list[object]]:
         """Return the state as [member, life, mark, next, gaps] of each member, by member id."""
         dumped: list[list[object]] = []
-        for member, (life, mark) in sorted(self._of.items()):
-            window = self._windows[life]
-            dumped.append([member, life, mark, window.next, window.gaps()])
+        for member, (session, nonce) in sorted(self._by_member.items()):
+            window = self._windows[session]
+            dumped.append([member, session, nonce, window.next, window.gaps()])
         return dumped
 
     def restore(self, backend: Backend) -> None:
         """Load the state, also after a snapshot has replaced the backend."""
-        self._of, self._windows = {}, {}
-        for member, life, mark, after, gaps in json.loads(backend.get(META, _LIVES) or b"[]"):
+        self._by_member, self._windows = {}, {}
+        for member, session, nonce, after, gaps in json.loads(
+            backend.get(META, _SESSIONS_KEY) or b"[]"
+        ):
             missing = (number for first, last in gaps for number in range(first, last + 1))
-            self._of[member] = (life, mark)
-            self._windows[life] = Window(after, missing)
+            self._by_member[member] = (session, nonce)
+            self._windows[session] = DedupWindow(after, missing)

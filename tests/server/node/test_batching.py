@@ -8,8 +8,8 @@ from itertools import pairwise, product
 import pytest
 
 from kvstore.pb import rpc_pb2
-from kvstore.server.node import gathering
-from kvstore.server.node.gathering import HANDFUL, MAX_PAUSE, WAIT_S, Gathering
+from kvstore.server.node import batching
+from kvstore.server.node.batching import MAX_PAUSE, SMALL_BATCH, WAIT_S, ProposalBatching
 from kvstore.server.node.member import Limits
 from kvstore.server.node.proposals import Result
 from kvstore.server.node.request import Kind
@@ -66,7 +66,7 @@ def test_clients_that_come_back_one_by_one_share_a_round(leader: Leader) -> None
     leader.batches.clear()
     leader.answers.clear()
     leader.requests(CLIENTS)
-    assert leader.batches[0] == round(CLIENTS * gathering.MOST)
+    assert leader.batches[0] == round(CLIENTS * batching.TARGET_SHARE)
     assert len(leader.answers) >= leader.batches[0]
 
 
@@ -129,7 +129,7 @@ def test_a_writer_waits_for_others_only_if_that_saves_more_time(writers, late_s,
     """A round takes a millisecond. The other writers come within each wait, but perhaps late."""
     now, waits = [0.0], 0
     queued = [0]
-    rounds = Gathering(lambda *_: None, lambda: now[0], lambda: queued[0], lambda: None)
+    rounds = ProposalBatching(lambda *_: None, lambda: now[0], lambda: queued[0], lambda: None)
     for _ in range(1000):
         queued[0] = 1
         if rounds.waits():
@@ -148,7 +148,7 @@ def test_waits_in_vain_become_rare(leader: Leader) -> None:
     waits = 0
     for _ in range(400):
         leader.batches.clear()
-        leader.requests(HANDFUL + 1, together=True)
+        leader.requests(SMALL_BATCH + 1, together=True)
         leader.requests(1)
         waits += len(leader.batches) < 2
         leader.time_passes()
@@ -217,24 +217,24 @@ def test_a_reelected_leader_expects_no_clients_from_its_earlier_term():
 
 
 class Rounds:
-    """A `Gathering` on its own, whose rounds take a second."""
+    """A `ProposalBatching` on its own, whose rounds take a second."""
 
     def __init__(self):
         self.now, self.queued, self.timers, self.resumed = 10.0, 0, [], []
-        self.gathering = Gathering(
+        self.batching = ProposalBatching(
             lambda _, work: self.timers.append(work),
             lambda: self.now,
             lambda: self.queued,
-            lambda: self.resumed.append(self.gathering.waits()),
+            lambda: self.resumed.append(self.batching.waits()),
         )
 
     def until_wait(self, clients):
         """Run rounds until one is followed by a wait. Return how many were not."""
         for pause in range(MAX_PAUSE + 1):
-            self.gathering.began(clients)
+            self.batching.began(clients)
             self.now, self.queued = self.now + 1, 0
-            self.gathering.committed(clients)
-            if self.gathering.waits():
+            self.batching.committed(clients)
+            if self.batching.waits():
                 return pause
         raise AssertionError("the pause does not end")
 
@@ -242,25 +242,25 @@ class Rounds:
         """End the wait with so many requests, of which the last comes `held_s` after the first."""
         self.now += 5  # holds up nobody
         for self.queued in (min(1, count), min(1, count)):
-            assert self.gathering.waits()
+            assert self.batching.waits()
             self.now += held_s / 2
         self.queued = count
-        if self.gathering.waits():
+        if self.batching.waits():
             self.timers[-1]()
             assert self.resumed.pop() is False
-        assert self.gathering.expected == 0
+        assert self.batching.expected == 0
 
 
-@pytest.mark.parametrize("clients", [2, 3, 4, HANDFUL - 1, HANDFUL, HANDFUL + 1])
+@pytest.mark.parametrize("clients", [2, 3, 4, SMALL_BATCH - 1, SMALL_BATCH, SMALL_BATCH + 1])
 def test_a_pause_follows_exactly_the_waits_in_vain(clients):
     for count, held_s in product(range(clients + 1), (0, 1, 1.25, 2, 2.25)):
         rounds = Rounds()
         assert rounds.until_wait(clients) == 0
         rounds.arrive(count, held_s)
-        if clients < HANDFUL:
-            in_vain = count < clients or held_s > min(clients - 1, gathering.MOST_SAVED)
+        if clients < SMALL_BATCH:
+            in_vain = count < clients or held_s > min(clients - 1, batching.MAX_ROUNDS_SAVED)
         else:
-            in_vain = count < clients * gathering.FEW
+            in_vain = count < clients * batching.MIN_USEFUL_SHARE
         assert bool(rounds.until_wait(clients)) == in_vain, (count, held_s)
 
 
@@ -279,7 +279,7 @@ def test_pauses_double_up_to_a_limit_and_useful_waits_shorten_them():
     assert growing[-1] == MAX_PAUSE
     assert growing[0] < pauses(2, [False, False, True, False])[-1] < growing[2]
     assert pauses(2, [False, False, *[True] * MAX_PAUSE, False])[-1] == growing[0]
-    assert pauses(HANDFUL, [False, False, True, False])[-1] == growing[0]
+    assert pauses(SMALL_BATCH, [False, False, True, False])[-1] == growing[0]
 
 
 def test_the_timer_of_a_wait_that_has_ended_does_nothing():
@@ -298,25 +298,25 @@ def test_the_expected_clients_are_those_just_answered_and_those_that_wait():
         range(3), range(1, 7), range(3), (False, True)
     ):
         rounds = Rounds()
-        rounds.gathering.began(earlier)
+        rounds.batching.began(earlier)
         if deposed:
-            rounds.gathering.leader_changed()
-        rounds.gathering.began(3)
-        rounds.gathering.committed(1)
+            rounds.batching.leader_changed()
+        rounds.batching.began(3)
+        rounds.batching.committed(1)
         rounds.queued = queued
-        rounds.gathering.committed(entries)
+        rounds.batching.committed(entries)
         clients = min(entries, 2 if deposed else 2 + earlier) + queued
-        assert rounds.gathering.expected == (clients if clients > 1 else 0)
+        assert rounds.batching.expected == (clients if clients > 1 else 0)
 
 
 def test_clients_that_stay_away_are_forgotten_slowly_or_when_a_wait_runs_out():
     rounds, expected = Rounds(), []
     for clients in (100, 2, 2, 2):
         rounds.until_wait(clients)
-        expected.append(rounds.gathering.expected)
+        expected.append(rounds.batching.expected)
         rounds.arrive(100)
     assert all(before / 2 < after < before for before, after in pairwise(expected))
     rounds.until_wait(2)
     rounds.arrive(0)
     rounds.until_wait(2)
-    assert rounds.gathering.expected == 2
+    assert rounds.batching.expected == 2

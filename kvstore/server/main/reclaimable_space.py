@@ -13,16 +13,16 @@ from collections.abc import AsyncIterator, Callable, Iterator
 from contextlib import asynccontextmanager, contextmanager, suppress
 from typing import Final
 
-RECALLED: Final = "no space left on device: the member needs the rest for its writes"
+RECLAIMED: Final = "no space left on device: the member needs the rest for its writes"
 
-RECALL_S: Final = 10.0
+RECLAIM_TIMEOUT_S: Final = 10.0
 """Longest wait for borrowed space, seconds. The member then tries to write without it."""
 
 Failure = Callable[[str], Exception]
 """Makes the borrower's error from a reason."""
 
 
-class Loans:
+class ReclaimableSpace:
     """The borrowers at work. True if there are any."""
 
     def __init__(self) -> None:
@@ -34,7 +34,7 @@ class Loans:
         return bool(self._open)
 
     @contextmanager
-    def borrow(self, abort: Callable[[], None]) -> Iterator[None]:
+    def occupy(self, abort: Callable[[], None]) -> Iterator[None]:
         """Borrow while the context is open. After `abort`, free the space and leave it."""
         ended: asyncio.Future[None] = self._loop.create_future()
         self._open[ended] = abort
@@ -50,7 +50,7 @@ class Loans:
         freeing.add_done_callback(self._open.pop)
 
     @asynccontextmanager
-    async def until_recalled(self, failure: Failure) -> AsyncIterator[None]:
+    async def until_reclaimed(self, failure: Failure) -> AsyncIterator[None]:
         """Borrow for work that can be cancelled. A recall cancels it and raises `failure`."""
         limit = asyncio.timeout(None)
 
@@ -60,21 +60,21 @@ class Loans:
 
         try:
             async with limit:
-                with self.borrow(abort):
+                with self.occupy(abort):
                     yield
         except TimeoutError:
             if not limit.expired():
                 raise
-            raise failure(RECALLED) from None
+            raise failure(RECLAIMED) from None
 
-    async def recall(self) -> None:
+    async def reclaim(self) -> None:
         """Abort all borrowers, and wait until they have freed their space."""
         if self._open:
             for abort in self._open.values():
                 abort()
-            await asyncio.wait(list(self._open), timeout=RECALL_S)
+            await asyncio.wait(list(self._open), timeout=RECLAIM_TIMEOUT_S)
 
-    def recall_from_thread(self) -> None:
-        """Do `recall` for a thread other than the event loop's, and block until it is done."""
+    def reclaim_from_thread(self) -> None:
+        """Do `reclaim` for a thread other than the event loop's, and block until it is done."""
         with suppress(TimeoutError):
-            asyncio.run_coroutine_threadsafe(self.recall(), self._loop).result(RECALL_S)
+            asyncio.run_coroutine_threadsafe(self.reclaim(), self._loop).result(RECLAIM_TIMEOUT_S)

@@ -2,7 +2,7 @@
 
 from itertools import product
 
-from kvstore.server.identity.branches import MAX_REMEMBERED, Branches, committed_at
+from kvstore.server.identity.forks import MAX_REMEMBERED, ForkDetector, committed_at
 from kvstore.server.identity.values import Relation
 from kvstore.server.members.terms import Position
 from raft import NORMAL
@@ -26,7 +26,7 @@ def member_with(own_id, tags, committed, compacted=False):
 
 def compare(member, peer):
     theirs = peer.introduce(member.raft.id)
-    return member.protocol.branches.compare(member.view, peer.raft.id, theirs)
+    return member.protocol.forks.compare(member.view, peer.raft.id, theirs)
 
 
 def test_the_member_that_is_ahead_knows_at_once_and_the_other_with_its_answer():
@@ -35,7 +35,7 @@ def test_the_member_that_is_ahead_knows_at_once_and_the_other_with_its_answer():
         if fewer <= more:
             behind = member_with(1, [1] * LENGTH, fewer, compacted)
             ahead = member_with(2, [1] * shared + [2] * (LENGTH - shared), more, compacted)
-            truth = Relation.SAME_BRANCH if fewer <= shared else Relation.OTHER_BRANCH
+            truth = Relation.SAME_LOG if fewer <= shared else Relation.FORKED
             assert compare(behind, ahead) is (truth if fewer == more else Relation.UNKNOWN)
             assert compare(ahead, behind) is compare(behind, ahead) is truth
 
@@ -56,11 +56,11 @@ def test_an_entry_that_is_uncommitted_or_in_a_pending_snapshot_is_not_compared()
 
 
 def test_a_release_that_names_no_entry_counts_as_the_same_branch():
-    assert Branches().compare(Member().view, 2, introduction(2)) is Relation.SAME_BRANCH
+    assert ForkDetector().compare(Member().view, 2, introduction(2)) is Relation.SAME_LOG
 
 
 def test_only_the_peers_that_asked_last_get_an_answer():
-    branches, view, peers = Branches(), Member().view, range(MAX_REMEMBERED + 1)
+    forks, view, peers = ForkDetector(), Member().view, range(MAX_REMEMBERED + 1)
     for peer in (*peers[:-1], 0, peers[-1]):
-        branches.compare(view, peer, introduction(2, committed=Position(SNAPSHOT_INDEX, TERM)))
-    assert [peer for peer in peers if not branches.answer_to(view, peer)] == [1]
+        forks.compare(view, peer, introduction(2, committed=Position(SNAPSHOT_INDEX, TERM)))
+    assert [peer for peer in peers if not forks.entry_requested_by(view, peer)] == [1]

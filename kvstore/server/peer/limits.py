@@ -20,9 +20,9 @@ log = logging.getLogger("peer")
 MAX_INCOMING = PEER_CONNECTIONS
 """Most incoming connections: descriptors are reserved for so many. One more pushes out the oldest
 one without a handshake."""
-ACCEPTS = 10
+ACCEPTS_PER_ITERATION = 10
 """Most connections accepted in one turn of the event loop. Those of four turns can be open before
-`Guard` has pushed out others: with asyncio's 100, strangers could use up all descriptors."""
+`PeerLimits` has pushed out others: with asyncio's 100, strangers could use up all descriptors."""
 MAX_STREAMS = 8
 """Most incoming streams from one member. One more pushes out the oldest, which is dead if the
 network was broken; this side notices that late."""
@@ -33,7 +33,7 @@ STALL_S = 10.0
 """How often to check for frames that have stopped growing, seconds."""
 
 
-class Guard:
+class PeerLimits:
     """The connections of one member, and their limits."""
 
     def __init__(self) -> None:
@@ -83,7 +83,7 @@ class Guard:
     def watch(self) -> None:
         """Close connections on which a frame has stopped growing, now and every `STALL_S`."""
         for connection in list(self.connections):
-            if connection.reader.stands_still():
+            if connection.reader.is_stalled():
                 connection.give_up(f"{connection.reader.held} bytes of a frame, and no more come")
         self.stop()
         self._timer = asyncio.get_running_loop().call_later(STALL_S, self.watch)

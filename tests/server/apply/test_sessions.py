@@ -5,16 +5,16 @@ from __future__ import annotations
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from kvstore.server.apply import lives
-from kvstore.server.apply.lives import NO_LIFE, WINDOW, Lives, Window
+from kvstore.server.apply import sessions
+from kvstore.server.apply.sessions import DEDUP_WINDOW, NO_SESSION, DedupWindow, Sessions
 from kvstore.server.storage.backend.memory import MemoryBackend
 
 A, B = 0xA, 0xB
 
 
-def begun(member: int = A, *, mark: int = 1, life: int = 10, first: int = 1) -> Lives:
-    found = Lives(MemoryBackend())
-    found.begin(member, mark, life, first)
+def begun(member: int = A, *, nonce: int = 1, session: int = 10, first: int = 1) -> Sessions:
+    found = Sessions(MemoryBackend())
+    found.begin(member, nonce, session, first)
     return found
 
 
@@ -31,7 +31,7 @@ def test_a_new_life_ends_the_last_one_for_good() -> None:
     assert not known.take(10, 1)
     assert known.take(20, 1)
     known.begin(A, 1, 30, 1)  # a late copy of the first entry, at a new index
-    assert [known.take(life, 2) for life in (10, 20, 30)] == [False, False, True]
+    assert [known.take(session, 2) for session in (10, 20, 30)] == [False, False, True]
 
 
 def test_a_copy_of_the_entry_that_began_a_life_changes_nothing() -> None:
@@ -51,25 +51,25 @@ def test_lives_of_other_members_go_on() -> None:
 
 def test_entries_without_a_life_are_always_applied() -> None:
     known = begun()
-    assert known.take(NO_LIFE, 0)
-    assert known.take(NO_LIFE, 0)
+    assert known.take(NO_SESSION, 0)
+    assert known.take(NO_SESSION, 0)
 
 
 def test_a_number_behind_the_window_is_refused() -> None:
-    window = Window(1)
-    assert window.take(WINDOW + 1)
+    window = DedupWindow(1)
+    assert window.take(DEDUP_WINDOW + 1)
     assert not window.take(1)
     assert window.take(2)
-    assert window.take(WINDOW + 3)
+    assert window.take(DEDUP_WINDOW + 3)
     assert not window.is_open(3)
     assert window.is_open(4)
 
 
 def test_a_leap_of_the_numbers_costs_no_more_than_the_window() -> None:
     """An entry of a broken member must not fill everybody's memory."""
-    window = Window(1)
+    window = DedupWindow(1)
     assert window.take((1 << 64) - 1)
-    assert len(window.missing) == WINDOW - 1
+    assert len(window.missing) == DEDUP_WINDOW - 1
     assert len(window.gaps()) == 1
 
 
@@ -77,7 +77,7 @@ def test_a_leap_of_the_numbers_costs_no_more_than_the_window() -> None:
 @given(st.lists(st.integers(1, 40)), st.integers(1, 8))
 def test_each_number_is_taken_once_and_all_within_the_window(numbers: list[int], size: int) -> None:
     """Against the plain rule: neither applied, nor behind the highest one by the window's size."""
-    usual, lives.WINDOW = lives.WINDOW, size
+    usual, sessions.DEDUP_WINDOW = sessions.DEDUP_WINDOW, size
     try:
         known, taken, highest = begun(), set[int](), 0
         for number in numbers:
@@ -88,8 +88,8 @@ def test_each_number_is_taken_once_and_all_within_the_window(numbers: list[int],
                 highest = max(highest, number)
             backend = MemoryBackend()
             known.store(backend)
-            again = Lives(backend)
+            again = Sessions(backend)
             assert again.dump() == known.dump()
             known = again
     finally:
-        lives.WINDOW = usual
+        sessions.DEDUP_WINDOW = usual

@@ -18,31 +18,39 @@ MAX_REMEMBERED: Final = 64
 """Most members whose index is remembered: the ids are those that strangers give."""
 
 
-class Branches:
+class ForkDetector:
     """Remembers the index of the last committed entry that each peer has named."""
 
     def __init__(self) -> None:
-        self._named: dict[int, int] = {}
+        self._peer_commit_index: dict[int, int] = {}
 
-    def answer_to(self, view: View, peer: int) -> Position | None:
-        return committed_at(view, self._named[peer]) if peer in self._named else None
+    def entry_requested_by(self, view: View, peer: int) -> Position | None:
+        return (
+            committed_at(view, self._peer_commit_index[peer])
+            if peer in self._peer_commit_index
+            else None
+        )
 
     def compare(self, view: View, peer: int, theirs: Introduction) -> Relation:
         """Return UNKNOWN for a peer that is ahead and has yet to answer. That peer compares."""
         if theirs.committed is None:
-            return Relation.SAME_BRANCH  # 0.5.0 does not say
-        self._named.pop(peer, None)
-        self._named[peer] = theirs.committed.log_index
-        if len(self._named) > MAX_REMEMBERED:
-            del self._named[next(iter(self._named))]
+            return Relation.SAME_LOG  # 0.5.0 does not say
+        self._peer_commit_index.pop(peer, None)
+        self._peer_commit_index[peer] = theirs.committed.log_index
+        if len(self._peer_commit_index) > MAX_REMEMBERED:
+            del self._peer_commit_index[next(iter(self._peer_commit_index))]
         last_shared = min(theirs.committed.log_index, view.raft.commit_index)
-        entry = theirs.committed if theirs.committed.log_index == last_shared else theirs.answer
+        entry = (
+            theirs.committed
+            if theirs.committed.log_index == last_shared
+            else theirs.requested_entry
+        )
         own = committed_at(view, entry.log_index) if entry else None
         if entry is None or own is None:
             return Relation.UNKNOWN
         if differ(own.term, entry.term):
-            return Relation.OTHER_BRANCH
-        return Relation.SAME_BRANCH if entry.log_index == last_shared else Relation.UNKNOWN
+            return Relation.FORKED
+        return Relation.SAME_LOG if entry.log_index == last_shared else Relation.UNKNOWN
 
 
 def committed_at(view: View, index: int) -> Position | None:

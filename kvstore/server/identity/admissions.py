@@ -16,16 +16,16 @@ from __future__ import annotations
 from collections.abc import Callable, Container, Sequence
 from dataclasses import replace
 
-from kvstore.server.formats import CLAIMS_LEVEL
-from kvstore.server.identity.values import EARLIER_CLAIMS, SEEN_S, Identity
+from kvstore.server.formats import INCARNATIONS_LEVEL
+from kvstore.server.identity.values import INTRODUCTION_TTL_S, MAX_EARLIER_NONCES, Identity
 from kvstore.server.identity.view import View
-from kvstore.server.members.changes import encode_claim
-from kvstore.server.members.claim import Claim
-from kvstore.server.node.claim_entries import claims_in
+from kvstore.server.members.changes import encode_dir_incarnation
+from kvstore.server.members.incarnation import DirectoryIncarnation
+from kvstore.server.node.incarnation_entries import dir_incarnations_in
 from raft import CONF_CHANGE, Role
 
 
-class Claims:
+class Admissions:
     """The claims that wait at this member. `connected` follows the ids of the connected peers."""
 
     def __init__(self, connected: Container[int]) -> None:
@@ -33,9 +33,9 @@ class Claims:
         self._connected = connected
         self._granted: dict[int, int] = {}
 
-    def add(self, view: View, member_id: int, claimant: Identity) -> list[bytes]:
+    def add(self, view: View, member_id: int, applicant: Identity) -> list[bytes]:
         """Note a claim to an id that no other directory is known to have, and take a `step`."""
-        self.pending[member_id] = claimant, view.now
+        self.pending[member_id] = applicant, view.now
         return self.step(view)
 
     def granted(self, view: View, member_id: int) -> int:
@@ -44,33 +44,39 @@ class Claims:
         A grant counts only while it could be given again. Among an odd number of voters, a copy
         and the members that lag could otherwise form a second quorum.
         """
-        token = self._granted.get(member_id, 0)
-        return token if token and _may_grant(view, member_id) else 0
+        nonce = self._granted.get(member_id, 0)
+        return nonce if nonce and _may_grant(view, member_id) else 0
 
-    def has_lapsed(self, view: View, member_id: int, claim: Claim) -> bool:
+    def has_lapsed(self, view: View, member_id: int, dir_incarnation: DirectoryIncarnation) -> bool:
         """Return whether a claim has had a grant that no longer counts."""
-        return self._granted.get(member_id) == claim.token and not self.granted(view, member_id)
+        return self._granted.get(member_id) == dir_incarnation.nonce and not self.granted(
+            view, member_id
+        )
 
     def step(self, view: View) -> list[bytes]:
         """Grant the waiting claims if this member may. Return those that it must propose."""
         proposals = []
-        for member_id, (claimant, seen_at) in list(self.pending.items()):
-            info, claim = view.cluster.members.get(member_id), claimant.claim
+        for member_id, (applicant, seen_at) in list(self.pending.items()):
+            info, dir_incarnation = view.cluster.members.get(member_id), applicant.dir_incarnation
             # A claimant that still runs asks again. One that has stopped must not get the id at
             # the next restart of a holder that is connected now.
-            stale = view.now > seen_at + SEEN_S or member_id in self._connected
-            if info is None or info.claim == claim or stale:
+            stale = view.now > seen_at + INTRODUCTION_TTL_S or member_id in self._connected
+            if info is None or info.dir_incarnation == dir_incarnation or stale:
                 del self.pending[member_id]
             elif _may_grant(view, member_id):
-                self._granted[member_id] = claim.token
-            elif view.raft.role is Role.LEADER and view.cluster.level >= CLAIMS_LEVEL:
-                held = in_force(view, member_id)
-                if held != claim and not claimant.finds_id_taken(held, info.started):
-                    proposals.append(encode_claim(member_id, claim, new=claimant.history is None))
+                self._granted[member_id] = dir_incarnation.nonce
+            elif view.raft.role is Role.LEADER and view.cluster.level >= INCARNATIONS_LEVEL:
+                held = effective_incarnation(view, member_id)
+                if held != dir_incarnation and not applicant.is_id_taken(held, info.started):
+                    proposals.append(
+                        encode_dir_incarnation(
+                            member_id, dir_incarnation, new=applicant.cluster_incarnation is None
+                        )
+                    )
         return proposals
 
 
-def in_force(view: View, member_id: int) -> Claim | None:
+def effective_incarnation(view: View, member_id: int) -> DirectoryIncarnation | None:
     """Return the claim to an id by which this member goes.
 
     A candidate or leader counts its whole log, because any claim in it may be committed: the
@@ -80,13 +86,13 @@ def in_force(view: View, member_id: int) -> Claim | None:
     return last_logged(view, member_id) if view.counts_quorums else view.recorded(member_id)
 
 
-def last_logged(view: View, member_id: int) -> Claim | None:
+def last_logged(view: View, member_id: int) -> DirectoryIncarnation | None:
     """Return the claim that the member list would have for an id with the whole log applied."""
     info, found = view.cluster.members.get(member_id), view.recorded(member_id)
     if info is not None:
-        for claim, new in claims_in(view.unapplied(), member_id):
-            if not (new and info.started) and not claim.is_superseded_by(found):
-                found = claim
+        for dir_incarnation, new in dir_incarnations_in(view.unapplied(), member_id):
+            if not (new and info.started) and not dir_incarnation.is_superseded_by(found):
+                found = dir_incarnation
     return found
 
 
@@ -102,15 +108,23 @@ def _may_grant(view: View, member_id: int) -> bool:
 
 def next_start(
     last: Identity,
-    recorded: Claim | None,
-    logged: Sequence[Claim],
+    recorded: DirectoryIncarnation | None,
+    logged: Sequence[DirectoryIncarnation],
     urls: tuple[str, ...],
     draw: Callable[[], int],
 ) -> Identity:
     """Return a directory's identity for a start under `urls`. `logged` has its log's claims."""
-    known, elsewhere = last.claim == recorded, urls != last.urls
+    known, elsewhere = last.dir_incarnation == recorded, urls != last.urls
     # A copy must not share a claim that may be recorded by now, unknown to this directory.
-    if known or last.claim in logged or (elsewhere and not last.moved and last.history is not None):
-        earlier = (last.claim.token, *last.earlier)[:EARLIER_CLAIMS]
-        last = replace(last, claim=Claim(last.claim.number + 1, draw()), earlier=earlier)
+    if (
+        known
+        or last.dir_incarnation in logged
+        or (elsewhere and not last.moved and last.cluster_incarnation is not None)
+    ):
+        earlier = (last.dir_incarnation.nonce, *last.earlier)[:MAX_EARLIER_NONCES]
+        last = replace(
+            last,
+            dir_incarnation=DirectoryIncarnation(last.dir_incarnation.number + 1, draw()),
+            earlier=earlier,
+        )
     return replace(last, urls=urls, moved=elsewhere or (last.moved and not known))
