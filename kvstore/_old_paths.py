@@ -22,6 +22,7 @@ MOVED = {
     "jepsen.chaos.arguments": "jepsen.cli.arguments",
     "jepsen.chaos.cli": "jepsen.cli.chaos",
     "jepsen.chaos.faults.copies": "jepsen.programs.target",
+    "jepsen.chaos.last_look": "jepsen.chaos.final_checks",
     "jepsen.chaos.program": "jepsen.programs",
     **_into("kvstore", "kvstore.api", "errors rpcs version"),
     **_into("kvstore", "kvstore.testing", "certs report"),

@@ -59,7 +59,7 @@ class Agreement:
 
     def _conclude(self, validity: Validity, note: str = "") -> None:
         if not self.verdict.findings:
-            # The last comparison decides, but the note of one that was impossible stays.
+            # The last comparison decides, but the note about an earlier impossible one stays.
             self.verdict.validity, self.verdict.note = validity, note or self.verdict.note
 
 
@@ -80,14 +80,14 @@ async def _states(connections: Sequence[Connection], timeout_s: float) -> dict[s
 
 
 async def _write(connection: Connection, timeout_s: float) -> int:
-    """Return a new revision. At that of a compaction, hashes may rightly differ (MNT-23)."""
+    """Return a new revision. At a compaction's revision, hashes may rightly differ (MNT-23)."""
     try:
-        answer = await connection.call("put", timeout_s, key=_KEY)
+        response = await connection.call("put", timeout_s, key=_KEY)
     except Failed as failure:
         if not str(failure).endswith(errors.NO_SPACE.message):
             raise
-        answer = await connection.call("range", timeout_s, key=_KEY)
-    return int(answer.header.revision)
+        response = await connection.call("range", timeout_s, key=_KEY)
+    return int(response.header.revision)
 
 
 async def _state(connection: Connection, revision: int, timeout_s: float) -> _State:

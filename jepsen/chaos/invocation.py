@@ -78,7 +78,7 @@ def _version(program: Sequence[str]) -> str:
 def ask(program: Sequence[str], option: str) -> str:
     """Return what a server prints for an option such as ``--help``; "" if it does not answer."""
     try:
-        told = subprocess.run(
+        completed = subprocess.run(
             [*program, option],
             env=child_environment(),
             stdin=subprocess.DEVNULL,
@@ -90,4 +90,4 @@ def ask(program: Sequence[str], option: str) -> str:
         )
     except (OSError, subprocess.TimeoutExpired):
         return ""
-    return told.stdout + told.stderr
+    return completed.stdout + completed.stderr

@@ -16,7 +16,7 @@ from jepsen.workloads import Workload
 from kvstore.testing.recording.records import Fault, Validity
 from kvstore.text.words import printable
 
-MOST_HARMLESS = 0.1
+MAX_MISSED_SHARE = 0.1
 """Share of the kinds of injected faults that may have had no effect."""
 _PREFIXES = {
     Validity.VALID: "",
@@ -39,20 +39,22 @@ def judge(records: Sequence[Record], workloads: Sequence[Workload]) -> list[Verd
 def worth(records: Sequence[Record], workloads: Sequence[Workload]) -> Verdict:
     """Check whether the run proved anything: operations succeeded, and faults had an effect."""
     ops = [record for record in records if isinstance(record, Op)]
-    lazy = idle_workloads(ops, workloads)
+    idle = idle_workloads(ops, workloads)
     faults = [record for record in records if isinstance(record, Fault)]
-    hit, came = Counter[str](), Counter(fault.name for fault in faults)
+    effects, injections = Counter[str](), Counter(fault.name for fault in faults)
     for fault in faults:
-        hit[fault.name] += fault.effect
-    harmless = sorted({fault.name for fault in faults if not hit[fault.name]})
+        effects[fault.name] += fault.effect
+    missed = sorted({fault.name for fault in faults if not effects[fault.name]})
     note = "; ".join(
-        [f"too few operations succeeded: {', '.join(lazy)}"] * bool(lazy)
-        + [f"faults without any effect: {', '.join(harmless)}"] * bool(harmless)
+        [f"too few operations succeeded: {', '.join(idle)}"] * bool(idle)
+        + [f"faults without any effect: {', '.join(missed)}"] * bool(missed)
     )
     # A whole run is not worthless because one of many kinds occurred once and missed.
-    sure = {fault.name for fault in faults if came[fault.name] > 1 and not fault.may_miss}
-    in_vain = not sure.isdisjoint(harmless) or len(harmless) > MOST_HARMLESS * len(came)
-    validity = Validity.UNKNOWN if lazy or in_vain else Validity.VALID
+    must_hit = {fault.name for fault in faults if injections[fault.name] > 1 and not fault.may_miss}
+    too_many_missed = not must_hit.isdisjoint(missed) or len(missed) > MAX_MISSED_SHARE * len(
+        injections
+    )
+    validity = Validity.UNKNOWN if idle or too_many_missed else Validity.VALID
     return Verdict("worth", validity, sum(op.outcome is Outcome.OK for op in ops), note=note)
 
 

@@ -24,7 +24,7 @@ SILENT_S: Final = 0.3
 """A member is silent while it takes longer for a linearizable read."""
 POLL_S: Final = 0.1
 NUMBERS: Final = 3
-"""Numbers of one client, and so the most operations that it has open."""
+"""How many client numbers each client owns, and so how many operations it may have open."""
 ASKS_ANY_MEMBER: Final = 0.15
 """Share of the steps that may go to a silent member, which is where stale answers come from."""
 
@@ -56,7 +56,7 @@ class Load:
         self.connections[:] = [self._by_name[member.name] for member in voters]
 
     async def start(self, seed: int, clients: int, rate: float) -> None:
-        """Start `clients` for each workload. One that cannot be prepared makes the run unknown."""
+        """Start `clients` for each workload. A failed preparation makes the run unknown."""
         self.follow_members()
         for workload in self._workloads:
             with self._noting_errors(workload):
@@ -130,7 +130,7 @@ class Load:
 
     @contextlib.contextmanager
     def _noting_errors(self, workload: Workload) -> Iterator[None]:
-        """A broken server's answer may trip a client. The other findings must survive that."""
+        """Record a client's exception, so that a broken response costs no other finding."""
         try:
             yield
         except Exception as error:

@@ -1,6 +1,7 @@
 """Start a cluster, inject faults, record them, and heal it.
 
-The caller decides which fault comes when: `runner` for the workloads, `program` for a command.
+The caller decides which fault comes when: `runner` for the workloads, `jepsen.programs` for a
+command.
 """
 
 from __future__ import annotations
@@ -35,7 +36,7 @@ FIRST_HIT_S: Final = 4.0
 """Extra time for a fault on calls that has hit none: some programs call rarely."""
 ENDED: Final = "a member ended by itself"
 NO_RECOVERY: Final = "no recovery"
-_NOT_DONE: Final = (
+_FAULT_ERRORS: Final = (
     NotInTime,
     MemberEnded,
     FaultMissed,
@@ -85,7 +86,8 @@ class Nemesis:
 
     Attributes:
         done: what each fault did.
-        injected: the record of each, with `current`, the last one, until it has ended.
+        injected: each fault's record.
+        current: the record of the latest fault, until that fault has ended.
         has_begun: `current` is in force, and no longer waits for its moment.
         ended: findings about members that ended by themselves.
         outages: findings about members that did not serve again after a fault.
@@ -141,7 +143,7 @@ class Nemesis:
 
     async def inject_together(self, faults: Sequence[Timed]) -> None:
         """Like `inject`, for faults that overlap. Each begins once the previous one is in force."""
-        self._look_for_ends()
+        self._record_exits()
         tasks = []
         try:
             for fault, seconds, delay_s in faults:
@@ -150,14 +152,14 @@ class Nemesis:
                 begun = asyncio.Event()
                 tasks.append(asyncio.create_task(self._inject(fault, seconds, begun)))
                 await begun.wait()
-                self.injected[-1].may_miss |= len(faults) > 1  # one may take the other's target
+                self.injected[-1].may_miss |= len(faults) > 1  # another fault may take its target
             worked = await asyncio.gather(*tasks)
         finally:
             for task in tasks:
                 task.cancel()
             await asyncio.gather(*tasks, return_exceptions=True)
         if not all(worked):
-            self._look_for_ends([n for f, *_ in faults if f.ends_members for n in f.hit])
+            self._record_exits([n for f, *_ in faults if f.ends_members for n in f.hit])
             await asyncio.to_thread(self._heal)
         self._on_change()
         if not self.stop.is_set():
@@ -176,9 +178,9 @@ class Nemesis:
         try:
             done = await asyncio.to_thread(fault.begin)
             record.targets, record.detail, self.has_begun = done.targets, done.detail, True
-            told = " ".join([fault.name, *done.targets, done.detail]).rstrip()
-            self._progress.say(f"{record.start / 1e9:7.1f} s  {told}")
-            self._progress.fault(told)
+            description = " ".join([fault.name, *done.targets, done.detail]).rstrip()
+            self._progress.say(f"{record.start / 1e9:7.1f} s  {description}")
+            self._progress.fault(description)
             self._on_change()
             begun.set()
             await self._hold(fault, seconds)
@@ -188,7 +190,7 @@ class Nemesis:
         except NothingToHit:
             done.detail = f"it needs {fault.needs}"
             self._progress.say(f"{record.start / 1e9:7.1f} s  {fault.name} skipped: {done.detail}")
-        except _NOT_DONE as error:
+        except _FAULT_ERRORS as error:
             done.targets = record.targets = fault.hit = done.targets or fault.hit
             self._failed(fault, done, error)
             return False
@@ -205,13 +207,13 @@ class Nemesis:
         try:
             await asyncio.to_thread(self._wait_ready)
         except (NotInTime, MemberEnded) as error:
-            if all_running(self._cluster):  # else `_look_for_ends` reports the cause
+            if all_running(self._cluster):  # else `_record_exits` reports the cause
                 text = f"after {after}, {error}"
                 self.outages.append(Finding(NO_RECOVERY, text))
                 self._progress.say(f"           {NO_RECOVERY} {text}")
 
     def _wait_ready(self) -> None:
-        """A cluster that has had the full time does not get it again for the same outage."""
+        """Wait until the members serve, but only briefly if the previous wait timed out."""
         try:
             self._cluster.wait_ready(timeout_s=REPAIR_S if self.is_down else RECOVERY_S)
         except NotInTime:
@@ -229,7 +231,7 @@ class Nemesis:
 
     async def recover(self) -> list[Verdict]:
         """Heal everything, and return the verdict on whether the members always served again."""
-        self._look_for_ends()
+        self._record_exits()
         await asyncio.to_thread(self._heal)
         findings = list(self.outages)
         try:
@@ -245,7 +247,7 @@ class Nemesis:
 
         Returns False if too many are broken, or the replacement fails.
         """
-        self._look_for_ends()
+        self._record_exits()
         cluster, done = self._cluster, Done([])
         self.done.append(done)
         broken = [i for i in cluster.numbers if cluster.members[i].name in differing]
@@ -262,7 +264,7 @@ class Nemesis:
                     f"           {cluster.members[number].name} is broken: replacing it"
                 )
                 changes.replace(cluster, number, done)
-        except _NOT_DONE:
+        except _FAULT_ERRORS:
             return False
         self.is_down = False
         return True
@@ -270,14 +272,18 @@ class Nemesis:
     def _failed(self, fault: Fault, done: Done, error: Exception) -> None:
         if isinstance(error, StorageError):  # files must stay readable after a kill
             done.findings.append(Finding("unreadable files", str(error)))
-        elif isinstance(error, MemberEnded):  # not one that the fault expected
+        elif isinstance(error, MemberEnded):  # the fault did not expect this exit
             done.findings.append(Finding(ENDED, str(error)))
         elif isinstance(error, ChangeStuck):
             done.findings.append(Finding("membership change stuck", str(error)))
             self.is_down = True
         why = str(error).partition("\n")[0]
         if isinstance(error, grpc.Call):
-            login = "; give root the password 'root', or use --user" if _no_root(error) else ""
+            login = (
+                "; give root the password 'root', or use --user"
+                if _lacks_root_password(error)
+                else ""
+            )
             why = f"{error.details()}{login}"
         self.errors[fault.name] = why
         if not isinstance(error, NoLeader | FaultMissed):  # `judging.worth` weighs misses
@@ -286,7 +292,7 @@ class Nemesis:
         self._progress.say(f"           {fault.name}: {done.detail}")
 
     def _heal(self) -> None:
-        """Restart and reconnect all members. Check for members that ended by themselves first."""
+        """Restart and reconnect all members. Call `_record_exits` first."""
         self._cluster.heal()
         for number in self._cluster.numbers:
             if not self._cluster.members[number].running:
@@ -294,20 +300,20 @@ class Nemesis:
             elif not self._cluster.members[number].active:
                 self._cluster.resume(number)
 
-    def _look_for_ends(self, but: Sequence[str] = ()) -> None:
+    def _record_exits(self, expected: Sequence[str] = ()) -> None:
         """Find members that ended by themselves: between faults all of them should run.
 
         Args:
-            but: names of members that a fault has ended.
+            expected: names of members that a fault has ended.
         """
         for number in self._cluster.numbers:
             member = self._cluster.members[number]
-            if not member.running and member.process is not None and member.name not in but:
+            if not member.running and member.process is not None and member.name not in expected:
                 text = f"{member.name} ended with {member.process.returncode}"
                 self.ended.append(Finding(ENDED, text))
                 self._cluster.start(number, wait=False)
 
 
-def _no_root(error: grpc.RpcError) -> bool:
+def _lacks_root_password(error: grpc.RpcError) -> bool:
     """Return whether a program has enabled authentication with a password that we lack."""
     return needs_login(error) or error.details() == errors.AUTH_FAILED.message

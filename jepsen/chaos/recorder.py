@@ -15,7 +15,7 @@ class Recorder:
     """The history of a running test."""
 
     def __init__(self, clock: Callable[[], int] = time.monotonic_ns) -> None:
-        """Args: clock: tells nanoseconds."""
+        """Args: clock: returns the time in nanoseconds."""
         self.records: list[Record] = []
         self._clock = clock
         self._began = clock()

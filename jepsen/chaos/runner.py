@@ -23,8 +23,8 @@ from jepsen.chaos import schedule
 from jepsen.chaos.agreement import Agreement
 from jepsen.chaos.faults import ALL_FAULTS, FAULTS, Fault
 from jepsen.chaos.faults.base import all_running, runs_kvstore
+from jepsen.chaos.final_checks import faults_found, scan_logs
 from jepsen.chaos.judging import idle_workloads, judge
-from jepsen.chaos.last_look import faults_found, scan_logs
 from jepsen.chaos.load import Load
 from jepsen.chaos.nemesis import Nemesis, NotStarted, Timed, start_cluster
 from jepsen.chaos.progress import LinesOnly, Progress
@@ -36,7 +36,7 @@ from kvstore.testing import Cluster
 from kvstore.testing.launch.processes import PROGRAM
 from kvstore.testing.recording.records import Validity
 
-CALM_S = 5.0
+FAULT_FREE_S = 5.0
 """Longest time without faults at the start: some bugs need a store that was never compacted."""
 LONG_S = 10.0
 """A long fault does not begin this close to the end of a run, if there are short ones."""
@@ -153,7 +153,9 @@ class _Run:
         self.progress.phase("injecting faults", None if plan.in_order else plan.seconds)
         end = asyncio.get_running_loop().time() + plan.seconds
         if not plan.in_order:
-            await asyncio.sleep(min(CALM_S, plan.seconds / 30) if plan.faults else plan.seconds)
+            await asyncio.sleep(
+                min(FAULT_FREE_S, plan.seconds / 30) if plan.faults else plan.seconds
+            )
         await self._pause()
         for chosen in ([kind] for kind in kinds) if plan.in_order else self._rounds(kinds, end):
             if not await self._round(chosen):
@@ -175,17 +177,17 @@ class _Run:
     def _rounds(self, kinds: Sequence[type[Fault]], end: float) -> Iterator[schedule.Round]:
         """Yield the seed's rounds until the time is up and the required faults have come."""
         plan, clock = self.plan, asyncio.get_running_loop().time
-        owed = {kind for kind in kinds if kind.name in plan.required}
-        skips_long = bool(owed) and not all(kind.takes_long for kind in kinds)
+        pending = {kind for kind in kinds if kind.name in plan.required}
+        skips_long = bool(pending) and not all(kind.takes_long for kind in kinds)
         # A longer fault could use up the time that a membership change beside it is allowed.
         overlap = plan.overlap and plan.fault_s <= LONG_S
         random = Random(f"{plan.seed}/schedule")
         for chosen in schedule.rounds(kinds, random, plan.required, overlap=overlap):
-            if clock() >= end and not owed:
+            if clock() >= end and not pending:
                 return
             is_long = skips_long and any(kind.takes_long for kind in chosen)
-            if owed.intersection(chosen) or clock() + LONG_S * is_long < end:
-                owed.difference_update(chosen)
+            if pending.intersection(chosen) or clock() + LONG_S * is_long < end:
+                pending.difference_update(chosen)
                 yield chosen
 
     async def _round(self, kinds: schedule.Round) -> bool:
@@ -206,7 +208,7 @@ class _Run:
         self.load.allow_compactions(True)
         if (differing or not serves) and not await asyncio.to_thread(nemesis.repair, differing):
             return False
-        # Once a member has crashed, the server is not a correct one that a fault could wrong.
+        # After a crash the run is invalid anyway, so more faults cannot cause a false verdict.
         is_whole = len(self.cluster.numbers) == self.plan.size
         return not nemesis.unfinished or (is_whole and bool(nemesis.ended))
 
@@ -222,7 +224,9 @@ class _Run:
         await asyncio.sleep(self.random.uniform(0.5, 1.5) * self.plan.pause_s)
 
     async def _await_enough_operations(self) -> None:
-        """On a busy machine, the clients need more time for the same work."""
+        """Give the clients extra time, which they need on a busy machine."""
+        if idle := idle_workloads(self.recorder.ops(), self.workloads):
+            self.progress.phase(f"waiting for more operations of {', '.join(idle)}")
         with contextlib.suppress(TimeoutError):
             async with asyncio.timeout(EXTRA_S):
                 while idle_workloads(self.recorder.ops(), self.workloads):
@@ -230,11 +234,11 @@ class _Run:
 
     def _judge(self) -> list[Verdict]:
         done = self.nemesis.done
-        looks = [scan_logs(self.cluster, done, self.nemesis.ended)]
-        looks += faults_found(done, self.nemesis.unfinished)
+        verdicts = [scan_logs(self.cluster, done, self.nemesis.ended)]
+        verdicts += faults_found(done, self.nemesis.unfinished)
         if self.plan.faults and not done:
-            looks.append(Verdict("faults", Validity.UNKNOWN, note="no requested fault came"))
-        return [*looks, *judge(self.recorder.records, self.workloads)]
+            verdicts.append(Verdict("faults", Validity.UNKNOWN, note="no requested fault came"))
+        return [*verdicts, *judge(self.recorder.records, self.workloads)]
 
 
 __all__ = ["NotStarted", "Plan", "Result", "run"]

@@ -24,9 +24,9 @@ async def sample_forever(cluster: Cluster, recorder: Recorder) -> None:
         while True:
             now = recorder.now()
             voters = [i for i in cluster.numbers if not cluster.members[i].learner]
-            answers = [loop.run_in_executor(threads, _status, cluster, i) for i in voters]
+            statuses = [loop.run_in_executor(threads, _status, cluster, i) for i in voters]
             names = [cluster.members[i].name for i in voters]
-            members = dict(zip(names, await asyncio.gather(*answers), strict=True))
+            members = dict(zip(names, await asyncio.gather(*statuses), strict=True))
             recorder.records.append(Sample(now, members))
             await asyncio.sleep(SAMPLE_S - (recorder.now() - now) / 1e9)
 

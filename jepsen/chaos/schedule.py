@@ -1,6 +1,6 @@
 """Draw which faults come when, in a test of the server.
 
-Faults come in rounds. Those of one round overlap, and share no `Resource`. After each round the
+Faults come in rounds. The faults of a round overlap, and share no `Resource`. After each round the
 cluster must be whole again, so a correct server survives any schedule.
 """
 
@@ -35,8 +35,7 @@ def rounds(
                 if resource in chosen[0]._resources or random.random() >= share:
                     continue
                 candidates = [*waiting, *random.sample(kinds, len(kinds))]
-                chosen += [k for k in candidates if k._resources == resource and not k.takes_long][
-                    :1
-                ]
+                suitable = [k for k in candidates if k._resources == resource and not k.takes_long]
+                chosen += suitable[:1]
             waiting = [kind for kind in waiting if kind not in chosen[1:]]
             yield sorted(chosen, key=lambda kind: kind._resources.value)

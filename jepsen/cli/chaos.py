@@ -75,7 +75,7 @@ def _server(options: argparse.Namespace) -> tuple[str, ...]:
     """Return the command that starts a member. Raises UsageError."""
     if options.mutant:
         try:
-            return _broken(options.mutant)
+            return _mutant_program(options.mutant)
         except Refused as refused:
             raise UsageError(f"--mutant: {refused}") from None
     if options.binary and shutil.which(options.binary) is None:
@@ -83,13 +83,13 @@ def _server(options: argparse.Namespace) -> tuple[str, ...]:
     return (options.binary,) if options.binary else PROGRAM
 
 
-def _broken(name: str) -> tuple[str, ...]:
+def _mutant_program(name: str) -> tuple[str, ...]:
     """Return the program of a mutant. Raises Refused, with similar names for an unknown one."""
     require_source_checkout()
     if name not in mutants():
         close = get_close_matches(name, mutants(), n=5, cutoff=0.4)
-        told = f"; close to it: {', '.join(close)}" if close else ""
-        raise Refused(f"there is no {name!r}{told} (jepsen/results/README.md lists all)")
+        hint = f"; close to it: {', '.join(close)}" if close else ""
+        raise Refused(f"there is no {name!r}{hint} (jepsen/results/README.md lists all)")
     return program(name)
 
 

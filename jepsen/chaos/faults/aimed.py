@@ -76,14 +76,14 @@ class KillInCompaction(KillAtWork):
     _KEYS: Final = 100
 
     def request(self, done: Done) -> tuple[str, Message]:
-        """Write and delete keys first, so that each compaction has as much to remove."""
+        """Write and delete keys first, so that every attempt has equally much to compact."""
         rpcs, prefix = Rpcs(self.cluster.channel(self.victim)), b"chaos/deleted/"
         puts = [rpc_pb2.PutRequest(key=b"%s%d" % (prefix, n)) for n in range(self._KEYS)]
         for call in [rpcs["KV/Put"].future(put, timeout=CALL_S) for put in puts]:
             call.result()
         delete = rpc_pb2.DeleteRangeRequest(key=prefix, range_end=prefix + b"\xff")
         revision = rpcs["KV/DeleteRange"](delete, timeout=CALL_S).header.revision
-        done.detail = f"at {revision}"  # the checkers must know about it
+        done.detail = f"at {revision}"  # the checkers read the compacted revision from here
         return "KV/Compact", rpc_pb2.CompactionRequest(revision=revision, physical=True)
 
 
@@ -110,6 +110,6 @@ class KillInChange(KillAtWork):
     def end(self, done: Done) -> None:
         super().end(done)
         with changes.must_complete(self.cluster):
-            # The victim's log may hold the change, so only its return settles the outcome.
+            # The victim's log may hold the change, so only its restart settles the outcome.
             self.cluster.wait_ready(timeout_s=membership.CHANGE_S)
             membership.unlist(self.cluster, self._learner, membership.CHANGE_S)

@@ -14,7 +14,7 @@ class RestartApiserver(Fault):
     name = "restart-apiserver"
     _reach = Reach.CONNECTIONS
     plane: ControlPlane
-    """The trial sets it."""
+    """`jepsen.programs` sets this before `begin`."""
 
     def begin(self) -> Done:
         self.plane.kill_apiserver()

@@ -30,9 +30,9 @@ SERVED: Final = "it served"
 
 
 class Resource(Flag):
-    """What a fault needs for itself. Faults that share none may overlap.
+    """A part of the cluster that a fault uses exclusively. Faults on other parts may overlap it.
 
-    They begin in this order, so that each still finds running members to choose from.
+    Overlapping faults begin in this order, so that each still finds running members to choose from.
     """
 
     STORE = auto()
@@ -82,7 +82,7 @@ class Fault(ABC):
     """Whether the fault may end its targets. Any other member that ends meanwhile is a finding.
     Such a fault must call `hits` before it acts."""
     may_miss: ClassVar[bool] = False
-    """Whether the machine decides if the fault has an effect. A run may then do without it."""
+    """Whether the effect depends on the machine. If so, a miss does not make a run unknown."""
     misleads: ClassVar[tuple[str, ...]] = ()
     """Workloads whose checks would blame the server for what the fault does on purpose."""
     needs: ClassVar[str] = ""
@@ -90,15 +90,15 @@ class Fault(ABC):
     felt_with: ClassVar[str] = ""
     """A further requirement on the program, beyond `needs`, such as "a write"."""
     length: ClassVar[float] = 1.0
-    """How long it lasts, as a multiple of the usual time. 0: it is over at once."""
+    """The fault's duration, as a multiple of the usual time; 0 if the fault is not held."""
     takes_long: ClassVar[bool] = False
-    """Whether it waits for timeouts of the server, and so takes five seconds or more."""
+    """Whether the fault waits for timeouts of the server, and so takes five seconds or more."""
     outlasts_leases: ClassVar[bool] = False
-    """Whether it may last until a program's leases have expired, if that is longer."""
+    """Whether the fault may last until a program's leases have expired, if that is longer."""
     _reach: ClassVar[Reach] = Reach.MEMBERS
     _resources: ClassVar[Resource] = Resource.ALL
     _needs_history = False
-    """Whether clients must not compact meanwhile."""
+    """Whether clients must not compact during the fault."""
 
     def __init__(self, cluster: Cluster, random: Random) -> None:
         self.cluster = cluster
@@ -107,8 +107,8 @@ class Fault(ABC):
         """Names of the targets, once the fault acts on them."""
         self.used = ""
         """The name of the member that the program under test is calling, if there is a program."""
-        self.stopped: Callable[[], bool] = bool
-        """Tells whether the run is over."""
+        self.stopped: Callable[[], bool] = lambda: False
+        """Returns whether the run is over."""
 
     @classmethod  # noqa: B027 - most faults need nothing
     def prepare(cls, cluster: Cluster, stack: ExitStack) -> None:
@@ -130,14 +130,14 @@ class Fault(ABC):
     def end(self, done: Done) -> None:  # noqa: B027 - many faults have nothing to end
         """End the fault and complete `done`."""
 
-    def abandon(self) -> None:  # noqa: B027 - most leave nothing behind
-        """Make this process's own part in the fault end soon; members are not healed. Called after
+    def abandon(self) -> None:  # noqa: B027 - most faults leave nothing behind
+        """Stop the fault's threads and helper processes, without healing members. Called after
         `end`, or from another thread during `begin` or `end` if the run is interrupted."""
 
     # Shared by several faults.
 
     def hits(self, *numbers: int) -> Done:
-        """Name the targets before acting on them. They may then end even if `begin` fails."""
+        """Name the targets before acting on them. An exit of a target is then no finding."""
         self.hit = self.names(numbers)
         return Done(list(self.hit))
 
@@ -148,7 +148,7 @@ class Fault(ABC):
         return [i for i in self.cluster.numbers if self.cluster.members[i].running]
 
     def felt(self, number: int) -> int:
-        """Return a drawn member if it leads, or else the one that the program uses."""
+        """Return `number` if that member leads, or else the member that the program calls."""
         used = [i for i in self.up() if self.cluster.members[i].name == self.used]
         return used[0] if used and number != self.cluster.leader_now() else number
 
@@ -167,7 +167,7 @@ class Fault(ABC):
         return self.leader() if self.random.random() < 0.5 else self.random.choice(self.up())
 
     def start_ended(self, *numbers: int) -> None:
-        """Start those of these members that do not run."""
+        """Start each of the given members that is not running."""
         for number in numbers:
             if not self.cluster.members[number].running:
                 self.cluster.start(number, wait=False)

@@ -23,7 +23,7 @@ class Scripted(Fault):
     """`begin` runs a kind's script until its injection, and `end` runs the rest.
 
     Attributes:
-        scene: a trial adds the program to it.
+        scene: what the script acts on. `jepsen.programs` adds the program under test.
     """
 
     kind: ClassVar[Kind]
@@ -73,15 +73,15 @@ class Scripted(Fault):
 
     def abandon(self) -> None:
         self._abandoned = True
-        with contextlib.suppress(ValueError):  # it is running, and waits no more
+        with contextlib.suppress(ValueError):  # another thread is running the script
             self._script.close()
 
     def _run(self) -> Injection | None:
-        for asked in self._script:
-            if isinstance(asked, Injection):
-                return asked
-            end = time.monotonic() + asked.seconds
-            while time.monotonic() < end and not (asked.until() or self.stopped()):
+        for step in self._script:
+            if isinstance(step, Injection):
+                return step
+            end = time.monotonic() + step.seconds
+            while time.monotonic() < end and not (step.until() or self.stopped()):
                 if self._abandoned:
                     raise NothingToHit
                 time.sleep(_POLL_S)
@@ -93,7 +93,7 @@ class CallFault(Scripted):
 
 
 def kind_of(fault: type[Fault]) -> Kind | None:
-    """Return None for a fault that is made for testing the server."""
+    """Return the fault's entry in the catalogue, or None for a fault that tests the server."""
     return fault.kind if issubclass(fault, Scripted) else None
 
 

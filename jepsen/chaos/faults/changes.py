@@ -24,7 +24,7 @@ def must_complete(cluster: Cluster) -> Iterator[None]:
     try:
         yield
     except NotInTime as error:
-        # No member is started during a wait, so one that runs now has run throughout.
+        # No member is started during a wait, so a member that runs now has run throughout.
         running = sum(cluster.members[i].running for i in cluster.numbers)
         if 2 * running > len(cluster.numbers) and time.monotonic() - began >= membership.CHANGE_S:
             raise ChangeStuck(str(error)) from error

@@ -19,7 +19,7 @@ from kvstore.testing import Cluster, NotInTime, wait_until
 JUMPS_S = (-86_400.0, -3_600.0, -30.0, 30.0, 3_600.0, 86_400.0)
 DRIFTS = (-0.9, -0.1, 0.1, 1.0, 10.0)
 """Seconds gained per second. At -0.9 the clock runs at a tenth of its speed."""
-LOOK_S = 5.0
+CLOCK_READ_S = 5.0
 
 
 class WallClock(Fault):
@@ -50,9 +50,9 @@ class WallClock(Fault):
     def end(self, done: Done) -> None:
         if self._shim.clock_hits == self._before:
             compaction = Compact(self.cluster, self.random).begin()
-            done.detail += f", compaction {compaction.detail}"  # the checkers must know about it
+            done.detail += f", compaction {compaction.detail}"  # the checkers read this revision
         with contextlib.suppress(NotInTime):
-            wait_until(lambda: self._shim.clock_hits > self._before, LOOK_S, "a look at the clock")
+            wait_until(lambda: self._shim.clock_hits > self._before, CLOCK_READ_S, "a clock read")
         done.effect = self._shim.clock_hits - self._before
         self._shim.clock(0.0)
 

@@ -1,6 +1,6 @@
 """Disks that are slow, full, or fail to sync.
 
-For a full disk a member gets its own: a small ext4 in a file, as in `jepsen.power.disk`. A member
+For `full-disk`, a member gets a small ext4 in a file, as in `jepsen.power.disk`. A member
 whose disk fails must end. It is started again once the disk works, and the errors that it logged
 are excused.
 """
@@ -37,19 +37,19 @@ MANY_FAILURES = 50
 MAX_LARGE_VALUES = 40
 DISK_BYTES = 1 << 30
 """The disk must not fill up by itself, and etcd keeps up to six log files of 64 MB."""
-ROOM_BYTES = DISK_BYTES + (16 << 20)
+BACKING_BYTES = DISK_BYTES + (16 << 20)
 """Enough memory for the whole image, so that only the file system can be full."""
 LARGE_BYTES = 1_000_000
 NOISE_WRITERS = 2
 NOISE_BYTES = 1 << 20
-NOISE_PLACES = 32
+NOISE_BLOCKS = 32
 """Number of blocks that each writer overwrites in turn."""
 METRICS_S = 5.0
 REFERENCE_S = 1.0
 """Length of the reference measurement before the fault."""
-LEAST_RATIO = 1.5
+MIN_RATIO = 1.5
 """A disk counts as slow if syncs take this many times as long as in the reference time."""
-LEAST_SYNCS = 20
+MIN_SYNCS = 20
 """Minimum number of syncs by all members before the fault, and during it, to prove anything."""
 _SYNCS = r"^etcd_disk_wal_fsync_duration_seconds_(count|sum)(?:\{[^}]*\})? (\S+)$"
 
@@ -73,13 +73,13 @@ def slowed(times: Sequence[tuple[SyncTime, SyncTime]]) -> tuple[int, str]:
     Returns:
         Total milliseconds, 0 if nothing is proven, and a description.
     """
-    both = [(before, under) for before, under in times if before.number > 0 and under.number > 0]
+    both = [(before, during) for before, during in times if before.number > 0 and during.number > 0]
     fewest = min(sum(b.number for b, _ in both), sum(u.number for _, u in both))
-    if fewest < LEAST_SYNCS:
+    if fewest < MIN_SYNCS:
         return 0, f"nothing proven: {fewest:g} syncs are too few to measure the disk's speed"
-    took_s = sum(under.seconds for _, under in both)
-    as_before_s = sum(under.number * before.seconds / before.number for before, under in both)
-    if took_s < LEAST_RATIO * as_before_s or took_s <= 0.0:
+    took_s = sum(during.seconds for _, during in both)
+    as_before_s = sum(during.number * before.seconds / before.number for before, during in both)
+    if took_s < MIN_RATIO * as_before_s or took_s <= 0.0:
         return 0, f"nothing proven: syncs took {took_s:.3f} s, {as_before_s:.3f} s expected"
     longer_ms = max(1, round((took_s - as_before_s) * 1000))
     return longer_ms, f"syncs took {longer_ms} ms longer in total than at the earlier speed"
@@ -117,12 +117,12 @@ class SlowDisk(Fault):
 
     def _write(self, path: Path) -> None:
         noise = bytes(NOISE_BYTES)
-        with contextlib.suppress(OSError):  # a full disk is not a slow one
+        with contextlib.suppress(OSError):  # the noise just ends if the disk fills up
             descriptor = os.open(path, os.O_WRONLY | os.O_CREAT | os.O_DSYNC, 0o600)
             try:
                 while not self._stop.is_set():
-                    for place in range(NOISE_PLACES):
-                        os.pwrite(descriptor, noise, place * NOISE_BYTES)
+                    for block in range(NOISE_BLOCKS):
+                        os.pwrite(descriptor, noise, block * NOISE_BYTES)
                         if self._stop.is_set():
                             break
             finally:
@@ -135,8 +135,8 @@ class SlowDisk(Fault):
         for number in numbers:
             with contextlib.suppress(OSError, KeyError, ValueError):
                 text = probes.metrics(self.cluster, number, METRICS_S).decode()
-                told = dict(re.findall(_SYNCS, text, re.MULTILINE))
-                found[number] = SyncTime(float(told["count"]), float(told["sum"]))
+                values = dict(re.findall(_SYNCS, text, re.MULTILINE))
+                found[number] = SyncTime(float(values["count"]), float(values["sum"]))
         return found
 
     def end(self, done: Done) -> None:
@@ -215,14 +215,14 @@ class FullDisk(Call):
         member = cluster.members[-1]
         cls._failed = ""
         try:
-            made = disk.PowerDisk(
-                cluster.directory.resolve(), f"{member.name}.disk", ROOM_BYTES, DISK_BYTES
+            own_disk = disk.PowerDisk(
+                cluster.directory.resolve(), f"{member.name}.disk", BACKING_BYTES, DISK_BYTES
             )
         except (disk.DiskError, OSError) as error:
             cls._failed = str(error)
             return
-        stack.callback(made.remove)
-        member.data_dir = made.folder / "data"
+        stack.callback(own_disk.remove)
+        member.data_dir = own_disk.folder / "data"
 
     @classmethod
     def available(cls, cluster: Cluster) -> str:
@@ -231,9 +231,11 @@ class FullDisk(Call):
 
     @staticmethod
     def _victims(cluster: Cluster) -> list[int]:
-        here = cluster.directory.stat().st_dev
+        shared_device = cluster.directory.stat().st_dev
         members = enumerate(cluster.members)
-        return [i for i, m in members if m.running and m.data_dir.parent.stat().st_dev != here]
+        return [
+            i for i, m in members if m.running and m.data_dir.parent.stat().st_dev != shared_device
+        ]
 
     def begin(self) -> Done:
         victims = self._victims(self.cluster)
@@ -244,11 +246,11 @@ class FullDisk(Call):
         self._ballast = self.cluster.members[self._victim].data_dir.parent / "ballast"
         done = self.hits(self._victim)
         filled = _fill(self._ballast)
-        self._need_room()
+        self._write_until_exit()
         done.detail = f"{filled >> 20} MiB of ballast"
         return done
 
-    def _need_room(self) -> None:
+    def _write_until_exit(self) -> None:
         """Write large values until the member ends. Small ones may still fit into its file."""
         member = self.cluster.members[self._victim]
         for _ in range(MAX_LARGE_VALUES):

@@ -21,9 +21,9 @@ from kvstore.pb import rpc_pb2
 from kvstore.testing import Cluster, NotInTime, wait_until
 from kvstore.testing.members import membership, probes
 
-AWAY_S: Final = 7.0
+CUT_OFF_S: Final = 7.0
 """Longer than a member lets a request wait, so clients also see its time-outs."""
-FORGOTTEN_S: Final = 1.5
+LOG_RETENTION_S: Final = 1.5
 """A leader may keep its log for a follower that it has heard from within this time."""
 COMMIT_S: Final = 0.3
 """Time in which a member writes to its database what it has applied."""
@@ -64,19 +64,19 @@ class _Episode(LinkFault):
         self._began = time.monotonic()
         return self.hits(self.victim)
 
-    def leave_behind(self, done: Done, away_s: float) -> None:
+    def leave_behind(self, done: Done, cut_off_s: float) -> None:
         """Write until the others have dropped what the follower lacks, and then heal its links."""
         put = Rpcs(self.cluster.channel(self._leader))["KV/Put"]
         request = rpc_pb2.PutRequest(key=b"chaos/flood")
-        enough = self._last_index() + _kept_entries(self.cluster) + PIPELINE
-        while self._last_index() < enough and time.monotonic() < self._began + FLOOD_S:
+        target_index = self._last_index() + _kept_entries(self.cluster) + PIPELINE
+        while self._last_index() < target_index and time.monotonic() < self._began + FLOOD_S:
             for call in [put.future(request, timeout=RECEIPT_S) for _ in range(PIPELINE)]:
                 call.exception()
             if self.stopped():
                 break
-        time.sleep(max(COMMIT_S, self._began + away_s - time.monotonic()))
+        time.sleep(max(COMMIT_S, self._began + cut_off_s - time.monotonic()))
         assert self.cluster.links is not None
-        for member, dialer in self.around(self.victim):  # or the entries that wait would arrive
+        for member, dialer in self.around(self.victim):  # or buffered entries would still arrive
             self.cluster.links.reset(member, dialer)
         LinkFault.end(self, done)
 
@@ -103,11 +103,11 @@ class LagFollower(_Episode):
     def end(self, done: Done) -> None:
         learner = changes.spare_member(self.cluster)
         url = self.cluster.members[learner].peer_url
-        with contextlib.suppress(grpc.RpcError):  # a strict cluster refuses while one is cut off
+        with contextlib.suppress(grpc.RpcError):  # --strict-reconfig-check refuses this
             add = Rpcs(self.cluster.channel(self._leader))["Cluster/MemberAdd"]
             add(rpc_pb2.MemberAddRequest(peerURLs=[url], isLearner=True), timeout=RECEIPT_S)
-        self.leave_behind(done, AWAY_S)
-        done.effect = int(_comes(self.has_snapshot))
+        self.leave_behind(done, CUT_OFF_S)
+        done.effect = int(_becomes_true(self.has_snapshot))
         with changes.must_complete(self.cluster):
             self.cluster.wait_ready(timeout_s=membership.CHANGE_S)
             membership.unlist(self.cluster, learner, membership.CHANGE_S)
@@ -121,10 +121,10 @@ class KillInSnapshot(_Episode):
 
     def end(self, done: Done) -> None:
         folder = self.cluster.members[self.victim].data_dir / "member" / "snap"
-        time.sleep(COMMIT_S)  # until it has stored what it got before the cut
+        time.sleep(COMMIT_S)  # let the follower store what it received before the cut
         before = set(folder.glob("*"))
-        self.leave_behind(done, FORGOTTEN_S)
-        done.effect = int(_comes(lambda: bool(set(folder.glob("*")) - before), poll_s=0.001))
+        self.leave_behind(done, LOG_RETENTION_S)
+        done.effect = int(_becomes_true(lambda: bool(set(folder.glob("*")) - before), poll_s=0.001))
         time.sleep(self.random.expovariate(1 / INSTALL_S))
         self.cluster.kill(self.victim)
         self.start_ended(self.victim)
@@ -142,19 +142,19 @@ class DefragmentInSnapshot(_Episode):
         def has_caught_up() -> bool:
             with contextlib.suppress(grpc.RpcError):
                 rpcs["Maintenance/Defragment"](rpc_pb2.DefragmentRequest(), timeout=RECEIPT_S)
-                return bool(self.cluster.status(self.victim).header.revision >= ahead)
+                return bool(self.cluster.status(self.victim).header.revision >= target_revision)
             return not self.cluster.members[self.victim].running
 
-        ahead = self.cluster.status(self._leader, RECEIPT_S).header.revision + PIPELINE
-        self.leave_behind(done, FORGOTTEN_S)
-        done.effect = int(_comes(has_caught_up, poll_s=0.0) and self.has_snapshot())
+        target_revision = self.cluster.status(self._leader, RECEIPT_S).header.revision + PIPELINE
+        self.leave_behind(done, LOG_RETENTION_S)
+        done.effect = int(_becomes_true(has_caught_up, poll_s=0.0) and self.has_snapshot())
         self.serves_or_ends(self.victim, RECEIPT_S)
         time.sleep(COMMIT_S)
-        self.cluster.kill(self.victim)  # only a start shows what its files hold
+        self.cluster.kill(self.victim)  # only a restart reveals damage in the member's files
         self.start_ended(self.victim)
 
 
-def _comes(condition: Callable[[], bool], poll_s: float = 0.1) -> bool:
+def _becomes_true(condition: Callable[[], bool], poll_s: float = 0.1) -> bool:
     with contextlib.suppress(NotInTime):
         return wait_until(condition, RECEIPT_S, "a snapshot arrives", poll_s)
     return False

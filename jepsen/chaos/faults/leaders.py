@@ -77,7 +77,7 @@ class WakeLeader(_Episode):
         self.random.shuffle(self._pairs)
         if not cannot_delay(self.cluster):  # so that messages are in flight at the pause
             self.set_links(self._pairs[: self.random.randint(1, len(self._pairs))], slow)
-        self._rest()
+        self._sleep_between_steps()
         self.set_links(self._pairs, cut)
         self.cluster.pause(self._leader)
         self.is_replaced(self._leader, LEADER_S)
@@ -86,11 +86,11 @@ class WakeLeader(_Episode):
     def end(self, done: Done) -> None:
         self.cluster.resume(self._leader)
         for pair in self.random.sample(self._pairs, len(self._pairs)):
-            self._rest()
+            self._sleep_between_steps()
             self.set_links([pair], Link.heal)
         super().end(done)
 
-    def _rest(self) -> None:
+    def _sleep_between_steps(self) -> None:
         time.sleep(self.random.uniform(*STEP_S))
 
 
@@ -111,12 +111,12 @@ class UnseatLeaders(_Episode):
             others, around = [i for i in self.up() if i != leader], self.around(leader)
             self.set_links(around, cut)
             self.set_links(pairs.difference(around), Link.heal)
-            # On slow links candidates meet, and a leader can lose office before its first commit.
-            is_hurried = self.random.random() < 0.5 and not cannot_delay(self.cluster)
-            if is_hurried:
+            # Slow links cause split votes, and a leader can be deposed before its first commit.
+            is_delayed = self.random.random() < 0.5 and not cannot_delay(self.cluster)
+            if is_delayed:
                 self.set_links(pairs.difference(around), _delay)
             try:
-                if not (is_hurried and self.is_replaced(leader, LEADER_S)):
+                if not (is_delayed and self.is_replaced(leader, LEADER_S)):
                     self.set_links(pairs.difference(around), Link.heal)
                     self.cluster.wait_ready(*others, timeout_s=RECOVERY_S)
             except NotInTime as error:

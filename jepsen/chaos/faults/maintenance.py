@@ -20,8 +20,8 @@ class Call(Fault):
 
     def call(self, number: int, method: str, request: Message) -> Message | None:
         with contextlib.suppress(grpc.RpcError):
-            answer: Message = Rpcs(self.cluster.channel(number))[method](request, timeout=20.0)
-            return answer
+            response: Message = Rpcs(self.cluster.channel(number))[method](request, timeout=20.0)
+            return response
         return None
 
 
@@ -43,8 +43,8 @@ class MoveLeader(Call):
         with contextlib.suppress(grpc.RpcError):
             target_id = self.cluster.status(target).header.member_id
             request = rpc_pb2.MoveLeaderRequest(targetID=target_id)
-            answer = self.call(leader, "Maintenance/MoveLeader", request)
-            return Done(self.names([target]), effect=int(answer is not None))
+            response = self.call(leader, "Maintenance/MoveLeader", request)
+            return Done(self.names([target]), effect=int(response is not None))
         return Done(self.names([target]))
 
 
@@ -73,5 +73,5 @@ class Defragment(Call):
 
     def begin(self) -> Done:
         number = self.random.choice(self.up())
-        answer = self.call(number, "Maintenance/Defragment", rpc_pb2.DefragmentRequest())
-        return Done(self.names([number]), effect=int(answer is not None))
+        response = self.call(number, "Maintenance/Defragment", rpc_pb2.DefragmentRequest())
+        return Done(self.names([number]), effect=int(response is not None))

@@ -22,7 +22,7 @@ from kvstore.testing import Cluster
 from kvstore.testing.launch.processes import PROGRAM
 from kvstore.testing.members import membership
 
-IMPATIENT_S = 0.5
+REMOVAL_TIMEOUT_S = 0.5
 """How long an operator waits for a change that has no quorum."""
 JOIN_S = 4.0
 """About the time that a member needs to replace itself."""
@@ -34,7 +34,7 @@ def _remove(fault: Fault, number: int, done: Done) -> None:
     with changes.must_complete(cluster):
         membership.unlist(cluster, number, membership.CHANGE_S)
     try:
-        # It may stay while no voter answers, so its time counts only once they serve.
+        # A removed member may stay while no voter answers, so first wait for the voters.
         cluster.wait_ready(timeout_s=membership.CHANGE_S)
         if not fault.ends(number, EXIT_S):
             text = f"{member.name} still ran {EXIT_S:g} s after its removal"
@@ -55,7 +55,7 @@ class AddMember(Fault):
         self._added = changes.spare_member(self.cluster)
         done = Done(self.names([self._added]))
         changes.replace(self.cluster, self._added, done, learner=True)
-        self.hits(self._added)  # only now: before its removal it has no reason to end
+        self.hits(self._added)  # an earlier exit of the new member is a finding
         done.effect = 1
         return done
 
@@ -132,8 +132,10 @@ class ReplaceFailing(SyncFault):
     def begin(self) -> Done:
         cluster, leader = self.cluster, self.leader()
         # `FullDisk` still needs the one member that has a disk of its own.
-        plain = [i for i in self.up() if cluster.members[i].data_dir.parent == cluster.directory]
-        self._victim = self.random.choice([i for i in plain if i != leader])
+        on_shared_disk = [
+            i for i in self.up() if cluster.members[i].data_dir.parent == cluster.directory
+        ]
+        self._victim = self.random.choice([i for i in on_shared_disk if i != leader])
         self._new = changes.spare_member(cluster)
         victim_id = cluster.status(self._victim, membership.CHANGE_S).header.member_id
         with changes.must_complete(cluster):
@@ -143,7 +145,7 @@ class ReplaceFailing(SyncFault):
         self.change_syncs(self._victim, STALL_S)
         with contextlib.suppress(grpc.RpcError):
             removal = rpc_pb2.MemberRemoveRequest(ID=victim_id)
-            cluster._admin.call(leader, "Cluster/MemberRemove", removal, IMPATIENT_S)
+            cluster._admin.call(leader, "Cluster/MemberRemove", removal, REMOVAL_TIMEOUT_S)
         cluster.members[self._victim].removed = True
         return done
 

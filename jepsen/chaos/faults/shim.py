@@ -21,7 +21,7 @@ from kvstore.testing import Cluster, Member
 
 _SOURCE: Final = Path(__file__).with_name("shim.c")
 _LIBRARY: Final = "chaos-shim.so"
-_WHAT: Final = "preloading a library"
+_FEATURE: Final = "preloading a library"
 _VARIABLE: Final = "CHAOS_PAGE"
 
 
@@ -40,7 +40,7 @@ class _Page(ctypes.Structure):
 
 def install(cluster: Cluster) -> None:
     """Make all members start with the library if there is a C compiler. May be called again."""
-    compiler = None if needs_linux(_WHAT) else shutil.which("cc")
+    compiler = None if needs_linux(_FEATURE) else shutil.which("cc")
     if compiler is None or any(_VARIABLE in m.environment for m in cluster.members):
         return
     folder = cluster.members[0].log_path.parent
@@ -72,7 +72,7 @@ def missing(cluster: Cluster) -> str:
     A program may load the library and still call the kernel directly, as Go programs do. Its syncs
     tell: every server makes some at its start, and no wrapper script does.
     """
-    if why := needs_linux(_WHAT):
+    if why := needs_linux(_FEATURE):
         return why
     if shutil.which("cc") is None:
         return "there is no C compiler (cc)"
@@ -98,7 +98,7 @@ class Shim:
         return _VARIABLE in member.environment
 
     def syncs(self, *, fail: bool = False, log_alone: bool = False, delay_s: float = 0.0) -> None:
-        """Make every sync (or only those of the log) fail with EIO, or delay all syncs."""
+        """Make every sync (or only the log's syncs) fail with EIO, or delay all syncs."""
         self._page.sync_delay_us = int(delay_s * 1e6)
         self._page.sync_fails = (2 if log_alone else 1) if fail else 0
 

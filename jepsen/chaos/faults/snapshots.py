@@ -28,10 +28,10 @@ from kvstore.testing import Cluster, MemberEnded, NotInTime
 from kvstore.testing.launch.environment import child_environment
 
 TIMEOUT_S: Final = 60.0
-HASHES_OF: Final = ("3.5.", "3.6.")
+SAME_HASH_VERSIONS: Final = ("3.5.", "3.6.")
 """Releases whose hashes equal ours. For earlier ones only the revision is checked."""
 
-NO_PLACE: Final = (os.strerror(errno.ENOSPC), os.strerror(errno.EADDRINUSE))
+MACHINE_ERRORS: Final = (os.strerror(errno.ENOSPC), os.strerror(errno.EADDRINUSE))
 """Error texts that mean the machine had no space left, or another program had the port."""
 
 
@@ -73,9 +73,9 @@ class SnapshotRestore(Call):
     def _ask(self, method: str, request: Message) -> Any:
         """Ask the members one after another; return None if none answers."""
         for number in self.up():
-            answer = self.call(number, method, request)
-            if answer is not None:
-                return answer
+            response = self.call(number, method, request)
+            if response is not None:
+                return response
         return None
 
     def _save(self, number: int, path: Path) -> None:
@@ -95,14 +95,16 @@ class SnapshotRestore(Call):
             return
         version = self.cluster.status(self.up()[0], timeout_s=TIMEOUT_S).version
         request = rpc_pb2.HashKVRequest(revision=revision)
-        ours = self._ask("Maintenance/HashKV", request)
+        original = self._ask("Maintenance/HashKV", request)
         restored = SnapshotRestore(single, self.random)._ask("Maintenance/HashKV", request)
-        if ours is None or restored is None or not version.startswith(HASHES_OF):
+        if original is None or restored is None or not version.startswith(SAME_HASH_VERSIONS):
             return
-        if ours.compact_revision != restored.compact_revision:
+        if original.compact_revision != restored.compact_revision:
             done.detail += ", compacted meanwhile"
-        elif ours.hash != restored.hash:
-            text = f"at revision {revision} the cluster has hash {ours.hash}, not {restored.hash}"
+        elif original.hash != restored.hash:
+            text = (
+                f"at revision {revision} the cluster has hash {original.hash}, not {restored.hash}"
+            )
             done.findings.append(Finding("restored snapshot differs", text))
         else:
             done.detail += ", same hash"
@@ -135,14 +137,14 @@ def restore(single: Cluster, snapshot: Path) -> None:
     except subprocess.TimeoutExpired as error:
         raise NotInTime(f"the restore took longer than {TIMEOUT_S:g} s") from error
     if done.returncode:
-        raise _why(f"restore failed: {done.stderr.strip()[-300:]}", done.stderr)
+        raise _classify(f"restore failed: {done.stderr.strip()[-300:]}", done.stderr)
     try:
         single.start(timeout_s=TIMEOUT_S)
     except MemberEnded as ended:
-        raise _why(str(ended), str(ended)) from ended
+        raise _classify(str(ended), str(ended)) from ended
 
 
-def _why(text: str, said: str) -> Exception:
+def _classify(text: str, output: str) -> Exception:
     """Return Refused if the snapshot's content was at fault, RuntimeError if the machine was."""
-    lacking = any(reason.lower() in said.lower() for reason in NO_PLACE)
-    return RuntimeError(text) if lacking else Refused(text)
+    is_machine_error = any(reason.lower() in output.lower() for reason in MACHINE_ERRORS)
+    return RuntimeError(text) if is_machine_error else Refused(text)

@@ -66,12 +66,12 @@ class SyncFault(Fault):
 
 
 def _strace_works(cluster: Cluster) -> bool:
-    """Try it: many systems forbid attaching, and a server may not sync at all."""
+    """Try strace on a member: many systems forbid attaching, and a server may not sync at all."""
     number = cluster.numbers[0]
     revoke = Rpcs(cluster.channel(number))["Lease/LeaseRevoke"]
 
     def is_hit() -> bool:
-        with contextlib.suppress(grpc.RpcError):  # it enters the log, and changes nothing
+        with contextlib.suppress(grpc.RpcError):  # the request forces a sync, and changes no data
             revoke(rpc_pb2.LeaseRevokeRequest(ID=0), timeout=_ATTACH_S)
         return syncs.hits > 0
 
@@ -108,7 +108,7 @@ class _Syncs:
         )
         pid = member.process.pid
 
-        def attached() -> bool:  # or it has already ended at its first sync
+        def attached() -> bool:  # also true if a failed sync has already ended the member
             if self._strace.poll() and member.running:
                 raise RuntimeError(f"strace could not attach to {member.name}")
             return not member.running or procfs.is_traced(pid)

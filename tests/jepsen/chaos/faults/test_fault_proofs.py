@@ -18,7 +18,7 @@ from jepsen import history
 from jepsen.chaos.client import Connection
 from jepsen.chaos.faults import FAULTS, Done, Fault, base, disks, snapshots
 from jepsen.chaos.faults.damage import compare_logs, flip_bits, read_back
-from jepsen.chaos.faults.disks import LEAST_SYNCS, FullDisk, SlowDisk, SyncTime, slowed
+from jepsen.chaos.faults.disks import MIN_SYNCS, FullDisk, SlowDisk, SyncTime, slowed
 from jepsen.chaos.faults.processes import Terminate
 from jepsen.chaos.faults.snapshots import Refused, SnapshotRestore, restore
 from jepsen.chaos.recorder import Recorder
@@ -99,8 +99,8 @@ def test_a_slow_disk_is_one_whose_syncs_take_half_as_long_again(
 
 
 def test_a_slow_disk_needs_syncs_to_compare_with() -> None:
-    assert slowed([(SyncTime(LEAST_SYNCS, 0.01), SyncTime(LEAST_SYNCS, 1.0))])[0] == 990
-    assert slowed([(SyncTime(LEAST_SYNCS - 1, 0.01), SyncTime(LEAST_SYNCS, 1.0))])[0] == 0
+    assert slowed([(SyncTime(MIN_SYNCS, 0.01), SyncTime(MIN_SYNCS, 1.0))])[0] == 990
+    assert slowed([(SyncTime(MIN_SYNCS - 1, 0.01), SyncTime(MIN_SYNCS, 1.0))])[0] == 0
     assert slowed([])[0] == 0
 
 
@@ -111,7 +111,7 @@ def test_a_disk_that_cannot_be_made_leaves_the_fault_out(
     why = disk.missing()
     if why:
         pytest.skip(why)
-    monkeypatch.setattr(disks, "ROOM_BYTES", -1)
+    monkeypatch.setattr(disks, "BACKING_BYTES", -1)
     with ExitStack() as stack, Cluster(1, tmp_path, links=False) as cluster:
         FullDisk.prepare(cluster, stack)
         assert "mount" in FullDisk.available(cluster)

@@ -9,7 +9,7 @@ from random import Random
 import pytest
 
 from jepsen.chaos.client import Connection
-from jepsen.chaos.last_look import scan_logs
+from jepsen.chaos.final_checks import scan_logs
 from jepsen.chaos.recorder import Recorder, blank
 from jepsen.history import Outcome
 from jepsen.workloads.append import LAST_READS, Append
