@@ -38,7 +38,6 @@ def _help_or_refusal(words: list[str]) -> int:
 
 
 def main() -> int:
-    """Run the command; return its exit code."""
     words, names = sys.argv[1:], re.findall(r"-m jepsen (\w+)", _USAGE)
     if WINDOWS and words and words[0] in names:
         return _help_or_refusal(words)
@@ -96,4 +95,4 @@ def _until_interrupted() -> int:
 
 if __name__ == "__main__":
     collect_rarely()
-    sys.exit(signals.run_command(_until_interrupted, cleanup_s=None))  # unmounting takes its time
+    sys.exit(signals.run_command(_until_interrupted, cleanup_s=None))  # unmounting can be slow

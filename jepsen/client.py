@@ -36,7 +36,6 @@ class Calls:
     def put(
         self, key: bytes, value: bytes = b"", *, timeout: float = DEFAULT_TIMEOUT, **fields: Any
     ) -> Any:
-        """KV.Put."""
         return self.call("KV/Put", rpc_pb2.PutRequest(key=key, value=value, **fields), timeout)
 
     def get(self, key: bytes, *, timeout: float = DEFAULT_TIMEOUT, **fields: Any) -> Any:
@@ -48,7 +47,6 @@ class Calls:
         return self.get(prefix, range_end=prefix_end(prefix), **fields)
 
     def delete(self, key: bytes, *, timeout: float = DEFAULT_TIMEOUT, **fields: Any) -> Any:
-        """KV.DeleteRange."""
         request = rpc_pb2.DeleteRangeRequest(key=key, **fields)
         return self.call("KV/DeleteRange", request, timeout)
 
@@ -59,12 +57,10 @@ class Calls:
         failure: Iterable[Any] = (),
         timeout: float = DEFAULT_TIMEOUT,
     ) -> Any:
-        """KV.Txn."""
         request = rpc_pb2.TxnRequest(compare=compare, success=success, failure=failure)
         return self.call("KV/Txn", request, timeout)
 
     def compact(self, revision: int, *, physical: bool = False) -> Any:
-        """KV.Compact."""
         request = rpc_pb2.CompactionRequest(revision=revision, physical=physical)
         return self.call("KV/Compact", request)
 
@@ -73,42 +69,34 @@ class Calls:
         return self.call("Lease/LeaseGrant", rpc_pb2.LeaseGrantRequest(TTL=ttl, ID=lease_id))
 
     def revoke(self, lease_id: int) -> Any:
-        """Lease.LeaseRevoke."""
         return self.call("Lease/LeaseRevoke", rpc_pb2.LeaseRevokeRequest(ID=lease_id))
 
     def time_to_live(self, lease_id: int, *, keys: bool = False) -> Any:
-        """Lease.LeaseTimeToLive."""
         request = rpc_pb2.LeaseTimeToLiveRequest(ID=lease_id, keys=keys)
         return self.call("Lease/LeaseTimeToLive", request)
 
     def member_list(self, *, linearizable: bool = True, timeout: float = DEFAULT_TIMEOUT) -> Any:
-        """Cluster.MemberList."""
         request = rpc_pb2.MemberListRequest(linearizable=linearizable)
         return self.call("Cluster/MemberList", request, timeout)
 
     def member_add(
         self, *urls: str, learner: bool = False, timeout: float = DEFAULT_TIMEOUT
     ) -> Any:
-        """Cluster.MemberAdd."""
         request = rpc_pb2.MemberAddRequest(peerURLs=urls, isLearner=learner)
         return self.call("Cluster/MemberAdd", request, timeout)
 
     def member_remove(self, member_id: int, timeout: float = DEFAULT_TIMEOUT) -> Any:
-        """Cluster.MemberRemove."""
         request = rpc_pb2.MemberRemoveRequest(ID=member_id)
         return self.call("Cluster/MemberRemove", request, timeout)
 
     def member_update(self, member_id: int, *urls: str) -> Any:
-        """Cluster.MemberUpdate."""
         request = rpc_pb2.MemberUpdateRequest(ID=member_id, peerURLs=urls)
         return self.call("Cluster/MemberUpdate", request)
 
     def member_promote(self, member_id: int) -> Any:
-        """Cluster.MemberPromote."""
         return self.call("Cluster/MemberPromote", rpc_pb2.MemberPromoteRequest(ID=member_id))
 
     def status(self, timeout: float = DEFAULT_TIMEOUT) -> Any:
-        """Maintenance.Status."""
         return self.call("Maintenance/Status", rpc_pb2.StatusRequest(), timeout)
 
     def hash_kv(self, revision: int = 0) -> Any:
@@ -123,16 +111,13 @@ class Calls:
         return self.call("Maintenance/Alarm", request)
 
     def defragment(self, timeout: float = 60.0) -> Any:
-        """Maintenance.Defragment."""
         return self.call("Maintenance/Defragment", rpc_pb2.DefragmentRequest(), timeout)
 
     def move_leader(self, target: int, timeout: float = DEFAULT_TIMEOUT) -> Any:
-        """Maintenance.MoveLeader."""
         request = rpc_pb2.MoveLeaderRequest(targetID=target)
         return self.call("Maintenance/MoveLeader", request, timeout)
 
     def health(self) -> Any:
-        """grpc.health.v1.Health.Check."""
         return self.call("grpc.health.v1.Health/Check", health_pb2.HealthCheckRequest())
 
 
@@ -183,5 +168,4 @@ class Client(Calls):
         return self.rpcs["Maintenance/Snapshot"](rpc_pb2.SnapshotRequest(), timeout=120.0)
 
     def close(self) -> None:
-        """Close the channel."""
         self.channel.close()

@@ -10,7 +10,7 @@ DOCUMENT: Final = Path("jepsen/results/README.md")
 
 
 def with_table(text: str, name: str, table: str) -> str:
-    """Return a document with another table. Raises ValueError if it has no place for that.
+    """Return `text` with one table replaced. Raises ValueError if its markers are missing.
 
     Args:
         name: the word in the markers, as in ``<!-- mutants: begin -->``.

@@ -12,8 +12,8 @@ _RING: Final = "io_uring_enter"
 def tracer(pid: int, change: str, output: Path) -> list[str]:
     """Return the command that changes all syncs of a process until it ends.
 
-    strace does not see the syncs of io_uring. So that refuses new work, and a thread writes the
-    member's log.
+    strace cannot see io_uring's syncs. So io_uring is made to fail, and the member falls back to
+    writing its log in a thread.
 
     Args:
         change: as in strace's option ``inject``, such as ``error=EIO``.

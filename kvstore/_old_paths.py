@@ -24,6 +24,7 @@ MOVED = {
     "jepsen.chaos.faults.copies": "jepsen.programs.target",
     "jepsen.chaos.last_look": "jepsen.chaos.final_checks",
     "jepsen.chaos.program": "jepsen.programs",
+    "jepsen.programs.sweep.copies": "jepsen.programs.sweep.instances",
     **_into("kvstore", "kvstore.api", "errors rpcs version"),
     **_into("kvstore", "kvstore.testing", "certs report"),
     **_into("kvstore", "kvstore.text", "field_diff go_syntax kube line_diff"),

@@ -10,7 +10,7 @@ unique within a key. Since a list shows its whole history, reads reveal the orde
     rw  it read a list to which the other appended the next element
     rt  it began after the other had ended (real time)
 
-A cycle means that no serial order exists; the kinds of its edges name the anomaly. Faults that a
+A cycle means that no serial order exists; the kinds of its edges name the anomaly. Anomalies that a
 single read shows are checked before cycles: elements from failed or half-done transactions,
 duplicates, lists that are not prefixes of one another, and reads that miss the transaction's own
 writes.
@@ -33,8 +33,7 @@ from jepsen.verdict import Finding, Findings, Verdict
 
 CHECKER: Final = "append"
 SEARCH_BUDGET: Final = 2_000_000
-"""Total number of edges examined to make cycles small; takes some seconds. A cycle found after that
-may be longer than necessary, but is still a cycle."""
+"""Most edges examined to shorten cycles, which takes some seconds. Later cycles stay long."""
 
 APPEND, READ = "append", "r"
 WW, WR, RW, RT = "ww", "wr", "rw", "rt"
@@ -44,7 +43,6 @@ _Edges = dict[int, dict[int, str]]
 
 
 def check(ops: Iterable[Op]) -> Verdict:
-    """Check all transactions of a history."""
     judged = [op for op in ops if op.workload == "append"]
     analysis = _Analysis(judged)
     analysis.run()
@@ -52,8 +50,6 @@ def check(ops: Iterable[Op]) -> Verdict:
 
 
 class _Analysis:
-    """The analysis of one history."""
-
     def __init__(self, ops: Sequence[Op]) -> None:
         self.ops = [op for op in ops if op.outcome is not Outcome.FAIL]
         self.findings = Findings()

@@ -3,7 +3,7 @@
 `sets.check_bank` judges each read by itself and so misses a transfer that was lost completely. This
 module orders reads and transfers by their revisions. Transfers of unknown outcome may explain a
 difference: all combinations of them that explain everything so far are kept. Once a later transfer
-has touched its accounts, an open transfer is out: its guard would refuse it.
+has touched its accounts, such a transfer can no longer apply, as its compare would fail.
 
 The trade-off: with more than `MAX_CHOICES` ways to explain a history, the verdict is unknown.
 """
@@ -22,7 +22,7 @@ from jepsen.verdict import Finding
 FOREVER: Final = 1 << 62
 MAX_CHOICES: Final = 500
 MAX_OPEN: Final = 10
-"""Maximum number of open transfers between two reads for which all combinations are tried."""
+"""Most transfers of unknown outcome between two reads for which all combinations are tried."""
 
 
 class TooManyChoices(Exception):
@@ -76,8 +76,8 @@ def lost_transfers(ops: Sequence[Op]) -> Iterator[Finding]:
 
 
 def _until(op: Op, done: Sequence[Op]) -> int:
-    """Return the revision from which the guard of an open transfer refuses it: one of its accounts
-    was written by a transfer that began after the guard was read."""
+    """Return the revision from which a transfer of unknown outcome can no longer apply, because a
+    later transfer has written one of its accounts."""
     mine = set(op.value[:2])
     later = (o.revision for o in done if o.start > op.end and mine & set(o.value[:2]))
     return next(later, FOREVER)

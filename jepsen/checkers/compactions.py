@@ -1,4 +1,4 @@
-"""Which compactions a run requested, and when. They excuse what a watch could not show.
+"""The compactions that a run requested, and when. They explain events that a watch missed.
 
 A request counts from the moment at which it was sent, since it may apply at any later time.
 """
@@ -41,17 +41,17 @@ class Compactions:
         return self._highest[bisect_right(self._times, time)]
 
     def requested(self, revision: int, time: int) -> bool:
-        """Return whether a request until that time went exactly up to the revision."""
+        """Return whether a compaction at exactly this revision was requested by `time`."""
         return self._first.get(revision, FOREVER) <= time
 
     def possible(self, revision: int, time: int) -> bool:
-        """Return whether a request until that time may have named the revision."""
+        """Return whether a compaction at this revision may have been requested by `time`."""
         vague = self._vague[bisect_right(self._times, time)]
         return 0 < revision <= vague or self.requested(revision, time)
 
 
 def compactions(records: Sequence[Record]) -> list[Compaction]:
-    """Return the requests of faults, and of operations ``compact`` (value: the revision)."""
+    """Return the compactions that faults and ``compact`` operations have requested."""
     ops = [record for record in records if isinstance(record, Op)]
     asked = (op for op in ops if op.f == "compact" and op.outcome is not Outcome.FAIL)
     found = [Compaction(op.value, op.start) for op in asked]
@@ -60,11 +60,11 @@ def compactions(records: Sequence[Record]) -> list[Compaction]:
 
 
 def _of_fault(fault: Fault, ops: Iterable[Op]) -> Compaction:
-    """A fault may compact several times. It names at least its highest revision, or none."""
+    """Return an upper bound for a fault's compactions, from its description if that has one."""
     revisions = [int(at) for at in re.findall(r"\bat (\d+)", fault.detail)]
     if revisions:
         # The simulator sums up its compactions after the run, in one fault without targets.
         return Compaction(max(revisions), fault.start if fault.targets else 0, exact=False)
-    # The fault cannot have known a revision above that of an answer after its end.
+    # The first response after the fault's end bounds the revision that it compacted.
     later = (op.revision for op in ops if op.revision and op.start > fault.end > fault.start)
     return Compaction(next(later, FOREVER), fault.start, exact=False)

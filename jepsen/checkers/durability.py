@@ -22,7 +22,7 @@ WORKLOADS: Final = ("register", "set", "append")
 
 
 def check(ops: Iterable[Op]) -> Verdict:
-    """Check the workloads that have a last look."""
+    """Check the workloads that end with a final read of each member."""
     by_workload: dict[str, list[Op]] = defaultdict(list)
     for op in ops:
         if op.workload in WORKLOADS:

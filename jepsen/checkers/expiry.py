@@ -28,16 +28,15 @@ PROBE_S: Final = 0.2
 LATE_S: Final = 1.0
 """Time after the TTL within which the leader must propose the revocation."""
 STEADY_S: Final = 0.5
-"""A longer time between two acknowledged probes may hide a stall or a failed hand-over."""
+"""A longer time between two acknowledged probes may hide a stall or a failed leader transfer."""
 LATE_PROBES: Final = 25
-"""The bound after such a gap, in probes, each of which proves that the leader worked. It covers
-the extension after a stall and the retry of a lost revocation."""
+"""After a longer gap, the number of overdue probes that proves a lease late. It covers the
+extension after a stall and the retry of a lost revocation."""
 TERM_PROBES: Final = 2 * LATE_PROBES
-"""The bound in a later term, which also covers the restarted TTL."""
+"""The number of probes that proves a lease late in a later term, which restarts the TTL."""
 
 
 def check_expiry(ops: Iterable[Op]) -> Verdict:
-    """Check workload ``expiry``."""
     judged = [op for op in ops if op.workload == EXPIRY and op.outcome is Outcome.OK]
     probes: dict[str, list[Op]] = defaultdict(list)
     for op in sorted(judged, key=lambda op: op.start):

@@ -7,7 +7,7 @@ value; guard 0), ``update`` (value ``[guard, value]``), ``delete`` (value ``[gua
 is ``[true]``, or ``[false, mod_revision found, value found]``, with the revision of the response.
 Each cache is a client of its own: f ``list`` (value: ``[page size]``, result: the objects of all
 pages, each ``[key, value, mod_revision, version, create_revision]``, with the revision of the
-list), then ``watch_cache``, the life of one stream as in workload ``watch`` (see `checkers.watch`).
+list), then ``watch_cache``, one whole stream as in workload ``watch`` (see `checkers.watch`).
 
 Rules, in addition to those of watches:
     guard    a successful write found the revision that its guard names; a refused one found what
@@ -97,7 +97,7 @@ def _as_write(op: Op) -> Op:
 def _collect(
     ops: Sequence[Op], lists: Sequence[Op], refused: Sequence[Op], findings: Findings
 ) -> Reference:
-    """Collect what writers, streams, lists and refused writes show."""
+    """Collect all writes that writers, streams, lists and failed compares have observed."""
     reference = watch.collect(ops, findings)
     for op in lists:
         for key, value, revision, version, created in op.result:

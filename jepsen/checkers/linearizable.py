@@ -37,11 +37,10 @@ from kvstore.testing.recording.records import Validity
 
 CHECKER: Final = "linearizable"
 BUDGET: Final = 2_000_000
-"""Configurations examined for all keys together before the verdict is unknown."""
 SHRINK_BUDGET: Final = 100_000
-"""Configurations for each attempt to make a counter-example smaller."""
+"""Configurations examined in each attempt to shrink a counter-example."""
 ALL_SHRINK_BUDGET: Final = 2_000_000
-"""Configurations for all such attempts together. After that, counter-examples stay as they are."""
+"""Configurations examined in all attempts to shrink counter-examples together."""
 FOREVER: Final = 1 << 100
 """End of an operation that may still take effect."""
 
@@ -53,7 +52,7 @@ class _Unseen(Enum):
 
 
 UNSEEN: Final = _Unseen.VALUE
-"""State of a register after an open operation wrote a value that nobody saw."""
+"""State of a register after a write of unknown outcome whose value nobody saw."""
 
 
 class _BudgetSpent(Exception):
@@ -62,7 +61,7 @@ class _BudgetSpent(Exception):
 
 @dataclass(slots=True)
 class _Call:
-    """One operation as the search sees it. ``end`` is FOREVER while the outcome is open."""
+    """One operation as the search sees it. ``end`` is FOREVER while the outcome is unknown."""
 
     f: str
     value: Any
@@ -80,8 +79,7 @@ class _Call:
 
 
 class _Config(NamedTuple):
-    """State of the register, and the numbers of pending calls that have taken effect: those that
-    will end, and the open ones."""
+    """The register's state, and the pending calls that took effect. `open` ones never end."""
 
     state: Any
     closed: frozenset[int]
@@ -160,7 +158,7 @@ def _written(call: _Call | Op) -> Any:
 
 
 def _settle(calls: list[_Call], initial: Any) -> list[_Call]:
-    """Decide open operations where other operations leave no doubt.
+    """Resolve the operations of unknown outcome where other operations leave no doubt.
 
     A value that was seen and that only one operation can have written was written before the first
     operation that saw it ended. An open compare-and-set that is settled this way found the value
@@ -226,7 +224,7 @@ class _Pending:
     looking: set[int] = field(default_factory=set)
     writing: set[int] = field(default_factory=set)
     spares: defaultdict[Any, list[int]] = field(default_factory=lambda: defaultdict(list))
-    """Expected value, or UNSEEN if any will do -> spares by start."""
+    """The spares in start order, by the value that they expect; UNSEEN for plain writes."""
 
     def add(self, number: int) -> None:
         call = self.calls[number]
@@ -387,7 +385,7 @@ class _Shrinker:
             stuck = _Search(SHRINK_BUDGET).run(calls, self._initial)
         except _BudgetSpent:
             return None
-        # An open write is stuck only because of the answer that settled it, which ends with it.
+        # Blame the response that proved an unknown write, not the write. Both have the same end.
         ends = [] if stuck is None else [calls[stuck].end]
         return next((op for op in ops if op.outcome is Outcome.OK and op.end in ends), None)
 
@@ -410,8 +408,7 @@ class _Shrinker:
 
 
 def _missed(gone: Iterable[Op], rest: Iterable[Op], initial: Any) -> bool:
-    """Return whether the rest saw a value that only removed operations wrote. Their absence would
-    then be the contradiction."""
+    """Return whether `rest` saw a value that only `gone` wrote, a false contradiction."""
     written = {_freeze(_written(op)) for op in gone if op.f != READ}
     seen = set()
     for op in rest:

@@ -37,7 +37,6 @@ STALE_REVISION: Final = "stale revision"
 
 
 def check_metadata(ops: Iterable[Op]) -> Verdict:
-    """Check workload ``metadata``."""
     possible = [op for op in ops if op.workload == METADATA and op.outcome is not Outcome.FAIL]
     answered = [op for op in possible if op.outcome is Outcome.OK]
     findings, items = Findings(), _Items(possible)
@@ -54,7 +53,7 @@ def check_metadata(ops: Iterable[Op]) -> Verdict:
 
 
 def _in_real_time(ops: Sequence[Op]) -> list[tuple[Op, bool]]:
-    """Return each operation at its start and, with True, at its end. Starts win a tie."""
+    """Return (op, False) for each start and (op, True) for each end, by time, starts first."""
     events = [(op, ended) for ended in (False, True) for op in ops]
     return sorted(events, key=lambda event: event[0].end if event[1] else event[0].start)
 
@@ -64,15 +63,16 @@ def _parent(item: str) -> str:
 
 
 class _Items:
-    """What the operations that have ended so far prove about each item."""
+    """Tracks which items the completed operations have proved to be present or gone."""
 
     def __init__(self, possible: Iterable[Op]) -> None:
         self._earliest_start: dict[str, int] = {}
         self._earliest_end = defaultdict[str, float](lambda: math.inf, {MEMBER: 0})
         self._present: dict[str, dict[str, Op]] = defaultdict(dict)
-        """For each path, the items that a read of it covers, with their first proof."""
+        """Path -> the items that a read of it covers -> the first operation that showed the
+        item."""
         self._gone: dict[str, list[Op]] = {}
-        """The proofs that an item was present, and then absent."""
+        """Item -> the two operations that showed it present, and then absent."""
         for op in possible:
             if op.f == "create":
                 self._earliest_start.update(dict.fromkeys(op.result or [op.key], op.start))
@@ -81,7 +81,7 @@ class _Items:
                 self._earliest_end[op.key] = min(self._earliest_end[op.key], end)
 
     def learn(self, op: Op) -> None:
-        """Take in an operation at its end."""
+        """Record what a completed operation proves."""
         if op.f in ("read", "delete"):
             for item, proof in self._left_out(op):
                 self._gone[item] = [proof, op]
@@ -93,7 +93,7 @@ class _Items:
                     self._present[_parent(item)].setdefault(item, op)
 
     def check(self, read: Op) -> Iterator[Finding]:
-        """Judge a read at its start."""
+        """Check a read against everything that was known when it started."""
         for item, proof in self._left_out(read):
             if not self._may_have_ended(item, read):
                 text = f"{read.value} left out {item}, which existed throughout the call"
@@ -136,7 +136,7 @@ def _sets_auth(op: Op) -> bool:
 
 
 def _alarms_are_fresh(ops: Sequence[Op]) -> Iterator[Finding]:
-    """Alarms are listed through the log, so not before an acknowledged revision (MNT-05)."""
+    """Check that Alarm, which goes through the log, never returns a stale revision (MNT-05)."""
     newest: Op | None = None
     for op, ended in _in_real_time([op for op in ops if op.revision]):
         if ended and (newest is None or op.revision > newest.revision):

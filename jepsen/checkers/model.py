@@ -15,7 +15,7 @@ from kvstore.pb.kv_pb2 import KeyValue
 
 Compare = rpc_pb2.Compare
 _FIELDS = ("key", "version", "create_revision", "mod_revision", "value")
-"""By RangeRequest.sort_target."""
+"""The KeyValue field for each value of RangeRequest.sort_target."""
 _RESULTS: dict[int, Callable[[Any, Any], bool]] = {
     Compare.EQUAL: operator.eq,
     Compare.NOT_EQUAL: operator.ne,
@@ -25,7 +25,7 @@ _RESULTS: dict[int, Callable[[Any, Any], bool]] = {
 
 
 class Revisions(Protocol):
-    """What the keys were at each revision."""
+    """A source of the store's keys at any revision."""
 
     def range_at(self, start: bytes, end: bytes, revision: int) -> list[KeyValue]:
         """Return the live keys of [start, end) at a revision, ascending."""
@@ -69,7 +69,7 @@ class Model:
         return rpc_pb2.TxnResponse(succeeded=succeeded, responses=responses)
 
     def _holds(self, compare: Compare) -> bool:
-        """Over an interval, every key must pass (TXN-06)."""
+        """Evaluate a compare. For a range, every key must pass (TXN-06)."""
         found = self._find(compare.key, compare.range_end, self._before)
         return all(self._passes(compare, seen) for seen in found or [KeyValue()])
 
@@ -81,7 +81,7 @@ class Model:
         return _RESULTS[compare.result](getattr(seen, field), getattr(compare, field))
 
     def _find(self, start: bytes, end: bytes, revision: int = 0) -> list[KeyValue]:
-        """The live keys of a range, ascending; `revision` 0: with the own writes."""
+        """Return a range's live keys, ascending. Revision 0 includes this request's writes."""
         end = end or start + b"\0"
         found = self._revisions.range_at(start, end, revision or self._before)
         if revision or not self.written:

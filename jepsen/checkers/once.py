@@ -36,7 +36,7 @@ def check(ops: Iterable[Op]) -> Verdict:
     findings = Findings()
     for key in sorted(puts.keys() | {key for read in reads for key in read.result}):
         found = (finding for read in reads for finding in _look(key, puts.get(key, ()), read))
-        findings += islice(found, 1)  # later reads show the same fault
+        findings += islice(found, 1)  # later reads would repeat the finding
     return findings.verdict(CHECKER, len(judged))
 
 

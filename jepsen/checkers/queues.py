@@ -50,8 +50,8 @@ FELL_SILENT: Final = "stream fell silent"
 
 SILENT_S: Final = 8.0
 SILENT_READS: Final = 30
-"""A stream is silent if its member named a leader for so long and so often, and it did not. The
-count proves that both the member and the client were running."""
+"""A stream counts as silent if Leader returned a leader for this long and this often, but the
+stream did not. The count proves that both the member and the client were running."""
 
 _REVISION: Final = attrgetter("revision")
 _ORDER: Final = attrgetter("create_revision", "mod_revision")
@@ -92,7 +92,7 @@ class _Answer:
     create_revision: int
     arrived: int
     revision: int = 0
-    """A revision at which the key is said to hold."""
+    """A revision at which the key was the holder, according to the response."""
     entry: Entry | None = None
 
     def finding(self, kind: str, text: str, evidence: Op) -> Finding:
@@ -138,7 +138,7 @@ class _Listings:
 
 def check_queue(workload: str, ops: Iterable[Op]) -> Verdict:
     """Check the workload `LOCK_SERVICE` or `ELECTION`."""
-    # What a stream delivered before it broke counts too.
+    # Include the responses of streams that later broke.
     judged = [
         op
         for op in ops
@@ -185,7 +185,7 @@ def _answers(op: Op, listings: _Listings) -> Iterator[_Answer]:
 
 
 def _not_early(answer: _Answer, listings: _Listings) -> Iterator[Finding]:
-    """No older key is left at the answer's revision, or once the answer has arrived."""
+    """Check that no older key is queued at the response's revision, or after its arrival."""
     at_revision = next(listings.since(answer.revision), None) if answer.revision else None
     for listing in (at_revision, listings.after(answer.arrived)):
         if listing and (holder := listing.holder_before(answer.create_revision)):
@@ -195,7 +195,7 @@ def _not_early(answer: _Answer, listings: _Listings) -> Iterator[Finding]:
 
 
 def _had_its_turn(answer: _Answer, listings: _Listings) -> Iterator[Finding]:
-    """The key did not leave the queue while an older key still held."""
+    """Check that the holder did not leave the queue while an older key was still ahead."""
     if not answer.create_revision:
         return
     for listing in listings.since(answer.create_revision):
@@ -209,7 +209,7 @@ def _had_its_turn(answer: _Answer, listings: _Listings) -> Iterator[Finding]:
 
 
 def _not_stale(answer: _Answer, listings: _Listings) -> Iterator[Finding]:
-    """The key was neither gone nor written again before the call began."""
+    """Check that the holder was neither deleted nor rewritten before the call began."""
     known = listings.before(answer.op.start)
     if known is None or not 0 < answer.create_revision <= known.revision:
         return
@@ -222,7 +222,7 @@ def _not_stale(answer: _Answer, listings: _Listings) -> Iterator[Finding]:
 
 
 def _matches_its_key(answer: _Answer, listings: _Listings) -> Iterator[Finding]:
-    """The key exists at the answer's revision, and is as the answer describes it."""
+    """Check that the holder exists at the response's revision, as the response describes it."""
     listing = next(listings.since(answer.revision or answer.create_revision), None)
     if listing is None:
         return
@@ -257,7 +257,7 @@ def _observed_in_order(op: Op) -> Iterator[Finding]:
 
 
 def _streams_keep_up(ops: Sequence[Op]) -> Iterator[Finding]:
-    """An open stream reports a leader that stays, or a later one (CON-13)."""
+    """Check that an open stream reports a long-lasting leader, or a later one (CON-13)."""
     named: dict[tuple[str, Entry], list[Op]] = defaultdict(list)
     for op in sorted(ops, key=attrgetter("start")):
         if op.f == "leader" and op.result:

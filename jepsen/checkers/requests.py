@@ -1,4 +1,4 @@
-"""Check that each answer of the KV service is exactly that of the `model`.
+"""Check that each response of the KV service equals the response of the `model`.
 
 Workload ``requests``, key: a prefix that gets one request at a time, so that its state is known
 until a write has an unknown outcome. f: one of `KINDS`; value: the request; result: ``[header
@@ -41,7 +41,7 @@ KINDS: Final[dict[str, Any]] = {
 FUTURE: Final = 1 << 50
 """A revision that no run reaches."""
 TTL_S: Final = 120
-"""Nobody renews the leases, so a prefix is judged for only half as long after its first grant."""
+"""The leases' TTL. They are not renewed, so a prefix is checked for half a TTL after a grant."""
 _REFUSALS: Final = tuple(e.message for e in (COMPACTED, FUTURE_REV, KEY_NOT_FOUND, LEASE_NOT_FOUND))
 """The errors that depend on the state. Faults explain the others."""
 
@@ -51,7 +51,7 @@ def to_json(value: Any) -> Any:
     if isinstance(value, Message):
         fields = {f.name: to_json(each) for f, each in value.ListFields() if f.name != "header"}
         if isinstance(value, KeyValue) and not value.value:
-            fields.pop("lease", None)  # with keys_only, it depends on the version (RNG-23)
+            fields.pop("lease", None)  # with keys_only, etcd's versions differ (RNG-23)
         return fields
     if isinstance(value, bytes):
         return value.decode("latin-1")
@@ -71,8 +71,8 @@ class Prefix:
 
     Attributes:
         known: false after a finding, a write with an unknown outcome, or half of `TTL_S`.
-        revision: the newest one that an answer had.
-        changes: the revisions at which the keys changed, after that of the empty store.
+        revision: the newest revision in a response.
+        changes: the revisions at which the keys changed, starting with 1 for the empty store.
     """
 
     def __init__(self) -> None:
@@ -119,7 +119,7 @@ class Prefix:
         return self._apply(op, request)
 
     def _refusals(self, request: Any) -> Iterator[str]:
-        """Yield the errors that a single request deserves. Any one of them is right."""
+        """Yield the errors that apply to a single request. The server may return any of them."""
         match request:
             case rpc_pb2.PutRequest():
                 if request.lease and request.lease not in self.leases:
@@ -168,7 +168,7 @@ class Prefix:
 def _difference(got: Any, expected: Any, path: str) -> str:
     """Describe the first field in which two unequal messages differ."""
     if isinstance(got, dict) and isinstance(expected, dict):
-        names = ("succeeded", "count", *expected, *got)  # the first two explain the others
+        names = ("succeeded", "count", *expected, *got)  # likely causes come first
         name = next(name for name in names if got.get(name) != expected.get(name))
         return _difference(got.get(name), expected.get(name), f"{path}.{name}")
     if isinstance(got, list) and isinstance(expected, list) and len(got) == len(expected):
@@ -178,7 +178,6 @@ def _difference(got: Any, expected: Any, path: str) -> str:
 
 
 def check_requests(ops: Iterable[Op]) -> Verdict:
-    """Check workload ``requests``."""
     ordered = sorted(ops, key=lambda op: op.start)
     judged = [op for op in ordered if op.workload == REQUESTS]
     prefixes: dict[str, Prefix] = defaultdict(Prefix)

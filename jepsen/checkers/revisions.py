@@ -1,11 +1,11 @@
 """Check strict serializability of registers by the revisions that the cluster claims.
 
 etcd answers every request with the store's revision (GEN-04). That is a claim: "this operation has
-this place in one order of all operations on all keys". `linearizable` searches for an order; this
-checker takes the claimed one, and checks that it explains the results and agrees with real time. If
-the claims are honest, that is as reliable as a search and costs only a sort. It also judges all
-keys together, so it finds orders that contradict each other across keys. Only the search finds a
-server that lies consistently about revisions.
+this position in one order of all operations on all keys". `linearizable` searches for an order;
+this checker takes the claimed one, and checks that it explains the results and agrees with real
+time. If the claims are honest, that is as reliable as a search and costs only a sort. It also
+judges all keys together, so it finds orders that contradict each other across keys. Only the search
+finds a server that lies consistently about revisions.
 
 Rules for operations of workload ``register`` (result of a read: ``[value, mod_revision]``):
     1. a revision is written once, and reads of it show the value that was written;
@@ -133,7 +133,7 @@ def _check_cas(op: Op, key: _Key, initial: Any, findings: Findings) -> None:
     found, written, by = _at(key, at, initial)
     if (found == wanted) == applied:
         return
-    # An open write that nobody saw may lie between: any of them explains a failed compare.
+    # An unseen write of unknown outcome may have come between, and explain the result.
     if wanted in key.open_values if applied else key.open_values:
         return
     said = "found" if applied else "did not find"

@@ -76,8 +76,8 @@ def _out_of_order(reads: list[Op], adds: dict[Any, Op]) -> list[Finding]:
     """Check the order that reads of a growing set imply.
 
     Each read shows everything that a smaller one shows, and an element was added between the last
-    read without it and the first read with it. An operation with a later place in this order must
-    not have ended before one with an earlier place began.
+    read without it and the first read with it. An operation with a later position in this order
+    must not have ended before one with an earlier position began.
     """
     found = {id(read): frozenset(map(_hashable, read.result)) for read in reads}
     chain = sorted(reads, key=lambda read: len(found[id(read)]))
@@ -105,7 +105,7 @@ def _out_of_order(reads: list[Op], adds: dict[Any, Op]) -> list[Finding]:
 
 
 def _against_time(places: list[tuple[int, Op]]) -> list[Finding]:
-    """Find operations that ended before another began, but have a later place."""
+    """Find operations that ended before another began, but come later in the order."""
     findings: list[Finding] = []
     ends = sorted(
         (place for place in places if place[1].outcome is Outcome.OK), key=lambda p: p[1].end
@@ -129,7 +129,7 @@ def check_bank(ops: Iterable[Op], *, total: int | None = None) -> Verdict:
     two reads, balances change by exactly the transfers made (`checkers.bank`).
 
     Args:
-        total: the expected sum; None takes that of the first read.
+        total: the expected sum; by default, the first read's sum.
     """
     judged = [op for op in ops if op.workload == BANK]
     reads = [op for op in judged if op.f == "read" and op.outcome is Outcome.OK]

@@ -3,7 +3,7 @@ WCH-17..32).
 
 Workload ``watch``. Writers: f ``put`` (value: the value) and ``delete``, with the revision of the
 response; a transaction on several keys is one operation per key, all with the same revision.
-Watchers: f ``watch``, one operation for the life of each stream. Its key is the prefix, its value
+Watchers: f ``watch``, one operation for each stream. Its key is the prefix, its value
 ``[start_revision]``, its result the list of responses in order, each ``[header revision, [event,
 ...]]``; a response without events is progress. An event is ``[revision, "PUT" or "DELETE", key,
 value, version, create_revision, previous value or null]`` (a DELETE has value null, version and
@@ -63,7 +63,7 @@ class Event(NamedTuple):
 
 @dataclass
 class Details:
-    """What a watch asked for, and how it fared."""
+    """A watch's options, and how it began and ended."""
 
     end: str | None = None
     """The end of the range. Without one, the key is a prefix."""
@@ -76,24 +76,23 @@ class Details:
     created: int = 0
     """The revision in the reply to the creation, if it was recorded."""
     times: list[int] = field(default_factory=list)
-    """When each response was read. Without them, the end of the watch counts."""
+    """When each response was read. If this is empty, the watch's end time is used."""
     refusal: str | None = None
     """The server's reason, if it did not create the watch."""
     cancel_sent: int | None = None
     """When the client asked to cancel the watch, if it did."""
     compact_revision: int | None = None
-    """That of the response which cancelled the watch, if one did."""
+    """The compact revision in the response that cancelled the watch, if there was one."""
     awaited: int = 0
-    """The revision of the last write, if the client waited for it in vain."""
+    """The revision of the last write, if the client timed out waiting for it."""
 
 
 def details_of(op: Op) -> Details:
-    """Return the details of a watcher's operation."""
     return Details(**op.value[1]) if op.value[1:] else Details()
 
 
 class Known(NamedTuple):
-    """A write that an operation showed. ``version`` is None if only its writer did."""
+    """A write that an operation observed. ``version`` is None if only the writer saw it."""
 
     kind: str
     value: Any
@@ -110,7 +109,7 @@ class Reference:
     order: list[tuple[int, str]] = field(default_factory=list)
     by_key: dict[str, list[int]] = field(default_factory=lambda: defaultdict(list))
     open: dict[str, set[tuple[str, Any]]] = field(default_factory=lambda: defaultdict(set))
-    """Key -> (kind, value) of writes that may have happened, at a revision that nobody showed."""
+    """Key -> (kind, value) of the writes whose outcome and revision are unknown."""
 
     def before(self, key: str, revision: int) -> tuple[int, Known] | None:
         """Return the last known write of a key before a revision."""
@@ -122,7 +121,7 @@ class Reference:
         return at, self.known[at, key]
 
     def note(self, revision: int, key: str, shown: Known, findings: Findings) -> None:
-        """Add a write that an operation shows, or find that an earlier operation contradicts it."""
+        """Add an observed write, and a finding if an earlier observation contradicts it."""
         known = self.known.setdefault((revision, key), shown)
         if known[:2] != shown[:2]:
             text = f"{key!r} at {revision}: {known[:2]} for one, {shown[:2]} for another"
@@ -184,7 +183,6 @@ def write_of(op: Op) -> tuple[str, Any]:
 
 
 def events_of(op: Op) -> Iterable[Event]:
-    """Return all events of a watcher's operation."""
     return (Event._make(event) for _, events in op.result or () for event in events)
 
 
@@ -274,7 +272,7 @@ def check_jumps(watchers: Iterable[Op], compactions: Iterable[Compaction]) -> li
 
 
 class Watcher:
-    """Checks the life of one watch against the reference."""
+    """Checks all responses of one watch against the reference."""
 
     def __init__(
         self, op: Op, reference: Reference, findings: Findings, compactions: Compactions | None
@@ -290,7 +288,7 @@ class Watcher:
         """Add the first finding of each kind."""
         op, details = self._op, self._details
         start = op.value[0] - 1 if op.value[0] else details.created
-        # etcd may register a watch from now a little before the revision that it names (WCH-08).
+        # etcd may start a watch from "now" slightly before the revision that it reports (WCH-08).
         floor = start if op.value[0] or details.is_kvstore else 0
         seen: set[tuple[int, str]] = set()
         bookmark = shown = last = 0
@@ -364,15 +362,15 @@ class Watcher:
         return "lost event"
 
     def _check_prev_kv_is_there(self, event: Event, response: int) -> None:
-        """Check that an event has a previous value just if it should (WCH-27..29)."""
+        """Check that an event has a previous value exactly if it should (WCH-27..29)."""
         details = self._details
         if event.previous is not None:
             if not details.prev_kv:
                 self._find("prev_kv not asked for", f"{event} has a previous value")
         elif details.prev_kv and self._compactions and event.create_revision != event.revision:
             time = details.times[response] if details.times else self._op.end
-            # etcd notes the wish for prev_kv only after it has started the watch, and forgets it
-            # at a cancellation, while events may still wait to be sent.
+            # etcd records the prev_kv option only after it has started the watch, and drops it at a
+            # cancellation, while events may still be queued.
             early = not response or self._op.result[response][0] <= details.created
             late = details.cancel_sent is not None and details.cancel_sent <= time
             promised = details.is_kvstore or not (early or late)

@@ -25,7 +25,6 @@ CHECKER: Final = "watchers"
 
 
 def check(ops: Iterable[Op], *, compactions: Iterable[Compaction]) -> Verdict:
-    """Check workload ``watchers``. See the module's docstring."""
     judged = [op for op in ops if op.workload == CHECKER]
     watches = [op for op in judged if op.f == "watch"]
     writes = [op for op in judged if op.f in ("put", "delete")]
@@ -66,9 +65,9 @@ def _check_end(op: Op, details: watch.Details, compactions: Compactions) -> Iter
 
 
 def _needed(op: Op, details: watch.Details) -> int:
-    """Return a revision below which the server knew that the watch needed nothing."""
+    """Return the lowest revision that the server could think the watch still needed."""
     passed = [op.value[0] - 1, *(events[-1][0] for _, events in op.result if events)]
-    if details.is_kvstore:  # In etcd, only events move a watch on.
+    if details.is_kvstore:  # in etcd, progress notifications do not advance a watch
         passed += [header for header, events in op.result if not events]
         passed.append(0 if op.value[0] else details.created)
     return int(max(passed)) + 1

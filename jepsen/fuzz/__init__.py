@@ -1,5 +1,5 @@
-"""Fuzzing: feed each decoder of untrusted bytes with inputs that grow towards new code.
+"""Coverage-guided fuzzing of every decoder of untrusted bytes.
 
-`table` lists the decoders, `attempt` says what counts as a find, and `cli` runs atheris, which this
-package does not need for anything else: the tests try all seeds and earlier finds without it.
+`table` lists the decoders, `attempt` defines a failure, and `cli` runs atheris. The tests replay
+all seed inputs and past failures without atheris.
 """

@@ -1,8 +1,8 @@
-"""Try one input on one decoder, and say what counts as a find.
+"""Runs one input through one decoder, and decides whether that is a failure.
 
-A decoder may return anything or raise one of its own errors. Any other exception is a find, and so
-is an input that takes too much processor time or memory. Processor time does not depend on how busy
-the machine is.
+A decoder may return anything or raise one of its own errors. Any other exception is a failure, and
+so is an input that takes too much processor time or memory. Processor time does not depend on how
+busy the machine is.
 """
 
 from __future__ import annotations
@@ -20,7 +20,7 @@ MOST_SECONDS: Final = 1.0
 MOST_BYTES: Final = 16 << 20
 """Memory that any input may take; a decompressed message may have 2 MB."""
 MOST_BYTES_EACH: Final = 1000
-"""Memory for each byte of an input in addition to that."""
+"""Additional memory allowed for each byte of the input."""
 
 
 class TooSlow(BaseException):
@@ -36,7 +36,7 @@ class Target:
     """One decoder.
 
     Attributes:
-        name: also the name of the folder with its finds.
+        name: also the name of the folder with its failing inputs.
         decode: decodes an input, and asserts what must hold for the result.
         seeds: returns valid inputs, from which fuzzing starts. They are the same each time.
         errors: what `decode` may raise.
@@ -51,7 +51,7 @@ class Target:
 
 
 def attempt(target: Target, data: bytes, seconds: float = MOST_SECONDS) -> None:
-    """Decode an input. Whatever this raises is a find.
+    """Decode an input. Any exception from this function is a failure.
 
     `tracemalloc` must be tracing, otherwise memory is not limited.
     """

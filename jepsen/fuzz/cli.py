@@ -1,6 +1,6 @@
 """``python -m jepsen fuzz``: look for inputs on which a decoder fails.
 
-Each target runs in a process of its own for a bounded time. A find is written to
+Each target runs in a process of its own for a bounded time. A failing input is written to
 ``tests/fuzz/found``, where an ordinary test tries it again each time.
 """
 
@@ -27,7 +27,7 @@ from kvstore.text.spelling import did_you_mean, meant
 
 FOUND: Final = Path("tests/fuzz/found")
 MOST_MEGABYTES: Final = 2048
-"""Memory of a fuzzing process: a bound for what Python cannot trace."""
+"""Memory limit of a fuzzing process, for allocations that tracemalloc does not see."""
 _HANGS_S: Final = 30
 """Time after which libFuzzer ends an input that even a signal does not interrupt."""
 _NAME_LETTERS: Final = 12
@@ -42,7 +42,7 @@ class Result:
 
     Attributes:
         runs: inputs tried; 0 if the process ended early.
-        covered: places in the code that were reached.
+        covered: locations in the code that were reached.
         find: the file with the input that fails, if there is one.
         text: the end of the process's output, if it failed.
     """
@@ -54,7 +54,6 @@ class Result:
 
 
 def parser() -> argparse.ArgumentParser:
-    """Return the parser of the command line."""
     made = Parser(
         prog="python -m jepsen fuzz",
         description="Look for inputs on which a decoder fails, takes too long or takes too much"
@@ -73,7 +72,6 @@ def parser() -> argparse.ArgumentParser:
 
 
 def main(arguments: Sequence[str]) -> int:
-    """Run the command and return its exit code."""
     options = parser().parse_args(arguments)
     for name in options.names:
         if name not in TARGETS:
@@ -101,7 +99,7 @@ def fuzz(target: Target, corpus: Path, found: Path, flags: Sequence[str]) -> Res
     """Fuzz one target in a new process, starting from its seeds and what `corpus` has.
 
     Args:
-        found: where to put a find.
+        found: where to save a failing input.
         flags: for libFuzzer.
     """
     corpus.mkdir(parents=True, exist_ok=True)

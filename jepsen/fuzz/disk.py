@@ -1,7 +1,7 @@
-"""What a member reads from its disk: the log, the backend's pages, and etcd's snapshot files.
+"""Fuzz targets for files: the WAL, the backend's pages, and etcd's snapshots.
 
-Checksums would stop nearly every changed input at once. So the log's frames get right ones around
-their content, and so do the first pages of a snapshot.
+Checksums would reject nearly every mutated input at once. So they are recomputed for the WAL's
+frames and for a snapshot's meta pages.
 """
 
 from __future__ import annotations
@@ -51,7 +51,7 @@ _HEADER: Final = SegmentHeader(
 )
 _PATH: Final = segment_name(1, 1)
 _PAGE_BYTES: Final = 4096
-"""LMDB's pages on most machines."""
+"""LMDB's page size on most machines."""
 
 
 def _segment(contents: list[bytes]) -> bytes:
@@ -65,7 +65,7 @@ def _segment(contents: list[bytes]) -> bytes:
 
 
 def _log(data: bytes) -> None:
-    """Replay a log whose frames are whole, whatever they contain."""
+    """Replay a log whose frames have valid checksums but arbitrary contents."""
     replay([(_PATH, _segment(pieces(data)))]).recovered()
 
 
@@ -85,7 +85,7 @@ def _torn_log(data: bytes) -> None:
 
 @cache
 def _backend() -> bytes:
-    """Return a small backend file with values in pages of their own and free pages."""
+    """Return a small backend file that has overflow pages and free pages."""
     with tempfile.TemporaryDirectory() as directory:
         path = Path(directory, "db")
         backend = LmdbBackend(path)
@@ -113,7 +113,7 @@ def _pages(data: bytes) -> None:
 
 @cache
 def _database() -> bytes:
-    """Return a small snapshot of etcd, with branches."""
+    """Return a small etcd snapshot that has branch pages."""
     revisions = [
         (
             schema.etcd_revision(number),
@@ -165,7 +165,7 @@ TARGETS: Final = (
         "backend-pages",
         _pages,
         lambda: [
-            unchanged(_backend()[: 2 * _PAGE_BYTES], _PAGE_BYTES, 152),  # the last commits
+            unchanged(_backend()[: 2 * _PAGE_BYTES], _PAGE_BYTES, 152),  # the meta pages
             unchanged(_backend(), _PAGE_BYTES, 24),
         ],
         (BackendError,),

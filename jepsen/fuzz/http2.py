@@ -1,4 +1,4 @@
-"""What clients send below the requests: HTTP/2 frames, header blocks, and gRPC's framing."""
+"""Fuzz targets for the client transport: HTTP/2 frames, header blocks, and gRPC's framing."""
 
 from __future__ import annotations
 
@@ -30,7 +30,7 @@ _Seen = tuple[list[tuple[int, Head, bytes | None]], str]
 
 
 def _connection(data: bytes) -> None:
-    """Serve a client, then check that it makes no difference how its bytes arrive."""
+    """Check that a connection behaves the same whether its bytes arrive whole or in pieces."""
     size, data = (data[0] or 1, data[1:]) if data else (1, b"")
     parts = [data[at : at + size] for at in range(0, len(data), size)]
     heads = Heads(_look)
@@ -116,7 +116,7 @@ def _block_seeds() -> list[bytes]:
 
 
 def _splitter(data: bytes) -> None:
-    """Split a body as a whole, then in pieces of a size that its first byte says."""
+    """Check that a body splits alike when fed whole or in pieces. Byte 0 is the piece size."""
     size, data = (data[0] or 1, data[1:]) if data else (1, b"")
     whole = _split([data])
     split = _split([data[at : at + size] for at in range(0, len(data), size)])

@@ -1,4 +1,4 @@
-"""Ways to make one input into what a decoder reads: pieces, damage, files."""
+"""Turns a fuzzer's input into a list of pieces, damage to a file, or a file."""
 
 from __future__ import annotations
 
@@ -29,7 +29,7 @@ def joined(parts: Iterable[bytes]) -> bytes:
 def damaged(content: bytes, data: bytes) -> bytes:
     """Overwrite parts of a valid file: each of the `pieces` is an offset of 3 bytes and new bytes.
 
-    So a find consists of a few bytes, not of a whole file.
+    So a failing input is a few bytes long, and not a whole file.
     """
     changed = bytearray(content)
     for piece in pieces(data):
@@ -40,9 +40,9 @@ def damaged(content: bytes, data: bytes) -> bytes:
 
 
 def unchanged(content: bytes, step: int, size: int) -> bytes:
-    """Return an input for `damaged` that changes nothing yet: a seed that points to headers.
+    """Return a seed input for `damaged` that targets the page headers, but changes nothing.
 
-    It overwrites the first `size` bytes of each page of `step` bytes with what they are.
+    It overwrites the first `size` bytes of each page of `step` bytes with the same bytes.
     """
     starts = range(0, len(content), step)
     return joined(at.to_bytes(_OFFSET_BYTES, "big") + content[at : at + size] for at in starts)

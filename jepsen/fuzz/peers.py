@@ -1,4 +1,4 @@
-"""What members send each other: handshakes, frames, entries, and chunks of a snapshot."""
+"""Fuzz targets for the peer protocol: handshakes, frames, entries, and snapshot chunks."""
 
 from __future__ import annotations
 
@@ -30,7 +30,7 @@ _DECODERS: Final = {
 
 
 def _frames(data: bytes) -> None:
-    """Read a stream as a whole, then byte by byte."""
+    """Check that a stream decodes the same whole and byte by byte."""
     whole = _read([data])
     split = _read([data[at : at + 1] for at in range(len(data))])
     assert whole == split, f"as a whole {whole}, in pieces {split}"
@@ -39,12 +39,12 @@ def _frames(data: bytes) -> None:
 def _read(parts: Sequence[bytes]) -> tuple[list[object], str] | None:
     reader, found = FrameReader(), list[object]()
     try:
-        for part in (*parts, b"\0"):  # a length is checked with the byte after it at the latest
+        for part in (*parts, b"\0"):  # an extra byte forces the check of a final length field
             for kind, body in reader.feed(part):
                 if kind in _DECODERS:
                     found.append(_DECODERS[FrameType(kind)](body))
     except CodecError:
-        return None  # the connection ends, whatever came before
+        return None  # the connection closes, so the earlier frames do not matter
     return found, str(reader.held)
 
 
@@ -84,13 +84,13 @@ def _answer_seeds() -> list[bytes]:
 
 
 def _entries(data: bytes) -> None:
-    """Decode entries. Encoded again, they must mean the same."""
+    """Check that decoded entries survive a round trip."""
     first, entries, _ = decode_entries(data)
     assert decode_entries(encode_entries(first, entries))[:2] == (first, entries)
 
 
 def _chunk(data: bytes) -> None:
-    """Decode a chunk. Encoded again, it must be the same bytes."""
+    """Check that a decoded chunk encodes to the same bytes."""
     table, pairs = decode_chunk(data)
     assert not pairs or encode_chunk(table, pairs) == data
 

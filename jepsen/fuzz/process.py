@@ -1,7 +1,7 @@
 """``python -m jepsen.fuzz.process MODULE NAME [libFuzzer's arguments]``: fuzz one target.
 
-Only this module needs atheris. It must see the decoders' code before it is imported, and ends its
-process with a find; so each target gets a process of its own from `cli`.
+Only this module needs atheris, which must instrument the decoders before they are imported, and
+exits at the first failure. So `cli` starts a process for each target.
 """
 
 from __future__ import annotations
@@ -18,7 +18,7 @@ import atheris
 from jepsen.fuzz.attempt import MOST_SECONDS, Target, attempt
 
 SLOWDOWN: Final = 5
-"""How much longer code takes that reports its coverage."""
+"""The factor by which coverage instrumentation slows the code down."""
 
 
 def main(home: str, name: str, *arguments: str) -> None:

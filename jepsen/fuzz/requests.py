@@ -1,4 +1,4 @@
-"""Requests of clients: the short way for the usual ones against the parsed way, and JSON."""
+"""Fuzz targets for requests: the fast paths, compared with protobuf's parser, and JSON."""
 
 from __future__ import annotations
 
@@ -35,14 +35,14 @@ _JSON: Final[Sequence[type[Message]]] = (
     rpc_pb2.AuthUserAddRequest,
     rpc_pb2.MemberAddRequest,
 )
-"""They have fields of every type."""
+"""Together, these messages have fields of every type."""
 _UNKNOWN_FIELD: Final = length_delimited(b"\x7a", bytes(LONG_TXN_BYTES))
 _NUMBERS: Final = ("version", "create_revision", "mod_revision")
 _MAX_OPS: Final = 3
 
 
 def _plain_put(data: bytes) -> None:
-    """Take a put the short way. It must mean the same as parsed."""
+    """Check that the fast path reads a put as protobuf does."""
     at = plain_put(data) or long_put(data)
     if at:
         _compare_put(data, 0, at, len(data), PutRequest.FromString(data))
@@ -58,7 +58,7 @@ def _compare_put(data: bytes, start: int, at: int, end: int, parsed: PutRequest)
 
 
 def _simple_txn(data: bytes) -> None:
-    """Take a transaction the short way. It must mean the same as parsed, and be admitted alike."""
+    """Check that the fast path reads and admits a transaction as the general path does."""
     found = parse_simple(data)
     if found is None:
         return
@@ -113,12 +113,12 @@ def _put_seeds() -> list[bytes]:
 
 
 def _parse(data: bytes) -> None:
-    """Parse a transaction, made so long that its operations are counted first."""
+    """Parse a transaction, padded so that the parser counts its operations first."""
     parse_txn(_UNKNOWN_FIELD + data)
 
 
 def _json(data: bytes) -> None:
-    """Read JSON as each message. What is written again must read the same."""
+    """Decode JSON as each message type, and check that the result survives a round trip."""
     for message in _JSON:
         try:
             found = decode(message, data)
@@ -140,7 +140,7 @@ def _json_seeds() -> list[bytes]:
 
 
 def _json_stream(data: bytes) -> None:
-    """Split a body as a whole, then byte by byte."""
+    """Check that a JSON stream splits the same whole and byte by byte."""
     whole, split = _objects([data]), _objects([data[at : at + 1] for at in range(len(data))])
     assert whole == split, f"as a whole {whole}, in pieces {split}"
 

@@ -1,4 +1,4 @@
-"""Users, tokens, certificates, and what an administrator writes: flags and the config file."""
+"""Fuzz targets for users, tokens, certificates, flags and the config file."""
 
 from __future__ import annotations
 
@@ -44,7 +44,7 @@ _NAME: Final = x509.Name([x509.NameAttribute(NameOID.COMMON_NAME, "root")])
 
 
 def _records(data: bytes) -> None:
-    """Decode a user and a role. Encoded again, they must mean the same."""
+    """Check that a decoded user or role survives a round trip."""
     with suppress(ValueError, DecodeError):
         user = decode_user(data)
         assert decode_user(encode_user(user)) == user
@@ -62,7 +62,7 @@ def _record_seeds() -> list[bytes]:
 
 
 def _tokens(data: bytes) -> None:
-    """Ask for the owner of a token that is made up."""
+    """Look up the user of an arbitrary token."""
     token = data.decode("latin-1")
     is_from_unapplied_entry(token, 5)
     for tokens in (SimpleTokens(), JwtTokens(_METHOD, private=_SECRET, public=b"")):
@@ -76,7 +76,7 @@ def _token_seeds() -> list[bytes]:
 
 
 def _claims(data: bytes) -> None:
-    """Read a token whose signature is right, whatever it says."""
+    """Read a correctly signed token with an arbitrary payload."""
     token = jwt.PyJWS().encode(data, _SECRET, _METHOD)
     JwtTokens(_METHOD, private=_SECRET, public=b"").identify(token, 1, 0.0)
 

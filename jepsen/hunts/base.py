@@ -1,4 +1,4 @@
-"""The parts of a hunt: server, ground, tries and result.
+"""The types that all hunts share, and the driver that runs a hunt.
 
 A hunt is a generator over a `Ground`. It yields once for each try: "" if it saw nothing, else a
 description of the bug. The driver counts the tries, stops at the first sighting, and closes the
@@ -141,7 +141,7 @@ class Hunt:
     Attributes:
         name: the number of the issue, or ``PR-<number>`` for a pull request.
         broken: the promise that the bug breaks, in a few words.
-        drive: makes the tries.
+        drive: the generator that runs the tries.
         budget_s: no further try begins after this time.
         cheap: takes only a few seconds on a server without the bug.
     """

@@ -28,7 +28,6 @@ RESULTS: Final = Path("jepsen/results/hunts.json")
 
 
 def parser() -> argparse.ArgumentParser:
-    """Return the parser of the command line."""
     made = Parser(
         prog="python -m jepsen hunts",
         description="Look for etcd's known bugs in a server. Exit code: 0 if kvstore has none of"
@@ -46,7 +45,6 @@ def parser() -> argparse.ArgumentParser:
 
 
 def main(arguments: Sequence[str]) -> int:
-    """Run the command and return its exit code."""
     options = parser().parse_args(arguments)
     if options.json and (why := _unusable(options.json, writing=not options.table)):
         sys.stderr.write(f"--json: {why}\n")
@@ -106,7 +104,6 @@ def _write_table(path: Path) -> int:
 
 
 def line(result: Result) -> str:
-    """Format a result as text."""
     cost = f"{_tries(result)}, {result.seconds:.1f} s"
     text = f"\n          {result.text}" if result.text else ""
     return (
@@ -114,7 +111,7 @@ def line(result: Result) -> str:
     )
 
 
-# Kept results.
+# Saved results.
 
 
 def read(path: Path) -> list[Result]:

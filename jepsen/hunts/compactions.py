@@ -13,11 +13,11 @@ from jepsen.hunts.watches import put, read_until
 BATCH: Final = 33
 """Revisions that one step of a compaction examines."""
 STEPS: Final = 3
-"""Full steps after which only the note "compaction finished" is missing."""
+"""The number of full steps in each compaction, before it is recorded as finished."""
 FIRST_KILL_S: Final = 0.010
 LAST_KILL_S: Final = 0.130
-"""A step syncs the disk and then rests for 10 ms; the note is durable 100 ms after the last step.
-So a kill within this time falls between two steps, or between the last step and the note."""
+"""A step syncs and then sleeps for 10 ms, and the "finished" record is durable 100 ms after the
+last step. So a kill in this range falls between two steps, or just before that record."""
 KILLS: Final = 40
 
 
@@ -33,7 +33,7 @@ def killed_before_a_compaction_is_finished(ground: Ground) -> Tries:
     with ground.cluster(1, compaction_batch=BATCH) as cluster:
         cluster.start()
         client = cluster.client(0)
-        kept = 1  # the marker
+        kept = 1  # the key that `compacted` leaves
         keys = [b"gone/%d" % key for key in range((STEPS * BATCH - kept) // 2)]
         for number in range(KILLS):
             compacted(cluster)
@@ -73,7 +73,7 @@ def _lost(cluster: Processes, kill_s: float | None) -> str:
     if kill_s is not None:
         time.sleep(kill_s)
         cluster.restart(0)
-        cluster.restart(0)  # on what the compaction left that the first restart resumed
+        cluster.restart(0)  # reload the state that the resumed compaction left on disk
     written = put(book, client, b"watched/")
     with watch_call(client) as call:
         read_until(book, call, call.ask(b"watched/", deleted), b"watched/", deleted, written)

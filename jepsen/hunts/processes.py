@@ -23,7 +23,7 @@ from kvstore.testing import Cluster
 from kvstore.testing.launch.processes import wait_until
 
 PATIENCE_S = 60.0
-"""Longest wait for something that must happen."""
+"""Timeout for any condition that must eventually hold."""
 MISSED = 200
 """Writes between two checks whether the log was compacted."""
 _COMPACTED_LOG = re.compile(rb'"(?:kept_from|compact-index)":\s*(\d+)')
@@ -76,7 +76,7 @@ class Processes(Cluster):
         with self.partitioned([number]):
             needs = self.status(number, PATIENCE_S).raftIndex + 1
             deadline = time.monotonic() + PATIENCE_S
-            until_answered(lambda: self.client(others[0]).put(key))  # there is a leader
+            until_answered(lambda: self.client(others[0]).put(key))  # wait until there is a leader
             while min(map(self._log_begins, others)) <= needs:
                 assert time.monotonic() < deadline, "the log is not compacted"
                 last = max(self.client(others[0]).put_many([key] * MISSED))
@@ -185,7 +185,6 @@ class WatchCall:
         return next(self.call)
 
     def close(self) -> None:
-        """End the call."""
         self._requests.put(None)
         self.call.cancel()
 

@@ -28,7 +28,7 @@ TRIES: Final = 15
 OLD, ASKING, OTHER = range(3)
 """The leader that gets paused, the member that reads, and the member that should lead next."""
 ELECTION_MS: Final = {OLD: 1500, ASKING: 1500, OTHER: 500}
-"""A new leader's messages would depose the old one too early, so `OTHER` gets through last."""
+"""`OTHER` times out first. Its link heals last, or it would depose the old leader too early."""
 
 
 def leader_paused_between_a_read_and_its_repetition(ground: Ground) -> Tries:

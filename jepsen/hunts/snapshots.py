@@ -108,7 +108,7 @@ def defragmented_while_a_snapshot_is_installed(ground: Ground) -> Tries:
             with cluster.cut_off_until_it_needs_a_snapshot(away, AWAY):
                 keys = [b"filling/%d/%d" % (number, key) for key in range(FILLING)]
                 last = max(cluster.client(other).put_many(keys))
-            while _revision(cluster, away) < last:  # another defragmentation would repair it
+            while _revision(cluster, away) < last:  # one more defragment would hide the bug
                 with contextlib.suppress(grpc.RpcError):
                     cluster.client(away).defragment()
             last = max(cluster.client(other).put_many([b"after"] * SEEN))

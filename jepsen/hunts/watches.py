@@ -27,7 +27,7 @@ def put(book: Book, client: Client, key: bytes, value: bytes = VALUE) -> int:
 @contextlib.contextmanager
 def marks(book: Book, client: Client, key: bytes) -> Iterator[None]:
     """Keep writing a key while the context is open. A watch that lost earlier events then shows the
-    next mark instead of staying silent forever."""
+    next write instead of staying silent forever."""
     done = threading.Event()
 
     def mark() -> None:

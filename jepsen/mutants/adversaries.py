@@ -1,7 +1,7 @@
-"""Adversaries: each drives a cluster of three towards a pattern of events that chance rarely makes.
+"""Adversaries: each steers a three-member cluster into a rare sequence of events.
 
-They know nothing of mutants. The sound server passes all of them, and its runs count that the
-patterns did occur (`stage.HAZARD`). Most end in an election that only a broken member could win.
+They know nothing of mutants. The correct server passes all of them, and `stage.HAZARD` counts how
+often each sequence occurred. Most end in an election that only a broken member could win.
 """
 
 from __future__ import annotations
@@ -363,7 +363,7 @@ def expiry_behind_a_pause(stage: Stage) -> None:
     stage.rule = lambda m: Fate.PASSES
 
     def turn() -> None:
-        """Run one turn of the event loop in which both the timer and the socket are due."""
+        """Run one event-loop iteration in which both the timer and the socket are due."""
         old.member.tick(stage.loop.now)
         old.lease_keeper.tick()
         old.parts.driver.receive(news[-1])
@@ -407,7 +407,7 @@ def proposal_dies_with_its_leader(stage: Stage) -> None:
     lost: list[Message] = []
 
     def lose(m: Message) -> Fate:
-        """Nobody hears of the put from this leader."""
+        """Drop the forwarded put on its way to this leader."""
         if m.kind is MessageKind.PROPOSE and m.to == leader.id:
             lost.append(m)
             return Fate.LOST
@@ -494,8 +494,8 @@ def forgotten_candidacy(stage: Stage) -> None:
 
 
 def _outvote(stage: Stage, old: Node, a: Node, b: Node) -> tuple[Node, Node]:
-    """Leave a leader with a long end of its log that nobody else has, and let the others commit a
-    shorter one. Return its successor and the third member."""
+    """Leave a leader with a long unreplicated log suffix, and let the others commit a shorter one.
+    Return its successor and the third member."""
     for _ in range(3):
         _, term = _left_alone(stage, old)
     successor, other = stage.leader(a, b, term)
@@ -517,8 +517,7 @@ def longer_log(stage: Stage) -> None:
 
 
 def stale_end(stage: Stage) -> None:
-    """Bring a deposed leader back two leaders later. The first append that it gets follows on an
-    index at which it has an entry of its own."""
+    """Bring a deposed leader back two leaders later, so that its first append conflicts."""
     old, a, b = stage.roles()
     successor, other = _outvote(stage, old, a, b)
     old.pause(PATIENCE_S)
@@ -565,8 +564,8 @@ def put_that_never_leaves(stage: Stage) -> None:
 
 
 def _set_checkpoints(stage: Stage, *, on: bool) -> None:
-    """Restart the members that have lease checkpoints set the other way. The renewal of a
-    checkpointed lease waits for the log, and so for every expiry in it."""
+    """Restart members to turn lease checkpoints on or off. With checkpoints, a renewal goes through
+    the log, and so waits for any expiry in it."""
     for node in stage.nodes:
         gates = node.config.feature_gates
         if (LEASE_CHECKPOINT in gates) != on:

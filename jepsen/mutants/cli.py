@@ -26,12 +26,12 @@ from jepsen.mutants.registry import TOPICS, Mutant, mutants
 from jepsen.options import whole
 
 LIMITS_S: Final = {"sim": 4 * SIM_BUDGET_S, "chaos": 480.0, "power": 300.0}
-"""Time after which a hunt is killed."""
+"""Time after which the search for one mutant is killed, by kind of test."""
 HANGS: Final = "the simulation hangs"
 _INTERRUPTED: Final = (128 + signal.SIGINT, -signal.SIGINT, -signal.SIGTERM)
 RESULTS: Final = Path("jepsen/results/mutants.json")
 SHARES: Final = 12
-"""CI looks for one share of the simulated mutants, which the number of the commit selects."""
+"""CI tests one of this many shares of the simulated mutants, selected by the commit's number."""
 
 
 def main(arguments: Sequence[str]) -> int:
@@ -100,7 +100,7 @@ def main(arguments: Sequence[str]) -> int:
 
 
 def share(known: dict[str, Mutant], number: int) -> list[Mutant]:
-    """Return one share of the simulated mutants. Their hunts give the same result every time."""
+    """Return one share of the simulated mutants, whose results are deterministic."""
     simulated = [known[name] for name in sorted(known) if half_of(known[name]) == "sim"]
     return simulated[number % SHARES :: SHARES]
 
@@ -139,7 +139,7 @@ def _in_a_process(mutant: Mutant, how: Sequence[str]) -> Outcome:
     except subprocess.TimeoutExpired:
         by = HANGS if half == "sim" else ""
         return Outcome(mutant.name, half, by, 1, LIMITS_S[half], "", by in mutant.told_by)
-    if done.returncode in _INTERRUPTED:  # it says nothing of the mutant, so its last result stays
+    if done.returncode in _INTERRUPTED:  # keep the mutant's previous result
         raise KeyboardInterrupt
     if done.returncode:
         text = (done.stderr.splitlines() or ["no message"])[-1]
@@ -169,7 +169,6 @@ def recorded_seed(mutant: Mutant) -> int | None:
 
 
 def write_table(known: dict[str, Mutant]) -> None:
-    """Write the table into the document."""
     past = {str(found["mutant"]): Outcome(**found) for found in _past()}  # type: ignore[arg-type]
     document.write("mutants", table(known, past))
 

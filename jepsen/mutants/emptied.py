@@ -26,15 +26,14 @@ from jepsen.mutants.guard import Refused, require_source_checkout
 from jepsen.options import whole
 
 LIMIT_S: Final = 300.0
-"""Time after which tests that hang are ended, seconds. Then they have noticed."""
+"""Seconds after which hanging tests are killed. A hang counts as a failing test."""
 MIN_LINES: Final = 5
 """Lines in the body of the shortest function that is emptied."""
 VARIABLE: Final = "JEPSEN_EMPTIED"
 """Environment variable that tells the tests' process which function to empty."""
 VALUES: Final = {"None": ("None",), "bool": ("False", "True"), "int": ("0",), "float": ("0.0",),
                  "str": ("''",), "bytes": ("b''",)}  # fmt: skip
-"""Return type -> what the emptied function returns, each in a run of its own. No value of another
-type is empty."""
+"""Return type -> the empty values to return, one in each run. Other types are skipped."""
 FAILED: Final = re.compile(r"^(?:FAILED|ERROR) (\S+)", re.MULTILINE)
 HANGS: Final = "the tests hang"
 
@@ -88,7 +87,7 @@ def empty(what: str) -> None:
     exec(f"{keyword} emptied(*arguments, **named): {body}", made)
     function.__defaults__ = function.__kwdefaults__ = None
     function.__code__ = made["emptied"].__code__.replace(
-        co_freevars=function.__code__.co_freevars  # `super()` is one
+        co_freevars=function.__code__.co_freevars  # such as the cell for `super()`
     )
 
 
@@ -155,5 +154,5 @@ def main(arguments: Sequence[str]) -> int:
     return 0 if found == len(work) else 1
 
 
-if emptied := os.environ.get(VARIABLE):  # this module is a plugin of pytest now
+if emptied := os.environ.get(VARIABLE):  # set when pytest loads this module as a plugin
     empty(emptied)

@@ -18,7 +18,7 @@ from jepsen.checkers import queues
 from jepsen.mutants.registry import Chaos, Mutant, Power, Sim
 
 SIM_BUDGET_S: Final = 240.0
-"""Processor seconds: enough for 80 seeds of the dearest kind on a slow machine."""
+"""CPU seconds: enough for 80 seeds of the most expensive kind on a slow machine."""
 INVARIANTS: Final[tuple[tuple[str, str], ...]] = (
     ("one holder at a time", f"{queues.TWO_HOLDERS}|{queues.NOT_RISING}"),
     ("a lost place is not granted", queues.LEASE_ENDED),
@@ -81,7 +81,7 @@ NEVER_CALLED: Final = "no patched function was ever called"
 
 @dataclass(frozen=True, slots=True)
 class Outcome:
-    """Result of the hunt for one mutant.
+    """Result of the search for one mutant.
 
     Attributes:
         by: the invariant, or ``checker: kind``; "" if nothing was found.

@@ -88,7 +88,6 @@ class Patches:
         return counted
 
     def undo(self) -> None:
-        """Revert all changes."""
         while self._undo:
             self._undo.pop()()
 
@@ -119,11 +118,11 @@ class Sim:
     every_s: float = 0.4
     """Mean pause between these faults."""
     clients: int = -1
-    """-1: drawn. Few clients make a seed cheap where they do not matter."""
+    """The number of clients; -1: drawn. Fewer clients make a seed cheaper."""
     transactors: int = 1
-    """Clients that send requests on many keys (`jepsen.sim.transactions`)."""
+    """The number of clients that send requests on many keys (`jepsen.sim.requests`)."""
     watchers: int = -1
-    """-1: as many as in any run. 0 where they do not matter."""
+    """The number of watchers; -1: the default."""
     crash_at_votes: bool = False
     """Whether members crash around the time when their vote becomes durable."""
     files: bool = False
@@ -131,17 +130,17 @@ class Sim:
     adversary: str = ""
     """A function of `jepsen.mutants.adversaries`, which replaces random faults and all clients."""
     around: Surroundings | None = None
-    """None: drawn by the seed."""
+    """The run's configuration; None: drawn from the seed."""
     pre_vote: bool = True
-    """Safety must not depend on it. Without it, many more rivals meet in one term."""
+    """Raft's pre-vote. Without it, many more candidates compete in one term."""
     mistakes: tuple[str, ...] = ()
-    """Episodes of `jepsen.sim.mistakes`. With any, only `members` and `seeds` count besides."""
+    """Episodes of `jepsen.sim.mistakes`. If set, only `members` and `seeds` also apply."""
     seeds: int = 300
     """Maximum number of seeds."""
     contenders: int = 0
     """Clients of the Lock service, and as many of the Election service."""
     identities: bool = False
-    """See `Plan`. The recorded seed of a mutant holds for one value only."""
+    """See `Plan.identities`. Changing it invalidates the mutant's recorded seed."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -187,7 +186,7 @@ class Mutant:
         breaks: the promise that it breaks.
         item: the semantics item, scenario of tests/scenarios, or section of the Raft paper.
         told_by: findings that count as a catch: names of invariants (`find.INVARIANTS`), or
-            ``checker: kind of finding``. Any other finding is a mistake.
+            ``checker: kind of finding``. Other findings do not count.
         hunt: the plan for finding it.
     """
 

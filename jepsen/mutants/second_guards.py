@@ -1,4 +1,4 @@
-"""Removes guards that would hide another mutant's bug, so that the checks can be tested on it."""
+"""Disables the server's redundant safety checks, which would hide another mutant's bug."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ from raft import election, rollbacks
 
 
 def without_rollback_guards(patch: Patches) -> None:
-    """Let members work together that have committed different entries, whatever the cause."""
+    """Let members with different committed entries work together."""
     patch.set(ForkDetector, "compare", lambda self, view, peer, theirs: Relation.SAME_LOG)
     patch.set(rollbacks, "contradicts", lambda r, m: False)
     patch.set(rollbacks, "lacks_commit", lambda r, m: False)

@@ -3,8 +3,8 @@
 An adversary is plain code that runs the simulation up to a condition and then interferes. It does
 only what the fault model allows: it loses, duplicates and delays messages, crashes and pauses
 members, and slows disks. It may look at everything, but asks members only what clients can ask. The
-checks are those of every simulated run. The trade-off against random faults: an adversary produces
-one pattern of events in every seed, and no other.
+usual checks apply. The trade-off against random faults: an adversary produces one pattern of events
+in every seed, and no other.
 """
 
 from __future__ import annotations
@@ -37,9 +37,9 @@ class Fate(Enum):
     PASSES = 0
     LOST = 1
     LATE = 2
-    """Keep it until the adversary delivers it."""
+    """Hold the message until the adversary delivers it."""
     TWICE = 3
-    """Let it pass and keep a copy."""
+    """Deliver the message, and keep a duplicate for later."""
 
 
 class Missed(Exception):
@@ -240,7 +240,6 @@ class Stage:
 
 
 def raft(node: Node) -> Raft:
-    """Return the member's Raft."""
     return node.member.raft
 
 

@@ -6,8 +6,8 @@ transactions. After remounting, the files are as a power cut leaves them. It can
 that lies about its own cache. Needs root and loop devices; `missing` reports what is not there.
 
 The image takes its space from a small tmpfs. Once `starve` has filled that up, blocks that were
-never written before have no room: a write still reaches the page cache, but its sync fails and the
-data are lost, as on a failing drive.
+never written before cannot be allocated: a write still reaches the page cache, but its sync fails
+and the data are lost, as on a failing drive.
 """
 
 from __future__ import annotations
@@ -115,8 +115,8 @@ class PowerDisk(Disk):
         """Create the image and mount it. Raises DiskError.
 
         Args:
-            room_bytes: memory the image may take over its whole life. Blocks are never given back,
-                and writes fail once it is used up.
+            room_bytes: memory the image may take in total. Blocks are never given back, and writes
+                fail once it is used up.
         """
         self._room = directory / f"{name}.room"
         self._filler = self._room / "filler"

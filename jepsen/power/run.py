@@ -36,8 +36,6 @@ DYING_S = 0.5
 
 
 class Kind(StrEnum):
-    """Every kind of finding there is."""
-
     LOST = "acknowledged write lost"
     NOT_STARTED = "a member does not start"
     NOT_RECOVERED = "no recovery"
@@ -199,8 +197,8 @@ class _Cutter:
                 self.newest[key] = (revision, value)
 
     async def _lost(self) -> list[str]:
-        """Return acknowledged writes that a member lacks. A newer revision in their place is fine:
-        it may come from a write of unknown outcome."""
+        """Return acknowledged writes that a member lacks. A newer revision of the key is fine: it
+        may come from a write of unknown outcome."""
         lost = []
         for member in self.cluster.members:
             connection = Connection(member.name, member.endpoint)

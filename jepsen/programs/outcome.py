@@ -95,7 +95,7 @@ def judge(plan: Plan, outcome: Outcome) -> tuple[Verdict, str]:
         differ = count(
             sum(each.count for each in outcome.found), "result differs", "results differ"
         )
-        judged = _with_errors(judged, outcome.found, f"{differ} from the copies without faults")
+        judged = _with_errors(judged, outcome.found, f"{differ} from the instances without faults")
     if outcome.untested:
         return replace(judged, validity=Validity.UNKNOWN), f"Unknown: {outcome.untested}."
     if judged.validity is Validity.INVALID:

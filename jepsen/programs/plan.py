@@ -83,7 +83,7 @@ class Plan:
 
     @property
     def sweeps(self) -> bool:
-        """Whether it compares copies of the samples, in one run."""
+        """Whether it compares instances of the samples, in one run."""
         return self.compare and self.kubernetes and not self.load
 
     def cluster_options(self) -> dict[str, Any]:

@@ -1,4 +1,4 @@
-"""The samples in ``--apply``, and the requests that create, update and delete copies of them."""
+"""The samples in ``--apply``, and the requests that create, update and delete instances of them."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ _SET_UP: Final = (
 
 
 class Action(Enum):
-    """A request on a copy of a sample."""
+    """A request on an instance of a sample."""
 
     CREATE = "created"
     UPDATE = "updated"
@@ -32,10 +32,10 @@ class Action(Enum):
 
 
 class Stage(NamedTuple):
-    """One action in the life of a copy, and the program's work on it.
+    """One action in the lifecycle of an instance, and the program's work on it.
 
     Attributes:
-        words: complete "the copy is ...".
+        words: complete "the instance is ...".
     """
 
     action: Action
@@ -71,11 +71,11 @@ class Sample:
         return f"{self.manifest.kind} {self.manifest.name}"
 
     def name(self, number: int) -> str:
-        """Return that of a copy."""
+        """Return the name of an instance."""
         return f"{self.manifest.name}-{number:03}"
 
     def body(self, number: int, version: int = 0) -> Object:
-        """Return a copy."""
+        """Return the manifest of an instance."""
         whole, name = self.versions[version], self.name(number)
         kept = {k: v for k, v in whole["metadata"].items() if k in ("labels", "annotations")}
         body = {k: v for k, v in whole.items() if k not in ("metadata", "status")}
@@ -133,7 +133,7 @@ def read(
         others = {each.name for each in applied if not is_same_object(each, manifest)}
         sample = Sample(manifest, collection, versions, others)
         try:
-            with _refusal(f"A copy of {manifest} was refused", manifest.kind):
+            with _refusal(f"An instance of {manifest} was refused", manifest.kind):
                 api.request("POST", f"{collection}?dryRun=All", sample.body(1))
         except Refused as refused:
             if not refused.may_pass:  # such as the only allowed object of its kind
@@ -144,7 +144,7 @@ def read(
 
 
 def act(api: Api, sample: Sample, number: int, stage: int) -> None:
-    """Take a copy into a stage. It is safe to repeat. Raises Refused."""
+    """Take an instance into a stage. It is safe to repeat. Raises Refused."""
     kind, name, action = sample.manifest.kind, sample.name(number), sample.stages[stage].action
     path = f"{sample.collection}/{quote(name, safe='')}"
     with _refusal(f"the {kind} {name} cannot be {action.value}", kind):
@@ -177,7 +177,7 @@ def merge_patch(old: Object, new: Object) -> Object:
 
 
 def _renamed(value: Any, old: str, new: str, others: Collection[str], key: str = "") -> Any:
-    """Rename what a sample names after itself, or all its copies would compete for one child.
+    """Rename what a sample names after itself, or all its instances would compete for one child.
 
     `others` are the names of objects in --apply, to which it may refer.
     """

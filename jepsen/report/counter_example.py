@@ -21,7 +21,7 @@ STYLES: Final = {Outcome.OK: "ok", Outcome.FAIL: "failed", Outcome.INFO: "unknow
 
 
 def draw(finding: Finding) -> str:
-    """Return the checker's own words, and the operations as bars on a time axis of their own."""
+    """Return the checker's message, and the operations as bars on a time axis of their own."""
     words = f'<p class="dim">{text(finding.kind)}: {text(finding.text)}</p>'
     ops = sorted(finding.ops[-MAX_OPS:], key=lambda op: op.start)
     if not ops:

@@ -59,7 +59,7 @@ _PORT: Final = re.compile(r"(\d\.\d+|\]|localhost):\d+")
 
 
 def error(message: str) -> str:
-    """Return what an error means; for an unfamiliar one, its own words."""
+    """Return a plain explanation of an error, or its own text if it is unfamiliar."""
     known = (meaning for pattern, meaning in _ERRORS if re.search(pattern, message))
     return next(known, bare(message))
 

@@ -1,4 +1,4 @@
-"""Say the result of a run in one sentence, and fold similar findings. For page and terminal."""
+"""Summarise a run in one sentence, and group similar findings, for the report and the terminal."""
 
 from __future__ import annotations
 

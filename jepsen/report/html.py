@@ -66,7 +66,6 @@ def render(
 
 
 def write(path: Path, page: str) -> None:
-    """Write the page to `path`."""
     path.write_text(page, encoding="utf-8")
 
 

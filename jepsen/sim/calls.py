@@ -1,5 +1,4 @@
-"""Calls to simulated members, in the way in which a run's clients speak: as messages to the router,
-or as bytes to the port."""
+"""Calls simulated members, either through their router or over HTTP/2, as the run has drawn."""
 
 from __future__ import annotations
 
@@ -15,11 +14,11 @@ if TYPE_CHECKING:
     from kvstore.testing.world.node import Node
 
 Done = Callable[[Status, bytes], None]
-"""Gets the status and, of a unary call that succeeded, the response."""
+"""Callback with a call's status, and with the response if a unary call succeeded."""
 
 
 def call_to(node: Node) -> type[Exchange] | type[ClientCall]:
-    """Return the class of calls to a member."""
+    """Return the class that implements calls to this member."""
     return ClientCall if node.around.http2 else Exchange
 
 

@@ -1,4 +1,4 @@
-"""A healed cluster at rest: requests that may fail under faults must not fail now."""
+"""Checks a healed, idle cluster: requests that may fail under faults must succeed now."""
 
 from __future__ import annotations
 
@@ -15,19 +15,18 @@ READY_S = 20.0
 """Time until all members serve and are connected: some have just started or need a snapshot, and
 stalled connections have to be given up before they are dialed again."""
 ANSWERED_S = 2 * REQUEST_TIMEOUT_S
-"""Time until every put of a burst has its answer."""
+"""Time allowed for all puts of a burst to get a response."""
 BURSTS = 5
-"""Most bursts: one that something else than a fault has disturbed proves nothing."""
+"""Most attempts at a burst. An attempt that an election or a snapshot disturbs is repeated."""
 STOPPED_S = 10.0
-"""Time for a planned stop: an election time-out for handing over, the server's `RECONNECT_S` and
-`DRAIN_S`, and what is left to write."""
+"""Time for a graceful stop: leadership transfer, `RECONNECT_S`, `DRAIN_S` and the last writes."""
 
 
 class Calm:
     """Examines a cluster whose faults and clients have ended."""
 
     def __init__(self, loop: Loop, checks: Checks, burster: Burster, slower: float) -> None:
-        """Args: slower: see `Surroundings`."""
+        """`slower` multiplies all time limits."""
         self._slower = slower
         self._loop = loop
         self._checks = checks
@@ -43,7 +42,7 @@ class Calm:
         else:
             raise Violation(f"{BURSTS} bursts of puts in a row are disturbed without a fault")
         check_lease_bounds(self._loop, self._checks)
-        # A change still under way may have added a voter, which cannot lead before it is there.
+        # A pending membership change may have added a voter, which must start before it can lead.
         self._within(READY_S, self._absent)
         members = self._checks.members()
         leader = next((node for node in members if node.member.is_leader), None)
@@ -52,18 +51,18 @@ class Calm:
             self._within(STOPPED_S, lambda: f"{leader.name} does not stop" if leader.up else "")
             if leader.member.is_leader:
                 raise Violation(f"{leader.name} has stopped as the leader")
-            if not leader.gone:  # a change still under way has removed it
+            if not leader.gone:  # a pending membership change may have removed it
                 leader.start()
 
     def _missing(self) -> str:
-        """Say what a member still lacks to serve normally; "" when none lacks anything."""
+        """Return why a member cannot serve normally yet; "" if all members can."""
         if absent := self._absent():
             return absent
         alarmed = (n.name for n in self._checks.members() if n.member.applier.alarms.active())
         return next((f"{name} has an alarm" for name in alarmed), "")
 
     def _absent(self) -> str:
-        """Say which member does not serve or is not connected yet; "" when all are there."""
+        """Return which member is not serving or not connected yet; "" if there is none."""
         checks, members = self._checks, self._checks.members()
         if checks.cluster.members.keys() - {node.id for node in checks.nodes}:
             return "an added member has not started"
@@ -76,11 +75,11 @@ class Calm:
         return ""
 
     def _puts_succeed(self) -> bool:
-        """Put a burst through each member at once; return whether all was acknowledged.
+        """Send a burst through each member at once; return whether all puts were acknowledged.
 
-        Raises Violation if not, unless there was a new leader (a change of members may still have
-        been under way), a member got a snapshot, which leaves open what it has forwarded, or one
-        was not at rest yet, with more than a burst of earlier entries to apply.
+        A failed put raises Violation unless something excuses it: a new leader (after a pending
+        membership change), a snapshot (which hides the outcome of forwarded puts), or a backlog of
+        more than one burst of unapplied entries.
         """
         before, unanswered = self._disturbances(), self._burster.unanswered
         unanswered.clear()
@@ -93,7 +92,7 @@ class Calm:
             return True
         removed = {node.name for node in self._checks.nodes if node.gone}
         if all(error.partition(":")[0] in removed for error in unanswered.values()):
-            return False  # a removal that was under way has ended the members that were asked
+            return False  # a pending removal has stopped the members that got the puts
         if any(NO_SPACE.message in error for error in unanswered.values()):
             return True  # the burst itself has filled the quota
         if any(USER_EMPTY.message in error for error in unanswered.values()):

@@ -1,8 +1,7 @@
 """A gRPC channel to a simulated member: what `jepsen.chaos.client.Connection` needs of grpc.aio.
 
-So every workload runs here as it does against real processes, and each answer passes the judge
-before a client sees it. What real clients leave to chance or to their options (deadlines, the
-``hasleader`` header) is drawn for each call.
+So every workload runs as it does against real processes, and the oracle checks each response before
+the client sees it. Deadlines and the ``hasleader`` header are drawn for each call.
 """
 
 from __future__ import annotations
@@ -31,7 +30,7 @@ from kvstore.testing.world.node import Node
 from kvstore.testing.world.rpc import OK
 
 GIVE_UP_S: Final = 3.0
-"""Longest wait for an answer: members answer earlier, unless they are dead or paused."""
+"""The client's timeout. A member responds sooner, unless it is dead or paused."""
 DEADLINES: Final = 0.1
 """Share of the unary calls with a deadline that the server knows of."""
 _TIMED_OUT: Final = Status(Code.DEADLINE_EXCEEDED, "Deadline Exceeded")
@@ -41,7 +40,7 @@ _STREAM_JUDGES: Final[dict[str, type[Watch | KeepAlive]]] = {
     "Watch": Watch,
     "LeaseKeepAlive": KeepAlive,
 }
-"""Other streams are left to the checker of their workload."""
+"""The oracle for each kind of stream. Other streams are left to their workload's checker."""
 
 
 def _error(status: Status) -> grpc.aio.AioRpcError:
@@ -51,7 +50,7 @@ def _error(status: Status) -> grpc.aio.AioRpcError:
 
 @dataclass(slots=True)
 class World:
-    """What all clients share, and the event loop in which they live."""
+    """The state that all clients share, and their event loop."""
 
     plan: Plan
     loop: Loop
@@ -60,9 +59,9 @@ class World:
     aio: SimEventLoop = field(init=False)
     judge: Judge = field(init=False)
     stopped: bool = False
-    """Clients ask nothing new; watchers go on."""
+    """Whether clients have stopped sending requests. Watchers continue."""
     leisure: float = 1.0
-    """How much longer than usual clients pause."""
+    """Multiplies the clients' pauses between requests."""
     _hurry: asyncio.Event = field(default_factory=asyncio.Event)
 
     def __post_init__(self) -> None:
@@ -70,7 +69,7 @@ class World:
         self.judge = Judge(self.loop, self.checks)
 
     async def pause(self, seconds: float) -> None:
-        """Let a client pause, in calm times `leisure` times as long or until they end."""
+        """Sleep for `seconds` times `leisure`, or until `hurry` is called."""
         if self.leisure == 1.0:
             await asyncio.sleep(seconds)
             return
@@ -79,12 +78,12 @@ class World:
                 await self._hurry.wait()
 
     def relax(self, leisure: float) -> None:
-        """Let clients ask seldom."""
+        """Lengthen the clients' pauses by a factor."""
         self.leisure = leisure
         self._hurry.clear()
 
     def hurry(self) -> None:
-        """Let them ask as often as usual, from now on."""
+        """Restore the usual request rate, and wake the sleeping clients."""
         self.leisure = 1.0
         self.aio.enter(self._hurry.set)
 
@@ -167,7 +166,7 @@ class Channel:
 
 
 class Call:
-    """A streaming call, as grpc.aio has it. The server waits while nobody reads."""
+    """A streaming call with grpc.aio's interface. The server blocks until the client reads."""
 
     def __init__(
         self,
@@ -198,7 +197,7 @@ class Call:
             node,
             path,
             client,
-            # A member that was removed unheard never has a leader again.
+            # Require a leader, or a stream would hang on a member that is unaware of its removal.
             metadata={**(_HAS_LEADER if metadata is None else dict(metadata)), **self._shown},
             on_message=self._take,
             on_end=self._end,
@@ -216,7 +215,7 @@ class Call:
         rights = self._world.checks.rights
         if rights is not None and self._name == "Watch" and request.HasField("create_request"):
             create = request.create_request
-            valid = create.start_revision >= 0  # Others are refused whoever asks.
+            valid = create.start_revision >= 0  # a negative revision is refused for any user
             self._claims.append(rights.ask(self._client, self._node, create) if valid else None)
         self._exchange.send(self._serialize(request))
 
@@ -257,7 +256,7 @@ class Call:
             claim = self._claims.popleft() if self._claims and response.created else None
             if claim is not None:
                 cast(Rights, self._world.checks.rights).judge(claim, refusal)
-            if refusal:  # for its client, that is as good as an error
+            if refusal:  # treat a refused watch like a failed call
                 self._exchange.cancel()
                 self._end(Status(Code.PERMISSION_DENIED, refusal))
                 return

@@ -30,27 +30,26 @@ from jepsen.sim.simulator import Outcome, Simulation
 from kvstore.testing.world.loop import Violation
 
 SHOWN_FAILURES = 3
-"""Failing seeds whose text is printed in full and which are shrunk."""
+"""How many failing seeds are printed in full and shrunk."""
 SHRINK_S = 60.0
-"""Real seconds for making one failing run smaller."""
+"""Wall-clock seconds for shrinking one failing run."""
 BAR_WIDTH = 30
 GC_OBJECTS = 2_000_000
-"""New objects after which a run looks for cycles all the same: some hundred megabytes."""
+"""Allocations after which the garbage collector runs within a seed: some hundred megabytes."""
 
 
 @dataclass(frozen=True, slots=True)
 class Ran:
-    """A plan that was run; ``failure`` is empty when it kept all promises."""
+    """The result of running a plan. ``failure`` is empty if no invariant was violated."""
 
     plan: Plan
     outcome: Outcome
     failure: str
     seconds: float
-    """Time on the processor."""
+    """CPU time."""
 
 
 def parser() -> argparse.ArgumentParser:
-    """Return the command line."""
     made = argparse.ArgumentParser(
         prog="python -m jepsen sim",
         description="Run simulated clusters under faults, each from its seed, and check all"
@@ -154,7 +153,7 @@ def _numbers(text: str) -> frozenset[int]:
 
 
 def plans(arguments: Sequence[str]) -> list[Plan]:
-    """Return what a command line would run."""
+    """Return the plans that a command line selects."""
     return _plans(parser().parse_args(arguments))
 
 
@@ -182,7 +181,6 @@ def _plans(options: argparse.Namespace) -> list[Plan]:
 
 
 def main(arguments: Sequence[str]) -> int:
-    """Run the command; return its exit code."""
     options = parser().parse_args(arguments)
     chosen = _plans(options)
     with quiet():
@@ -203,11 +201,11 @@ def _run(chosen: Sequence[Plan], options: argparse.Namespace) -> int:
             if one.failure:
                 progress.clear()
                 print(f"seed {one.plan.seed} failed", flush=True)
-    finally:  # also what was done before an interruption
+    finally:  # record the finished seeds even after an interruption
         progress.clear()
         if options.ledger and ran:
             ledger.add(options.ledger, ledger.summed(ran))
-            if document.DOCUMENT.exists():  # not outside of a source checkout
+            if document.DOCUMENT.exists():  # only in a source checkout
                 document.write("simulated", ledger.table(ledger.read(options.ledger)))
     ran.sort(key=lambda one: one.plan.seed)
     print(summary(ran, time.monotonic() - started))
@@ -223,7 +221,7 @@ def _run(chosen: Sequence[Plan], options: argparse.Namespace) -> int:
 
 @contextlib.contextmanager
 def quiet() -> Iterator[None]:
-    """Log nothing, and look for cycles between runs alone, until the end."""
+    """Disable logging, and collect garbage only between runs, while the context is open."""
     disabled, thresholds = logging.root.manager.disable, gc.get_threshold()
     _quiet()
     try:
@@ -236,8 +234,8 @@ def quiet() -> Iterator[None]:
 
 def _quiet() -> None:
     logging.disable(logging.CRITICAL)
-    gc.freeze()  # modules stay: there is nothing to look for in them
-    # Cycles are looked for between runs: within one it took a tenth of the time for few of them.
+    gc.freeze()  # imported modules never become garbage
+    # Collecting cycles within a run took a tenth of its time, and freed little.
     gc.set_threshold(GC_OBJECTS, 20, 100)
 
 
@@ -246,7 +244,7 @@ def _simulation(plan: Plan) -> Simulation | Mistakes:
 
 
 def _show(chosen: Iterable[Plan], *, trace: bool) -> int:
-    """Run one after the other and print what happens, or its digest."""
+    """Run the plans in sequence. Print each trace's digest, and with `trace` all its events."""
     for plan in chosen:
         simulation = _simulation(plan)
         if trace:
@@ -278,15 +276,15 @@ def run_one(plan: Plan) -> Ran:
 
 
 def run_all(chosen: Iterable[Plan], jobs: int) -> Iterator[Ran]:
-    """Run plans in as many processes; results come as they are ready."""
+    """Run the plans in `jobs` processes, and yield each result as it finishes."""
     if jobs <= 1:
         yield from map(run_one, chosen)
         return
-    # Not forked: a fresh interpreter per process, whatever threads this one has.
+    # Spawn instead of forking, since this process may have threads.
     context = multiprocessing.get_context("spawn")
     waiting = iter(chosen)
     with ProcessPoolExecutor(jobs, context, initializer=_quiet) as pool:
-        # Few at a time, so that an interrupted run ends soon.
+        # Submit only a few plans at a time, so that an interrupted run ends soon.
         running: set[Future[Ran]] = {
             pool.submit(run_one, plan) for plan in islice(waiting, 2 * jobs)
         }
@@ -298,7 +296,7 @@ def run_all(chosen: Iterable[Plan], jobs: int) -> Iterator[Ran]:
 
 
 class _Progress:
-    """A bar on a terminal; nothing elsewhere."""
+    """A progress bar, shown only on a terminal."""
 
     def __init__(self, total: int, started: float) -> None:
         self._total = total
@@ -323,7 +321,7 @@ class _Progress:
 
 
 def summary(ran: Sequence[Ran], real_s: float) -> str:
-    """What all runs came to, as text."""
+    """Return the event counts and totals of all runs as text."""
     counts: Counter[str] = Counter()
     seeds: Counter[str] = Counter()
     for one in ran:
@@ -345,7 +343,7 @@ def summary(ran: Sequence[Ran], real_s: float) -> str:
 
 
 def _shrunk(one: Ran, seconds: float) -> str:
-    """Make a failing run smaller and say what is left of it."""
+    """Shrink a failing run, and describe the result."""
 
     def fails(plan: Plan) -> Failed | None:
         return _failed(run_one(plan))

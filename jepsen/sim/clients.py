@@ -1,4 +1,4 @@
-"""Everybody who asks the simulated cluster something, in one event loop of their own."""
+"""The clients of the simulated cluster, which share one event loop."""
 
 from __future__ import annotations
 
@@ -20,29 +20,26 @@ from kvstore.testing.world.node import Node
 KEYS: Final = tuple(b"key/%d" % number for number in range(6))
 FIRST_KEY, LAST_KEY = b"key/", b"key0"
 ASKS_PAUSED: Final = 0.2
-"""How often a client takes a member that is paused for one that serves; it hears nothing then, and
-what it asked may be done when it has long given up."""
+"""Chance that a client may pick a paused member. Its request may then run long after it gave up."""
 SHARED: Final = ("register", "register", "append", "set", "bank", "watch", "lease", "lock", "kube")
-"""Of the workloads that also run on real processes, those that a seed draws from: `bursts` does
-more than ``burst``."""
+"""The real-process workloads that a seed draws from. The module `bursts` replaces ``burst``."""
 BY_NAME: Final = ("watchers", "requests", "keepalive", "metadata")
 """Workloads that only ``--workload`` selects. Drawing them would change the runs of saved seeds."""
 TIMELESS: Final = ("register", "append", "set", "bank")
-"""Those of them without time-outs of a few seconds."""
+"""The workloads that suit runs of days, since they have no timeouts of a few seconds."""
 CONTENDED: Final = ("lock-service", "election")
-"""Workloads that run beside the drawn one. They have clients of their own, since a queue needs
-more than the one to three of the others."""
+"""Workloads that run beside the drawn one, with extra clients so that a queue can form."""
 NS: Final = 1_000_000_000
 
 
 class Client(ABC):
-    """One client, which does one thing after another, each through a member that serves."""
+    """A client that runs one step at a time, each through a random serving member."""
 
     lasts = False
-    """Whether it goes on when the others have stopped."""
+    """Whether this client continues after `World.stopped` is set."""
 
     def __init__(self, world: World, name: str, think_s: float) -> None:
-        """Args: think_s: mean pause between an answer and the next request."""
+        """`think_s` is the mean pause between a response and the next request."""
         self.name = name
         self.world = world
         self.checks = world.checks
@@ -52,7 +49,7 @@ class Client(ABC):
         self._connections: dict[Node, Connection] = {}
 
     async def live(self) -> None:
-        """Take one step after another."""
+        """Run steps until the clients are stopped."""
         while True:
             await self.world.pause(self.random.expovariate(1 / self.think_s))
             if self.world.stopped and not self.lasts:
@@ -63,7 +60,7 @@ class Client(ABC):
 
     @abstractmethod
     async def step(self, node: Node, connection: Connection) -> None:
-        """Do one thing. May raise Failed."""
+        """Run one operation through a member. May raise Failed."""
 
     def choose(self) -> Node | None:
         """Draw a member to ask."""
@@ -90,7 +87,7 @@ class Client(ABC):
         return b"%s/%d" % (self.name.encode(), self._values)
 
     def earlier(self, revision: int, back: int) -> int:
-        """Draw a revision up to `back` before another one."""
+        """Draw a revision that is less than `back` before `revision`."""
         return max(revision - self.random.randrange(back), 1)
 
 
@@ -111,7 +108,7 @@ class Watcher(Client):
         self.think_s = random.choice((0.05, 0.2, 1.0))
 
     async def step(self, node: Node, connection: Connection) -> None:
-        """Follow one stream: read all that has come, then rest; sometimes leave for elsewhere."""
+        """Read one stream, with pauses between batches. Occasionally leave for another member."""
         create = rpc_pb2.WatchCreateRequest(
             key=self._key,
             range_end=self._end,
@@ -139,7 +136,7 @@ class Watcher(Client):
                     rested = loop.now
 
     def missing(self) -> bool:
-        """Whether events are still to come."""
+        """Return whether the reference history has events that this watcher has not seen."""
         stop = 1 + len(self.checks.revisions) + 1
         return any(
             self._key <= event[1] < self._end
@@ -149,10 +146,10 @@ class Watcher(Client):
 
 
 class Shared:
-    """One of the workloads that also run on real processes, and the clients that carry it out."""
+    """Runs one of the real-process workloads in the simulation, and checks its history."""
 
     def __init__(self, world: World, name: str = "") -> None:
-        """Args: name: of the workload. By default it is the plan's, or is drawn."""
+        """`name` selects the workload. By default it is the plan's, or is drawn."""
         random = world.plan.stream(name or "shared workload")
         names = TIMELESS if world.plan.days else SHARED
         self.name = name or world.plan.workload or random.choice(names)
@@ -176,18 +173,17 @@ class Shared:
                 await self._workload.begin(self._connections)
                 self.ready = True
             except Failed:
-                # The first member may be away for days, or for good.
+                # Try the next member, since the first may be down for days or forever.
                 self._connections.append(self._connections.pop(0))
                 await self._world.pause(0.1)
 
     async def step(self, number: int, connection: Connection) -> None:
-        """Let a client do its part."""
         self._meet_members()
         if self.ready:
             await self._workload.step(number, connection)
 
     async def end(self) -> None:
-        """Take the last look, which is left out if somebody does not answer."""
+        """Make the workload's final reads. They are skipped if a member does not respond."""
         members = {node.name for node in self._world.checks.members()}
         with contextlib.suppress(Failed):
             await self._workload.end([c for c in self._connections if c.name in members])
@@ -195,7 +191,7 @@ class Shared:
         self.ended = True
 
     def judge(self) -> None:
-        """Let the workload's checkers look. Raises Violation for what one of them finds."""
+        """Run the workload's checkers. Raises Violation for the first finding."""
         checks = self._world.checks
         if checks.compacted:
             self._recorder.fault("compact", [], f"at {checks.compacted}")

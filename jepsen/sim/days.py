@@ -1,9 +1,9 @@
-"""Long lives of a cluster: hours without a fault, then half a minute with many, for days.
+"""Long runs: hours without a fault alternate with half a minute of many faults, for days.
 
-Nothing is left out of the calm: members tick, send heartbeats, commit, compact by schedule, write
-checkpoints of leases and compare their data as they do on real machines, and clients ask now and
-then. So leases of hours expire in time, and what leaks slowly shows. What makes a day affordable
-is that heartbeats are as seldom as etcd's guide advises between distant members.
+The fault-free hours are simulated in full: members tick, send heartbeats, commit, compact,
+checkpoint leases and compare hashes, and clients send occasional requests. So long leases expire,
+and slow leaks show. A day is affordable because the heartbeat interval is as long as etcd's guide
+advises for distant members.
 """
 
 from __future__ import annotations
@@ -18,11 +18,11 @@ from kvstore.testing.world.loop import Violation
 CALM_S: Final = (1800.0, 6 * 3600.0)
 """Shortest and longest time without faults."""
 LEISURE: Final = 1000.0
-"""How much longer than in an ordinary run clients pause in calm times: some minutes."""
+"""Multiplies the clients' pauses in fault-free periods, which makes them some minutes long."""
 REST_BYTES: Final = 50_000
-"""Most that a member without work may hold in buffers."""
+"""Most bytes that an idle member may hold in buffers."""
 REST_TASKS: Final = 60
-"""Most tasks that it may have, next to those of open calls."""
+"""Most tasks that an idle member may have, apart from its open calls' tasks."""
 CALL_TASKS: Final = 5
 """Most tasks that an open call may have."""
 
@@ -51,7 +51,7 @@ class Days(Simulation):
             self._resume_chaos()
 
     def _find_leaks(self) -> None:
-        """Raise Violation if a member holds more than one without work needs."""
+        """Raise Violation if a member holds more buffers or tasks than an idle member needs."""
         for node in self.checks.members():
             if (held := node.machine.buffered_bytes()) > REST_BYTES:
                 raise Violation(f"{node.name} holds {held} bytes in buffers after a calm time")
@@ -61,5 +61,4 @@ class Days(Simulation):
 
 
 def simulation_of(plan: Plan) -> Simulation:
-    """Make the run that a plan describes."""
     return Days(plan) if plan.days else Simulation(plan)

@@ -1,4 +1,4 @@
-"""Draws the links, machines, flags and bursts of a run: once, apart from all other chance."""
+"""Draws a run's links, machines, flags and bursts, once and from separate random streams."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ from kvstore.testing.world.surroundings import Surroundings
 MIN_REQUEST_BYTES = 4096
 """Smallest ``--max-request-bytes`` of a member: more than any request that must succeed."""
 LARGEST_VALUE = 1_572_000
-"""Bytes: a put with it is just within the default ``--max-request-bytes``."""
+"""A put with a value of this many bytes just fits the default ``--max-request-bytes``."""
 LARGE_VALUES = 0.1
 """Share of the runs with values up to `LARGEST_VALUE`."""
 HTTP2 = 0.2
@@ -30,7 +30,8 @@ USERS = 0.25
 CONTENDERS = 0.25
 """Share of the runs with clients of the Lock and Election services."""
 STEPS_S = (0.0003, 0.001, 0.002, 0.005)
-"""Processor times of a step: from one that seldom uses up a budget to one that always does."""
+"""CPU times for one step of long work. The least seldom fills a time slice; the most always
+does."""
 MANY_LEASES = 200
 DAYS_TICK_S = 1.0
 MINORITY_FAULTS = ("cut off", "deaf", "mute", "half reached", "dead", "flapping")
@@ -39,7 +40,7 @@ one crashes and starts again and again."""
 
 
 def draw_surroundings(plan: Plan) -> Surroundings:
-    """Draw those of a plan, unless it wants plain ones."""
+    """Draw a plan's random configuration, or return the default one for a plain plan."""
     if plan.days and plan.plain:
         return Surroundings(tick_s=DAYS_TICK_S, unhurried=True)
     if plan.days:
@@ -61,7 +62,7 @@ def draw_contenders(plan: Plan) -> int:
     """Return how many clients each of the Lock and Election services gets."""
     if plan.contenders >= 0:
         return plan.contenders
-    # In a run of days, an election takes longer than their leases last.
+    # In a run of days, an election takes longer than the contenders' leases last.
     if plan.days or plan.clients >= 0:
         return 0
     random = plan.stream("contenders")
@@ -69,13 +70,13 @@ def draw_contenders(plan: Plan) -> int:
 
 
 def _draw_ordinary(plan: Plan) -> Surroundings:
-    """Draw those of a run of a minute."""
+    """Draw the configuration of an ordinary, short run."""
     if plan.stream("large values").random() < LARGE_VALUES:
         return _draw_large(plan)
     choice, sizes = plan.stream("surroundings").choice, plan.stream("sizes").choice
     streams, message_bytes = choice((True, False)), choice((1, 200, 4096, 1 << 20))
     value_bytes = choice((100, 2000, 20_000))
-    # A store is as large as its values: copying it may take seconds, never a minute.
+    # Scale the copy rate with the value size, so that copying a store never takes a minute.
     copied_bytes_per_s = choice((math.inf, 500.0, 50.0)) * (value_bytes + 1000)
     return Surroundings(
         streams=streams,
@@ -97,8 +98,8 @@ def _draw_ordinary(plan: Plan) -> Surroundings:
 
 
 def _draw_for_days(plan: Plan) -> Surroundings:
-    """Draw those of a long life. With seldom heartbeats, as between distant members, an idle
-    day costs a tenth of the events. Connections cost three times as much as messages alone."""
+    """Draw the configuration of a run of days. Long heartbeat intervals cut an idle day's events to
+    a tenth. Simulated connections are rare, since they cost three times as much as messages."""
     choice = plan.stream("surroundings").choice
     return Surroundings(
         tick_s=DAYS_TICK_S,
@@ -113,8 +114,8 @@ def _draw_for_days(plan: Plan) -> Surroundings:
 
 
 def _draw_large(plan: Plan) -> Surroundings:
-    """Draw those of a run with values up to the request limit. Its machines and links can carry
-    them: what is too slow for its load never recovers, and that is no fault of the server."""
+    """Draw a configuration with values up to the request limit, and fast machines and links. A
+    cluster that is too slow for its load never recovers, through no fault of the server."""
     choice = plan.stream("surroundings").choice
     return Surroundings(
         streams=choice((True, False)),
@@ -131,9 +132,9 @@ def _draw_large(plan: Plan) -> Surroundings:
 
 
 def draw_flags(node: Node, random: Random) -> None:
-    """Give a new member flags of its own.
+    """Give a new member random flags.
 
-    Its election time-out stays in the range in which the least TTL is `node.MIN_TTL_S`.
+    Its election timeout stays in the range in which the minimum TTL is `node.MIN_TTL_S`.
     """
     config = node.config
     gates = set(config.feature_gates)

@@ -20,9 +20,9 @@ TTL_S: Final = 12
 RENEWED_S: Final = TTL_S / 3
 """Time between two renewals of each lease."""
 GRANTS: Final = 20
-"""Grants under way at once."""
+"""Most grants in flight at once."""
 LEAVES: Final = 0.1
-"""How often the client goes to another member after a round."""
+"""Chance that the client switches to another member after a round of renewals."""
 
 
 class Holder(Client):

@@ -1,8 +1,8 @@
-"""Holds each answer that a client gets against the reference history, whoever the client is.
+"""The test oracle: checks every response to a client against the reference history.
 
-A client sees its own requests alone. The judge knows what all members did, so one answer is enough
-to tell a stale read, a lost write or a wrong event. Answers that leave the outcome open (time-outs,
-a crash, a lost leader) are passed over; those that claim that nothing happened must stay true.
+The oracle knows what all members did, so a single response reveals a stale read, a lost write or a
+wrong event. Errors with an unknown outcome (timeouts, a crash, a lost leader) are ignored. After an
+error that means "not applied", the write must never appear.
 """
 
 from __future__ import annotations
@@ -35,8 +35,7 @@ from kvstore.testing.world.loop import Loop, Violation
 from kvstore.testing.world.node import Node
 from kvstore.testing.world.rpc import REFUSED
 
-# Not NO_SPACE: a member that finds itself full when it applies a write says so and has applied it
-# all the same, as the others must (MNT-16).
+# NO_SPACE is absent: a member can return it for a write that it has applied (MNT-16).
 _CERTAIN: Final = frozenset(
     (
         REFUSED,
@@ -52,7 +51,7 @@ _CERTAIN: Final = frozenset(
         USER_EMPTY.message,
     )
 )
-"""Errors after which nothing was done and never will be (RFT-21)."""
+"""Errors which guarantee that the request was not applied and never will be (RFT-21)."""
 
 
 @dataclass(slots=True)
@@ -63,17 +62,17 @@ class Asked:
     node: Node
     request: Any
     deadline: bool
-    """Whether the server was given one."""
+    """Whether the request told the server a deadline."""
     began: float
     life: int
     floor: int
-    """The newest revision that anybody had been told of."""
+    """The newest revision that any client had seen."""
     compacted: int
-    """The member's compaction."""
+    """The member's compact revision."""
 
 
 class Judge:
-    """Judges the answers of all members."""
+    """Checks the unary responses of all members."""
 
     def __init__(self, loop: Loop, checks: Checks) -> None:
         self._loop = loop
@@ -123,7 +122,7 @@ class Judge:
         checks.count(_name(request))
 
     def _compare(self, asked: Asked, response: Any) -> None:
-        """Compare an answer of the KV service, and what a write has left in the history."""
+        """Compare a KV response, and the events of a write, with the model's."""
         checks, request, revision = self._checks, asked.request, response.header.revision
         reads, wrote = isinstance(request, rpc_pb2.RangeRequest), changes(response)
         if not reads or not request.serializable:
@@ -157,7 +156,7 @@ class Judge:
         """Check an error. Raises Violation."""
         checks, request, text = self._checks, asked.request, status.message
         checks.count(text)
-        # The server's own time-out says that nothing was done; that of a client does not.
+        # The server's own timeout means "not applied". A client's deadline leaves that open.
         late = status.code == Code.DEADLINE_EXCEEDED
         written = [*puts(request)]
         if text in _CERTAIN or (late and not asked.deadline):
@@ -183,7 +182,7 @@ def _name(request: Any) -> str:
 
 
 class KeepAlive:
-    """Judges a stream of renewals: they are answered in order (LSE-05), and none is forgotten."""
+    """Checks that a keep-alive stream answers every renewal, in order (LSE-05)."""
 
     def __init__(self, client: str, node: Node, checks: Checks) -> None:
         self._node = node
@@ -192,7 +191,6 @@ class KeepAlive:
         """(lease, time) of the renewals without an answer."""
 
     def sent(self, request: rpc_pb2.LeaseKeepAliveRequest) -> None:
-        """Note what is renewed."""
         self._asked.append((request.ID, self._node.loop.now))
         if self._node.up and self._node.lessor.is_checkpointed(request.ID):
             self._checks.count("renewal of a checkpointed lease")
@@ -207,14 +205,14 @@ class KeepAlive:
             raise Violation(f"the renewal of lease {asked} was answered with lease {lease}")
         if response.TTL > 0:
             self._checks.count("renewal")
-            # It was renewed after it was asked for: so long it lives at least.
+            # The renewal happened after it was sent, so the lease lasts at least a TTL from then.
             ends[lease] = max(ends[lease], since + response.TTL)
         elif self._node.loop.now < ends.get(lease, 0.0) - 1.5 * self._node.around.tick_s:
             raise Violation(f"lease {lease} was granted and is not there")
 
 
 class Watch:
-    """Judges a watch stream, by passing each response to the watches that it is for."""
+    """Checks a watch stream, by passing each response to the oracle of its watch."""
 
     def __init__(self, client: str, node: Node, checks: Checks) -> None:
         self._client = client
@@ -225,7 +223,6 @@ class Watch:
         self._cancelled: set[int] = set()
 
     def sent(self, request: rpc_pb2.WatchRequest) -> None:
-        """Note what is watched or cancelled."""
         if request.HasField("create_request"):
             self._asked.append(request.create_request)
         elif request.HasField("cancel_request"):
@@ -253,9 +250,9 @@ class Watch:
 
 
 class _OneWatch:
-    """Judges one watch: nothing may be missing, twice or out of order.
+    """Checks one watch: no event may be missing, repeated or out of order.
 
-    Only what a compaction overtook may be missing, and then the watcher is told so.
+    Only compacted events may be missing, and then the watch must be cancelled.
     """
 
     def __init__(
@@ -308,7 +305,7 @@ class _OneWatch:
             self._look(event)
 
     def _look(self, event: Event) -> None:
-        """Compare the values with those of the history."""
+        """Compare an event's value and previous value with the reference history."""
         checks, key, revision = self._checks, event.kv.key, event.kv.mod_revision
         if event.type == Event.PUT and event.kv != checks.value_at(key, revision):
             raise Violation(f"{self._who} got {event}")

@@ -1,7 +1,7 @@
-"""Check both bounds of a lease's life on a leader that is far behind with applying (LSE-20).
+"""Checks that leases end neither early nor late on a leader with an apply backlog (LSE-20).
 
 One lease is abandoned: its revocation must be in the leader's log within its TTL and `LATE_S`.
-Another is renewed in time: it must live.
+Another is renewed in time: it must not expire.
 """
 
 from __future__ import annotations

@@ -26,7 +26,7 @@ _KINDS: Final = {
 
 @dataclass(frozen=True, slots=True)
 class Line:
-    """What one command has simulated."""
+    """A row of the ledger: the totals of one command."""
 
     date: str
     commit: str
@@ -36,7 +36,7 @@ class Line:
     first_seed: int
     seeds: int
     members: str
-    """Sizes of the clusters, fewest to most, removed members included."""
+    """The range of cluster sizes, such as "3-7". Removed members count."""
     virtual_hours: float
     findings: int
     """Seeds that failed."""
@@ -45,7 +45,7 @@ class Line:
 
 
 def summed(ran: Sequence[Ran]) -> Line:
-    """Return the line for some runs of one command, at least one."""
+    """Return the ledger row for one or more runs of one command."""
     plan, sizes = ran[0].plan, {one.outcome.members for one in ran}
     return Line(
         datetime.now(UTC).date().isoformat(),
@@ -61,7 +61,7 @@ def summed(ran: Sequence[Ran]) -> Line:
 
 
 def commit_of(checkout: Path) -> str:
-    """Return the commit of a checkout, as `Line.commit` has it."""
+    """Return a checkout's commit, in the form of `Line.commit`."""
     if not (checkout / ".git").exists():
         return "unknown"  # installed, perhaps inside another project's repository
 
@@ -72,7 +72,7 @@ def commit_of(checkout: Path) -> str:
 
     try:
         commit = git("rev-parse", "--short", "HEAD")
-        # Each run changes the results, and must not make the next one look modified.
+        # Ignore the results folder, which every run changes.
         changed = git("diff", "--name-only", "HEAD", "--", ":!jepsen/results")
     except (OSError, subprocess.CalledProcessError):
         return "unknown"
@@ -90,7 +90,6 @@ def add(ledger: Path, line: Line) -> None:
 
 
 def read(ledger: Path) -> list[Line]:
-    """Return all lines."""
     with ledger.open(newline="") as file:
         return [
             Line(

@@ -1,8 +1,8 @@
 """The operator: adds, promotes, updates and removes members while faults come and go.
 
-It asks for any change at any time, as the Cluster service does, but without that service's checks
-before the proposal. Those are advice, and a member can fail just after them. It may also start an
-added member late, and leave a failed one as it is (`outages`).
+It proposes any change at any time, without the Cluster service's health checks. Those checks are
+only advisory, since a member can fail just after them. It may also start an added member late, and
+leave a failed member unrepaired (`outages`).
 """
 
 from __future__ import annotations
@@ -27,15 +27,15 @@ MAX_LEARNERS = 1
 GIVE_UP_S = 6.0
 """The operator's own deadline for a change; the server has none (CLU-15)."""
 LOOK_S = 0.5
-"""Pause between two looks for members that have been added and not been made yet."""
+"""Interval for checking whether an added member is due to start."""
 START_DELAYS_S = (0.0, 0.0, 2.0, 8.0)
-"""From the request to add a member until its start."""
+"""Possible delays from the request to add a member until its start."""
 AT_ONCE = 0.3
 """Chance that another step follows at once."""
 
 
 class Operator:
-    """Draws a change now and then. `make` builds the machine of a new member."""
+    """Proposes random membership changes. `make` creates the node of a new member."""
 
     def __init__(
         self,
@@ -45,7 +45,7 @@ class Operator:
         make: Callable[[str, int], Node],
         slower: float,
     ) -> None:
-        """Args: slower: see `Surroundings`."""
+        """`slower` multiplies all delays."""
         self.stopped = False
         self._slower = slower
         self._loop = loop
@@ -59,10 +59,10 @@ class Operator:
         self._looks = False
         self._changes = 0
         self._open: set[int] = set()
-        """Changes without an answer."""
+        """The numbers of the changes that await a response."""
 
     def start(self) -> None:
-        """Begin, or go on after a time without changes."""
+        """Start or resume making changes."""
         self._later()
 
     def _later(self) -> None:
@@ -70,7 +70,7 @@ class Operator:
         self._loop.after(pause, "operator", self._act)
 
     def start_added(self, share: float = 1.0) -> None:
-        """Stop putting off the start of the added members, or of a share of them."""
+        """Start the added members now, each with the probability `share`."""
         for member_id, (name, _) in self._unstarted.items():
             self._unstarted[member_id] = name, 0.0 if self._random.random() < share else math.inf
         self._start_due()
@@ -82,7 +82,7 @@ class Operator:
             self._loop.after(LOOK_S * self._slower, "operator looks", self._look)
 
     def _start_due(self) -> None:
-        """Make and start the members that were added; be it that nobody was told so."""
+        """Start the due members whose addition has committed, even if its response was lost."""
         for member_id in sorted(self._checks.cluster.members.keys() & self._unstarted.keys()):
             name, start_at = self._unstarted[member_id]
             if start_at <= self._loop.now:
@@ -154,7 +154,7 @@ class Operator:
         self._propose(Kind.MEMBER_PROMOTE, body, "learner promoted", answered)
 
     def _update(self) -> None:
-        """Not a conf change: an entry like any other."""
+        """Update a member's URL. That is an ordinary entry, not a Raft configuration change."""
         asked = self._asked()
         if asked is None:
             return
@@ -171,7 +171,7 @@ class Operator:
         except EtcdError as error:
             counted(error.message)
 
-    # Asking.
+    # Proposing.
 
     def _asked(self) -> Node | None:
         up = [node for node in self._checks.nodes if node.serves_all and not node.paused]
@@ -193,7 +193,7 @@ class Operator:
                 raise Violation(f"{what} was answered twice, or after its asker had gone")
             self._open.discard(number)
             checks.count(what if isinstance(result, bytes) else f"{what}: {result.message}")
-            # The checks see what was committed when this event is over.
+            # Check in a later event: the checks learn of commits only after each event.
             self._loop.after(0, f"operator is told: {what}", lambda: judge(result))
 
         def judge(result: Result) -> None:
@@ -219,7 +219,7 @@ class Operator:
         self._loop.after(GIVE_UP_S, "operator gives up", give_up)
 
     def _refused(self, kind: Kind, body: bytes, error: Status) -> None:
-        """A refusal is the truth: nothing was done, or there was no need to."""
+        """Check that a refused change was not applied, or was not needed."""
         if error in (TIMEOUT, STOPPED):
             return
         cluster = self._checks.cluster

@@ -1,4 +1,4 @@
-"""A fault of a minority that lasts: the other members must serve without it."""
+"""A lasting fault on a minority of the members. The majority must keep serving."""
 
 from __future__ import annotations
 
@@ -9,14 +9,14 @@ from kvstore.testing.world.network import Network
 from kvstore.testing.world.node import Node
 
 FLAP_S = (0.2, 3.0)
-"""Between two changes of a flapping member."""
+"""Range of the time between a flapping member's crashes and starts."""
 
 
 class Minority:
-    """Draws who is in it, and brings the fault. `Faults.stop` ends it, but for `stop`."""
+    """Injects a fault into a random minority. To end it, call `stop` and then `Faults.stop`."""
 
     def __init__(self, plan: Plan, loop: Loop, network: Network, checks: Checks, kind: str) -> None:
-        """Args: kind: one of `surroundings.MINORITY_FAULTS`."""
+        """`kind` is one of `draws.MINORITY_FAULTS`."""
         self._random = plan.stream("minority")
         self._loop = loop
         self._network = network
@@ -25,8 +25,7 @@ class Minority:
         self._stopped = False
 
     def is_possible(self) -> bool:
-        """Whether there are members enough to serve without the others, and will be: a change of
-        voters on its way could ask for more."""
+        """Return whether a quorum serves, and no pending change could enlarge the quorum."""
         running = [node.member for node in self._checks.nodes if node.up]
         if any(len(m.changes) or m.raft.pending_conf_index > m.applied_index for m in running):
             return False
@@ -44,7 +43,7 @@ class Minority:
         return len(self._checks.cluster.voters()) // 2 + 1
 
     def strike(self) -> list[Node]:
-        """Hit all members but a quorum, and return that."""
+        """Inject the fault into all members except a random quorum, and return that quorum."""
         checks = self._checks
         quorum = self._random.sample(self._able(), self._quorum())
         others = [node for node in checks.nodes if node not in quorum]

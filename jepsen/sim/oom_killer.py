@@ -10,14 +10,12 @@ from kvstore.testing.world.loop import Loop
 from kvstore.testing.world.node import Node
 
 LOOK_S: Final = 0.05
-"""Time between two looks at how much memory each process uses."""
+"""Interval for checking the memory of each process."""
 DOWN_S: Final = 0.5
 """Mean time until a process that was killed for its memory starts again."""
 
 
 class OomKiller:
-    """The kernels' out-of-memory killers: they end each process that holds too much."""
-
     def __init__(
         self,
         loop: Loop,
@@ -38,7 +36,7 @@ class OomKiller:
         self._crash = crash
 
     def start(self) -> None:
-        """Look at all processes now and then, until `stopped`."""
+        """Check the memory of all processes periodically, until `stopped` is set."""
         if self.stopped:
             return
         self._loop.after(LOOK_S, "kernels look", self.start)

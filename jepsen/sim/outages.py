@@ -1,6 +1,6 @@
-"""Members that fail and stay so, and the rule for when the others must serve all the same.
+"""Long outages of members, and the rule for when the other members must still serve.
 
-A failure outlasts the other faults. It is final if the member is removed meanwhile.
+An outage outlasts the other faults. It is permanent if the member is removed meanwhile.
 """
 
 from __future__ import annotations
@@ -16,8 +16,7 @@ from kvstore.testing.world.node import Node
 
 KINDS: Final = ("is dead", "is frozen", "has a hanging disk", "has a failing disk")
 LASTS_S: Final = (5.0, 20.0)
-"""Shortest and longest failure, unless the faults end first. A cluster that has lost its quorum
-tests little, so it gets its members back."""
+"""Range of an outage's duration. It is bounded, as a cluster without a quorum tests little."""
 FOREVER_S: Final = 1e9
 
 
@@ -25,10 +24,10 @@ class Outages:
     """The members that have failed."""
 
     def __init__(self, loop: Loop, checks: Checks, random: Random, slower: float) -> None:
-        """Args: slower: see `Surroundings`."""
+        """`slower` multiplies the durations."""
         self.failed: list[Node] = []
         self.are_lasting = False
-        """Whether the failures now wait for `end`."""
+        """Whether outages last until `end` is called, instead of expiring."""
         self._loop = loop
         self._checks = checks
         self._random = random
@@ -82,7 +81,7 @@ class Outages:
         """Return a member that the intact ones must be able to elect, by Raft's rules.
 
         A removed member that has exited counts too, because it must not leave while it is needed.
-        The one exception is that of the manual: a member that has never served has half a vote.
+        The manual's one exception applies: a member that has never served has half a vote.
         """
         checks = self._checks
         intact = [node for node in checks.nodes if node not in self.failed]

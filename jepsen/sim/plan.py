@@ -1,8 +1,7 @@
-"""What a run consists of, as far as it is not drawn: the seed, and what is set by hand.
+"""The plan of a run: its seed, and the settings that override random draws.
 
-Each part of a run draws from a stream of chance of its own, so that taking something out of a plan
-(a client, a kind of fault, one fault) leaves what the other parts draw as it was. That is what
-makes a failing run shrink well.
+Each part of a run has its own random stream. So removing a client or a fault from a plan leaves the
+other parts' draws unchanged, which lets a failing run shrink well.
 """
 
 from __future__ import annotations
@@ -14,14 +13,14 @@ CHAOS_S = 30.0
 """Virtual seconds of faults in an ordinary run."""
 DAY_S = 86_400.0
 FILES_EVERY = 4
-"""One seed in so many runs on real files."""
+"""Every n-th seed uses real files."""
 NO_IDENTITIES_EVERY = 10
-"""One seed in so many runs without identities."""
+"""Every n-th seed runs without member identities."""
 
 
 @dataclass(frozen=True, slots=True)
 class Plan:
-    """One run. `command` says how to repeat it."""
+    """The settings of one run. `command` returns the command line that repeats it."""
 
     seed: int
     members: int = 0
@@ -33,18 +32,17 @@ class Plan:
     watchers: int = -1
     """0 to 4; -1: 4."""
     workload: str = ""
-    """Which workload of `jepsen.workloads` a part of the clients carries out; "": drawn."""
+    """The workload of `jepsen.workloads` that a third of the clients run; "": drawn."""
     chaos_s: float = CHAOS_S
     """Virtual seconds of faults."""
     days: float = 0.0
-    """Virtual days of a life that is calm but for short times of faults (`jepsen.sim.days`); 0: an
-    ordinary run."""
+    """Virtual days of a long, mostly fault-free run (`jepsen.sim.days`); 0: an ordinary run."""
     changes: bool | None = None
-    """Whether members come and go; None: drawn."""
+    """Whether members are added and removed; None: drawn."""
     pre_vote: bool | None = None
-    """Whether candidates ask first; safety must not need it. None: drawn."""
+    """Whether Raft's pre-vote is on. Safety must not depend on it. None: drawn."""
     plain: bool = False
-    """Whether the run has the plain `Surroundings`: members are equal, and there are no bursts."""
+    """Whether to use the default configuration, with equal members and no bursts."""
     without: frozenset[str] = frozenset()
     """Kinds of faults that are left out."""
     skip: frozenset[int] = frozenset()
@@ -60,8 +58,8 @@ class Plan:
     """Clients of the Lock service, and as many of the Election service; -1: drawn if `clients` is
     drawn, except in a run of days."""
     identities: bool | None = None
-    """Whether members have identities, as real ones do. Without them, a cluster begins at the first
-    level, and tags its terms only once that has risen. None: with nine seeds in ten."""
+    """Whether members have identities, as real ones do; None: with nine seeds in ten. Without them,
+    a cluster starts at the first feature version, and its terms get nonces only later."""
 
     @property
     def has_identities(self) -> bool:
@@ -73,11 +71,10 @@ class Plan:
         return self.seed % FILES_EVERY == 0 if self.files is None else self.files
 
     def stream(self, part: str) -> Random:
-        """The chance of one part of the run. A text seeds it: the same with every hash seed."""
+        """Return the random stream of one part of the run. It is independent of PYTHONHASHSEED."""
         return Random(f"{self.seed}/{part}")
 
     def command(self) -> str:
-        """The command that repeats this run."""
         words = [f"python -m jepsen sim --seeds 1 --start {self.seed}"]
         if self.mistakes:
             words.append("--mistakes")

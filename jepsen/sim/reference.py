@@ -1,4 +1,4 @@
-"""The answers that a correct server gives, computed once more from the reference history."""
+"""Computes the responses of a correct server from the reference history."""
 
 from __future__ import annotations
 
@@ -12,14 +12,14 @@ from kvstore.testing.world.loop import Violation
 
 
 class Reference(Model):
-    """The model, on the state of the reference history at a revision, `before`."""
+    """The KV model, applied to the reference history's state at the revision `before`."""
 
     def __init__(self, checks: Checks, before: int) -> None:
         super().__init__(checks, before, before + 1)
         self._checks = checks
 
     def expect_written(self) -> None:
-        """Raise Violation unless the history has all of it, and nothing else, in one revision."""
+        """Raise Violation unless the next revision has exactly the model's writes."""
         revision = self._revision
         [(_, events)] = self._checks.events_between(revision, revision + 1)
         happened = [event[:2] for event in events]
@@ -32,7 +32,7 @@ class Reference(Model):
 
 
 def puts(request: Any) -> Iterator[rpc_pb2.PutRequest]:
-    """All puts of a request, those of both branches of a transaction."""
+    """Yield all puts of a request, from both branches of a transaction."""
     if isinstance(request, rpc_pb2.PutRequest):
         yield request
     elif isinstance(request, rpc_pb2.TxnRequest):
@@ -41,7 +41,7 @@ def puts(request: Any) -> Iterator[rpc_pb2.PutRequest]:
 
 
 def changes(response: Any) -> bool:
-    """Whether a response is that of a write: the revision in its header is its own."""
+    """Return whether the request changed the store, and so created the header's revision."""
     if isinstance(response, rpc_pb2.TxnResponse):
         return any(map(changes, _parts(response)))
     if isinstance(response, rpc_pb2.DeleteRangeResponse):
@@ -50,7 +50,7 @@ def changes(response: Any) -> bool:
 
 
 def strip(response: Any) -> None:
-    """Leave out the headers: their revisions are judged apart from the rest (GEN-04)."""
+    """Remove the headers, whose revisions are checked separately (GEN-04)."""
     response.ClearField("header")
     if isinstance(response, rpc_pb2.TxnResponse):
         for part in _parts(response):

@@ -1,6 +1,6 @@
-"""Requests that no sensible client would mix: what the shared workloads leave out.
+"""A client that sends a random mix of requests, to cover what the workloads leave out.
 
-Each step draws one request and sends it; what comes back is the judge's business.
+Each step draws one request and sends it. The oracle checks the response.
 """
 
 from __future__ import annotations
@@ -20,9 +20,9 @@ from kvstore.testing.world.node import Node
 
 MAX_TTL_S: Final = 5
 LONG_TTLS_S: Final = (20, 600, 7200)
-"""In a run of days."""
+"""The lease TTLs in a run of days."""
 NO_SUCH_LEASE: Final = 77
-"""Nobody grants it: a put with it is refused, and the whole transaction with it."""
+"""A lease id that is never granted. A put with it fails its whole transaction."""
 ALARM_S: Final = 0.1
 LOOK_S: Final = 0.3
 """How long a filtered watch lasts."""
@@ -38,14 +38,14 @@ Step = Callable[[Node, Connection], Awaitable[object]]
 
 
 class Mixed(Client):
-    """Asks for everything, and remembers nothing but its leases."""
+    """Sends random requests of all kinds. Its only state is its leases."""
 
     def __init__(self, world: World, name: str, think_s: float, *, many_keys: bool = False) -> None:
-        """Args: many_keys: nested transactions, watches and alarms in the place of leases."""
+        """`many_keys` selects nested transactions, watches and alarms instead of leases."""
         super().__init__(world, name, think_s)
-        # Many renewals find the moments at which leaders, checkpoints and expiries change.
+        # Frequent renewals coincide with leader changes, checkpoints and expiries.
         renewals = world.plan.stream("renewals").choice((6, 6, 60))
-        # Without many compactions others fall far behind and still find their history.
+        # With rare compactions, a watcher can fall far behind and still catch up.
         compactions = world.plan.stream("compactions").choice((0.1, 2, 4))
         self._steps: dict[Step, float] = {
             self._ask: 92, self._grant: 6, self._revoke: 2, self._renew: renewals,
@@ -68,7 +68,7 @@ class Mixed(Client):
             await step(node, connection)
 
     async def peek(self, node: Node) -> None:
-        """Ask for something that would show half an entry, besides the steps of this client."""
+        """Send an extra read or watch that would reveal a half-applied entry."""
         if not node.serves:
             return
         connection, request = self.connect(node), self._range()
@@ -100,7 +100,7 @@ class Mixed(Client):
     async def _read(
         self, node: Node, connection: Connection, request: rpc_pb2.RangeRequest
     ) -> None:
-        """Read now or at an earlier revision, from a quorum or the member."""
+        """Send a read: current or historical, linearizable or serializable."""
         request.serializable = node.member.raft.is_learner or self.random.random() < 0.25
         if self.random.random() < 0.3:
             newest = node.store.revision if request.serializable else self.checks.floor
@@ -108,7 +108,7 @@ class Mixed(Client):
         await connection.send("range", request)
 
     def _op(self, free: list[bytes], depth: int) -> rpc_pb2.RequestOp:
-        """Draw one. `free`: keys that may be written; no key is written twice on any path."""
+        """Draw an operation that writes only keys in `free`, and no key twice on any path."""
         random = self.random
         [kind] = random.choices(("put", "delete", "range", "txn"), (5, 2, 6, 4 * depth))
         if kind == "range" or not free:
@@ -154,7 +154,7 @@ class Mixed(Client):
         return request
 
     def _compare(self) -> Compare:
-        """Draw one that is close to what is there."""
+        """Draw a compare whose operand is close to the key's current state."""
         key, result = self.random.choice(KEYS), self.random.choice(_RESULTS)
         seen = self.checks.value_at(key, self.checks.floor) or KeyValue()
         compare = Compare(key=key, result=result)
@@ -167,7 +167,7 @@ class Mixed(Client):
         return compare
 
     async def _watch(self, node: Node, connection: Connection) -> None:
-        """Watch for a while from an earlier revision, without one kind of events."""
+        """Watch for a while from an earlier revision, filtering out puts or deletes."""
         create = rpc_pb2.WatchCreateRequest(
             key=FIRST_KEY,
             range_end=LAST_KEY,
@@ -196,7 +196,7 @@ class Mixed(Client):
         if not self._leases:
             return
         lease = self.random.choice(self._leases)
-        if self.random.random() < 0.5:  # the one that is about to end, or has just ended
+        if self.random.random() < 0.5:  # pick the lease that is closest to its expiry
             lease = min(self._leases, key=self.checks.lease_ends.__getitem__)
         if not await connection.renew(lease):
             self._leases.remove(lease)
@@ -209,7 +209,7 @@ class Mixed(Client):
         await connection.call("status")
 
     async def _alarm(self, node: Node, connection: Connection) -> None:
-        """Raise NOSPACE for a moment, wherever the client's request may have got to."""
+        """Raise NOSPACE briefly, and disarm it even if the request's outcome is unknown."""
         self.checks.count("alarm")
         request = rpc_pb2.AlarmRequest(
             action=rpc_pb2.AlarmRequest.ACTIVATE, memberID=node.id, alarm=rpc_pb2.NOSPACE
@@ -218,7 +218,7 @@ class Mixed(Client):
         try:
             await self._operator(node).send("alarm", request)
         except Failed:
-            pauses.append(GIVE_UP_S)  # it may still be raised
+            pauses.append(GIVE_UP_S)  # the request may still apply, so disarm again later
         request.action = rpc_pb2.AlarmRequest.DEACTIVATE
         for pause_s in pauses:
             await asyncio.sleep(pause_s)
@@ -226,13 +226,13 @@ class Mixed(Client):
                 await asyncio.sleep(0.5)
 
     def _operator(self, node: Node) -> Connection:
-        """Return a connection of somebody who may change alarms."""
+        """Return a connection with the permission to change alarms."""
         if self.checks.rights is None:
             return self.connect(node)
         return Connection(node.name, Channel(self.world, OPERATOR, node, self.random))
 
     async def _disarms(self, request: rpc_pb2.AlarmRequest) -> bool:
-        """Return whether some member says that the alarm is off."""
+        """Try to disarm the alarm through a random member; return whether that succeeded."""
         with contextlib.suppress(Failed):
             if (node := self.choose()) is not None:
                 await self._operator(node).send("alarm", request)

@@ -1,11 +1,11 @@
-"""Judges what simulated users may do, while their permissions change.
+"""Checks authorization decisions while the simulated users' permissions change.
 
-The reference is the history of users and roles: the state after each entry that changed them, as
-the first member applied it. All others must come to the same. A write is judged at its place in the
-log. A client knows no places, so its answer must have been allowed by some state between the
-newest one that was acknowledged when it asked, and the newest one of all.
+The reference is the auth state after each entry that changed it, as the first member applied it.
+All other members must match it. A write is checked against the state at its log index. A response
+has no index, so some state must allow it, from the newest one acknowledged before the request
+onwards.
 
-What is needed for a request is worked out here once more, without the server's own rules. The
+The permissions that a request needs are computed independently of the server's rules. The
 trade-off: the state itself is the server's (`AuthStore`), which other tests compare with etcd's.
 """
 
@@ -33,9 +33,9 @@ if TYPE_CHECKING:
     from kvstore.testing.world.node import Node
 
 USERS: Final = ("u0", "u1", "u2")
-"""The users whose permissions change. All clients but `Mixed` ones come as root."""
+"""The users whose permissions change. All clients but `Mixed` ones log in as root."""
 OPERATOR: Final = "operator"
-"""One of them, who also moves leaders and defragments."""
+"""The root client that changes alarms, moves leaders and defragments."""
 _BY_LOG: Final = (rpc_pb2.PutRequest, rpc_pb2.DeleteRangeRequest, rpc_pb2.TxnRequest)
 _ROOT_ONLY: Final = rpc_pb2.HashKVRequest, rpc_pb2.CompactionRequest, rpc_pb2.AlarmRequest
 _CLIENTS: Final = frozenset((Kind.PUT, Kind.DELETE_RANGE, Kind.TXN, Kind.LEASE_REVOKE))
@@ -53,14 +53,14 @@ class State(NamedTuple):
     enabled: bool
     revision: int
     records: tuple[tuple[bytes, bytes], ...]
-    """All of table AUTH."""
+    """All records of the table AUTH."""
     grants: Mapping[str, Grants]
     ended: Mapping[str, int]
-    """User -> index of the entry that ended all tokens granted before."""
+    """User -> index of the entry that invalidated the user's earlier tokens."""
 
 
 def name_of(path: str, request: Any) -> tuple[str, bytes]:
-    """Return what tells one change of users from another: passwords and hashes do not count."""
+    """Return a key that identifies an auth change, ignoring passwords and their hashes."""
     kept = type(request).FromString(request.SerializeToString())
     for field in ("password", "hashedPassword"):
         if field in kept.DESCRIPTOR.fields_by_name:
@@ -77,11 +77,11 @@ class Claim:
     token: str
     request: Any
     known: int
-    """Position of the oldest state that may decide on it."""
+    """Position of the oldest auth state that the server may use for this request."""
 
 
 class Rights:
-    """The history of users and roles, and what clients show for themselves.
+    """The reference sequence of auth states, and the clients' tokens.
 
     Attributes:
         tokens: client -> its token.
@@ -95,7 +95,7 @@ class Rights:
         self._checks = checks
         self._indexes = [0]
         self._known = 0
-        """Position of the newest state that anybody was told of."""
+        """Position of the newest state whose change has been acknowledged."""
 
     @property
     def enabled(self) -> bool:
@@ -103,14 +103,14 @@ class Rights:
         return self.states[-1].enabled
 
     def user_of(self, client: str) -> str:
-        """Return who a client is: `c<n>` and `t<n>` are ordinary users."""
+        """Return a client's user name. Clients `c<n>` and `t<n>` are ordinary users."""
         kind, number = client[:1], client[1:]
         return USERS[int(number) % len(USERS)] if kind in "ct" and number.isdigit() else ROOT
 
-    # What members do.
+    # Observing the members.
 
     def changed(self, node: Node, body: bytes, index: int) -> None:
-        """Compare a change of users with what it did on other members."""
+        """Record an auth change, or compare it with its effect on the first member."""
         if body[0] == LOGIN:
             return
         path = path_of(body)
@@ -136,7 +136,7 @@ class Rights:
         return State(index, change, store.enabled, store.revision, records, grants, ended)
 
     def compare(self, node: Node, index: int) -> None:
-        """Equal index, equal users. Raises Violation."""
+        """Raise Violation unless a member's auth state equals the reference at this index."""
         store, known = node.member.applier.users.store, self.states[self._position(index)]
         found = store.enabled, store.revision, tuple(node.backend.scan(AUTH, b"", None))
         if found != (known.enabled, known.revision, known.records):
@@ -146,7 +146,7 @@ class Rights:
         return bisect_right(self._indexes, index) - 1
 
     def wrote(self, node: Node, revision: int, events: Sequence[Event]) -> None:
-        """Whoever wrote a new revision was allowed to, at that place in the log."""
+        """Check that the author of a new revision had permission at that log index."""
         index = node.writing
         state = self.states[self._position(index - 1)]
         if not state.enabled:
@@ -177,14 +177,14 @@ class Rights:
         self._checks.count("users: write")
 
     def _attached(self, revision: int, events: Sequence[Event]) -> list[bytes]:
-        """Return the keys that will end with the same leases as those that were put."""
+        """Return the existing keys that share a lease with the keys that were put."""
         leases = {KeyValue.FromString(event[2]).lease for event in events if event[0] == PUT}
         if not any(leases):
             return []
         before = self._checks.range_at(b"", b"\xff", revision - 1)
         return [kv.key for kv in before if kv.lease and kv.lease in leases]
 
-    # What clients ask and are told.
+    # Checking requests and responses.
 
     def ask(self, client: str, node: Node, request: Any) -> Claim:
         """Note a request before it is sent."""
@@ -195,8 +195,7 @@ class Rights:
         return Claim(client, self.user_of(client), token, request, known)
 
     def acknowledged(self, since: int, change: tuple[str, bytes]) -> None:
-        """Note that an administrator was told of a change, asked for when there were `since`
-        states. From now on it holds for everybody."""
+        """Record an acknowledged change. `since` is the number of states when it was sent."""
         for position, state in enumerate(self.states[since:], since):
             if state.change == change:
                 self._known = max(self._known, position)
@@ -204,7 +203,7 @@ class Rights:
         raise Violation(f"{change} was acknowledged, and no member has done it")
 
     def credentials(self, client: str) -> dict[str, str]:
-        """Return the metadata by which a client shows who it is."""
+        """Return the metadata with a client's token. Queue a login if it needs one."""
         if client in self.tokens:
             return {"token": self.tokens[client]}
         if self.enabled:
@@ -218,13 +217,9 @@ class Rights:
             self.strangers[client] = None
 
     def judge(self, claim: Claim, refusal: str) -> None:
-        """Some state must have allowed what was answered, and one must have denied what was denied.
+        """Raise Violation unless some possible auth state explains the success or the denial.
 
-        Args:
-            refusal: the error; "" if there was none.
-
-        Raises:
-            Violation.
+        `refusal` is the error, or "" for a success.
         """
         who, request = f"{claim.client}, user {claim.user},", claim.request
         if not refusal:
@@ -253,15 +248,15 @@ class Rights:
 
 
 def _is_linearizable(request: Any) -> bool:
-    """Return whether an old state cannot decide. Serializable reads, watches and the like are
-    answered by what a member knows, which may be old (AUT-19)."""
+    """Return whether a request is authorized against the newest state. Serializable reads and
+    watches use the member's local state, which may be stale (AUT-19)."""
     if isinstance(request, rpc_pb2.RangeRequest):
         return not request.serializable
     return isinstance(request, _BY_LOG)
 
 
 def _has_lease(request: Any) -> bool:
-    """Return whether the keys of a lease count, too."""
+    """Return whether the request also needs permission for the keys of a lease."""
     if isinstance(request, rpc_pb2.TxnRequest):
         return any(_has_lease(part) for part in _parts(request))
     return bool(getattr(request, "lease", 0)) or isinstance(request, rpc_pb2.LeaseRevokeRequest)
@@ -273,7 +268,7 @@ def _parts(request: rpc_pb2.TxnRequest) -> Iterator[Any]:
 
 
 def needs(request: Any) -> Iterator[tuple[bool, bytes, bytes]]:
-    """Yield (whether it takes WRITE, key, range_end) for all that a request could touch."""
+    """Yield (needs WRITE, key, range_end) for each range that a request could touch."""
     match request:
         case rpc_pb2.RangeRequest(key=key, range_end=end):
             yield False, key, end

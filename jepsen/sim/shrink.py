@@ -1,8 +1,8 @@
-"""Makes a failing run smaller: what can be left out of its plan without the failure going away.
+"""Shrinks a failing run, by removing parts of its plan for as long as it still fails.
 
 Big pieces first (clients, members, half of the time, kinds of faults), then single faults. The
-trade-off: any violation counts as the failure, so a shrunk run may show another one than the run
-it came from; both are bugs.
+trade-off: any violation counts as the failure, so a shrunk run may show a different violation; both
+are bugs.
 """
 
 from __future__ import annotations
@@ -50,7 +50,7 @@ def shrink(
 
 
 def _smaller(plan: Plan, failed: Failed) -> Iterator[Plan]:
-    """Plans with something left out, what saves most first."""
+    """Yield smaller plans, the largest reduction first."""
     if plan.mistakes:
         for number in sorted({*range(1, failed.faults + 1)} - plan.skip):
             yield replace(plan, skip=plan.skip | {number})
@@ -69,7 +69,7 @@ def _smaller(plan: Plan, failed: Failed) -> Iterator[Plan]:
         yield replace(plan, watchers=watchers)
     if contenders := draw_contenders(plan):
         yield replace(plan, contenders=0)
-        plan = replace(plan, contenders=contenders)  # or else they would go with the other clients
+        plan = replace(plan, contenders=contenders)  # or setting `clients` would remove them
     for clients in (0, 1, 2, 4):
         if plan.clients < 0 or clients < plan.clients:
             yield replace(plan, clients=clients)

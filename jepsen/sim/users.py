@@ -1,7 +1,7 @@
 """An administrator of the simulated cluster, who keeps changing users, roles and permissions.
 
-At some moment of a run, users are set up and authentication is enabled. From then on clients need
-tokens, and get them here: logging in is the same for all of them. `rights` judges what they do.
+At a random time, it creates the users and enables authentication. From then on it also logs in all
+other clients. `auth_oracle` checks their requests.
 """
 
 from __future__ import annotations
@@ -29,7 +29,7 @@ THINK_S: Final = 0.1
 BEGINS_S: Final = 2.0
 """Mean time until users are set up."""
 PASSWORDS: Final = ("word", "pass")
-"""Each user has one of them."""
+"""Every user's password is one of these."""
 ROLES: Final = ("all", "some")
 _KINDS: Final = (Permission.READWRITE, Permission.READWRITE, Permission.READ, Permission.WRITE)
 _LEASED: Final = b"lease/", b"lease0"
@@ -45,7 +45,7 @@ CHANGES: Final = {
     "UserAdd": 3, "UserDelete": 1, "UserChangePassword": 2, "RoleAdd": 2, "RoleDelete": 1,
     "AuthEnable": 5, "AuthDisable": 1,
 }  # fmt: skip
-"""How often each change is asked for."""
+"""The relative frequency of each change."""
 Change = tuple[str, Any]
 
 
@@ -60,10 +60,10 @@ class Administrator(Client):
         self._begins_s = self.random.expovariate(1 / BEGINS_S)
         self._left = self._set_up()
         self._passwords = dict.fromkeys((ROOT, *USERS), PASSWORDS[0])
-        """What to try next."""
+        """User -> the password to try at the next login."""
 
     async def step(self, node: Node, connection: Connection) -> None:
-        """Log everybody in who needs it, then change something."""
+        """Log in the clients that need a token, then make one change."""
         rights = self._rights
         if rights.strangers and rights.enabled:
             await asyncio.gather(*(self._log_in(node, client) for client in rights.strangers))
@@ -80,7 +80,7 @@ class Administrator(Client):
         return await Rpcs(channel)[f"Auth/{name}"](request, timeout=GIVE_UP_S)
 
     async def _log_in(self, node: Node, client: str) -> None:
-        """Get a token for a client, unless something fails: then its turn comes again."""
+        """Get a token for a client. After a failure, the next step tries again."""
         rights, user = self._rights, self._rights.user_of(client)
         password = self._passwords[user]
         request = rpc_pb2.AuthenticateRequest(name=user, password=password)
@@ -95,7 +95,7 @@ class Administrator(Client):
         self.checks.count("users: login")
 
     async def _change(self, node: Node, name: str, request: Any) -> None:
-        """Ask for one change. Setting up goes on when it has failed for good: it is there then."""
+        """Request one change. FAILED_PRECONDITION is ignored, as a retry may find it done."""
         since = len(self._rights.states)
         try:
             await self._call(node, name, request)
@@ -105,7 +105,7 @@ class Administrator(Client):
         else:
             try:
                 self._rights.acknowledged(since, name_of(find_rpc(f"Auth/{name}").path, request))
-            except Violation as violation:  # in a task it would end nothing else
+            except Violation as violation:  # raising would end only this task
                 self.world.loop.fail(violation)
 
     def _set_up(self) -> list[Change]:

@@ -1,6 +1,6 @@
 """``python -m jepsen soak --minutes N`` (``make soak MINUTES=N``): look for bugs for a while.
 
-Takes turns between chaos on clusters of three and five, simulated seeds and, where possible, power
+Alternates between chaos on clusters of three and five, simulated seeds and, where possible, power
 cuts. Stops at the first turn that finds something.
 """
 
@@ -28,7 +28,6 @@ UNITS: Final = {"chaos": "runs", "sim": "seeds", "power": "cuts"}
 
 
 def parser() -> argparse.ArgumentParser:
-    """Return the parser of the command line."""
     made = Parser(
         prog="python -m jepsen soak",
         description="Run chaos, simulation and power cuts in turn until time is up. Exit code:"
@@ -45,7 +44,6 @@ def parser() -> argparse.ArgumentParser:
 
 
 def main(arguments: Sequence[str]) -> int:
-    """Run the command and return its exit code."""
     options = parser().parse_args(arguments)
     seed = options.seed if options.seed is not None else int(time.time())
     directory = options.out or Path(tempfile.mkdtemp(prefix="soak-"))
@@ -53,7 +51,7 @@ def main(arguments: Sequence[str]) -> int:
         directory.mkdir(parents=True, exist_ok=True)
         tempfile.TemporaryFile(dir=directory).close()  # it may exist and be read-only
         if any(path.is_dir() or path.name == "summary.txt" for path in directory.iterdir()):
-            # Turns overwrite and delete files, so they stay away from what is there already.
+            # Turns overwrite and delete files, so use a new subdirectory.
             directory = Path(tempfile.mkdtemp(prefix="soak-", dir=directory))
     except OSError as error:
         sys.stderr.write(f"--out: {error}\n")
@@ -67,7 +65,6 @@ def main(arguments: Sequence[str]) -> int:
 
 
 def say(line: str) -> None:
-    """Print a line and flush it."""
     print(line, flush=True)
 
 
@@ -97,7 +94,6 @@ def soak(plan: Iterable[Turn], until: float, directory: Path, say: Callable[[str
 
 
 def line(one: Done) -> str:
-    """Describe a turn in one line."""
     return f"{one.ended:8} {one.seconds:6.0f} s  {one.turn.told}"
 
 

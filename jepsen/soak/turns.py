@@ -51,7 +51,7 @@ _CODES: Final = {0: Ended.VALID, 1: Ended.INVALID, 3: Ended.UNKNOWN}
 
 @dataclass(frozen=True, slots=True)
 class Turn:
-    """One turn. ``command`` repeats it; it does not say where files go."""
+    """One turn of a soak run. ``command`` repeats it, and names no output directory."""
 
     kind: str
     seed: int
@@ -60,7 +60,7 @@ class Turn:
     seconds: float
     """Approximate duration."""
     where: tuple[str, ...] = ()
-    """Arguments that are not needed to repeat the turn: where files go."""
+    """Extra arguments that set the output directory."""
     amount: int = 1
     """Number of runs, seeds or power cuts."""
 

@@ -1,4 +1,4 @@
-"""What clients do in a run, by name."""
+"""The workloads that clients can run, by name."""
 
 from jepsen.workloads.append import Append
 from jepsen.workloads.base import Workload

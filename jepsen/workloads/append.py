@@ -1,7 +1,7 @@
 """Lists under several keys, appended to and read in transactions.
 
-A list is kept as text in its key. Reading and appending in one transaction needs to know the value:
-the transaction is guarded by the mod_revisions that were read before it, as STM clients do.
+Each list is stored as text under its key. An append must know the old value, so the client reads
+first and guards its transaction by the mod_revisions, as STM clients do.
 """
 
 from __future__ import annotations
@@ -20,10 +20,10 @@ from kvstore.pb import rpc_pb2
 
 KEYS = 6
 APPENDS_PER_KEY = 60
-"""After so many a key is left for a fresh one: a list is read and written whole."""
+"""After this many appends a new key is used, because each list is read and written whole."""
 STEPS = 4
 LAST_READS = 128
-"""Reads of one transaction of the last look: as many as the server allows (--max-txn-ops)."""
+"""Reads in each final transaction: as many as the server allows (--max-txn-ops)."""
 
 
 class Append(Workload):

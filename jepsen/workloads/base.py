@@ -1,4 +1,4 @@
-"""What a workload is: what clients do, how it ends, and who judges it."""
+"""The interface of a workload: its clients' steps, its final reads and its checkers."""
 
 from __future__ import annotations
 
@@ -17,9 +17,8 @@ from jepsen.verdict import Verdict
 class Workload(ABC):
     """One workload of a run.
 
-    ``step`` is called again and again by each client with a connection to some member; it records
-    its operations and raises nothing for what a broken cluster answers. State that a client keeps
-    is under its number.
+    Each client calls ``step`` repeatedly, with a connection to some member. A step records its
+    operations, and does not raise for a wrong response. Per-client state is keyed by client number.
     """
 
     name: ClassVar[str]
@@ -32,26 +31,26 @@ class Workload(ABC):
         self.is_kvstore = True
         """Whether the server must also keep the rules in which kvstore is stricter than etcd."""
         self.may_compact = True
-        """False while the run needs the history, such as to compare the members."""
+        """False while the run needs old revisions, such as to compare the members' hashes."""
         self._tasks: list[asyncio.Task[None]] = []
-        """What goes on beside the clients' steps."""
+        """Background tasks that run beside the clients' steps."""
 
     async def begin(self, connections: Sequence[Connection]) -> None:  # noqa: B027
         """Prepare, before faults begin. The default does nothing."""
 
     @abstractmethod
     async def step(self, client: int, connection: Connection) -> None:
-        """Do one thing."""
+        """Run and record one client's next operation."""
 
     async def end(self, connections: Sequence[Connection]) -> None:  # noqa: B027
-        """Look at what is left, after everything was healed. The default does nothing."""
+        """Read the final state, after all faults are healed. The default does nothing."""
 
     async def stop(self) -> None:
-        """End what still goes on beside the clients' steps: it records how far it came."""
+        """Cancel the background tasks, which record their progress as they end."""
         for task in self._tasks:
             task.cancel()
         await asyncio.gather(*self._tasks, return_exceptions=True)
 
     @abstractmethod
     def judge(self, ops: Sequence[Op]) -> list[Verdict]:
-        """Check the whole history's operations of this workload."""
+        """Check this workload's operations in the run's history."""

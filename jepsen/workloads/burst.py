@@ -1,8 +1,8 @@
-"""Large values in bursts: what a member forwards in several messages happens once all the same.
+"""Bursts of large values: each put must apply once, even if forwarding takes several messages.
 
-A burst is some puts at once through one member, together larger than one message between members
-(1 MiB). Small puts overwrite those values later, so a large one that comes again is seen. The
-history has the length of a value in its place.
+A burst is several concurrent puts through one member, together larger than one peer message (1
+MiB). Small puts overwrite those values later, which exposes a large put that is applied again. The
+history records each value's length instead of the value.
 """
 
 from __future__ import annotations
@@ -23,16 +23,15 @@ from kvstore.server.config.config import Config
 PREFIX: Final = "burst/"
 _START, _END = PREFIX.encode(), PREFIX[:-1].encode() + b"0"
 LARGEST_BYTES: Final = Config().max_request_bytes - 1024
-"""Of a value: the rest of a request needs room, too."""
+"""The largest value. It leaves space for the rest of the request."""
 BURST_BYTES: Final = 2_400_000
-"""Of all values of a burst, about."""
+"""The approximate total size of a burst's values."""
 BYTES_PER_S: Final = 100_000
-"""Mean rate of all clients' bursts: members keep each value until a compaction, and one of them may
-have a disk of 1 GB."""
+"""Mean rate of all bursts. Members keep each value until a compaction, perhaps on a 1 GB disk."""
 OVERWRITTEN: Final = 100
-"""So many of the last keys get further values."""
+"""Small puts overwrite this many of the newest keys."""
 READ_EVERY: Final = 500
-"""A look at all keys comes after about so many steps."""
+"""The approximate number of steps between two reads of all keys."""
 
 
 class Burst(Workload):
@@ -45,7 +44,7 @@ class Burst(Workload):
         self._keys = 0
         self._steps = 0
         self._next_burst = 0.0
-        """In the time of the event loop."""
+        """When the next burst is due, on the event loop's clock."""
 
     async def step(self, client: int, connection: Connection) -> None:
         self._steps += 1

@@ -1,4 +1,4 @@
-"""Compacts at the revisions of a workload's writes, in phases with rests between them."""
+"""Compacts at the revisions of a workload's writes, in phases with pauses between them."""
 
 from __future__ import annotations
 
@@ -12,15 +12,15 @@ from jepsen.workloads.base import Workload
 from kvstore.testing.recording.records import NS_PER_S
 
 FIRST_REST_S: Final = 5.0
-"""A store that was never compacted is a case of its own."""
+"""Delay before the first compaction, so that a never-compacted store is tested too."""
 RESTS_S: Final = (3.0, 5.0, 12.0)
 PHASE: Final = (5, 15)
-"""The fewest and the most compactions between two rests."""
+"""The fewest and the most compactions between two pauses."""
 RECENT: Final = 5
 
 
 class Compactor:
-    """Decides when and where a workload compacts."""
+    """Decides when and at which revision a workload compacts."""
 
     def __init__(self, workload: Workload) -> None:
         self.head = 1
@@ -33,7 +33,6 @@ class Compactor:
         self._left = workload.random.randint(*PHASE)
 
     def note(self, write: Op) -> None:
-        """Take note of a put or a deletion."""
         self.head = max(self.head, write.revision)
         if write.outcome is Outcome.OK and write.result is not False:
             self._recent[write.f].append(write.revision)

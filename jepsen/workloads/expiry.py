@@ -41,7 +41,7 @@ class Expiry(Workload):
             del self._abandoned[client]
 
     async def end(self, connections: Sequence[Connection]) -> None:
-        """Follow the last leases to their end, which elections may have put off until now."""
+        """Probe the last leases until they expire, which elections may have delayed."""
         for _ in range(TERM_PROBES + 1):
             if connections[0].silent:
                 return

@@ -19,11 +19,11 @@ from jepsen.workloads.base import Workload
 TTLS_S: Final = (2, 3)
 STEADY_HOLDERS: Final = 4
 LATE_HOLDERS: Final = 16
-"""A renewal meets a revocation in flight only within a few milliseconds, so it takes many tries."""
+"""Many holders renew late, since a renewal races with a revocation for only a few milliseconds."""
 HOLD_S: Final = (8.0, 16.0)
 """Range of the time after which a holder abandons its lease."""
 PAUSE_S: Final = 0.3
-"""Time from a renewal to the look at the key, and from a late holder's look to the expiry."""
+"""A holder reads its key this long after a renewal, and a late holder this long before expiry."""
 LATE_S: Final = (0.05, 0.05, 0.1, 0.5)
 """How late a renewal may be: the intervals at which servers look for expired leases."""
 PATIENCE_S: Final = 0.5
@@ -45,12 +45,12 @@ class KeepAlive(Workload):
         self._connections = connections
 
     async def step(self, client: int, connection: Connection) -> None:
-        """Replace one holder that has ended. Holders keep their own time."""
+        """Replace one holder that has ended. Holders run in the background, at their own pace."""
         for place in range(STEADY_HOLDERS + LATE_HOLDERS):
             if last := self._holders.get(place):
                 if not last.done():
                     continue
-                last.result()  # a bug in a holder must not pass in silence
+                last.result()  # re-raise the holder's exception, if any
             lease, ttl = self.random.getrandbits(62) + 1, self.random.choice(TTLS_S)
             holder = _Holder(self, client, connection, lease, ttl)
             self._holders[place] = asyncio.create_task(holder.hold(late=place >= STEADY_HOLDERS))
@@ -123,8 +123,8 @@ class _Holder:
 
     async def _renew(self, member: Connection, op: Op) -> None:
         if not self.workload.is_kvstore:
-            # A deposed leader of etcd renews until it notices (LSE-09). After this read, any
-            # successor is younger than the operation, and so restarts the TTL late enough.
+            # A deposed etcd leader keeps renewing until it notices (LSE-09). This read proves that
+            # any successor is elected after the operation began, and restarts the TTL then.
             await member.call("range", PATIENCE_S, key=self._key)
         op.result = await member.renew(self.lease, PATIENCE_S)
 

@@ -1,4 +1,4 @@
-"""What kube-apiserver does: guarded writes of objects, and caches that list and watch for ever."""
+"""Imitates kube-apiserver: guarded writes of objects, and caches that keep listing and watching."""
 
 from __future__ import annotations
 
@@ -21,26 +21,25 @@ PODS = "kube/pods/"
 EVENTS = kube.LEASED
 ALL = "kube/"
 CACHED = (PODS, EVENTS, PODS, ALL)
-"""What each cache is of."""
+"""The key prefix of each cache."""
 OBJECTS = 25
-"""More than one page of them."""
+"""Enough objects to fill more than one page."""
 PAGE = 10
 EVENT_TTL_S = 5
 EVENTS_PER_LEASE = 20
 FEWEST_RESPONSES, MOST_RESPONSES = 10, 300
-"""A cache leaves its stream after so many responses and goes on elsewhere."""
+"""Range of the number of responses after which a cache resumes its watch on another member."""
 RESTART = 0.15
-"""Share of the breaks after which a cache lists anew."""
+"""Chance that a cache relists after its stream ends."""
 AWAY, AWAY_S = 0.2, 6.0
-"""Share of the breaks after which a cache is away, and for how long at most: a compaction may
-overtake it."""
+"""Chance and longest duration of a pause after a stream ends, so that a compaction can overtake."""
 ASK_S = 0.5
 """Time between two requests for progress."""
 RETRY_S = 0.1
 FINISH_S = 60.0
 """How long caches may take to reach the last write after everything was healed."""
 FIRST_CACHE = 2000
-"""Number of the first cache as a client."""
+"""The client number of the first cache."""
 
 
 @dataclass(slots=True)
@@ -86,7 +85,7 @@ class Kube(Workload):
             self._known[client, key] = 0 if gone else found
 
     async def _event(self, client: int, connection: Connection) -> None:
-        number = self._count  # other clients go on counting while this one waits
+        number = self._count  # other clients increment the counter during this step
         lease = self._leases.get(client)
         if lease is None or lease.events >= EVENTS_PER_LEASE:
             try:
@@ -113,7 +112,7 @@ class Kube(Workload):
         return bool(self._last) and revision >= self._last
 
     async def end(self, connections: Sequence[Connection]) -> None:
-        """One last write of each kind, which the caches must get to see."""
+        """Write one last pod and event, and wait until the caches have seen them."""
         last = 0
         for prefix in (PODS, EVENTS):
             op = blank(
@@ -130,7 +129,7 @@ class Kube(Workload):
 
 
 async def _write(op: Op, connection: Connection, lease: int = 0) -> None:
-    """Carry out a guarded write as apiserver does: with a look at the object if it fails."""
+    """Send a guarded write as kube-apiserver does: a failed compare reads the object."""
     key = op.key.encode()
     compare = rpc_pb2.Compare(key=key, target=rpc_pb2.Compare.MOD, mod_revision=kube.guard_of(op))
     look = rpc_pb2.RequestOp(request_range=rpc_pb2.RangeRequest(key=key))
@@ -155,7 +154,7 @@ def _object(kv: Any) -> list[Any]:
 
 
 class _Cache:
-    """A cache of all objects below a prefix. What it holds is left to the checker to rebuild."""
+    """Lists and watches a prefix. It stores no objects: the checker rebuilds its contents."""
 
     def __init__(
         self, workload: Kube, client: int, prefix: str, connections: Sequence[Connection]
@@ -166,10 +165,10 @@ class _Cache:
         self._end = prefix[:-1].encode() + b"0"
         self._connections = connections
         self._revision = 0
-        """All up to this one was seen."""
+        """The cache has seen all changes up to this revision."""
 
     async def follow(self) -> None:
-        """List, watch, and go on elsewhere after each break, until the last write was seen."""
+        """List and watch, changing members after each stream, until the last write is seen."""
         turn, random = self._client, self._workload.random
         listed = False
         while not self._workload.finished(self._revision):
@@ -192,7 +191,7 @@ class _Cache:
         return True
 
     async def _pages(self, op: Op, connection: Connection) -> None:
-        """The first page says at which revision the others are read; compacted, it starts anew."""
+        """Read all pages at the first page's revision. A compaction fails the whole list."""
         start, revision = self._prefix.encode(), 0
         objects: list[list[Any]] = []
         while True:
@@ -207,7 +206,7 @@ class _Cache:
         op.result, op.revision = objects, revision
 
     async def _watch(self, connection: Connection) -> bool:
-        """Follow one stream; return whether the cache may go on from where it was."""
+        """Read one stream; return whether the cache can resume without a relist."""
         recorder = self._workload.recorder
         start = self._revision + 1
         op = blank(

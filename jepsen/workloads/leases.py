@@ -21,7 +21,7 @@ LOCK_TTL_S = 4
 
 
 class Lease(Workload):
-    """Each client keeps one lease with one key: renews it, looks, lets it go, takes another."""
+    """Each client holds a lease with a key: it renews, reads, revokes, and takes a new lease."""
 
     name = "lease"
     min_ops = 30
@@ -44,7 +44,7 @@ class Lease(Workload):
         await self.recorder.op(op, lambda o: work(o, connection))
         gone = (f == "look" and op.result is False) or (f == "renew" and op.result == 0)
         if gone or f == "revoke":
-            if self.random.random() < 0.5:  # is it gone for good?
+            if self.random.random() < 0.5:  # check that the lease stays gone
                 again = blank(client, self.name, "look", str(lease), None, connection.name)
                 await self.recorder.op(again, lambda o: self._look(o, connection))
             del self._held[client]
@@ -83,7 +83,7 @@ def _key(lease: int) -> bytes:
 
 
 def _more_keys(lease: int) -> list[bytes]:
-    """Nobody looks at them, but members must delete all keys of a lease in one order."""
+    """Return extra keys for a lease, which all members must delete in the same order."""
     return [_key(lease) + suffix for suffix in (b"/a", b"/b")]
 
 

@@ -19,11 +19,11 @@ from jepsen.workloads.metadata_kinds import KINDS, LISTINGS, Item, Request, ttl_
 from kvstore.api import errors
 
 ITEMS: Final = 30
-"""No item is created while so many wait for their next write."""
+"""The most items that wait for their next write at once."""
 WRITES: Final = 0.25
 """Share of the steps that write."""
 RESTS_S: Final = (0, 0, 0, 0, 1, 15)
-"""Pauses between the writes of an item. With long ones, it lives through restarts and snapshots."""
+"""Pauses between an item's writes. Long pauses let the item span restarts and snapshots."""
 PATIENCE_S: Final = 2.0
 _LOCAL_IN_KVSTORE: Final = ("Lease/LeaseLeases",)
 """A member that cannot reach a leader answers from its own state (LSE-19)."""
@@ -57,7 +57,7 @@ class Metadata(Workload):
     def __init__(self, recorder: Recorder, random: Random) -> None:
         super().__init__(recorder, random)
         self._prefix = f"1{random.getrandbits(32):08x}"
-        """Tells this workload's names and lease ids from all others."""
+        """Distinguishes this workload's names and lease ids from all others."""
         self._created = 0
         self._waiting: list[_Life] = []
         self._recent: deque[Item] = deque(maxlen=5)
@@ -199,8 +199,7 @@ class _Calls:
         return await self.member.call(rpc, PATIENCE_S, **fields)
 
     async def _call_caught_up(self, rpc: str, **fields: Any) -> Any:
-        """Make a local read fresh by a write before it. That fails if the member or its leader may
-        have restarted in between, with an older state."""
+        """Make a local read fresh by writing first. Fails if a restart may have come between."""
         unique = b"%x" % self.workload.random.getrandbits(64)
         before = (await self._call("put", key=_BARRIER, value=unique)).header
         answer = await self._call(rpc, **fields)

@@ -12,7 +12,7 @@ from typing import Any, Final, TypeAlias
 Request: TypeAlias = tuple[str, dict[str, Any]]
 """An RPC and its fields."""
 TTLS_S: Final = (16, 17, 18, 19)
-"""A simulated run does not wait much longer for all leases to expire."""
+"""Short TTLs, because a simulated run waits only slightly longer for all leases to expire."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -63,7 +63,6 @@ def user(name: str) -> Item:
 
 
 def role(name: str) -> Item:
-    """Describe a role."""
     return Item(
         f"role/{name}",
         "permission",

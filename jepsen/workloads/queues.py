@@ -23,7 +23,7 @@ from kvstore.pb.election_pb2 import LeaderKey
 from kvstore.pb.kv_pb2 import KeyValue
 
 TTLS_S: Final = (2, 3, 4)
-"""Nobody renews a lease. They differ, so that waiters expire behind a holder that is cut off."""
+"""Leases are never renewed. The TTLs differ, so that waiters expire behind a cut-off holder."""
 LEAVES_AT_ONCE: Final = 0.7
 """Share of the holders that release at once, so that the queue moves on while a member lags. The
 others release in their next step, through any member."""
@@ -34,7 +34,7 @@ OBSERVE_S: Final = 3.0
 REPORT_S: Final = 1.5 * SILENT_S
 """How long the end of a run waits for all streams to report a leader."""
 LAST_TTL_S: Final = 15
-"""The last leaders outlast that wait."""
+"""The TTL of the final leaders' leases, which must exceed `REPORT_S`."""
 _REFUSALS: Final = (
     errors.LEASE_NOT_FOUND.message,
     errors.LOCK_SESSION_EXPIRED.message,
@@ -92,7 +92,7 @@ class _Calls:
 
 
 class _Observer:
-    """One recorded stream of Observe. It ends after `seconds`, unless they are None."""
+    """One recorded Observe stream, which ends after `seconds` unless that is None."""
 
     def __init__(self, calls: _Calls, seconds: float | None) -> None:
         self.calls = calls
@@ -103,15 +103,14 @@ class _Observer:
         self.task = asyncio.create_task(self._observe())
 
     def end_in(self, seconds: float | None) -> None:
-        """Move the end of the stream, if it is still open."""
+        """Reschedule the end of the stream, if it is still open."""
         self._seconds = seconds
         if self._timeout and not self._timeout.expired() and not self.task.done():
             now = asyncio.get_running_loop().time()
             self._timeout.reschedule(None if seconds is None else now + seconds)
 
     async def catch_up(self, revision: int) -> None:
-        """Wait until the stream reports this revision or ends. Meanwhile, record that its member
-        knows the leader."""
+        """Wait until the stream reports this revision or ends, recording Leader calls meanwhile."""
         pause_s = 0.01
         while not self.task.done() and all(entry[2] < revision for _, entry in self._op.result):
             await self.calls.leader()
@@ -130,7 +129,7 @@ class _Observer:
 
 
 class _Contenders(Workload):
-    """Each client joins one queue with a new lease, waits for its turn, and leaves."""
+    """Each client joins one queue with a new lease, waits until it is first, and leaves."""
 
     min_ops = 10
 
@@ -166,18 +165,18 @@ class _Contenders(Workload):
         await self._release(calls, joined)
 
     async def _revoke_a_waiter(self, calls: _Calls) -> None:
-        """The second listing proves that the waiter left before its turn."""
+        """Revoke a waiter's lease. The second listing proves that it never became the holder."""
         if waiters := (await calls.queue())[1:]:
             await calls.revoke(self.random.choice(waiters))
             await calls.queue()
 
     @abstractmethod
     async def _acquire(self, calls: _Calls, key: str) -> Op:
-        """Wait for the key's turn, and return the operation that did so."""
+        """Wait until the key is at the head of the queue, and return the recorded operation."""
 
     @abstractmethod
     async def _release(self, calls: _Calls, joined: Op) -> None:
-        """Give up what `_acquire` was granted."""
+        """Release the lock or the leadership."""
 
     def judge(self, ops: Sequence[Op]) -> list[Verdict]:
         return [check_queue(self.name, ops)]
@@ -266,7 +265,7 @@ class Election(_Contenders):
         if last := self._observers.get(calls.client):
             if not last.task.done():
                 return
-            last.task.result()  # a bug in the observer must not pass in silence
+            last.task.result()  # re-raise the observer's exception, if any
         self._observers[calls.client] = _Observer(calls, OBSERVE_S)
         self._tasks = [observer.task for observer in self._observers.values()]
 

@@ -15,7 +15,7 @@ from kvstore.pb import rpc_pb2
 
 KEYS = 8
 OPS_PER_KEY = 2000
-"""After so many operations a key is left for a fresh one, which bounds the search's cost."""
+"""After this many operations a new key is used, which bounds the checker's search."""
 
 
 class Register(Workload):
@@ -29,7 +29,7 @@ class Register(Workload):
 
     async def step(self, client: int, connection: Connection) -> None:
         self._count += 1
-        number = self._count  # other clients go on counting while this one waits
+        number = self._count  # other clients increment the counter during this step
         generation = number // (KEYS * OPS_PER_KEY)
         key = f"register/{generation}/{self.random.randrange(KEYS)}"
         f = self.random.choice(("read", "read", "write", "cas"))
@@ -44,7 +44,7 @@ class Register(Workload):
             await self.recorder.op(seen, lambda o: self._read(o, connection))
             expected = seen.result[0] if seen.result else None
             if isinstance(expected, str):
-                return  # nobody's value: the read says so already
+                return  # no client wrote this value, and the recorded read already shows that
             value = [expected, number]
             op = blank(client, self.name, "cas", key, value, connection.name)
             await self.recorder.op(op, lambda o: self._cas(o, connection))
@@ -82,7 +82,7 @@ class Register(Workload):
 
 
 def _value(stored: bytes) -> int | str:
-    """A value as it was written; a broken server's may be no number, which the checkers tell."""
+    """Decode a stored number. Anything else is kept as text, for the checkers to report."""
     return int(stored) if stored.isdigit() else stored.decode(errors="backslashreplace")
 
 

@@ -1,4 +1,4 @@
-"""Draw valid requests for the keys of one prefix, close to the state that they are in."""
+"""Draws valid requests for the keys of one prefix, with operands close to their current state."""
 
 from __future__ import annotations
 
@@ -15,11 +15,11 @@ Request = tuple[str, Fields]
 """One of the checker's `KINDS`, and the fields of its message."""
 
 NAMES: Final = (b"a", b"a/a", b"aa", b"b", b"c", b"d")
-"""Ascending. With more than six keys, an old etcd sorts ties in no set order."""
+"""Key names, ascending. With more than six keys, an old etcd sorts ties unpredictably."""
 LEASES: Final = 2
 _WEIGHTS: Final = {"put": 6, "delete": 1, "range": 7, "txn": 7, "guarded": 2, "lease": 2}
 _TARGETS: Final = ("version", "create_revision", "mod_revision", "value", "lease")
-"""By Compare.target."""
+"""The Compare field for each value of Compare.target."""
 _BOUNDS: Final = tuple(f"{end}_{of}_revision" for end in ("min", "max") for of in ("mod", "create"))
 
 
@@ -111,7 +111,7 @@ class Draws:
             fields["sort_order"] = self._random.randrange(3)
             fields["sort_target"] = self._random.randrange(5)
             if not fields["sort_order"]:
-                fields["limit"] = 0  # etcd would cut before it sorts (RNG-19)
+                fields["limit"] = 0  # etcd would apply the limit before sorting (RNG-19)
         return fields
 
     def _txn(self, free: list[bytes], depth: int) -> Fields:

@@ -1,8 +1,8 @@
 """Drawn requests over the whole KV service; see `checkers.requests`.
 
 A step takes a prefix out of its list while it uses it, so each gets one request at a time. A prefix
-is first written, then only read while faults pass over it, and at last cleared: its leases are
-revoked and its keys deleted. It is given up as soon as its state is unknown.
+is first written, then only read during further faults, and at last cleared: its leases are revoked
+and its keys deleted. It is given up as soon as its state is unknown.
 """
 
 from __future__ import annotations
@@ -25,17 +25,17 @@ from jepsen.workloads.request_draws import Draws, Request
 from kvstore.pb.rpc_pb2 import RangeRequest, RangeResponse
 
 CHANGES: Final = 25
-"""Changes after which a prefix rests."""
+"""The number of changes after which a prefix becomes read-only."""
 RESTING: Final = 5
-"""If more prefixes rest, the oldest is cleared."""
+"""The most read-only prefixes. Beyond that, the oldest is cleared."""
 REREADS: Final = 0.1
-"""Share of the steps that read a resting prefix."""
+"""Share of the steps that read a read-only prefix."""
 LAST_CLIENT: Final = 1000
-"""The first of the client numbers of `end`."""
+"""The first client number that `end` uses."""
 
 
 class Requests(Workload):
-    """Clients send drawn requests of every kind, and each answer must be that of a model."""
+    """Clients send random requests of every kind, and each response must match a model."""
 
     name = REQUESTS
     min_ops = 10

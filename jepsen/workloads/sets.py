@@ -16,7 +16,7 @@ from kvstore.pb import rpc_pb2
 _SET = b"set/"
 _SET_END = b"set0"
 READ_EVERY = 200
-"""A read of the whole set comes after about so many adds."""
+"""The number of steps between two reads of the whole set."""
 
 ACCOUNTS = 5
 START_BALANCE = 100

@@ -1,4 +1,4 @@
-"""Writers, and watchers that must all see the same thing once and in order, resuming for ever."""
+"""Writers, and watchers that must see every event once and in order, across resumed streams."""
 
 from __future__ import annotations
 
@@ -68,7 +68,7 @@ class Writers(Workload):
     async def _put_keys(
         self, client: int, connection: Connection, numbers: Iterable[int], value: str
     ) -> Op:
-        """Several keys at one revision, which no response may tear apart: an operation a key."""
+        """Put several keys in one transaction, and record an operation for each key."""
         ops = [
             blank(client, self.name, "put", f"{self.prefix}{number}", value, connection.name)
             for number in numbers
@@ -87,7 +87,7 @@ class Writers(Workload):
         first = ops[0]
         try:
             return await self.recorder.op(first, put)
-        finally:  # of one that is cancelled all keys may be written
+        finally:  # a cancelled transaction may still write all its keys
             for op in ops[1:]:
                 op.start, op.end, op.outcome = first.start, first.end, first.outcome
                 op.revision, op.error = first.revision, first.error
@@ -110,7 +110,7 @@ class Watch(Writers):
             self._tasks.append(asyncio.create_task(follow))
 
     async def _follow(self, number: int, connections: Sequence[Connection]) -> None:
-        """Watch from revision 1 on, on another member after each break, behind what was seen."""
+        """Watch from revision 1. When a stream breaks, resume on the next member."""
         next_revision, turn = 1, number
         finished = False
         while not finished:
@@ -123,14 +123,13 @@ class Watch(Writers):
             op.start = self.recorder.now()
             try:
                 next_revision, finished = await self._stream(op, connection, next_revision)
-            finally:  # also of one that never saw the end
+            finally:  # record the stream even if it is cancelled
                 op.end, op.outcome = self.recorder.now(), Outcome.INFO
                 self.recorder.records.append(op)
             await asyncio.sleep(RETRY_S)
 
     async def _stream(self, op: Op, connection: Connection, next_revision: int) -> tuple[int, bool]:
-        """Follow one stream to its end or to the last write; return where to go on, and whether
-        that was the last."""
+        """Read one stream. Return the next revision, and whether the last write has arrived."""
         create = rpc_pb2.WatchCreateRequest(
             key=PREFIX.encode(),
             range_end=PREFIX[:-1].encode() + b"0",
@@ -156,7 +155,7 @@ class Watch(Writers):
         return next_revision, False
 
     async def end(self, connections: Sequence[Connection]) -> None:
-        """One last write, which every watcher must get to see."""
+        """Make one last write, and wait until every watcher has seen it."""
         op = blank(-1, self.name, "put", LAST, "", connections[0].name)
         await self.recorder.op(op, lambda o: self._put(o, connections[0], timeout_s=30.0))
         if op.outcome is Outcome.OK:
@@ -181,7 +180,7 @@ def _text(data: bytes) -> str:
 
 
 def event_record(event: kv_pb2.Event) -> list[Any]:
-    """An event as it is in a history (see `checkers.watch`)."""
+    """Convert an event to its form in a history (see `checkers.watch`)."""
     kv = event.kv
     put = event.type == kv_pb2.Event.PUT
     previous = _text(event.prev_kv.value) if event.HasField("prev_kv") else None

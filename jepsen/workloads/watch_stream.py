@@ -29,7 +29,7 @@ class Watched:
     reached: int = 0
 
     def awaits(self, revision: int) -> bool:
-        """Return whether the server still owes this watch a put of all keys at a revision."""
+        """Return whether this watch has yet to see the put of all keys at `revision`."""
         wanted = 0 <= self.op.value[0] <= revision and PUT not in self.details.filters
         return wanted and self.reached < revision
 

@@ -32,7 +32,7 @@ BRIEF_EVERY_S: Final = 0.3
 SLOW_EVERY_S: Final = 6.0
 SLOW_WATCHES: Final = 50
 SLOW_READS, SLOW_READ_S = 100, 0.008
-"""After its stall, a slow client reads so many responses with such a pause after each."""
+"""After its stall, a slow client reads this many responses, with this pause after each."""
 REOPEN_S: Final = 0.3
 POLL_S: Final = 0.05
 FINISH_POLLS: Final = 400
@@ -77,7 +77,7 @@ class Watchers(Writers):
         await self._compactor.step(client, connection)
 
     async def end(self, connections: Sequence[Connection]) -> None:
-        """Put all keys once more, which the open watches must get to see."""
+        """Put all keys once more, and wait until the open watches have seen that."""
         self._ending.set()
         for connection in list(connections):
             last = await self._put_keys(-1, connection, range(KEYS), "last")
@@ -103,7 +103,7 @@ class Watchers(Writers):
             for watched in stream.awaiting(revision):
                 watched.details.awaited = revision
 
-    # What streams ask for.
+    # The requests of each kind of stream.
 
     async def _brief(self, stream: WatchStream) -> _Requests:
         random = self.random
@@ -172,7 +172,7 @@ class Watchers(Writers):
     # How streams are read.
 
     async def _keep_lasting(self, connections: Sequence[Connection]) -> None:
-        """Give every member a watch from now and one from the far future, again and again."""
+        """Keep two watches open on every member: one from now, and one from the far future."""
         readers: dict[tuple[Connection, int], asyncio.Task[None]] = {}
         while not self._ending.is_set():
             readers = {place: task for place, task in readers.items() if not task.done()}

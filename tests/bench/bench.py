@@ -1,9 +1,8 @@
 """`make bench`: this project and real etcd, three nodes each, in turn on one machine in one go.
 
-What lives here: the order of things, the table, the JSON file. What may not: how a measure is taken
-(`workloads`). Every round starts both clusters afresh, one after the other (never at once), and the
-order alternates between rounds, so slow drifts of the machine hit both alike. The loads of real
-clients (`etcd_loads`) follow in a table of their own.
+This module orders the runs and writes the table and the JSON file; `workloads` measures. Every
+round starts both clusters afresh, one after the other, in alternating order, so that a slow drift
+of the machine affects both alike. The loads of real clients (`etcd_loads`) get a second table.
 
 Trade-off: the data lies under ``build/`` in the working tree and not in /tmp, which may be memory
 and would make every fsync free.
@@ -31,12 +30,12 @@ from tests.harness.cluster import Cluster
 
 ROUNDS = 3
 SECONDS = 3.0
-"""Of each measure. h2load takes whole seconds, also for a third of it (three members in turn)."""
+"""The duration of each measurement. h2load needs whole seconds, also for a third of this."""
 KEYS = 1_000_000
 
 
 def measure(cluster: Cluster, seconds: float, *, quick: bool) -> Iterator[Figure]:
-    """All measures in the order of the table, but for `workloads.restart`."""
+    """Take all measurements except `workloads.restart`, in the order of the table."""
     put, txn = "/etcdserverpb.KV/Put", "/etcdserverpb.KV/Txn"
     calls, gets = workloads.calls, workloads.gets
     follower = [cluster.endpoints[cluster.followers()[0]]]
@@ -68,8 +67,8 @@ def measure(cluster: Cluster, seconds: float, *, quick: bool) -> Iterator[Figure
 
 
 def run_one(name: str, program: Sequence[str], options: argparse.Namespace) -> list[Figure]:
-    """One round of one server. What depends on the number of keys is measured on members that have
-    no others: a faster server would have written more by then."""
+    """Run one round of one server. Measurements that depend on the number of keys use fresh
+    members, because a faster server would have written more keys by then."""
     folder = BUILD / "bench" / name
     parts: list[Callable[[Cluster], Iterator[Figure]]]
     parts = [partial(measure, seconds=SECONDS, quick=options.quick)]
@@ -92,7 +91,7 @@ def run_one(name: str, program: Sequence[str], options: argparse.Namespace) -> l
 
 
 def number(figure: Figure) -> str:
-    """A value as the table shows it: no false precision."""
+    """Format a value for the table, without false precision."""
     digits = 0 if figure.value >= 100 else 1 if figure.value >= 10 else 2
     return f"{figure.value:,.{digits}f} {figure.unit}"
 
@@ -146,7 +145,6 @@ def overview(ours: dict[str, Figure], etcd: dict[str, Figure]) -> str:
 
 
 def parse(arguments: Sequence[str] | None) -> argparse.Namespace:
-    """The command line."""
     parser = argparse.ArgumentParser(prog="bench", description=__doc__.splitlines()[0])
     parser.add_argument("--quick", action="store_true", help="one short round, fewer loads")
     parser.add_argument("--tls", action="store_true", help="measure the main loads over TLS")
@@ -207,7 +205,7 @@ def write_json(
     seconds: float,
     rounds: dict[str, list[list[Figure]]],
 ) -> None:
-    """Every single figure, so that medians can be checked."""
+    """Save every single figure, so that the medians can be checked."""
     result = {
         "machine": about,
         "rounds": count,

@@ -1,9 +1,9 @@
 """`make failover`: what clients notice when the leader is killed, here and with real etcd.
 
-Two questions, each asked again and again: does an `etcdctl put` to all three members succeed that
-begins right after the kill; and how long is no write acknowledged to a client that keeps writing to
-the two others. That client begins a put every `INTERVAL_S` and waits for none of them, because a
-put that was under way at the kill may hang until its time-out.
+Each kill measures one of two things: whether an `etcdctl put` to all three members succeeds right
+after it, or the longest gap in acknowledgements for a client that writes to the two followers. That
+client starts a put every `INTERVAL_S` without waiting, because a put in flight at the kill may hang
+until its timeout.
 
 Both clusters run all the time and take turns, so a busy moment of the machine hits both alike.
 """
@@ -33,10 +33,10 @@ from tests.harness.etcdctl import distro_binary
 PUTS = 20
 KILLS = 50
 INTERVAL_S = 0.01
-"""Time between the beginnings of two writes: what an outage is measured to."""
+"""Time between the starts of two writes, and so the resolution of an outage."""
 PUT_TIMEOUT_S = 10.0
 STEADY = 50
-"""Writes in a row that must be acknowledged before a kill, and of those begun after it."""
+"""The number of writes that must be acknowledged before a kill, and again after it."""
 SETTLED_S = 1.5
 """Time between a member's start and the next kill: connections of members need a second to settle,
 and a leader that has just been elected is killed less often than one that has led for long."""
@@ -44,7 +44,7 @@ and a leader that has just been elected is killed less often than one that has l
 
 @dataclass(slots=True)
 class Results:
-    """What came of the kills of one server's leaders."""
+    """The results of killing one server's leaders."""
 
     puts: list[bool] = field(default_factory=list)
     """Whether each `etcdctl put` succeeded."""
@@ -167,7 +167,6 @@ def _seconds(results: Results, of: Callable[[Sequence[float]], float]) -> str:
 
 
 def parse(arguments: Sequence[str] | None) -> argparse.Namespace:
-    """The command line."""
     parser = argparse.ArgumentParser(prog="failover", description=__doc__.splitlines()[0])
     parser.add_argument("--puts", type=int, default=PUTS, help="kills with a put (%(default)s)")
     parser.add_argument("--kills", type=int, default=KILLS, help="under writes (%(default)s)")

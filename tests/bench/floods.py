@@ -1,12 +1,12 @@
-"""`make floods`: how long a quiet client waits while others do their worst, beside etcd.
+"""`make floods`: a light client's latency while other clients flood a member, beside etcd.
 
 One client gets a key a few hundred times a second, first alone, and then beside each flood. The
-floods run in a process of their own, so they cannot slow the quiet client down by sharing its
+floods run in a process of their own, so they cannot slow that client down by sharing its
 interpreter. A server may close the connections of a flood; then the flood opens new ones. The
 scenarios of `bulk` follow in a table of their own, and decide the exit code.
 
-Trade-off: floods, servers and the quiet client share the machine. A flood takes processor time from
-the servers by being there, whatever they do about it.
+Trade-off: floods, servers and the light client share the machine. So a flood takes CPU time from
+the servers, however they handle it.
 """
 
 from __future__ import annotations
@@ -84,7 +84,7 @@ def ranges(authority: str, stream: int) -> bytes:
 
 
 def resets(authority: str, stream: int) -> bytes:
-    """Requests that are taken back at once (CVE-2023-44487)."""
+    """Requests that are reset at once (CVE-2023-44487)."""
     return requests(authority, stream) + frame(RST_STREAM, 0, stream, bytes((0, 0, 0, 8)))
 
 
@@ -195,9 +195,9 @@ def quiet_client(endpoint: str, seconds: float) -> tuple[float, float]:
 
 
 def measure(program: Sequence[str], folder: Path, seconds: float) -> dict[str, tuple[float, float]]:
-    """The quiet client's latency, alone and beside each flood, on a follower."""
+    """The light client's latency, alone and beside each flood, on a follower."""
     found = {}
-    for name in (ALONE, *FLOODS):  # each with new members, which no earlier flood has tired
+    for name in (ALONE, *FLOODS):  # fresh members for each flood
         shutil.rmtree(folder, ignore_errors=True)
         folder.mkdir(parents=True)
         with Cluster(3, folder, program=program, token="floods") as cluster:

@@ -60,7 +60,7 @@ class NewHeaders:
     _TABLE_BYTES = 4096
     _ENTRY_BYTES = 32
     _PREPARED = 20_000
-    """Blocks that are made before the first call, so that they cost the machine nothing then."""
+    """Header blocks that are encoded in advance, so that they cost no CPU time during the load."""
 
     def __init__(self, authority: str, path: str) -> None:
         fields = (
@@ -69,14 +69,14 @@ class NewHeaders:
             ("content-type", "application/grpc"),
             ("user-agent", "grpc-go/1.72.1"),
             ("te", "trailers"),
-            ("client-api-version", "3.5"),  # behind the grpc-timeout
+            ("client-api-version", "3.5"),  # sent after grpc-timeout
         )
         self._fields = [
             (b"\x40" + _text(name) + _text(value), self._ENTRY_BYTES + len(name) + len(value))
             for name, value in fields
         ]
         self._added = [-(10**9)] * len(fields)
-        """Bytes that had been added to the table when a field was."""
+        """Field -> the total bytes that had been added to the HPACK table when it was inserted."""
         self._index = [0] * len(fields)
         self._bytes = self._entries = 0
         self._named = -1
@@ -98,7 +98,7 @@ class NewHeaders:
         return block + self._field(len(self._fields) - 1)
 
     def _field(self, number: int) -> bytes:
-        """A reference to a field, or all of it if the table has lost it."""
+        """Encode a field as an index, or as a literal if the table has evicted it."""
         literal, size = self._fields[number]
         if self._bytes - self._added[number] <= self._TABLE_BYTES:
             index = 62 + self._entries - self._index[number] - 1
@@ -271,7 +271,7 @@ class Load:
 
     @property
     def rate(self) -> float:
-        """Good answers a second."""
+        """Successful responses per second."""
         return self.answered / self.seconds if self.seconds else 0.0
 
     def percentile(self, share: float) -> float:

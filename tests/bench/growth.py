@@ -56,7 +56,7 @@ def measure(program: Sequence[str], members: int, keys: int, folder: Path) -> li
         cluster.start()
         workloads.fill(cluster, PREFIX, keys)
         for i in range(members):
-            cluster.client(i).get(b"x")  # every member has applied all
+            cluster.client(i).get(b"x")  # wait until the member has applied all writes
         for make, path in (("put", "Put"), ("get", "Range"), ("page", "Range")):
             outstanding = OUTSTANDING if make != "page" else workloads.RANGE_OUTSTANDING
             path = f"/etcdserverpb.KV/{path}"

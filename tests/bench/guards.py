@@ -1,7 +1,7 @@
 """Check that real clients at full speed reach no limit: `python -m tests.bench.guards`.
 
 Each client runs each of its loads against a follower of a new cluster, without and with TLS. A run
-fails if the client sees an error, if a guard's metric rises (clients hide a lost connection by
+fails if the client sees an error, if a limit's metric rises (clients hide a lost connection by
 retrying), or if calls stay open after the client has gone. `floods.py` is the opposite check.
 
 ETCD_BIN names the etcd for `etcd grpc-proxy`; etcdctl is taken from the same directory.

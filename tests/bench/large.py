@@ -1,4 +1,5 @@
-"""`make test-large`: a cluster with a million keys changes its members, is compacted and packed.
+"""`make test-large`: a cluster with a million keys changes its members, is compacted and
+defragmented.
 
 All of it happens under a steady load of writes, on members with limited memory and with disks that
 are 60 % full, here and with real etcd. What the clients notice is the result. Needs root, for the
@@ -40,12 +41,12 @@ DISK_SHARE = 0.6
 STEP_S = 600.0
 """Time allowed for one step, seconds."""
 LOOK_S = 0.2
-"""Time between two looks at the members' memory, seconds."""
+"""Interval for sampling the members' memory, seconds."""
 PREFIX = b"large/"
 
 
 class LargeCluster:
-    """Three members, each with a disk and a limit of memory of its own, and room for a fourth."""
+    """Three members and a spare host, each with its own disk and memory limit."""
 
     def __init__(
         self, folder: Path, program: tuple[str, ...], memory_mib: int, disk_mib: int
@@ -105,7 +106,7 @@ class LargeCluster:
         added = self.cluster.new_member()
         with contextlib.ExitStack() as stack:
             self._equip(added, stack)
-            # Its disk goes after its process has ended, and before those of the others.
+            # Remove its disk after its process has ended, and before the other members' disks.
             self._stack.push(stack.pop_all())
             self._stack.callback(self.cluster.members[added].kill)
         self._put_filler(self._disks[added])
@@ -203,7 +204,7 @@ def count(client: Client) -> int:
 def run_one(
     name: str, program: tuple[str, ...], options: argparse.Namespace
 ) -> tuple[dict[str, Figure], str]:
-    """Measure one server. Return the figures, and why there are no more, "" if that is all."""
+    """Measure one server. Return the figures, and the error that ended the run, if any."""
     folder = BUILD / "large" / name
     shutil.rmtree(folder, ignore_errors=True)
     folder.mkdir(parents=True)
@@ -220,7 +221,6 @@ def run_one(
 
 
 def parse(arguments: Sequence[str] | None) -> argparse.Namespace:
-    """The command line."""
     parser = argparse.ArgumentParser(prog="large", description=__doc__.splitlines()[0])
     parser.add_argument("--keys", type=int, default=KEYS, help="default %(default)s")
     parser.add_argument("--memory", type=int, default=MEMORY_MIB, help="MiB (%(default)s)")

@@ -15,7 +15,7 @@ class MemoryGroup:
     cache first; if that is not enough, the kernel kills the member."""
 
     def __init__(self, name: str, limit_bytes: int) -> None:
-        """Raises OSError if this machine has no control groups, or this user none of them."""
+        """Raises OSError if control groups are unavailable, or this user may not create one."""
         old = _ROOT / "memory"  # version 1
         parent = old / _own_group("memory") if old.is_dir() else _ROOT
         self._folder = parent / f"{name}-{os.getpid()}"
@@ -36,7 +36,7 @@ class MemoryGroup:
 
 
 def _own_group(controller: str) -> str:
-    """Return this process's group of version 1, below which its own limit goes on holding."""
+    """Return this process's cgroup v1 group. Its limit also applies to child groups."""
     lines = [line.split(":", 2) for line in Path("/proc/self/cgroup").read_text().splitlines()]
     return next(path for _, names, path in lines if controller in names.split(",")).lstrip("/")
 

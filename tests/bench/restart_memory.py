@@ -1,4 +1,4 @@
-"""`make restart-memory`: the memory that a member needs to start, against that of running.
+"""`make restart-memory`: the memory that a member needs to start, compared with a running one.
 
 Three members with default settings take a load of one value size. One follower is started again
 after a stop, after a kill during the load, to receive a snapshot, and after that snapshot. Each

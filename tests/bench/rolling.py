@@ -44,7 +44,6 @@ def report(name: str, restarts: int, seen: Load) -> str:
 
 
 def parse(arguments: Sequence[str] | None) -> argparse.Namespace:
-    """Parse the command line."""
     parser = argparse.ArgumentParser(prog="rolling", description=__doc__.splitlines()[0])
     parser.add_argument("--restarts", type=int, default=RESTARTS, help="default %(default)s")
     parser.add_argument("--only", choices=["kvstore", "etcd"], help="restart one server alone")

@@ -21,7 +21,7 @@ from tests.harness.cluster import Cluster
 
 
 def measure(tree: Path) -> tuple[float, float]:
-    """Return the seconds of a new member up to its first put, and those of a get from it."""
+    """Return the CPU seconds of a new member up to its first put, and of one ``kvstore get``."""
     command = ("env", f"PYTHONPATH={tree}", sys.executable, "-P", "-m", "kvstore")
     with (
         tempfile.TemporaryDirectory() as directory,

@@ -50,7 +50,7 @@ class Cost:
 
 
 def processor_s(cluster: Cluster) -> dict[int, float]:
-    """Return the processor time of each member by its pid, with that of its ended children."""
+    """Return the processor time of each member by its pid, including its ended children."""
     found = {}
     for member in cluster.members:
         pid = member.process.pid

@@ -112,7 +112,7 @@ def slow_disk(cluster, client, seconds, *, of_leader):
 
 
 def follower_lag(cluster, client, seconds):
-    """Return how long after its answer each put is applied by all followers, which are quiet."""
+    """Return the delay from each put's response until all idle followers have applied it."""
     lags, end = [], time.monotonic() + seconds
     with contextlib.ExitStack() as stack:
         others = [connect(stack, cluster, number) for number in cluster.followers()]
@@ -172,7 +172,7 @@ def main():
             cells = []
             for name, cluster in clusters.items():
                 client = connect(stack, cluster, cluster.leader())
-                exchange(client, 0.5)  # Followers catch up, and become quiet.
+                exchange(client, 0.5)  # the followers catch up and become idle
                 try:
                     cells += map(cell, condition(cluster, client, options.seconds))
                 except Unavailable as error:

@@ -56,7 +56,7 @@ _H2LOAD_CONNECTIONS = 4
 _HANDLED = re.compile(rb"^grpc_server_handled_total\{[^}]*\} (\S+)$", re.MULTILINE)
 
 COST, P99 = ": processor time", ": p99"
-"""Ends of the names of figures that belong to another one."""
+"""Name suffixes of the secondary figures of a measurement."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -74,7 +74,7 @@ class BenchFailed(Exception):
 
 
 class Meter:
-    """Counts what all members do from its making on."""
+    """Counts all members' CPU time and calls since this object was created."""
 
     def __init__(self, cluster: Cluster) -> None:
         self._cluster = cluster
@@ -283,7 +283,7 @@ def _h2load_rate(process: subprocess.Popen[str], least_bytes: int) -> float:
     data = re.search(r"\((\d+)\) data", out)
     if not (rate and answered and data) or int(answered[2]) or int(answered[3]):
         raise BenchFailed(f"h2load failed:\n{out}")
-    # An RPC error is HTTP status 200 as well: only the bytes show that answers were answers.
+    # An RPC error also has HTTP status 200, so only the size shows that the calls succeeded.
     if not int(answered[1]) or int(data[1]) < int(answered[1]) * least_bytes:
         raise BenchFailed(f"answers are too short to be answers:\n{out}")
     return float(rate[1])
@@ -401,7 +401,7 @@ class _Fences:
         self.all_seen = asyncio.Event()
 
     def expect(self, number: int) -> bytes:
-        """The mark of the next fence; `all_seen` is set when every watcher has it."""
+        """Return the next fence's value; `all_seen` is set when every watcher has received it."""
         self._mark = b"fence-%06d" % number
         self._seen.clear()
         self.all_seen.clear()
@@ -441,7 +441,7 @@ async def _keep_alives(endpoint: str, ids: Sequence[int], seconds: float) -> int
     connection = (await open_connections([endpoint], path, 1, lambda *_: None))[0]
     requests = [rpc_pb2.LeaseKeepAliveRequest(ID=i).SerializeToString() for i in ids]
     framed = [message(request) for request in requests]
-    # As many as one answer can ask for, from any of them on: the client must not be the slower one.
+    # Double the requests, so that any run of them is one slice. The client must not be the limit.
     twice = b"".join(framed * 2)
     starts = [0, *itertools.accumulate(map(len, framed * 2))]
     renewed, rest = 0, b""

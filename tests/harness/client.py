@@ -1,6 +1,6 @@
-"""The etcd client of the tests: that of `jepsen.client` with more calls, also on asyncio.
+"""The tests' etcd client: `jepsen.client` with more calls, and an asyncio variant.
 
-What may not live here: retries, failover, caching; a test must see each answer as it came.
+It has no retries, failover or caching, because a test must see each response unchanged.
 """
 
 from __future__ import annotations

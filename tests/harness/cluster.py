@@ -1,7 +1,7 @@
 """The cluster of the end-to-end tests: `kvstore.testing.Cluster`, with clients and etcdctl.
 
-All that is asked goes over the wire, and the flags are etcd's own, so the same tests run against
-this project and, with ``E2E_PROGRAM=etcd``, against etcd itself: the reference proves the tests.
+The tests use only the network API and etcd's own flags. So with ``E2E_PROGRAM=etcd`` they also run
+against etcd itself, which validates the tests.
 """
 
 from __future__ import annotations
@@ -28,7 +28,7 @@ _KEPT_FROM = re.compile(r'"kept_from":(\d+)')
 
 
 def reference_under_test() -> bool:
-    """Whether the reference is under test (a few promises are this project's alone)."""
+    """Return whether real etcd is under test. A few guarantees hold only for kvstore."""
     return os.environ.get("E2E_PROGRAM") == "etcd"
 
 
@@ -37,7 +37,7 @@ def _reference() -> str:
 
 
 class Cluster(testing.Cluster):
-    """Members without links between them; the program under test, unless another is given."""
+    """A cluster without proxies. It runs the program under test, unless another is given."""
 
     def __init__(
         self,
@@ -53,7 +53,7 @@ class Cluster(testing.Cluster):
         self._clients: dict[int, Client] = {}
 
     def new_member(self) -> int:
-        """Make room for one more member and return its number; the others are not told."""
+        """Allocate a new member and return its number, without adding it to the member list."""
         self.members.append(self._member(len(self.members)))
         return len(self.members) - 1
 
@@ -119,19 +119,19 @@ class Cluster(testing.Cluster):
 
     def pause_with_clients(self, number: int) -> None:
         """Pause a follower that gets each write in a message of its own. A few hundred writes then
-        fill its window; the batches for a quiet follower would all wait in its socket."""
+        fill its window; the batches for an idle follower would all wait in its socket."""
         for _ in range(2):  # The first read can overtake an acknowledgement, which revokes it.
             self.client(number).get(b"any")
         self.pause(number)
 
     def lose_log(self, number: int, index: int) -> None:
-        """Write through a leader until its log begins after `index`: who has less needs a
-        snapshot. It keeps the log for a lost member until it takes that one for dead."""
+        """Write through a leader until its log begins after `index`, so a lagging member needs a
+        snapshot. The leader keeps the log for a lost member until it considers that member dead."""
         limits = _LOG_LIMITS.findall(" ".join(self.flags))
         enough = index + sum(map(int, limits)) if len(limits) == 2 else math.inf
 
         def begins_later() -> bool:
-            # With enough entries, one more is all that it takes to make the leader try a cut.
+            # Once there are enough entries, a single write makes the leader try to compact.
             lacking = enough - self.client(number).status().raftIndex
             for _ in range(WRITES_BETWEEN_LOOKS if lacking > 0 else 1):
                 self.client(number).put(b"filler", b"")

@@ -1,3 +1,3 @@
-"""For grpcio's own channels to a server that no `Cluster` has exempted from the shell's proxy."""
+"""Channel options that bypass the shell's HTTP proxy, for servers started without `Cluster`."""
 
 DIRECT = (("grpc.enable_http_proxy", 0),)

@@ -1,7 +1,7 @@
 """A cluster of real processes whose members come and go.
 
-What lives here: the operator's steps, through the real etcdctl, as often as the strict checks make
-him wait. What may not: knowledge of the server's inside.
+It runs the operator's steps through the real etcdctl, and retries them until the strict
+reconfiguration check passes. It uses no internals of the server.
 """
 
 from __future__ import annotations
@@ -21,7 +21,7 @@ from tests.harness.etcdctl import ok
 UNHEALTHY = "etcdserver: unhealthy cluster"
 STEP_SECONDS = 60.0
 RETRY_S = 0.5
-"""Between two runs of etcdctl, each of which takes 20 ms of CPU time."""
+"""Pause between two runs of etcdctl, each of which takes 20 ms of CPU time."""
 _ADDED = re.compile(
     r"Member ([0-9a-f ]{16}) added to cluster ([0-9a-f ]{16})\n\n"
     r'ETCD_NAME="(.*)"\nETCD_INITIAL_CLUSTER="(.*)"\n'
@@ -118,7 +118,7 @@ class GrowingCluster(Cluster):
 
 
 def rejected(call: Callable[[], object]) -> tuple[grpc.StatusCode, str]:
-    """Code and text with which a call fails, as soon as it is not for being unhealthy."""
+    """Return the code and text of a call's failure. Retries while the cluster is unhealthy."""
 
     def failure() -> tuple[grpc.StatusCode, str] | None:
         try:

@@ -111,7 +111,7 @@ class Launcher:
             try:
                 return self._servers[next(self._starts) % SERVERS].fork(request, descriptors)
             except BaseException:
-                self.close()  # a late answer would be taken for that of the next request
+                self.close()  # a late response would be mistaken for the next request's
                 raise
 
     def close(self) -> None:

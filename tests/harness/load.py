@@ -32,7 +32,7 @@ async def reached(condition: Callable[[], bool], what: str, seconds: float) -> N
 
 
 class Load:
-    """Writers through every member while the context is open; `acknowledged` is what they know."""
+    """Writes through every member while the context is open, and collects `acknowledged`."""
 
     def __init__(self, cluster: Cluster) -> None:
         self.acknowledged: Acknowledged = {}

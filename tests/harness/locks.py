@@ -1,7 +1,7 @@
 """The Lock and Election services over grpcio, and the raw keys behind them.
 
-What lives here: one call for each RPC, and what several test files ask about a line of keys. What
-may not: retries, sessions or renewals; a test must see each answer as it came.
+There is one method for each RPC, and there are functions that read a queue's keys. Nothing retries
+or renews, because a test must see each response unchanged.
 """
 
 from __future__ import annotations
@@ -16,7 +16,7 @@ from kvstore.testing.launch.processes import wait_until
 from tests.harness.client import Client
 
 WAIT_SECONDS = 60.0
-"""Longest wait for a turn that must come."""
+"""Timeout for reaching the head of a queue."""
 
 
 class Locks:
@@ -64,13 +64,13 @@ def status_of(call: Any) -> tuple[grpc.StatusCode, str]:
 
 
 def line(client: Client, name: bytes) -> list[Any]:
-    """The key-values of a line, first come first."""
+    """Return the key-values of a queue, oldest first."""
     target, order = rpc_pb2.RangeRequest.CREATE, rpc_pb2.RangeRequest.ASCEND
     return list(client.prefix(name + b"/", sort_target=target, sort_order=order).kvs)
 
 
 def wait_for_line(client: Client, name: bytes, length: int) -> list[Any]:
-    """Wait until the line has so many keys, and return them."""
+    """Wait until the queue has this many keys, and return them."""
 
     def arrived() -> list[Any] | None:
         found = line(client, name)

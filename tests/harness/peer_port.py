@@ -48,7 +48,7 @@ def identify(cluster: Cluster) -> tuple[int, list[int]]:
 def connect_as(cluster: Cluster, number: int, as_number: int) -> tuple[socket.socket, int, int]:
     """Return a connection that a member takes for another's, and the ids of receiver and sender.
 
-    The peer ports themselves tell strangers all that this takes.
+    The peer ports reveal all the necessary ids to anyone who connects.
     """
     asked, introduction = shake_hands(cluster, as_number, number)
     asked.close()

@@ -1,4 +1,4 @@
-"""Ports for ``kvstore local``, which counts its members' ports from one."""
+"""Ports for ``kvstore local``, which derives its members' ports from one base port."""
 
 from kvstore.testing.launch.processes import PORTS_OF_A_PROCESS, free_ports
 
@@ -7,7 +7,7 @@ SPAN = 22
 
 
 def free_base_port():
-    """Return a port that has room for three members behind it, all in this process's share."""
+    """Return a base port for three members, within the range that this process has reserved."""
     row = []
     for _ in range(2 * PORTS_OF_A_PROCESS):
         [port] = free_ports(1)

@@ -18,7 +18,7 @@ from kvstore.testing.world.node import Node
 from kvstore.testing.world.surroundings import Surroundings
 
 SCENARIOS: list[Scenario] = []
-"""Those that the running test began."""
+"""The scenarios that the running test has created."""
 
 
 class Scenario:

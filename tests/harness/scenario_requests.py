@@ -30,7 +30,7 @@ def ask(scenario: Scenario, node: Node, kind: Kind, request: Message) -> Result:
 
 
 def put(scenario: Scenario, node: Node, key: bytes, lease: int = 0) -> int:
-    """Put a value of its own (the simulation's checks want that), and return the revision."""
+    """Put a unique value, as the simulation's checks require, and return the revision."""
     value = b"%d" % scenario.simulation.loop.events
     answer = ask(scenario, node, Kind.PUT, rpc_pb2.PutRequest(key=key, value=value, lease=lease))
     assert isinstance(answer, bytes), answer
@@ -71,7 +71,7 @@ def renewal(scenario: Scenario, node: Node, lease: int) -> int | Status:
 def guarded_put(
     scenario: Scenario, node: Node, guard: bytes, create_revision: int, key: bytes, value: bytes
 ) -> bool:
-    """Put if the guard (a lock's key) still has its create revision; whether it has."""
+    """Put if the lock key `guard` still has its create revision; return whether it did."""
     compare = rpc_pb2.Compare(
         key=guard, target=rpc_pb2.Compare.CREATE, create_revision=create_revision
     )
@@ -95,7 +95,7 @@ def call(scenario: Scenario, node: Node, path: str, request: Message) -> list[tu
 
 
 def leader_of(scenario: Scenario, among: Sequence[Node]) -> Node:
-    """Wait for a leader that ends leases among some members."""
+    """Wait until one of these members is the leader and manages the leases."""
     scenario.until(lambda: any(node.up and node.lessor.is_primary for node in among))
     return next(node for node in among if node.up and node.lessor.is_primary)
 
@@ -126,7 +126,7 @@ class Watch:
         self.stream.progress(self.node.member.applied_term)
 
     def take(self) -> None:
-        """Take what is there."""
+        """Read the pending responses."""
         for response in self._responses():
             assert not response.canceled, response
             self.events += [(event.kv.mod_revision, event.kv.key) for event in response.events]
@@ -136,11 +136,11 @@ class Watch:
                 self.progress.append((response.header.revision, len(self.events)))
 
     def has(self, revision: int) -> bool:
-        """Take what is there; whether the event of this revision has come."""
+        """Read the pending responses; return whether the event of this revision has arrived."""
         self.take()
         return bool(self.events) and self.events[-1][0] >= revision
 
     def check_progress(self) -> None:
-        """After progress R there was no event of R or before."""
+        """Check that no event at or below a progress revision came after that notification."""
         for revision, count in self.progress:
             assert all(later > revision for later, _ in self.events[count:]), (revision, count)

@@ -1,7 +1,7 @@
 """What a snapshot must keep, and the tools of both sides that restore one.
 
-`fill` gives a cluster a past; `View` is everything of it that a client can see from its compact
-revision on, asked over the wire, so that two clusters can be compared whatever program they run.
+`fill` writes a history. A `View` is all that a client can read from the compact revision on, so two
+clusters can be compared whichever server they run.
 """
 
 from __future__ import annotations
@@ -50,7 +50,7 @@ def fill(client: Client) -> None:
 
 @dataclass(frozen=True)
 class View:
-    """What can be seen at `revision` and before; two of the same state are equal."""
+    """The readable state at `revision` and before. Equal stores give equal views."""
 
     revision: int
     compact_revision: int
@@ -63,7 +63,7 @@ class View:
 
 
 def view(client: Client, revision: int) -> View:
-    """Ask one member for all of it."""
+    """Read the `View` of one member."""
     hashed = client.hash_kv(revision)
     first = hashed.compact_revision
     ranges = []
@@ -78,7 +78,7 @@ def view(client: Client, revision: int) -> View:
 
 
 def history(client: Client, first: int, last: int) -> list[bytes]:
-    """What a watch of everything from `first` on tells, up to the events of `last`."""
+    """Return the events of all keys from revision `first` to `last`, read by a watch."""
     with client.watch(first) as responses:
         events: list[bytes] = []
         for response in responses:

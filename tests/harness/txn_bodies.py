@@ -82,7 +82,7 @@ def _delete(random: Random, key: bytes) -> Fields:
 
 
 def _encode(random: Random, fields: Fields, odds: float, *, compare: bool = False) -> bytes:
-    """Serialize a message. `odds`: the chance of each liberty that protobuf allows."""
+    """Serialize a message. `odds` is the chance of each unusual but valid encoding."""
 
     def number(value: int) -> bytes:
         encoded = varint(value)

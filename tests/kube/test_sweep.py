@@ -64,14 +64,14 @@ def test_a_write_that_comes_after_a_pause_is_hit_too(tmp_path):
     assert cells(output, "FAILED") == {late}, output
 
 
-def test_a_shared_count_must_be_back_once_all_copies_are_deleted(tmp_path):
+def test_a_shared_count_must_be_back_once_all_instances_are_deleted(tmp_path):
     code, output = run(tmp_path, "counts sets-up-late", "--faults=fail-write", "--show-values")
     assert code == 1, output
     assert re.search(
         r'\.data\.total of the ConfigMap default/shared is "\d+" instead of "1"', output
     )
-    assert "any fault may be the cause" in output
-    assert "compared only once all copies are deleted" in output
+    assert "Any fault may be the cause" in output
+    assert "compared only once all instances are deleted" in output
 
 
 def test_a_controller_is_not_blamed_for_exiting_at_the_errors_that_stand_for_a_crash(tmp_path):
@@ -79,6 +79,6 @@ def test_a_controller_is_not_blamed_for_exiting_at_the_errors_that_stand_for_a_c
     assert code == 0, output
 
 
-def test_a_controller_is_not_blamed_if_the_other_copies_have_starved_one(tmp_path):
+def test_a_controller_is_not_blamed_if_the_other_instances_have_starved_one(tmp_path):
     code, output = run(tmp_path, "starves", "--faults=fail-write,lose-answer")
     assert (code, "differs so far" in output) == (0, True), output

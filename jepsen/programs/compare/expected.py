@@ -1,4 +1,4 @@
-"""The state on which the references agree, and how another state differs from it."""
+"""Learns the state on which the reference runs agree, and finds how another state differs."""
 
 from __future__ import annotations
 
@@ -12,13 +12,13 @@ from typing import Final, NamedTuple
 from jepsen.programs.compare.state import TIME, Entry, Fields, Path, State
 
 _WORD: Final = re.compile(r"[0-9a-fA-F]{8}(?:-[0-9a-fA-F]{4}){3}-[0-9a-fA-F]{12}|[^\W_]{5,}")
-"""The parts of a name that can be random. Shorter ones would often agree by chance."""
+"""Matches the parts of a name that can be random. Shorter parts would often agree by chance."""
 _NUMBER: Final = re.compile(r"\d+")
 _CONDITIONS: Final = (".status", ".conditions")
 
 
 class How(StrEnum):
-    """The names of the findings."""
+    """How an entry differs from the references. The values name the findings."""
 
     MISSING = "missing"
     LEFT_OVER = "left-over"
@@ -26,9 +26,10 @@ class How(StrEnum):
 
 
 class Name(NamedTuple):
-    """The name of an entry with "*" for what is random. Several entries can share one.
+    """An entry's name, with "*" for its random parts. Several entries can share a name.
 
-    Entries of one `kind` are random in the same fields. That of a key is its name without numbers.
+    All entries of a `kind` have the same random fields. A plain key's kind is its name without
+    numbers.
     """
 
     kind: str
@@ -37,13 +38,13 @@ class Name(NamedTuple):
 
 @dataclass(frozen=True, slots=True, kw_only=True, repr=False)
 class Difference:
-    """The entries of one name, in a reference and in a run.
+    """A mismatch between a reference's and a run's entries of the same name.
 
     Attributes:
-        path: the first field that is different. `other_paths` has the rest.
-        is_replaced: that field is random, but has not kept its first value as in the references.
-        source: that field is random, but lacks the value of this other one.
-        is_isolated: similar entries are as expected. Otherwise time alone may explain it.
+        path: the first field that differs. `other_paths` has the rest.
+        is_replaced: the field is random and was overwritten, which the references never do.
+        source: names another field whose random value this field should contain, but lacks.
+        is_isolated: similar entries are as expected. Otherwise timing may explain the difference.
     """
 
     how: How
@@ -61,7 +62,7 @@ class Expected:
     """The part of the state that the references have in common.
 
     Attributes:
-        disagreements: the names of which two references have different numbers.
+        disagreements: the names for which the references have different numbers of entries.
         random: the kinds and fields whose values differ between the references.
     """
 
@@ -77,7 +78,7 @@ class Expected:
         self._with_random_keys: set[tuple[str, Path]] = set()
         self._rotated: set[tuple[str, Path]] = set()
         self.disagreements: list[Difference] = []
-        # Kubernetes makes its objects in its own time, so they can only be left over.
+        # Kubernetes creates its own objects at unpredictable times, so they may be missing.
         self._tolerated = {
             self._name(e) for each in references for e in each.entries if e.is_foreign
         }
@@ -88,7 +89,7 @@ class Expected:
                 if len(one) == len(two):
                     self._learn(name.kind, one, two)
                 else:
-                    self.disagreements.append(_in_number(name, one, two))
+                    self.disagreements.append(_count_difference(name, one, two))
 
     @property
     def differ_only_by_chance(self) -> bool:
@@ -105,7 +106,7 @@ class Expected:
 
     @property
     def unknown_conditions(self) -> set[str]:
-        """Those that need only exist, such as "Database .status.conditions[Ready]"."""
+        """The conditions that stay Unknown, such as "Database .status.conditions[Ready]"."""
         return {
             f"{name.kind} {''.join(path[:3])}"
             for name, group in self._groups.items()
@@ -114,18 +115,19 @@ class Expected:
         }
 
     def maps_with_random_keys(self, kind: str, path: Path) -> list[Path]:
-        """Return those above a field, in which each reference has keys of its own."""
+        """Return the paths of a field's parent maps whose keys differ in each reference."""
         return [path[:n] for n in range(len(path)) if (kind, path[:n]) in self._with_random_keys]
 
     def add_random_values(self, other: Expected) -> None:
-        """Learn from other references, but not of fields that only some of them have."""
+        """Adopt the random fields of `other`, except fields that some of its references lack."""
         self.random |= other.random - other._optional
 
     def differences(self, state: State, *, with_unknown: bool = False) -> list[Difference]:
-        """Return one for each name whose entries are not as expected.
+        """Return a difference for each name whose entries are not as expected.
 
         A condition that is Unknown in the references need only exist. The program is still waiting,
-        as for a pod, and may show its last error until then. `with_unknown` compares those too.
+        as for a pod, and may show its last error until then. `with_unknown` compares these
+        conditions too.
         """
         groups, found = self.grouped(state), []
         agreeing = set()
@@ -161,9 +163,9 @@ class Expected:
                 self._equal_somewhere.add((kind, path))
             if len(first.get(path, ())) != len(second.get(path, ())):
                 self._optional.add((kind, path))
-        # Each has keys of its own in the same map, so a third run will have yet others.
-        forks = _forks(first, second) & _forks(second, first)
-        self._with_random_keys.update((kind, path) for path in forks)
+        # If both references have unique keys in the same map, that map's keys are random.
+        maps = _maps_with_extra_keys(first, second) & _maps_with_extra_keys(second, first)
+        self._with_random_keys.update((kind, path) for path in maps)
         self._rotated.update((kind, path) for entry in (*one, *two) for path in entry.replaced)
 
     def _compare(
@@ -171,7 +173,7 @@ class Expected:
     ) -> Difference | None:
         expected = self._groups.get(name, ())
         if len(expected) != len(actual):
-            return _in_number(name, expected, actual)
+            return _count_difference(name, expected, actual)
         replaced = (path for entry in actual for path in entry.replaced)
         lost = [
             p
@@ -202,7 +204,7 @@ class Expected:
         paths = (p for p in wanted.keys() | got.keys() if wanted.get(p) != got.get(p))
 
         def rank(path: Path) -> tuple[bool, Path, bool, Path]:
-            """A condition's status says more than its reason, and a time says least."""
+            """Sort the most informative field first: a condition's status. Times come last."""
             return TIME in str(wanted.get(path)), path[:3], path[3:] != (".status",), path
 
         for path in sorted(paths, key=rank):
@@ -239,8 +241,8 @@ def _values(entries: Sequence[Entry]) -> Fields:
     return {path: tuple(sorted(values)) for path, values in found.items()}
 
 
-def _forks(own: Mapping[Path, object], other: Mapping[Path, object]) -> set[Path]:
-    """Return the maps and lists in which the first has keys that the other lacks."""
+def _maps_with_extra_keys(own: Mapping[Path, object], other: Mapping[Path, object]) -> set[Path]:
+    """Return the paths of the maps and lists in which `own` has keys that `other` lacks."""
     if not (extra := own.keys() - other.keys()):
         return set()
     shared = {path[:depth] for path in other for depth in range(len(path))} | {()}
@@ -249,7 +251,7 @@ def _forks(own: Mapping[Path, object], other: Mapping[Path, object]) -> set[Path
     }
 
 
-def _in_number(name: Name, expected: Sequence[Entry], actual: Sequence[Entry]) -> Difference:
+def _count_difference(name: Name, expected: Sequence[Entry], actual: Sequence[Entry]) -> Difference:
     how = How.MISSING if len(actual) < len(expected) else How.LEFT_OVER
     return Difference(how=how, name=name, expected=expected, actual=actual)
 

@@ -1,4 +1,4 @@
-"""Puts the differences of a run into words, each with a guess at the request that led there."""
+"""Describes a run's differences, and guesses which request caused each."""
 
 from __future__ import annotations
 
@@ -35,15 +35,15 @@ ADVICE: Final = {
 GUESS: Final = "That cause is a guess."
 MAX_LISTED: Final = 5
 _ALWAYS_RANDOM: Final = (".uid", ".name")
-"""The ends of the fields that tell objects apart, which nobody expects to be compared."""
+"""The last path elements of identifying fields, which nobody expects to be compared."""
 _MAX_VALUE: Final = 100
 _MAX_EXPLAINED: Final = 50
-"""The differences of one kind among which the best example is sought."""
+"""How many differences of one kind are searched for the best example."""
 _PLAIN: Final = re.compile(rf'[^"[{{].*|"({"|".join(FIXED_WORDS)})"')
-"""A field's value, in JSON, that is not free text."""
+"""Matches a JSON value that is not free text, and so is safe to print."""
 
 
-class _Trouble(NamedTuple):
+class _FailedCall(NamedTuple):
     """A call of the program that has failed because of a fault."""
 
     who: str
@@ -55,7 +55,7 @@ class _Cause(NamedTuple):
     time: int
     text: str = ""
     fault: Fault | None = None
-    trouble: _Trouble | None = None
+    failure: _FailedCall | None = None
 
 
 def found(
@@ -65,7 +65,7 @@ def found(
     *,
     shows_values: bool = False,
 ) -> list[Found]:
-    """Return the findings, one for each way to differ."""
+    """Return one finding for each kind of difference."""
     explainer, results = _Explainer(recording, history), []
     for how in How:
         if same := [each for each in differences if each.how is how]:
@@ -86,7 +86,7 @@ def words(difference: Difference, *, shows_values: bool = False) -> str:
             is_named = entry.kind and "*" not in name.text
             named = entry.title if is_named else f"{entry.kind or 'key'} {name.text}"
             return f"the {named} exists {count(len(actual), 'time')} instead of {len(expected):,}"
-        if not actual and "*" in name.text:  # its name in the reference means nothing here
+        if not actual and "*" in name.text:  # the reference's random name would mislead
             return f"the {entry.kind or 'key'} {name.text} is missing"
         return f"the {entry.title} is {'left over' if actual else 'missing'}"
     field = "".join(difference.path)
@@ -107,7 +107,7 @@ def _listed(values: Sequence[str]) -> str:
 
 
 def sentence(clause: str) -> str:
-    """Return a result of `words` as a sentence."""
+    """Turn a clause from `words` into a sentence."""
     return f"T{clause[1:]}." if clause.startswith("the ") else f"The field {clause}."
 
 
@@ -132,7 +132,7 @@ def left_out(
 
 
 def first_few(names: Sequence[str]) -> str:
-    """Return a list in words."""
+    """Join the first `MAX_LISTED` names, and say how many more there are."""
     more = f" and {len(names) - MAX_LISTED:,} more" * (len(names) > MAX_LISTED)
     return ", ".join(names[:MAX_LISTED]) + more
 
@@ -141,7 +141,7 @@ class _Explainer:
     def __init__(self, recording: Recording, history: KeyHistory) -> None:
         self._recording, self._history = recording, history
         self._faults = [fault for fault in recording.faults if fault.effect]
-        self._troubles = _troubles(recording)
+        self._failed_calls = _failed_calls(recording)
         calls = (c for each in recording.processes if each.role is Role.PROGRAM for c in each.calls)
         self._accepted = [call for call in calls if call.method in WRITE_VERBS and call.code == OK]
         self._applied = {write.call for write in history.unanswered}
@@ -150,57 +150,60 @@ class _Explainer:
 
     def finding(self, difference: Difference, shows_values: bool) -> Finding:
         entry = (difference.actual or difference.expected)[-1]
-        cause = (self._of_object if entry.kind else self._of_key)(difference, entry)
+        cause = (self._cause_for_object if entry.kind else self._cause_for_key)(difference, entry)
         why = f" {cause.text} {GUESS}" if cause.fault else f" {cause.text}"
-        trouble = cause.trouble
+        failure = cause.failure
         return Finding(
             level=Level.ERROR,
-            who=trouble.who if trouble else self._recording.processes[0].name,
+            who=failure.who if failure else self._recording.processes[0].name,
             time=cause.time,
             certain_at=self._recording.end,
             text=sentence(words(difference, shows_values=shows_values)) + why,
-            calls=[trouble.call] if trouble else (),
+            calls=[failure.call] if failure else (),
             keys=[each.key for each in difference.actual or difference.expected],
             fault=cause.fault,
-            telling=trouble is not None,
+            telling=failure is not None,
         )
 
-    def _of_key(self, difference: Difference, entry: Entry) -> _Cause:
+    def _cause_for_key(self, difference: Difference, entry: Entry) -> _Cause:
         keys = {each.key for each in (*difference.expected, *difference.actual)}
-        on_keys = [each for each in self._troubles if _writes(each.call, keys)]
-        if not on_keys and "*" in difference.name.text:  # a failed write had a name of its own
+        on_keys = [each for each in self._failed_calls if _writes(each.call, keys)]
+        if not on_keys and "*" in difference.name.text:  # a failed write used another random name
             shape = re.compile(".*".join(map(re.escape, difference.name.text.split("*"))).encode())
-            on_keys = [t for t in self._troubles if any(map(shape.fullmatch, _written(t.call)))]
+            on_keys = [t for t in self._failed_calls if any(map(shape.fullmatch, _written(t.call)))]
         expected, actual = (
             sum(e.writes for e in g) for g in (difference.expected, difference.actual)
         )
-        # Too many writes point to one that was applied after all, and too few to one that was not.
+        # Extra writes suggest a failed call that was applied; missing writes, a call that was not.
         fitting = [each for each in on_keys if (each.call in self._applied) == (actual > expected)]
         if suspects := fitting or on_keys:
             return self._blame(suspects[0])
         return self._at_last_write(entry)
 
-    def _of_object(self, difference: Difference, entry: Entry) -> _Cause:
+    def _cause_for_object(self, difference: Difference, entry: Entry) -> _Cause:
         source = self._input_of(entry.name.rpartition("/")[2], *entry.mentions)
         versions = self._history.versions[source] if source else []
         deletion = _deletion(versions)
         is_duplicate = difference.how is How.LEFT_OVER and bool(difference.expected)
-        # A leak comes from the cleanup, and a duplicate from what came before it was made.
+        # A leak is caused after the owner's deletion, and a duplicate before its own creation.
         since = deletion.time if deletion and not is_duplicate else 0
         is_last_write = is_duplicate or difference.is_replaced
         until = self._at_last_write(entry).time if is_last_write else self._recording.end
-        during = [each for each in self._troubles if since <= each.call.start <= until]
+        during = [each for each in self._failed_calls if since <= each.call.start <= until]
         during = [each for each in during if not self._was_throttled(each.call)]
-        own = [each for each in during if _is_on(each.call, entry)]
+        own = [each for each in during if _writes_object(each.call, entry)]
         related = [t for t in during if source and self._input_of(_name(t.call)) == source]
         suspects = (own if difference.how is not How.DIFFERENT else None) or related or own
         if suspects and not difference.is_replaced:
-            # Work that has stopped is explained by its last error. If it went on, a retry has
-            # skipped something, and the later errors have come too late to be the cause.
+            # If the program stopped working on the object, blame its last error. If it continued,
+            # blame the first error: a retry skipped a step, and later errors came too late to cause
+            # that.
             last = suspects[-1].call
             later = (call for call in self._accepted if call.start > last.end)
-            went_on = suspects is related and any(self._input_of(_name(c)) == source for c in later)
-            return self._blame(suspects[0 if went_on and not is_last_write else -1])
+            continued = suspects is related and any(
+                self._input_of(_name(c)) == source for c in later
+            )
+            return self._blame(suspects[0 if continued and not is_last_write else -1])
         if is_last_write or not versions:
             return self._at_last_write(entry)
         change, verb = (deletion, "deleted") if deletion else (versions[0].change, "created")
@@ -215,14 +218,14 @@ class _Explainer:
         )
         return call.code.startswith("429") and any(each.start > call.end for each in same)
 
-    def _blame(self, trouble: _Trouble) -> _Cause:
-        who, call, fault = trouble
+    def _blame(self, failure: _FailedCall) -> _Cause:
+        who, call, fault = failure
         applied = ", but was applied" * bool(call.revision or call in self._applied)
         text = (
-            f"At {call.start / NS_PER_S:.1f} s, {_request(call)} of {_in_a_sentence(who)} ended"
+            f"At {call.start / NS_PER_S:.1f} s, {_request(call)} of {_with_article(who)} ended"
             f" with {call.code}{applied}, after {causes.name(fault)}."
         )
-        return _Cause(call.start, text, fault, trouble)
+        return _Cause(call.start, text, fault, failure)
 
     def _at_last_write(self, entry: Entry) -> _Cause:
         if not (versions := self._history.versions.get(entry.key)):
@@ -231,7 +234,7 @@ class _Explainer:
         fault = self._fault_before(last.change.time)
         by = ""
         if last.call and last.writer != APISERVER:
-            by = f" by {_request(last.call)} of {_in_a_sentence(last.writer)}"
+            by = f" by {_request(last.call)} of {_with_article(last.writer)}"
         verb = "deleted" if last.change.value is None else "last written"
         return _Cause(
             last.change.time, f"It was {verb}{by} {when(last.change.time, fault)}.", fault
@@ -255,9 +258,9 @@ class _Explainer:
         return self._inputs_by_name[name]
 
 
-def _troubles(recording: Recording) -> list[_Trouble]:
-    """Return them oldest first."""
-    of_calls = causes.Causes(recording)
+def _failed_calls(recording: Recording) -> list[_FailedCall]:
+    """Return the program's calls that failed because of a fault, oldest first."""
+    call_causes = causes.Causes(recording)
     copies = [each for each in recording.processes if each.role in (Role.PROGRAM, Role.SHARED)]
     failed = (
         (copy.name, call)
@@ -265,9 +268,9 @@ def _troubles(recording: Recording) -> list[_Trouble]:
         for call in copy.calls
         if call.failed and call.method not in WAITING and not call.rejected
     )
-    explained = ((who, call, of_calls.of_call(call, call.end)) for who, call in failed)
-    troubles = [_Trouble(who, call, fault) for who, call, fault in explained if fault]
-    return sorted(troubles, key=lambda each: each.call.start)
+    explained = ((who, call, call_causes.of_call(call, call.end)) for who, call in failed)
+    failures = [_FailedCall(who, call, fault) for who, call, fault in explained if fault]
+    return sorted(failures, key=lambda each: each.call.start)
 
 
 def _inputs(recording: Recording, history: KeyHistory) -> dict[str, bytes]:
@@ -279,11 +282,11 @@ def _inputs(recording: Recording, history: KeyHistory) -> dict[str, bytes]:
     for key, versions in history.versions.items():
         if key not in created and versions[0].writer not in copies and versions[0].change.stored:
             by_name[key.rpartition(b"/")[2].decode(errors="replace")].append(key)
-    return {name: keys[0] for name, keys in by_name.items()}  # the oldest; it may have namesakes
+    return {name: keys[0] for name, keys in by_name.items()}  # the oldest key of each name
 
 
 def _deletion(versions: Sequence[Version]) -> Change | None:
-    """Return the event with which the deletion of an object began, if it has not come back."""
+    """Return the event that began an object's deletion; None if it is alive or was recreated."""
     began = None
     for change in (each.change for each in reversed(versions)):
         stored = decode(change.key, change.stored)
@@ -298,7 +301,7 @@ def _name(call: Call) -> str:
     return requests.parse("GET", call.key.decode()).name if call.method in VERBS else ""
 
 
-def _is_on(call: Call, entry: Entry) -> bool:
+def _writes_object(call: Call, entry: Entry) -> bool:
     """Return whether a request writes an object, or another with the same generated name."""
     if call.method not in WRITE_VERBS:
         return False
@@ -322,5 +325,5 @@ def _request(call: Call) -> str:
     return f"{call.method} {printable(asked(call), 200)}"
 
 
-def _in_a_sentence(who: str) -> str:
+def _with_article(who: str) -> str:
     return who if " " in who else f"the {who}"

@@ -1,4 +1,4 @@
-"""The keys of a store as fields, without what depends on time or on Kubernetes itself.
+"""Parses a store's keys into comparable fields, leaving out times and Kubernetes' bookkeeping.
 
 A state holds the values of Secrets, so it stays in memory and has no repr.
 """
@@ -21,7 +21,7 @@ from kvstore.text.field_diff import json_text, path_text
 from kvstore.text.kube.objects import Stored, decode
 
 Path = tuple[str, ...]
-"""The steps to a field as they are printed: (".status", ".conditions", "[Ready]", ".status")."""
+"""The path to a field, as it is printed: (".status", ".conditions", "[Ready]", ".status")."""
 Fields = Mapping[Path, tuple[str, ...]]
 """The sorted values of each field. The order of a list often depends on timing."""
 
@@ -34,7 +34,7 @@ BOOKKEEPING: Final = (
     *(SCRATCH_KEY, b"compact_rev_key"),
     *(b"/registry/%s/" % each for each in (b"events", b"leases", b"ipaddresses", b"ranges")),
 )
-"""The keys that faults and Kubernetes keep for themselves."""
+"""Prefixes of the keys that the fault injector and Kubernetes use internally."""
 _LOCK: Final = "control-plane.alpha.kubernetes.io/leader"
 """The annotation with which older elections use a ConfigMap as their Lease."""
 _COUNTER: Final = re.compile(
@@ -48,16 +48,16 @@ class Entry:
     """One key or Kubernetes object.
 
     Attributes:
-        kind: that of an object; "" for any other key.
+        kind: the Kubernetes kind; "" for a plain key.
         name: "default/web", or the key. A generated name ends with "*" instead of its suffix.
-        title: its real name in a sentence.
+        title: how messages name it.
         writes: how often it has been written.
-        created: the revision at which it came to be.
+        created: the revision at which it was created.
         mentions: the names of its owners, and the values of its labels.
         replaced: the fields of a Secret that do not have their first value.
         is_terminating: it is deleted, and waits for a finalizer that a controller has added.
         is_foreign: only Kubernetes has written it, so it has no fields.
-        owners: their uids.
+        owners: the uids of its owners.
     """
 
     key: bytes
@@ -80,9 +80,9 @@ class Entry:
 
 
 class Address(NamedTuple):
-    """Names one version of an object in a request. `place` has apiVersion, kind and namespace."""
+    """Identifies one version of an object. `location` is (apiVersion, kind, namespace)."""
 
-    place: tuple[str, str, str]
+    location: tuple[str, str, str]
     name: str
     uid: str
     revision: int
@@ -90,7 +90,7 @@ class Address(NamedTuple):
 
 @dataclass(frozen=True, slots=True, repr=False)
 class State:
-    """All that is compared.
+    """The comparable contents of a store at one moment.
 
     Attributes:
         unused: the patterns of --ignore that have matched nothing.
@@ -117,7 +117,7 @@ class _Parsed:
 
 
 class Reader:
-    """Makes the states of one run."""
+    """Builds `State` objects from the keys of one run's store."""
 
     def __init__(self, ignored: Iterable[str] = (), background: Collection[str] = ()) -> None:
         """Args:
@@ -131,20 +131,20 @@ class Reader:
         self._first_data: defaultdict[tuple[bytes, tuple[str, ...]], dict[str, str]] = defaultdict(
             dict
         )
-        """By key and owners, since a new owner of the same name gets a new Secret."""
+        """The first values of each Secret, by key and owners: a recreated owner gets a new one."""
 
     def change(self, change: Change) -> None:
         """Learn the first values of Secrets from the store's events."""
         if change.stored and change.key.startswith(b"/registry/secrets/"):
             stored = decode(change.key, change.stored, secrets=True)
-            whole = (stored and stored.fields) or {}
-            for name, value in _data(whole).items():
-                self._first_data[change.key, _owners(whole)].setdefault(name, value)
+            manifest = (stored and stored.fields) or {}
+            for name, value in _data(manifest).items():
+                self._first_data[change.key, _owners(manifest)].setdefault(name, value)
 
     def state(self, pairs: Iterable[KeyValue], deleted: tuple[bytes, ...] = ()) -> State:
-        """Return the state that all keys of a store make."""
+        """Build the state from all key-value pairs of a store."""
         known = self._parsed
-        # A leased key says who is alive at the moment, and not what work was done.
+        # Skip leased keys: they show which process is alive, and not what work was done.
         versions = {(p.key, p.mod_revision): p for p in pairs if not p.lease}
         self._parsed = {each: known.get(each) or self._parse(p) for each, p in versions.items()}
         kept = _without_garbage(list(self._parsed.values()))
@@ -167,30 +167,30 @@ class Reader:
             key=pair.key,
             name=without_times(name),
             title=f"key {json_text(name)}",
-            fields=self._fields(_structure(pair.value)),
+            fields=self._fields(_parse_value(pair.value)),
             writes=pair.version,
             created=pair.create_revision,
         )
         return _Parsed(entry)
 
-    def _object(self, pair: KeyValue, stored: Stored, whole: dict[str, Any]) -> _Parsed:
-        kind, metadata = whole["kind"], whole.get("metadata", {})
+    def _object(self, pair: KeyValue, stored: Stored, manifest: dict[str, Any]) -> _Parsed:
+        kind, metadata = manifest["kind"], manifest.get("metadata", {})
         owners = metadata.get("ownerReferences") or ()
-        data, uid, uids = _data(whole), metadata.get("uid", ""), _owners(whole)
+        data, uid, uids = _data(manifest), metadata.get("uid", ""), _owners(manifest)
         is_foreign = bool(stored.managers) and all(map(self._is_background, stored.managers))
         entry, is_deleted = None, bool(metadata.get("deletionTimestamp"))
         if self._is_compared(pair.key, stored, kind, metadata) and not (is_foreign and is_deleted):
             if any(self._is_background(m) and m.get("subresource") for m in stored.managers):
-                whole = {name: value for name, value in whole.items() if name != "status"}
+                manifest = {name: value for name, value in manifest.items() if name != "status"}
             first, prefix = self._first_data.get((pair.key, uids), {}), metadata.get("generateName")
-            # A Secret without an owner may well be the certificate that each start makes anew.
+            # A Secret without an owner may be a certificate that is regenerated at each start.
             replaced = [
                 name for name in data if owners and data[name] != first.get(name, data[name])
             ]
             name = f"{prefix}*" if prefix else metadata.get("name", "")
             finalizers = [f for f in metadata.get("finalizers") or () if "kubernetes" not in f]
             labels = metadata.get("labels") or {}
-            fields = {} if is_foreign else self._fields(whole)
+            fields = {} if is_foreign else self._fields(manifest)
             entry = Entry(
                 key=pair.key,
                 kind=kind,
@@ -206,11 +206,13 @@ class Reader:
                 uid=uid,
                 owners=uids,
             )
-        place = whole["apiVersion"], kind, metadata.get("namespace", "")
+        location = manifest["apiVersion"], kind, metadata.get("namespace", "")
         address = (
-            None if is_deleted else Address(place, metadata.get("name", ""), uid, pair.mod_revision)
+            None
+            if is_deleted
+            else Address(location, metadata.get("name", ""), uid, pair.mod_revision)
         )
-        # An object that waits for the program's finalizer is not the garbage collector's business.
+        # An object that waits for the program's finalizer does not count as garbage.
         return _Parsed(entry, uid, () if entry and entry.is_terminating else uids, address)
 
     def _is_compared(self, key: bytes, stored: Stored, kind: str, metadata: dict[str, Any]) -> bool:
@@ -247,22 +249,22 @@ class Reader:
 
 
 def without_times(text: str) -> str:
-    """Replace dates with a time of day, and the Unix times of about today."""
+    """Replace timestamps with `TIME`: ISO dates with a time, and Unix times within a day of now."""
 
-    def of_today(found: re.Match[str]) -> str:
+    def mask_if_recent(found: re.Match[str]) -> str:
         return TIME if abs(int(found[1]) - time.time()) < _DAY_S else found[0]
 
-    return _UNIX_TIME.sub(of_today, _DATE.sub(TIME, text))
+    return _UNIX_TIME.sub(mask_if_recent, _DATE.sub(TIME, text))
 
 
 def _compiled(pattern: str) -> re.Pattern[str]:
-    """Only * is special, since paths have brackets. A final slash makes a prefix, as on etcd."""
+    """Compile a pattern of --ignore. Only * is a wildcard, and a final slash makes a prefix."""
     parts = (pattern + "*" * pattern.endswith("/")).split("*")
     return re.compile(".*".join(map(re.escape, parts)), re.DOTALL)
 
 
-def _structure(value: bytes) -> Any:
-    """Return a value's JSON, so that one random field does not hide the others."""
+def _parse_value(value: bytes) -> Any:
+    """Parse a value as JSON if possible, so that one random field does not hide the others."""
     with contextlib.suppress(ValueError, RecursionError):
         if value.lstrip()[:1] in (b"{", b"["):
             return json.loads(value)
@@ -270,7 +272,7 @@ def _structure(value: bytes) -> Any:
 
 
 def _label(item: Any) -> str:
-    """Name an item of a list, such as a condition or a container. A reference has no own name."""
+    """Return the type or name of a list item, such as a condition; "" for an object reference."""
     is_named = isinstance(item, dict) and "kind" not in item
     label = item.get("type") or item.get("name") if is_named else ""
     return label if isinstance(label, str) else ""
@@ -289,13 +291,13 @@ def _without_counters(fields: Fields, generation: object) -> Fields:
     return kept
 
 
-def _data(whole: dict[str, Any]) -> dict[str, str]:
-    is_secret = (whole.get("apiVersion"), whole.get("kind")) == ("v1", "Secret")
-    return dict(whole.get("data") or {}) if is_secret else {}
+def _data(manifest: dict[str, Any]) -> dict[str, str]:
+    is_secret = (manifest.get("apiVersion"), manifest.get("kind")) == ("v1", "Secret")
+    return dict(manifest.get("data") or {}) if is_secret else {}
 
 
-def _owners(whole: dict[str, Any]) -> tuple[str, ...]:
-    owners = whole.get("metadata", {}).get("ownerReferences") or ()
+def _owners(manifest: dict[str, Any]) -> tuple[str, ...]:
+    owners = manifest.get("metadata", {}).get("ownerReferences") or ()
     return tuple(owner.get("uid", "") for owner in owners)
 
 

@@ -1,18 +1,19 @@
-"""``--kubernetes --compare`` without a load: each write meets each fault on a copy of a sample.
+"""``--kubernetes --compare`` without a load: injects each fault at each of a controller's writes.
 
-In this package a *copy* is one of a sample, and a *reference* is a copy without a fault.
+A *sample* is an object that the user applied, and an *instance* is a numbered duplicate of it. Each
+instance gets one fault, except the *references*, with which the others are compared.
 
-    phases     the order of things
-    copies     a copy, its fault, and how to find its name in a text
-    writes     attributes each request to a copy, and hits the one that its fault is aimed at
-    parts      splits the store's state by copy
-    workload   takes copies through their stages, and waits for the program
-    baseline   learns the writes and states of a life without faults
-    timed      injects a few faults by the clock
-    faults     injects those at each write
-    cohort     compares copies with their references
-    passwords  compares the random values of Secrets within one copy
-    remainder  compares what names no copy, once all copies are deleted
-    patience   waits until they agree, or a difference is certain
-    results    makes the findings and the table
+    phases      runs the steps below in order
+    instances   an instance, its fault, and how to find its name in a text
+    writes      attributes each request to an instance, and injects the fault aimed at it
+    parts       splits the store's state by instance
+    workload    takes instances through their stages, and waits for the program
+    baseline    learns the writes and states of each stage without faults
+    timed       injects a few timed faults into the whole program
+    faults      injects the faults at each write
+    cohort      compares instances with their references
+    passwords   compares the random values of Secrets within one instance
+    remainder   compares the state that names no instance, once all instances are deleted
+    patience    waits until the instances match their references, or a difference is certain
+    results     makes the findings and the table
 """

@@ -1,4 +1,4 @@
-"""Learns what the program does without faults, from a few references that live a whole life."""
+"""Learns the program's fault-free behaviour by taking reference instances through all stages."""
 
 from __future__ import annotations
 
@@ -12,137 +12,150 @@ from jepsen.programs.compare import findings
 from jepsen.programs.compare.expected import Difference, Expected
 from jepsen.programs.outcome import Untested
 from jepsen.programs.samples import Action, Sample
-from jepsen.programs.sweep.copies import WORD, SampleCopy, Write
+from jepsen.programs.sweep.instances import WORD, Instance, Write
 from jepsen.programs.sweep.parts import SHARED
 from jepsen.programs.sweep.remainder import Remainder
-from jepsen.programs.sweep.workload import MATCHED_S, Workload
+from jepsen.programs.sweep.workload import MATCHED_SETTLE_S, Workload
 
 REFERENCES: Final = 3
-_MARGIN: Final = 1.5
-"""A copy is at rest after so many times the longest pause that the program has made in its work."""
+_SETTLE_FACTOR: Final = 1.5
+"""The settle time is this multiple of the longest pause that the program has made in its work."""
 
 
 class Baseline:
-    """That of one sample.
+    """The program's writes and resulting states for one sample, without faults.
 
     Attributes:
-        expected, writes: for each stage, its last state and the writes of most references.
-        fixed: the words that are not random in the names of writes.
+        expected, writes: for each stage, the final state and the writes that most references got.
+        fixed_words: the words in written objects' names that are not random.
     """
 
-    def __init__(self, references: Sequence[SampleCopy]) -> None:
+    def __init__(self, references: Sequence[Instance]) -> None:
         self.references, self.sample = references, references[0].sample
         self.expected: list[Expected] = []
         self.writes: list[list[Write]] = []
-        self.fixed: set[str] = set()
+        self.fixed_words: set[str] = set()
         self._required: list[set[Write]] = []
 
     @property
     def has_foreign_objects(self) -> bool:
-        """Whether Kubernetes makes objects for a copy, of a resource that the program deletes."""
+        """Whether Kubernetes creates objects for an instance, of a kind the program deletes."""
         return any(e.is_foreign for each in self.expected for e in each.references[0].entries)
 
     @property
-    def differs_from_first_life(self) -> bool:
-        """Whether the references had another state when they last were in this stage."""
-        first = self._in_first_life(stage := len(self.expected))
+    def differs_from_first_pass(self) -> bool:
+        """Whether the references' state differs from their first pass through this stage."""
+        first = self._first_pass_of(stage := len(self.expected))
         return first < stage and any(
-            self.expected[first].differences(copy.part, with_unknown=True)
-            for copy in self.references
+            self.expected[first].differences(instance.state, with_unknown=True)
+            for instance in self.references
         )
 
     @property
-    def repeats_first_life(self) -> bool:
-        """Whether the references have reached a state in which they were at rest before."""
-        first = self._in_first_life(stage := len(self.expected))
-        if first == stage or self.differs_from_first_life:
+    def repeats_first_pass(self) -> bool:
+        """Whether the references have repeated this stage's earlier state and writes."""
+        first = self._first_pass_of(stage := len(self.expected))
+        if first == stage or self.differs_from_first_pass:
             return False
-        made = (copy.writes(stage, self.fixed) for copy in self.references)
-        return all(map(self._required[first].issubset, made))
+        writes = (instance.writes(stage, self.fixed_words) for instance in self.references)
+        return all(map(self._required[first].issubset, writes))
 
     def end_stage(self) -> None:
-        """Keep what the references have done in their present stage."""
-        self.expected.append(Expected([each.part for each in self.references], WORD))
+        """Record the references' states and writes for the stage that has just ended."""
+        self.expected.append(Expected([each.state for each in self.references], WORD))
         stages = range(len(self.expected))
         words = Counter[str]()
-        for copy in self.references:
-            words.update({*WORD.findall(" ".join(w.name for s in stages for w in copy.made[s]))})
-        self.fixed = {word for word, copies in words.items() if copies > 1}
+        for instance in self.references:
+            words.update(
+                {*WORD.findall(" ".join(w.name for s in stages for w in instance.stage_writes[s]))}
+            )
+        self.fixed_words = {word for word, instances in words.items() if instances > 1}
         counts = [self.count(self.references, stage) for stage in stages]
-        self.writes = [[write for write, copies in each.items() if copies > 1] for each in counts]
+        self.writes = [
+            [write for write, instances in each.items() if instances > 1] for each in counts
+        ]
         self._required = [
-            {w for w, copies in each.items() if copies == len(self.references) and w.ordinal == 1}
+            {
+                w
+                for w, instances in each.items()
+                if instances == len(self.references) and w.ordinal == 1
+            }
             for each in counts
         ]
 
-    def count(self, copies: Sequence[SampleCopy], stage: int) -> Counter[Write]:
-        """Count the copies that have got each write."""
-        return Counter(write for copy in copies for write in copy.writes(stage, self.fixed))
+    def count(self, instances: Sequence[Instance], stage: int) -> Counter[Write]:
+        """Count, for each write of a stage, the instances for which the program made it."""
+        return Counter(
+            write for instance in instances for write in instance.writes(stage, self.fixed_words)
+        )
 
     def targets(self, stage: int) -> list[Write]:
-        """Return the writes to hit. A name's second life repeats most of those of its first."""
-        first = self._in_first_life(stage)
+        """Return a stage's writes to inject faults at, except repeats of its first pass."""
+        first = self._first_pass_of(stage)
         return [w for w in self.writes[stage] if first == stage or w not in self.writes[first]]
 
-    def _in_first_life(self, stage: int) -> int:
+    def _first_pass_of(self, stage: int) -> int:
         actions = [each.action for each in self.sample.stages]
         return stage if actions[stage] is Action.UPDATE else actions.index(actions[stage])
 
-    def differences(self, copy: SampleCopy) -> list[Difference]:
-        """Return how a copy differs from the last state of its stage."""
-        return self.expected[copy.stage].differences(copy.part, with_unknown=True)
+    def differences(self, instance: Instance) -> list[Difference]:
+        """Return how an instance differs from the expected final state of its stage."""
+        return self.expected[instance.stage].differences(instance.state, with_unknown=True)
 
-    def is_done(self, copy: SampleCopy) -> bool:
-        """Return whether the program has done the work of a copy's stage."""
-        required = self._required[copy.stage]
-        return copy.has_matched or required.issubset(copy.writes(copy.stage, self.fixed))
+    def is_done(self, instance: Instance) -> bool:
+        """Return whether the program has done the work of an instance's stage."""
+        required = self._required[instance.stage]
+        return instance.has_matched or required.issubset(
+            instance.writes(instance.stage, self.fixed_words)
+        )
 
 
 async def learn(
     work: Workload, samples: Sequence[Sample]
 ) -> tuple[list[Baseline], Remainder | None]:
-    """Raises Over, Untested. There is no remainder if a reference cannot be deleted."""
-    baselines = [Baseline([work.copies.add(s) for _ in range(REFERENCES)]) for s in samples]
+    """Return each sample's baseline, and the remainder unless a reference cannot be deleted. Raises
+    ProgramEnded, Untested."""
+    baselines = [Baseline([work.instances.add(s) for _ in range(REFERENCES)]) for s in samples]
     await _create(work, baselines, work.run.plan.timeout_s)
-    work.writes.anonymous.clear()  # those of the program's start
+    work.writes.anonymous.clear()  # these writes came from the program's start-up
     await _update_and_delete(work, baselines)
     empty = [work.remainder]
     deleted = [each for each in baselines if not _is_terminating(each.references)]
-    await _live_stage(work, deleted)
+    await _run_stage(work, deleted)
     full = [work.remainder]
-    await _live_stage(work, deleted)
+    await _run_stage(work, deleted)
     empty.append(work.remainder)
     for sample in (each.sample for each in baselines if each not in deleted):
         work.run.outcome.notes.append(
-            f"A copy of the {sample.title} kept a finalizer after its deletion, even without"
+            f"An instance of the {sample.title} kept a finalizer after its deletion, even without"
             " faults, so no name was used again."
         )
     if deleted != baselines:
         return baselines, None
     if Remainder(full, empty).tracked:
-        # Only new names, and more of them, show what the program keeps on purpose, such as a pool.
-        others = [Baseline([work.copies.add(s) for _ in range(REFERENCES + 1)]) for s in samples]
-        await _create(work, others, work.quiet_s)
+        # A larger set of new references reveals state that is kept on purpose, such as a pool.
+        others = [Baseline([work.instances.add(s) for _ in range(REFERENCES + 1)]) for s in samples]
+        await _create(work, others, work.long_settle_s)
         full.append(work.remainder)
         await _update_and_delete(work, others)
         empty.append(work.remainder)
     return baselines, Remainder(full, empty)
 
 
-def disagreement(copy: SampleCopy, difference: Difference, *, shows_values: bool) -> str:
-    """Say that references differ from each other, as a clause."""
+def disagreement(instance: Instance, difference: Difference, *, shows_values: bool) -> str:
+    """Return the message for references that differ from each other."""
     return (
-        f"copies of the {copy.sample.title} end differently without any fault: in one that was"
-        f" {copy.sample.stages[copy.stage].words},"
+        f"instances of the {instance.sample.title} end differently without any fault:"
+        f" in one that was {instance.sample.stages[instance.stage].words},"
         f" {findings.words(difference, shows_values=shows_values)}. Name what may differ with"
-        " --ignore, or if the copies compete with each other, pass --load"
+        " --ignore, or if the instances compete with each other, pass --load"
     )
 
 
 async def _create(work: Workload, baselines: Sequence[Baseline], first_write_s: float) -> None:
-    copies = [copy for each in baselines for copy in each.references]
-    await work.advance(*copies)
-    await work.until(lambda: any(copy.made[0] for copy in copies), first_write_s)
+    instances = [instance for each in baselines for instance in each.references]
+    await work.advance(*instances)
+    await work.until(lambda: any(instance.stage_writes[0] for instance in instances), first_write_s)
     await _end_stage(work, baselines)
 
 
@@ -150,53 +163,63 @@ async def _update_and_delete(work: Workload, baselines: Sequence[Baseline]) -> N
     while updated := [
         b for b in baselines if b.sample.stages[len(b.expected)].action is Action.UPDATE
     ]:
-        await _live_stage(work, updated)
-    await _live_stage(work, baselines)
+        await _run_stage(work, updated)
+    await _run_stage(work, baselines)
 
 
-async def _live_stage(work: Workload, baselines: Sequence[Baseline]) -> None:
-    await work.advance(*(copy for each in baselines for copy in each.references))
+async def _run_stage(work: Workload, baselines: Sequence[Baseline]) -> None:
+    await work.advance(*(instance for each in baselines for instance in each.references))
     await _end_stage(work, baselines)
 
 
 async def _end_stage(work: Workload, baselines: Sequence[Baseline]) -> None:
-    copies, plan = [copy for each in baselines for copy in each.references], work.run.plan
-    began, rested_s = time.monotonic(), 0.0
+    instances, plan = (
+        [instance for each in baselines for instance in each.references],
+        work.run.plan,
+    )
+    began, unchanged_s = time.monotonic(), 0.0
     while True:
         await work.next_state()
-        last_s, rested_s = rested_s, work.rested_s(copies)
-        if rested_s < last_s and last_s > work.rest_s:
-            work.rest_s = min(_MARGIN * last_s, work.quiet_s)
-        if rested_s >= MATCHED_S and all(rested_s >= _rest_s(work, each) for each in baselines):
+        last_s, unchanged_s = unchanged_s, work.unchanged_s(instances)
+        if unchanged_s < last_s and last_s > work.settle_s:
+            work.settle_s = min(_SETTLE_FACTOR * last_s, work.long_settle_s)
+        if unchanged_s >= MATCHED_SETTLE_S and all(
+            unchanged_s >= _settle_s(work, each) for each in baselines
+        ):
             break
-        if work.is_overdue(began) and rested_s < work.quiet_s:
-            raise work.restless(copies)
+        if work.is_overdue(began) and unchanged_s < work.long_settle_s:
+            raise work.unsettled_error(instances)
     for baseline in baselines:
-        for each in Expected([copy.part for copy in baseline.references], WORD).disagreements:
+        for each in Expected(
+            [instance.state for instance in baseline.references], WORD
+        ).disagreements:
             if each.name.kind != SHARED:
                 raise Untested(
                     disagreement(baseline.references[0], each, shows_values=plan.shows_values)
                 )
             work.parts.unstable.update(entry.name for entry in (*each.expected, *each.actual))
-        for copy in baseline.references:
-            stable = [each for each in copy.part.entries if each.name not in work.parts.unstable]
-            copy.part = replace(copy.part, entries=stable)
+        for instance in baseline.references:
+            stable = [
+                each for each in instance.state.entries if each.name not in work.parts.unstable
+            ]
+            instance.state = replace(instance.state, entries=stable)
         baseline.end_stage()
 
 
-def _rest_s(work: Workload, baseline: Baseline) -> float:
-    """References that differ may be at different points of slow work."""
-    expected = Expected([copy.part for copy in baseline.references], WORD)
+def _settle_s(work: Workload, baseline: Baseline) -> float:
+    """Return how long the references must stay unchanged. If they differ, work may be
+    unfinished."""
+    expected = Expected([instance.state for instance in baseline.references], WORD)
     disagree = any(each.name.kind != SHARED for each in expected.disagreements)
     if disagree or _is_terminating(baseline.references):
         return work.run.plan.patience_s
-    if baseline.differs_from_first_life:  # Kubernetes may still be cleaning up after that one
-        return work.quiet_s
-    # A remainder has no rest of its own, and needs that of the copies.
-    if baseline.repeats_first_life and not work.writes.anonymous:
-        return MATCHED_S
-    return work.rest_s if expected.differ_only_by_chance else work.quiet_s
+    if baseline.differs_from_first_pass:  # Kubernetes may still be cleaning up
+        return work.long_settle_s
+    # Changes to the remainder are not timed, so anonymous writes need the full settle time.
+    if baseline.repeats_first_pass and not work.writes.anonymous:
+        return MATCHED_SETTLE_S
+    return work.settle_s if expected.differ_only_by_chance else work.long_settle_s
 
 
-def _is_terminating(copies: Sequence[SampleCopy]) -> bool:
-    return any(entry.is_terminating for copy in copies for entry in copy.part.entries)
+def _is_terminating(instances: Sequence[Instance]) -> bool:
+    return any(entry.is_terminating for instance in instances for entry in instance.state.entries)

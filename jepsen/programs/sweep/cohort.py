@@ -1,7 +1,7 @@
-"""Compares the copies that have met a fault in one stage with references in the same stage.
+"""Compares the instances that got a fault in one stage with references in the same stage.
 
-The references are new, and are read together with the copies. So whatever the program does after a
-while, it does to both.
+The references are created for the cohort and read at the same time. So any delayed work of the
+program affects both groups.
 """
 
 from __future__ import annotations
@@ -13,38 +13,43 @@ from jepsen.programs.compare.expected import Difference, Expected, How
 from jepsen.programs.compare.state import Path
 from jepsen.programs.samples import Action
 from jepsen.programs.sweep.baseline import Baseline
-from jepsen.programs.sweep.copies import WORD, SampleCopy
+from jepsen.programs.sweep.instances import WORD, Instance
 from jepsen.programs.sweep.parts import SHARED
 from jepsen.programs.sweep.passwords import Passwords
 
 
 @dataclass(slots=True, repr=False)
 class Comparison:
-    """The result at one moment.
+    """The result of comparing a cohort's instances with its references once.
 
     Attributes:
-        wrong: the differences of each copy that has any.
-        doubts: how the references differ from each other, or from the baseline.
+        wrong: the differences of each instance that has any.
+        reference_differences: how the references differ from each other, or from the baseline.
     """
 
-    wrong: dict[SampleCopy, list[Difference]] = field(default_factory=dict)
-    doubts: list[Difference] = field(default_factory=list)
+    wrong: dict[Instance, list[Difference]] = field(default_factory=dict)
+    reference_differences: list[Difference] = field(default_factory=list)
     random: set[tuple[str, Path]] = field(default_factory=set)
     unknown_conditions: set[str] = field(default_factory=set)
-    judged: Sequence[SampleCopy] = ()
+    checked: Sequence[Instance] = ()
+
+    @property
+    def differs(self) -> bool:
+        return bool(self.wrong or self.reference_differences)
 
 
 @dataclass(eq=False, slots=True, repr=False)
 class Cohort:
-    """The copies of one sample whose faults come in one `stage`. They then go on together."""
+    """The instances of one sample that get their faults in the same `stage`, and advance
+    together."""
 
     baseline: Baseline
     stage: int
-    references: list[SampleCopy] = field(default_factory=list)
-    faulted: list[SampleCopy] = field(default_factory=list)
+    references: list[Instance] = field(default_factory=list)
+    faulted: list[Instance] = field(default_factory=list)
 
     @property
-    def copies(self) -> list[SampleCopy]:
+    def instances(self) -> list[Instance]:
         return [*self.references, *self.faulted]
 
     @property
@@ -59,57 +64,65 @@ class Cohort:
         """Whether the program went on with its work after the baseline had ended this stage."""
         baseline, first = self.baseline, self.references[0]
         counts = baseline.count(self.references, first.stage)
-        common = {write for write, copies in counts.items() if copies == len(self.references)}
+        common = {write for write, instances in counts.items() if instances == len(self.references)}
         return bool(common.difference(baseline.writes[first.stage]) and baseline.differences(first))
 
     def has_equal_ages(self, now: float) -> bool:
-        """Return whether each copy is old enough for any change that another has shown."""
-        youngest_s = min(now - copy.acted_at for copy in self.copies)
-        return all(copy.changed_at - copy.acted_at <= youngest_s for copy in self.copies)
+        """Return whether the youngest instance is old enough for every change seen in the
+        others."""
+        youngest_s = min(now - instance.acted_at for instance in self.instances)
+        return all(
+            instance.changed_at - instance.acted_at <= youngest_s for instance in self.instances
+        )
 
     def drop_incomparable(self) -> None:
-        """Drop the copies that came into the stage with other objects than the references.
+        """Drop the instances that entered the stage with other objects than the references.
 
-        That depends on their age, and they may rightly end differently.
+        An instance's objects depend on its age, so these instances may rightly end differently.
         """
         if self.stage:
-            before = Expected([each.before for each in self.references], WORD)
+            before = Expected([each.previous_state for each in self.references], WORD)
             self.faulted = [
-                copy
-                for copy in self.faulted
-                if all(each.how is How.DIFFERENT for each in before.differences(copy.before))
+                instance
+                for instance in self.faulted
+                if all(
+                    each.how is How.DIFFERENT
+                    for each in before.differences(instance.previous_state)
+                )
             ]
 
-    def compare(self, more: Sequence[SampleCopy] = ()) -> Comparison:
-        """`more` are further references, which were made after all faults."""
+    def compare(self, more: Sequence[Instance] = ()) -> Comparison:
+        """Compare the instances with the references, and with `more` created after all faults."""
         baseline = self.baseline
-        for copy in (each for each in self.references if not baseline.is_done(each)):
-            if differences := baseline.differences(copy):
-                # A program that has stopped working leaves all new copies alike.
-                has_stopped = not any(each.made[each.stage] for each in self.references)
+        for instance in (each for each in self.references if not baseline.is_done(each)):
+            if differences := baseline.differences(instance):
+                # If the program has stopped working, all new instances agree, but are wrong.
+                has_stopped = not any(each.stage_writes[each.stage] for each in self.references)
                 return (
-                    Comparison({copy: differences})
+                    Comparison({instance: differences})
                     if has_stopped
-                    else Comparison(doubts=differences)
+                    else Comparison(reference_differences=differences)
                 )
-        judged, expected = self.faulted, self._expected([*self.references, *more])
+        checked, expected = self.faulted, self._expected([*self.references, *more])
         if more and any(each.name.kind == SHARED for each in expected.disagreements):
             # Through a shared object, a fault can hurt the references too.
-            judged, expected = self.copies, self._expected(more)
-        unsure, passwords = {each.name for each in expected.disagreements}, Passwords(expected)
-        result = Comparison(doubts=expected.disagreements, random=expected.random, judged=judged)
+            checked, expected = self.instances, self._expected(more)
+        unstable, passwords = {each.name for each in expected.disagreements}, Passwords(expected)
+        result = Comparison(
+            reference_differences=expected.disagreements, random=expected.random, checked=checked
+        )
         result.unknown_conditions = expected.unknown_conditions
-        for copy in (each for each in judged if each.stage >= self.stage):
-            found = (*expected.differences(copy.part), *passwords.differences(copy.part))
-            if differences := [d for d in found if d.name not in unsure]:
-                result.wrong[copy] = differences
+        for instance in (each for each in checked if each.stage >= self.stage):
+            found = (*expected.differences(instance.state), *passwords.differences(instance.state))
+            if differences := [d for d in found if d.name not in unstable]:
+                result.wrong[instance] = differences
         return result
 
-    def _expected(self, references: Sequence[SampleCopy]) -> Expected:
-        parts = [each.part for each in references]
+    def _expected(self, references: Sequence[Instance]) -> Expected:
+        parts = [each.state for each in references]
         earlier = self.baseline.expected[references[0].stage]
         if not any(each.has_matched for each in references):
-            # They have never had the baseline's values, so those depend on the process or the time.
+            # No reference has matched the baseline, so its values depend on the process or time.
             earlier = Expected([*earlier.references, *parts], WORD)
         expected = Expected(parts, WORD)
         expected.add_random_values(earlier)

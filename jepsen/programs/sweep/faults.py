@@ -1,8 +1,8 @@
-"""Injects a fault at each write, each into a copy of its own.
+"""Injects each fault at each write, using a separate instance for each combination.
 
-A new leader, a new list and a restart all repair dropped work, so errors come after them:
+A new leader, a relist and a restart all repair dropped work, so errors are injected after them:
 
-    faults by the clock -> crashes -> errors and lost answers -> stale caches
+    timed faults -> crashes -> errors and lost responses -> stale caches
 """
 
 from __future__ import annotations
@@ -17,37 +17,38 @@ from typing import Final
 from jepsen.programs.plan import Plan
 from jepsen.programs.sweep.baseline import REFERENCES, Baseline
 from jepsen.programs.sweep.cohort import Cohort
-from jepsen.programs.sweep.copies import (
-    AIMED,
+from jepsen.programs.sweep.instances import (
+    AIMED_FAULTS,
     CRASH,
     ERROR,
-    LOST_ANSWER,
+    LOST_RESPONSE,
     STALE_CACHE,
     Aim,
     Cell,
-    SampleCopy,
+    Instance,
 )
-from jepsen.programs.sweep.workload import MATCHED_S, Workload
+from jepsen.programs.sweep.workload import MATCHED_SETTLE_S, Workload
 from kvstore.testing.kinds.kubernetes_kinds import past_lease_s
 from kvstore.testing.kinds.steps import Step
 from kvstore.testing.recording.records import NS_PER_S, Fault
 from kvstore.text.words import count
 
-_AIM_S: Final = 0.15
-"""Longest pause between two copies. In a long queue, a second reconcile would miss the error."""
+_HIT_WAIT_S: Final = 0.15
+"""Longest pause between two instances. With a long work queue, a retry would come after the
+fault."""
 
 
 def aimed(plan: Plan) -> list[str]:
-    """Return the faults that come at each write."""
+    """Return the names of the plan's faults that are injected at each write."""
     names = plan.faults if plan.steps is None else [step.name for step in plan.steps]
-    return [name for name in AIMED if name in names]
+    return [name for name in AIMED_FAULTS if name in names]
 
 
 class Round:
-    """One round of faults. Its coroutines raise Over and Untested.
+    """One round of faults. Its coroutines raise ProgramEnded and Untested.
 
     Attributes:
-        cells: the copy for each write and fault.
+        cells: the instance for each write and fault.
     """
 
     def __init__(
@@ -63,35 +64,39 @@ class Round:
             for stage in range(len(baseline.expected))
             if stage <= len(baseline.sample.versions) or baseline.targets(stage)
         ]
-        self.cells: dict[Cell, SampleCopy] = {}
+        self.cells: dict[Cell, Instance] = {}
 
     async def inject(self) -> None:
-        """Inject all but the stale caches. Errors and lost answers stay armed for late writes."""
+        """Inject all but the stale caches. Errors and lost responses stay armed for late writes."""
         work = self._work
         if CRASH in aimed(self._run.plan):
             await self._crash()
-        self._run.progress.phase("creating a copy for each write and fault")
-        lagging, failing = self._aim(STALE_CACHE), self._aim(ERROR) | self._aim(LOST_ANSWER)
-        references: dict[SampleCopy, int] = {}
+        self._run.progress.phase("creating an instance for each write and fault")
+        lagging, failing = self._aim(STALE_CACHE), self._aim(ERROR) | self._aim(LOST_RESPONSE)
+        references: dict[Instance, int] = {}
         for cohort in self.cohorts:
-            cohort.references = [work.copies.add(cohort.baseline.sample) for _ in range(REFERENCES)]
+            cohort.references = [
+                work.instances.add(cohort.baseline.sample) for _ in range(REFERENCES)
+            ]
             references |= dict.fromkeys(cohort.references, cohort.stage - 1)
         await self.prepare(lagging | failing | references)
         self._run.progress.phase("injecting a fault at each write")
-        self._begin(ERROR, LOST_ANSWER)
+        self._begin(ERROR, LOST_RESPONSE)
         await work.advance(*references)
         await self._launch(failing)
         recovering = [*references, *failing]
-        await work.until(lambda: work.rested_s(recovering) >= work.rest_s, self._run.plan.timeout_s)
+        await work.until(
+            lambda: work.unchanged_s(recovering) >= work.settle_s, self._run.plan.timeout_s
+        )
 
     async def lag(self) -> None:
-        """Inject the stale caches, in the time in which the errors could still do late damage."""
+        """Inject the stale caches, using the time spent waiting for late damage from the errors."""
         work = self._work
-        lagging = [copy for cell, copy in self.cells.items() if cell.fault == STALE_CACHE]
+        lagging = [instance for cell, instance in self.cells.items() if cell.fault == STALE_CACHE]
         self._begin(STALE_CACHE)
-        for copy in lagging:  # one at a time, since all copies share a cache
-            await work.advance(copy)
-            await work.until(partial(getattr, copy, "is_hit"), self._run.plan.fault_s)
+        for instance in lagging:  # one at a time, since all instances share a cache
+            await work.advance(instance)
+            await work.until(partial(getattr, instance, "is_hit"), self._run.plan.fault_s)
             await work.until(lambda: time.monotonic() > work.writes.lag_end, math.inf)
         await self._await_hits(lagging)
         _disarm(lagging)
@@ -101,36 +106,44 @@ class Round:
 
     async def more_references(
         self, cohorts: Sequence[Cohort], number: int
-    ) -> dict[Cohort, list[SampleCopy]]:
+    ) -> dict[Cohort, list[Instance]]:
         """Return new references in the present stage of each cohort."""
-        add = self._work.copies.add
+        add = self._work.instances.add
         more = {each: [add(each.baseline.sample) for _ in range(number)] for each in cohorts}
         await self.prepare({c: each.references[0].stage for each, own in more.items() for c in own})
         return more
 
-    async def prepare(self, goals: Mapping[SampleCopy, int]) -> None:
-        """Take copies through the stages up to their goals, without faults."""
+    async def prepare(self, goals: Mapping[Instance, int]) -> None:
+        """Advance each instance to its goal stage, without faults."""
         work, baselines = self._work, self._baselines
-        while behind := [copy for copy, stage in goals.items() if copy.stage < stage]:
+        while behind := [instance for instance, stage in goals.items() if instance.stage < stage]:
             await work.advance(*behind)
             began = time.monotonic()
             while not work.is_overdue(began):
                 await work.next_state()
-                # Only rest shows that Kubernetes has made all the objects that the program deletes.
+                # Only waiting shows that Kubernetes has created all of an instance's objects.
                 waits_for_kubernetes = any(baselines[c.sample].has_foreign_objects for c in behind)
-                is_certain = all(copy.has_matched for copy in behind) and not waits_for_kubernetes
-                is_done = all(baselines[copy.sample].is_done(copy) for copy in behind)
-                rest_s = MATCHED_S if is_certain else work.rest_s if is_done else work.quiet_s
-                if work.rested_s(behind) >= rest_s:
+                is_certain = (
+                    all(instance.has_matched for instance in behind) and not waits_for_kubernetes
+                )
+                is_done = all(baselines[instance.sample].is_done(instance) for instance in behind)
+                settle_s = (
+                    MATCHED_SETTLE_S
+                    if is_certain
+                    else work.settle_s
+                    if is_done
+                    else work.long_settle_s
+                )
+                if work.unchanged_s(behind) >= settle_s:
                     break
 
-    def _on_change(self, copy: SampleCopy) -> None:
-        baseline = self._baselines.get(copy.sample)
-        if baseline and not copy.has_matched and 0 <= copy.stage < len(baseline.expected):
-            copy.has_matched = not baseline.differences(copy)
+    def _on_change(self, instance: Instance) -> None:
+        baseline = self._baselines.get(instance.sample)
+        if baseline and not instance.has_matched and 0 <= instance.stage < len(baseline.expected):
+            instance.has_matched = not baseline.differences(instance)
 
-    def _aim(self, fault: str) -> dict[SampleCopy, int]:
-        """Add a copy for each write. Return them with the stages in which they wait for a fault."""
+    def _aim(self, fault: str) -> dict[Instance, int]:
+        """Add an instance for each write. Return each with the stage that precedes its fault."""
         goals = {}
         for cohort in self.cohorts if fault in aimed(self._run.plan) else ():
             baseline, stage = cohort.baseline, cohort.stage
@@ -138,63 +151,72 @@ class Round:
                 is_possible = fault != STALE_CACHE or write.resource.split("/")[0] in self._watched
                 cell = Cell(baseline.sample, stage, write, fault)
                 if is_possible and cell not in self._passed:
-                    aim = Aim(fault=fault, stage=stage, write=write, fixed=baseline.fixed)
-                    cohort.faulted.append(copy := self._work.copies.add(baseline.sample, aim))
-                    self.cells[cell], goals[copy] = copy, stage - 1
+                    aim = Aim(
+                        fault=fault, stage=stage, write=write, fixed_words=baseline.fixed_words
+                    )
+                    cohort.faulted.append(
+                        instance := self._work.instances.add(baseline.sample, aim)
+                    )
+                    self.cells[cell], goals[instance] = instance, stage - 1
         return goals
 
     def _begin(self, *names: str) -> list[Fault]:
         run, records = self._run, []
         for name in (each for each in names if each in aimed(run.plan)):
-            copies = [copy for cell, copy in self.cells.items() if cell.fault == name]
-            record = Fault(name, [], run.now(), run.now(), f"at {count(len(copies), 'write')}")
+            instances = [instance for cell, instance in self.cells.items() if cell.fault == name]
+            record = Fault(name, [], run.now(), run.now(), f"at {count(len(instances), 'write')}")
             number = max((step.number for step, _ in run.outcome.steps), default=0) + 1
             run.outcome.steps.append((Step(number, name), record))
             run.nemesis.injected.append(record)
             run.progress.say(f"{record.start / NS_PER_S:7.1f} s  {name} {record.detail}")
             records.append(record)
-            for copy in copies:
-                copy.fault = record
+            for instance in instances:
+                instance.fault = record
         return records
 
-    async def _launch(self, copies: Collection[SampleCopy]) -> None:
-        for copy in Random(self._run.plan.seed).sample(list(copies), len(copies)):
-            await self._work.advance(copy)
-            await self._work.until(partial(getattr, copy, "is_hit"), _AIM_S)
-        await self._await_hits(copies)
+    async def _launch(self, instances: Collection[Instance]) -> None:
+        for instance in Random(self._run.plan.seed).sample(list(instances), len(instances)):
+            await self._work.advance(instance)
+            await self._work.until(partial(getattr, instance, "is_hit"), _HIT_WAIT_S)
+        await self._await_hits(instances)
 
-    async def _await_hits(self, copies: Collection[SampleCopy]) -> None:
+    async def _await_hits(self, instances: Collection[Instance]) -> None:
         work, began = self._work, time.monotonic()
 
-        def is_in_vain() -> bool:
-            return work.rested_s(copies) > 2 * work.rest_s or work.is_overdue(began)
+        def should_give_up() -> bool:
+            return work.unchanged_s(instances) > 2 * work.settle_s or work.is_overdue(began)
 
-        await work.until(lambda: all(copy.is_hit for copy in copies) or is_in_vain(), math.inf)
+        await work.until(
+            lambda: all(instance.is_hit for instance in instances) or should_give_up(), math.inf
+        )
 
-    def add_bystanders(self) -> dict[SampleCopy, int]:
-        """Add a copy of each sample that is at rest when the next fault comes."""
+    def add_bystanders(self) -> dict[Instance, int]:
+        """Add an instance of each sample that will be idle during the next fault."""
         goals = {}
         for cohort in (each for each in self.cohorts if each.stage == 0):
-            cohort.faulted.append(copy := self._work.copies.add(cohort.baseline.sample))
-            copy.is_bystander, goals[copy] = True, 0
+            cohort.faulted.append(instance := self._work.instances.add(cohort.baseline.sample))
+            instance.is_bystander, goals[instance] = True, 0
         return goals
 
     async def _crash(self) -> None:
-        """All crashes share one restart, since each can cost a whole Lease."""
+        """Inject all crashes with one restart, since each restart can wait for a Lease to
+        expire."""
         run, work = self._run, self._work
         run.progress.phase("crashing the program at each write")
         crashing, bystanders = self._aim(CRASH), self.add_bystanders()
         await self.prepare(crashing | bystanders)
         [record] = self._begin(CRASH)
-        for copy in bystanders:
-            copy.fault = record
+        for instance in bystanders:
+            instance.fault = record
 
         def on_exit() -> None:
-            _disarm(copy for copy in crashing if copy.is_hit)
+            _disarm(instance for instance in crashing if instance.is_hit)
 
         run.restarts.instead_of_crash = on_exit
         await self._launch(crashing)
-        callers = {copy.aim.caller for copy in crashing if copy.aim and copy.aim.call}
+        callers = {
+            instance.aim.caller for instance in crashing if instance.aim and instance.aim.call
+        }
         victims = {
             p: len(p.exits) for p in run.copies if p.running and (p.name in callers or not callers)
         }
@@ -208,12 +230,12 @@ class Round:
         record.targets = sorted(callers | {process.name for process in victims})
         record.effect, record.end = record.effect or len(victims), run.now()
         run.progress.phase("waiting until the program works again")
-        probe = work.copies.add(self.cohorts[0].baseline.sample)
+        probe = work.instances.add(self.cohorts[0].baseline.sample)
         await work.advance(probe)
         start_s = run.plan.timeout_s + past_lease_s(run.activity.ttl_s)
-        await work.until(lambda: probe.made[0], max(start_s, run.plan.patience_s))
+        await work.until(lambda: probe.stage_writes[0], max(start_s, run.plan.patience_s))
 
 
-def _disarm(copies: Iterable[SampleCopy]) -> None:
-    for aim in filter(None, (copy.aim for copy in copies)):
+def _disarm(instances: Iterable[Instance]) -> None:
+    for aim in filter(None, (instance.aim for instance in instances)):
         aim.is_armed = False

@@ -1,8 +1,8 @@
-"""Splits a state into the part of each copy, and a remainder.
+"""Splits the store's state by instance. Objects that belong to no instance are the remainder.
 
-An object belongs to the copy after which it is named, or else to the only one that it has ever
-mentioned, by name or as an owner. If it has mentioned several, it is *shared*, and each copy gets
-an entry for each field that mentions it.
+An object belongs to the instance after which it is named, or else to the only instance that it has
+ever mentioned, by name or as an owner. If it has mentioned several, it is *shared*, and each
+instance gets an entry for each field that mentions it.
 """
 
 from __future__ import annotations
@@ -13,28 +13,28 @@ from dataclasses import replace
 from typing import Final
 
 from jepsen.programs.compare.state import Entry, Path, State
-from jepsen.programs.sweep.copies import NUMBER, Copies, SampleCopy
+from jepsen.programs.sweep.instances import NUMBER_PLACEHOLDER, Instance, Instances
 
 SHARED: Final = "entry in a shared object"
-"""The kind of such entries."""
-_Piece = tuple[SampleCopy | None, Entry]
-"""None stands for the remainder."""
+"""The `Entry.kind` of a shared object's field that mentions an instance."""
+_Piece = tuple[Instance | None, Entry]
+"""An entry and the instance that owns it; None for the remainder."""
 
 
 class Parts:
     """Attributes:
-    unstable: the shared fields that mention only some copies, such as the last one to be handled.
+    unstable: the shared fields that mention only some instances, such as the last one handled.
     """
 
-    def __init__(self, copies: Copies) -> None:
-        self._copies = copies
+    def __init__(self, instances: Instances) -> None:
+        self._instances = instances
         self.unstable: set[str] = set()
-        self._all_mentions: defaultdict[bytes, set[SampleCopy]] = defaultdict(set)
+        self._all_mentions: defaultdict[bytes, set[Instance]] = defaultdict(set)
         self._known: dict[bytes, tuple[Entry, list[_Piece]]] = {}
 
-    def split(self, state: State) -> dict[SampleCopy | None, State]:
-        """Return a state for each copy, and for None."""
-        owners = [None, *self._copies.by_number.values()]
+    def split(self, state: State) -> dict[Instance | None, State]:
+        """Return the state of each instance, and the remainder under the key None."""
+        owners = [None, *self._instances.by_number.values()]
         entries = {each: list[Entry]() for each in owners}
         background = {each: list[Entry]() for each in owners}
         in_background = {each.key for each in state.background}
@@ -44,50 +44,51 @@ class Parts:
             last, pieces = known.get(entry.key, (None, []))
             pieces = pieces if last is entry else list(self._pieces(entry))
             self._known[entry.key] = entry, pieces
-            for copy, piece in pieces:
+            for instance, piece in pieces:
                 if piece.name not in self.unstable:
-                    (background if entry.key in in_background else entries)[copy].append(piece)
+                    (background if entry.key in in_background else entries)[instance].append(piece)
         return {each: State(entries[each], background=background[each]) for each in owners}
 
     def _pieces(self, entry: Entry) -> Iterator[_Piece]:
-        copies = self._copies
-        if not (owners := set(named := copies.mentioned(entry.name))):
+        instances = self._instances
+        if not (owners := set(named := instances.mentioned(entry.name))):
             owners = self._all_mentions[entry.key]
-            owners.update(copies.mentioned(str((entry.owners, entry.mentions, entry.fields))))
+            owners.update(instances.mentioned(str((entry.owners, entry.mentions, entry.fields))))
         if len(owners) == 1:
-            [copy] = owners
+            [instance] = owners
             if named or entry.owners:  # any other object may yet turn out to be shared
-                copies.by_uid[entry.uid] = copy
-            yield copy, self._plain(entry, copy)
+                instances.by_uid[entry.uid] = instance
+            yield instance, self._masked(entry, instance)
         elif not owners:
             yield None, entry
         else:
-            copies.by_uid.pop(entry.uid, None)
+            instances.by_uid.pop(entry.uid, None)
             yield from self._shared(entry)
 
-    def _plain(self, entry: Entry, copy: SampleCopy) -> Entry:
-        def plain(texts: tuple[str, ...]) -> tuple[str, ...]:
-            return tuple(self._copies.plain(each, copy) for each in texts)
+    def _masked(self, entry: Entry, instance: Instance) -> Entry:
+        def mask_number(texts: tuple[str, ...]) -> tuple[str, ...]:
+            return tuple(self._instances.mask_number(each, instance) for each in texts)
 
         return replace(
             entry,
-            name=self._copies.plain_name(entry.name, copy),
-            title=self._copies.plain(entry.title, copy),
+            name=self._instances.mask_name(entry.name, instance),
+            title=self._instances.mask_number(entry.title, instance),
             fields={
-                plain(path): tuple(sorted(plain(values))) for path, values in entry.fields.items()
+                mask_number(path): tuple(sorted(mask_number(values)))
+                for path, values in entry.fields.items()
             },
-            replaced=frozenset(map(plain, entry.replaced)),
+            replaced=frozenset(map(mask_number, entry.replaced)),
         )
 
     def _shared(self, entry: Entry) -> Iterator[_Piece]:
-        copies, remainder = self._copies, dict[Path, tuple[str, ...]]()
+        instances, remainder = self._instances, dict[Path, tuple[str, ...]]()
         for path, values in entry.fields.items():
-            in_path = copies.mentioned(field := "".join(path))
-            if not (mentions := in_path or copies.mentioned(" ".join(values))):
+            in_path = instances.mentioned(field := "".join(path))
+            if not (mentions := in_path or instances.mentioned(" ".join(values))):
                 remainder[path] = values
-            for copy, times in mentions.items():
-                name = f"{copy.sample.manifest.name}-{NUMBER}"
-                # A Secret's values stay out, since the entry's kind no longer says what they are.
+            for instance, times in mentions.items():
+                name = f"{instance.sample.manifest.name}-{NUMBER_PLACEHOLDER}"
+                # Omit a Secret's values: an entry of kind SHARED would not be hidden in messages.
                 has_own_value = in_path and not entry.is_secret
                 piece = replace(
                     entry,
@@ -98,5 +99,5 @@ class Parts:
                     replaced=frozenset(),
                     is_terminating=False,
                 )
-                yield from [(copy, self._plain(piece, copy))] * times
+                yield from [(instance, self._masked(piece, instance))] * times
         yield None, replace(entry, fields=remainder)

@@ -1,7 +1,7 @@
-"""A random value of a Secret must be in each field that has it in all references.
+"""Checks that a Secret's random value appears in every field where the references repeat it.
 
-A retry that draws a new password, and then finds the Secret, leaves two different ones. Other
-random values need not agree: two objects have the id of one reconcile only if nothing has failed.
+A retry that generates a new password, and then finds the old Secret, leaves two passwords. Other
+random values need not agree: two objects share a reconcile's id only if nothing has failed.
 """
 
 from __future__ import annotations
@@ -16,12 +16,12 @@ from jepsen.programs.compare.expected import Difference, Expected, How, Name
 from jepsen.programs.compare.state import Entry, Path, State
 
 _MIN_LENGTH: Final = 8
-"""A shorter value could be in another by chance."""
+"""A shorter value could occur inside another value by chance."""
 _Field = tuple[Name, Path]
 
 
 class Passwords:
-    """Learns from the references where such values belong."""
+    """Learns from the references which fields repeat a Secret's random value."""
 
     def __init__(self, expected: Expected) -> None:
         self._expected = expected
@@ -35,7 +35,7 @@ class Passwords:
         ]
 
     def differences(self, state: State) -> Iterator[Difference]:
-        """Yield one for each field that lacks its value."""
+        """Yield a difference for each field that lacks the Secret value that it should repeat."""
         fields = self._random_fields(state)
         for source, target in self._pairs:
             if {source, target} <= fields.keys() and fields[source][1] not in fields[target][1]:

@@ -1,134 +1,159 @@
-"""Waits until copies are like their references, or until it is fair to blame the program."""
+"""Waits until the instances match their references, or the program has had enough time."""
 
 from __future__ import annotations
 
 import math
 import time
 from collections.abc import Iterable, Mapping, Sequence
+from itertools import chain
 from typing import Final
 
 from jepsen.programs.compare.findings import first_few
 from jepsen.programs.sweep import results
 from jepsen.programs.sweep.cohort import Cohort, Comparison
-from jepsen.programs.sweep.copies import CRASH, STALE_CACHE, SampleCopy
 from jepsen.programs.sweep.faults import Round
-from jepsen.programs.sweep.workload import REST_S, Workload
+from jepsen.programs.sweep.instances import CRASH, STALE_CACHE, Instance
+from jepsen.programs.sweep.workload import SETTLE_S, Workload
 from kvstore.testing.recording.records import NS_PER_S
 
 MORE_REFERENCES: Final = 8
-"""Before a copy is blamed. Three references often agree on a value that has only a few choices."""
+"""References added before a difference is reported. Three often agree on a random choice."""
+_Results = Mapping[Cohort, Comparison]
 
 
 class Patience:
-    """Its coroutines raise Over and Untested.
+    """Gives the program time to converge. Its coroutines raise ProgramEnded and Untested.
 
     Attributes:
-        retired: the copies that had passed, and were deleted to relieve the program.
+        retired: the instances that had passed, and were deleted to relieve the program.
     """
 
     def __init__(self, work: Workload) -> None:
         self._work, self._run = work, work.run
-        self.retired: set[SampleCopy] = set()
+        self.retired: set[Instance] = set()
         self._shown: set[object] = set()
-        self._relieved_at = -math.inf
+        self._shed_load_at = -math.inf
 
-    async def wait(
-        self, this: Round, cohorts: Sequence[Cohort], rest_s: float
-    ) -> dict[Cohort, Comparison]:
-        """Return the last comparisons. Copies pass only if they stay right for `rest_s`."""
-        work, plan, began = self._work, self._run.plan, time.monotonic()
-        more: dict[Cohort, list[SampleCopy]] = {}
+    async def wait(self, round_: Round, cohorts: Sequence[Cohort], settle_s: float) -> _Results:
+        """Return the last comparisons. Instances pass only if they match for `settle_s`."""
+        work, patience_s, began = self._work, self._run.plan.patience_s, time.monotonic()
+        more: dict[Cohort, list[Instance]] = {}
         is_announced = False
         while True:
-            await work.next_state()
-            copies = [copy for cohort in cohorts for copy in cohort.copies]
-            rested_s = min(work.rested_s(copies), work.read_at - work.writes.lag_end)
-            # Comparing costs time that a busy program needs, and shows nothing while it works.
-            if rested_s < REST_S and work.read_at < began + work.quiet_s:
-                continue
+            unchanged_s = await self._await_pause(cohorts, began)
             compared = {cohort: cohort.compare() for cohort in cohorts}
-            suspects = {
-                cohort: each for cohort, each in compared.items() if each.wrong or each.doubts
-            }
-            # A reference that is not like the baseline yet may be waiting for Kubernetes.
-            are_finished = all(each.has_matched for c in cohorts for each in c.references)
-            has_lasted = self._has_lasted(copies, rest_s if are_finished else work.quiet_s)
-            if not suspects and rested_s >= work.rest_s and has_lasted:
-                return compared
-            self.show(suspects.values())
-            if suspects and not is_announced:
+            suspects = {cohort: each for cohort, each in compared.items() if each.differs}
+            if suspects:
+                self.show(suspects.values())
+                if not is_announced:
+                    goal = f"at least {patience_s:g} s to become like the references"
+                    self._run.progress.phase(f"giving each instance {goal}")
                 is_announced = True
-                self._run.progress.phase(
-                    f"giving each copy at least {plan.patience_s:g} s to become like the references"
-                )
-            is_overloaded = min(rested_s, work.writes.busy_s()) >= work.quiet_s
-            if suspects and is_overloaded and self._relieved_at < began:
-                await work.delete(copy for own in more.values() for copy in own)
+            elif unchanged_s >= work.settle_s and self._are_stable(cohorts, settle_s):
+                return compared
+            is_overloaded = min(unchanged_s, work.writes.busy_s()) >= work.long_settle_s
+            if suspects and is_overloaded and self._shed_load_at < began:
+                await work.delete(chain(*more.values()))
                 more.clear()
-                await self._relieve(compared)
-            # More references would take the capacity again that has just been freed.
-            if suspects and work.read_at < self._relieved_at + plan.patience_s:
+                await self._shed_load(compared)
+            # More references would use up the capacity that the deletions have just freed.
+            if suspects and work.read_at < self._shed_load_at + patience_s:
                 continue
-            due = [
-                c for c in suspects if c not in more and work.rested_s(c.references) >= work.quiet_s
-            ]
-            more |= await this.more_references(due, MORE_REFERENCES)
-            references = [r for c in cohorts for r in (*c.references, *more.get(c, ()))]
-            is_quiet = work.rested_s([*copies, *references]) >= work.quiet_s
-            are_equally_old = all(c.has_equal_ages(work.read_at - work.rest_s) for c in suspects)
-            has_had_time = is_quiet and are_equally_old and work.read_at > self._deadline(suspects)
-            if not has_had_time:
-                if not work.is_overdue(max(began, self._deadline(suspects) - plan.patience_s)):
-                    continue
-                # A copy that keeps changing is wrong only if the references have stopped.
-                if work.rested_s(references) < min(plan.patience_s, plan.timeout_s):
-                    raise work.restless(references)
-            if is_overloaded:
-                self._drop_starved(suspects)
-            return {cohort: cohort.compare(more.get(cohort, ())) for cohort in cohorts}
+            due = [c for c in suspects if c not in more and self._have_settled(c.references)]
+            more |= await round_.more_references(due, MORE_REFERENCES)
+            if self._is_time_up(cohorts, suspects, chain(*more.values()), began):
+                if is_overloaded:
+                    self._drop_starved(suspects)
+                return {cohort: cohort.compare(more.get(cohort, ())) for cohort in cohorts}
+
+    async def _await_pause(self, cohorts: Sequence[Cohort], began: float) -> float:
+        """Return the time without changes. Comparing sooner would only slow the program down."""
+        work = self._work
+        while True:
+            await work.next_state()
+            since_lag_s = work.read_at - work.writes.lag_end
+            unchanged_s = min(work.unchanged_s(_instances(cohorts)), since_lag_s)
+            if unchanged_s >= SETTLE_S or work.read_at >= began + work.long_settle_s:
+                return unchanged_s
+
+    def _have_settled(self, instances: Iterable[Instance]) -> bool:
+        return self._work.unchanged_s(instances) >= self._work.long_settle_s
+
+    def _is_time_up(
+        self, cohorts: Sequence[Cohort], suspects: _Results, more: Iterable[Instance], began: float
+    ) -> bool:
+        """Return whether the differences are final. Raises Untested if references never settle."""
+        work, plan, deadline = self._work, self._run.plan, self._deadline(suspects)
+        references = [*(each for cohort in cohorts for each in cohort.references), *more]
+        have_settled = self._have_settled([*_instances(cohorts), *references])
+        are_equally_old = all(c.has_equal_ages(work.read_at - work.settle_s) for c in suspects)
+        if have_settled and are_equally_old and work.read_at > deadline:
+            return True
+        is_overdue = work.is_overdue(max(began, deadline - plan.patience_s))
+        # A changing instance is wrong only if the references have stopped changing.
+        if is_overdue and work.unchanged_s(references) < min(plan.patience_s, plan.timeout_s):
+            raise work.unsettled_error(references)
+        return is_overdue
 
     def show(self, compared: Iterable[Comparison]) -> None:
-        """Print each way to differ once."""
+        """Print each kind of difference once."""
         run = self._run
-        for copy, differences in (pair for each in compared for pair in each.wrong.items()):
-            symptom = results.symptom(copy, differences)
-            if symptom not in self._shown and self._work.rested_s([copy]) >= REST_S:
+        for instance, differences in (pair for each in compared for pair in each.wrong.items()):
+            symptom = results.symptom(instance, differences)
+            if symptom not in self._shown and self._work.unchanged_s([instance]) >= SETTLE_S:
                 self._shown.add(symptom)
-                words = results.words(copy, differences, shows_values=run.plan.shows_values)
+                words = results.words(instance, differences, shows_values=run.plan.shows_values)
                 run.progress.say(f"{run.now() / NS_PER_S:7.1f} s  differs so far: {words}")
 
-    def _has_lasted(self, copies: Iterable[SampleCopy], seconds: float) -> bool:
-        """A cache that has caught up leaves no retry pending that could do damage later."""
-        at_risk = (copy for copy in copies if not (copy.aim and copy.aim.fault == STALE_CACHE))
-        return all(self._work.read_at >= copy.changed_at + seconds for copy in at_risk)
+    def _are_stable(self, cohorts: Sequence[Cohort], seconds: float) -> bool:
+        """Return whether the instances have been unchanged long enough to rule out late damage."""
+        if not all(each.has_matched for cohort in cohorts for each in cohort.references):
+            seconds = self._work.long_settle_s  # a reference may be waiting for Kubernetes
+        # A cache that has caught up leaves no retry pending that could do damage later.
+        at_risk = (i for i in _instances(cohorts) if not (i.aim and i.aim.fault == STALE_CACHE))
+        return all(self._work.read_at >= instance.changed_at + seconds for instance in at_risk)
 
-    def _deadline(self, suspects: Mapping[Cohort, Comparison]) -> float:
-        """The references have come after all faults on the whole program."""
-        copies = [c for cohort, each in suspects.items() for c in (*cohort.references, *each.wrong)]
-        times = (max(copy.acted_at, copy.aim.hit_at if copy.aim else 0.0) for copy in copies)
-        return max(self._relieved_at, self._work.restarted_at, *times) + self._run.plan.patience_s
+    def _deadline(self, suspects: _Results) -> float:
+        """Return when the suspects' time to converge ends. The references were advanced after all
+        faults on the whole program, so their times cover those faults."""
+        instances = [
+            c for cohort, each in suspects.items() for c in (*cohort.references, *each.wrong)
+        ]
+        times = (
+            max(instance.acted_at, instance.aim.hit_at if instance.aim else 0.0)
+            for instance in instances
+        )
+        return max(self._shed_load_at, self._work.restarted_at, *times) + self._run.plan.patience_s
 
-    async def _relieve(self, compared: Mapping[Cohort, Comparison]) -> None:
-        """So many copies can starve others: a priority queue serves those of a restart last."""
+    async def _shed_load(self, compared: _Results) -> None:
+        """Delete the instances that passed. In a priority queue, they can starve relisted ones."""
         self._run.progress.say(
-            "The program is never idle, so the copies that have passed are deleted."
+            "The program is never idle, so the instances that have passed are deleted."
         )
         for cohort, each in compared.items():
-            if not each.doubts:
-                self.retired.update(copy for copy in each.judged if copy not in each.wrong)
-            cohort.faulted = [copy for copy in cohort.faulted if copy not in self.retired]
+            if not each.reference_differences:
+                self.retired.update(
+                    instance for instance in each.checked if instance not in each.wrong
+                )
+            cohort.faulted = [
+                instance for instance in cohort.faulted if instance not in self.retired
+            ]
         await self._work.delete(self.retired)
-        self._relieved_at = time.monotonic()
+        self._shed_load_at = time.monotonic()
 
-    def _drop_starved(self, suspects: Mapping[Cohort, Comparison]) -> None:
-        """Leave the copies unjudged to which a busy program has not come since its restart."""
-        wrong = (copy for each in suspects.values() for copy in each.wrong)
+    def _drop_starved(self, suspects: _Results) -> None:
+        """Exclude the instances that an overloaded program has not handled since its restart."""
+        wrong = (instance for each in suspects.values() for instance in each.wrong)
         starved = [c for c in wrong if c.aim and c.aim.fault == CRASH and not c.aim.is_resumed]
         for cohort in suspects:
-            cohort.faulted = [copy for copy in cohort.faulted if copy not in starved]
+            cohort.faulted = [instance for instance in cohort.faulted if instance not in starved]
         if starved:
             self._run.outcome.notes.append(
-                f"These copies still differed after {CRASH}, but were not judged:"
-                f" {first_few([copy.title for copy in starved])}. The program was never idle, so"
+                f"These instances still differed after {CRASH}, but were not judged:"
+                f" {first_few([each.title for each in starved])}. The program was never idle, so"
                 " it may have had no time for them, or it may have lost that work."
             )
+
+
+def _instances(cohorts: Iterable[Cohort]) -> list[Instance]:
+    return [instance for cohort in cohorts for instance in cohort.instances]

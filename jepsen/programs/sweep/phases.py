@@ -1,6 +1,6 @@
-"""The course of a sweep.
+"""Runs the phases of a sweep in order.
 
-    baseline -> faults -> compare -> --check -> the later stages of each copy, compared one by one
+baseline -> faults -> compare -> --check -> the later stages of each instance, compared one by one
 
 A second, slower round follows if the program has made writes only after a pause.
 """
@@ -19,11 +19,11 @@ from jepsen.programs.samples import Refused, Sample
 from jepsen.programs.sweep import baseline, results, timed
 from jepsen.programs.sweep.baseline import Baseline
 from jepsen.programs.sweep.cohort import Cohort
-from jepsen.programs.sweep.copies import Cell
 from jepsen.programs.sweep.faults import Round
+from jepsen.programs.sweep.instances import Cell
 from jepsen.programs.sweep.patience import Patience
 from jepsen.programs.sweep.remainder import Remainder
-from jepsen.programs.sweep.workload import Over, Workload
+from jepsen.programs.sweep.workload import ProgramEnded, Workload
 from kvstore.testing.checks import futile
 from kvstore.testing.kube import nodes
 from kvstore.testing.kube.api import ApiError
@@ -34,9 +34,9 @@ from kvstore.testing.report.coverage import Result
 async def sweep(run: Run) -> None:
     """Fill in the run's outcome. Raises Untested, ControlPlaneError."""
     assert run.plane is not None
-    try:  # it blocks, so the program has not started yet
+    try:  # these calls block the event loop, so the program cannot start meanwhile
         found, notes = samples.read(run.plane._api, run.plan.manifests, run.plan.updates)
-        nodes.enlarge(run.plane._api, run.plan.nodes)  # or the copies' pods would compete for room
+        nodes.enlarge(run.plane._api, run.plan.nodes)  # so that the pods of all instances fit
     except (Refused, ApiError) as refused:
         raise ControlPlaneError(str(refused)) from None
     if not found:
@@ -47,10 +47,10 @@ async def sweep(run: Run) -> None:
     try:
         if await run.first_call() and await run.is_ready():
             await _Sweep(work, found).run()
-    except Over:
+    except ProgramEnded:
         if not run.has_failed():
             raise Untested("the program exited with code 0 before its work was done") from None
-        hit = {c.aim.hit_at: c for c in work.copies.by_number.values() if c.aim and c.is_hit}
+        hit = {c.aim.hit_at: c for c in work.instances.by_number.values() if c.aim and c.is_hit}
         if hit and run.outcome.culprit in run.copies:
             run.outcome.notes.append(
                 f"This was the last fault on a write. {results.cause(hit[max(hit)])}"
@@ -70,12 +70,12 @@ class _Sweep:
     async def run(self) -> None:
         run, work, outcome = self._run, self._work, self._run.outcome
         await self._round(is_first=True)
-        anonymous = work.writes.anonymous.copy()  # the next round forgets them
+        anonymous = work.writes.anonymous.copy()  # the next round clears the set
         if self._has_late_writes and not outcome.found:
             run.progress.say(
                 "The program makes more writes after a pause, so a slower round follows."
             )
-            work.rest_s = work.quiet_s
+            work.settle_s = work.long_settle_s
             await self._round(is_first=False)
         if untested := anonymous.union(work.writes.anonymous) - self._learned_anonymous:
             outcome.notes.append(results.untested_note(untested))
@@ -87,7 +87,7 @@ class _Sweep:
         if table and table.count(Result.NOT_REACHED) > table.count(Result.PASSED):
             raise Untested(
                 "most faults have not reached their writes, as the program does not make the same"
-                " ones for each copy; for work of your own, pass --load"
+                " ones for each instance; for work of your own, pass --load"
             )
         await ending.run_on(run, run.restarts.healing or 0)
 
@@ -95,34 +95,34 @@ class _Sweep:
         run, work = self._run, self._work
         run.progress.phase("learning the program's writes, without faults")
         learned, remainder = await baseline.learn(work, self._samples)
-        baselines = self._with_work(learned, remainder) if is_first else learned
+        baselines = self._with_writes(learned, remainder) if is_first else learned
         passed = {cell for cell, result in self._cells.items() if result is Result.PASSED}
-        this = Round(work, baselines, passed)
+        round_ = Round(work, baselines, passed)
         run.restarts.healing = None
         if is_first:
-            await timed.inject(work, this)
-        await this.inject()
-        self._patience.show(cohort.compare() for cohort in this.cohorts)
-        await this.lag()
+            await timed.inject(work, round_)
+        await round_.inject()
+        self._patience.show(cohort.compare() for cohort in round_.cohorts)
+        await round_.lag()
         await run.heal()
-        run.progress.phase("comparing the copies")
-        await self._compare(this, this.cohorts, work.quiet_s)
+        run.progress.phase("comparing the instances")
+        await self._compare(round_, round_.cohorts, work.long_settle_s)
         if run.outcome.found:
             return
         await ending.probe(run)
         if run.has_failed():
-            raise Over
-        run.progress.phase("deleting the copies, and using their names again")
-        while not run.outcome.found and (left := [c for c in this.cohorts if not c.is_finished]):
-            await work.advance(*(copy for cohort in left for copy in cohort.copies))
-            await self._compare(this, left, work.rest_s)
+            raise ProgramEnded
+        run.progress.phase("deleting the instances, and using their names again")
+        while not run.outcome.found and (left := [c for c in round_.cohorts if not c.is_finished]):
+            await work.advance(*(instance for cohort in left for instance in cohort.instances))
+            await self._compare(round_, left, work.settle_s)
         if remainder and remainder.tracked and not run.outcome.found:
             await self._compare_remainder(remainder)
 
-    def _with_work(
+    def _with_writes(
         self, learned: Sequence[Baseline], remainder: Remainder | None
     ) -> Sequence[Baseline]:
-        """Return the baselines that are worth faults, and note what no fault can be aimed at."""
+        """Return the baselines that have writes to test, and add notes on what cannot be tested."""
         notes, is_tracked = self._run.outcome.notes, bool(remainder and remainder.tracked)
         anonymous = self._learned_anonymous = self._work.writes.anonymous.copy()
         if anonymous:
@@ -134,46 +134,54 @@ class _Sweep:
             return learned
         if not (busy := [each for each in learned if any(each.writes)]):
             why = futile.never_wrote(self._run.recording()) or (
-                "it wrote nothing for the copies of the samples; check which namespace it watches,"
-                " or if it starts slowly, raise --timeout"
+                "it wrote nothing for the instances of the samples; check which namespace"
+                " it watches, or if it starts slowly, raise --timeout"
             )
             raise Untested(f"the program has left nothing to compare, as {why}")
         for each in learned:
             updates = each.writes[1 : len(each.sample.versions)]
             if each not in busy or not all(updates):
-                what = "an update" if each in busy else "the copies"
+                what = "an update" if each in busy else "the instances"
                 notes.append(f"The program wrote nothing for {what} of the {each.sample.title}.")
         self._samples = [each.sample for each in busy]
         return busy
 
-    async def _compare(self, this: Round, cohorts: Sequence[Cohort], rest_s: float) -> None:
-        """Keep the results of the present stage."""
-        run, compared = self._run, await self._patience.wait(this, cohorts, rest_s)
-        wrong = {copy: own for each in compared.values() for copy, own in each.wrong.items()}
-        doubts = [(c.references[0], each.doubts[0]) for c, each in compared.items() if each.doubts]
-        if doubts and not wrong:
-            raise Untested(baseline.disagreement(*doubts[0], shows_values=run.plan.shows_values))
+    async def _compare(self, round_: Round, cohorts: Sequence[Cohort], settle_s: float) -> None:
+        """Compare the cohorts in their present stage, and record the results."""
+        run, compared = self._run, await self._patience.wait(round_, cohorts, settle_s)
+        wrong = {
+            instance: own for each in compared.values() for instance, own in each.wrong.items()
+        }
+        reference_differences = [
+            (c.references[0], each.reference_differences[0])
+            for c, each in compared.items()
+            if each.reference_differences
+        ]
+        if reference_differences and not wrong:
+            raise Untested(
+                baseline.disagreement(*reference_differences[0], shows_values=run.plan.shows_values)
+            )
         run.outcome.found = results.found(run, wrong)
         run.outcome.notes += results.notes(run.plan, wrong)
         self._random.update(*(each.random for each in compared.values()))
         self._unknown.update(*(each.unknown_conditions for each in compared.values()))
         self._has_late_writes |= any(cohort.has_late_writes for cohort in cohorts)
-        judged = self._patience.retired.union(*(each.judged for each in compared.values()))
-        for cell, copy in this.cells.items():
+        checked = self._patience.retired.union(*(each.checked for each in compared.values()))
+        for cell, instance in round_.cells.items():
             self._cells.setdefault(cell, Result.NOT_REACHED)
-            if copy.is_hit and copy in judged:
-                self._cells[cell] = Result.FAILED if copy in wrong else Result.PASSED
+            if instance.is_hit and instance in checked:
+                self._cells[cell] = Result.FAILED if instance in wrong else Result.PASSED
 
     async def _compare_remainder(self, remainder: Remainder) -> None:
         work, run = self._work, self._run
-        run.progress.phase("comparing what the copies have shared")
-        await work.delete(work.copies.by_number.values())
+        run.progress.phase("comparing what the instances have shared")
+        await work.delete(work.instances.by_number.values())
         end = time.monotonic() + run.plan.patience_s
         while True:
             await work.next_state()
             differences = remainder.differences(work.remainder)
-            rested_s = work.rested_s(work.copies.by_number.values())
-            if not differences and (rested_s >= work.rest_s or work.read_at > end):
+            unchanged_s = work.unchanged_s(work.instances.by_number.values())
+            if not differences and (unchanged_s >= work.settle_s or work.read_at > end):
                 return
             if differences and work.read_at > end:
                 run.outcome.found = [results.in_remainder(run, differences)]

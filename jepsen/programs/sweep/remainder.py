@@ -1,4 +1,4 @@
-"""Compares the state that changes with the copies although it names none, such as their count."""
+"""Compares state that depends on the instances but names none of them, such as their count."""
 
 from __future__ import annotations
 
@@ -10,10 +10,11 @@ from jepsen.programs.compare.state import Path, State
 
 
 class Remainder:
-    """What comes back after each deletion of references must be back once all copies are deleted.
+    """Shared state that must return to its initial value once all instances are deleted.
 
     Attributes:
-        tracked: those names and fields. Others may rightly depend on the process or on the past.
+        tracked: the names and fields that did return each time the references were deleted. Others
+            may rightly depend on the process or on the past.
     """
 
     def __init__(self, full: Sequence[State], empty: Sequence[State]) -> None:
@@ -21,16 +22,16 @@ class Remainder:
         full, empty: the remainder while references existed, and after their deletion.
         """
         self._full, self._empty = Expected(full), Expected(empty)
-        unsure = {each.name for each in self._empty.disagreements}
+        unstable = {each.name for each in self._empty.disagreements}
         self.tracked = {
             (each.name, each.path)
             for state in full
             for each in self._by_field(state)
-            if each.name not in unsure
+            if each.name not in unstable
         }
 
     def differences(self, state: State) -> list[Difference]:
-        """Return those of a remainder without copies."""
+        """Return the remainder's differences after all instances were deleted."""
         names = {name for name, _ in self.tracked}
         return [d for d in self._by_field(state) if d.name in names and self._is_damage(d)]
 
@@ -43,7 +44,7 @@ class Remainder:
         name, path = difference.name, difference.path
         if difference.how is not How.DIFFERENT or (name, path) in self.tracked:
             return True
-        # A map can have a key for each copy that does not name it, such as a hash.
+        # A map can have one key per instance, such as a hash, without naming the instance.
         is_new = not values_at(difference.expected, path)
         maps = self._full.maps_with_random_keys(name.kind, path)
         return is_new and any(not self._keeps_keys(name, each) for each in maps)

@@ -15,14 +15,14 @@ async def new_addresses(site: Site) -> None:
     """After a power cut, some members have new or swapped addresses. One may stay down a while."""
     await grow_to(site, 2)
     await site.settle()
-    await asyncio.sleep(1.0)  # until all databases have the members
+    await asyncio.sleep(1.0)  # until all databases have stored the member list
     for host in site.members:
         host.kill()
     before = site.random.sample(site.members, site.random.randint(1, len(site.members)))
     swap = len(before) > 1 and site.chance()
     _move(site, before, [*before[1:], before[0]] if swap else [site.new_host() for _ in before])
     all_are_new = not swap and len(before) == len(site.members)
-    if all_are_new or site.chance():  # otherwise nothing says where they are
+    if all_are_new or site.chance():  # if all URLs are new, only this flag can name them
         for host in site.members:
             set_flags(host, initial_cluster=initial_cluster(site.members))
     everyone = site.members
@@ -41,7 +41,7 @@ async def new_addresses(site: Site) -> None:
 
 
 def _move(site: Site, before: list[Host], after: list[Host]) -> None:
-    """Give each host in `after` the directory and the name of the one in `before`."""
+    """Move the directory and name of each host in `before` to its counterpart in `after`."""
     loads = [(host.mount(site.truth.new_directory()), host.command) for host in before]
     for host, (directory, command) in zip(after, loads, strict=True):
         host.mount(directory)
@@ -58,10 +58,10 @@ def _move(site: Site, before: list[Host], after: list[Host]) -> None:
 async def cloned_majority(site: Site) -> None:
     """Clones of a majority reach the other members, which are cut off from the originals."""
     await grow_to(site, 3)
-    if len(site.members) % 2 == 0:  # half of the voters could grant the ids (`identity.admissions`)
+    if len(site.members) % 2 == 0:  # with an even size, the other half could admit the clones
         await upkeep.join(site)
     await site.settle()
-    await asyncio.sleep(1.0)  # until all databases have the last starts
+    await asyncio.sleep(1.0)  # until all databases have stored each member's last start
     originals = site.random.sample(site.members, len(site.members) // 2 + 1)
     clones = [site.new_host(host.command.name) for host in originals]
     for clone, original in zip(clones, originals, strict=True):

@@ -1,4 +1,4 @@
-"""An operator who does what the members' messages say, and knows nothing else about them."""
+"""An operator who repairs a cluster only by following the advice in the members' messages."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from jepsen.sim.mistakes.site import PATIENCE_S, Site, initial_cluster, set_flag
 from kvstore.testing.world.loop import Violation
 
 READING_S: Final = 12.0
-"""Time after a step in which the members come to serve, or say why they do not."""
+"""Time after a repair step in which the members must serve, or log why they do not."""
 STEPS_FOR_A_MEMBER: Final = 2
 
 _NEEDS_QUORUM: Final = re.compile(r"--join-replace|kvstore member ")
@@ -25,8 +25,8 @@ _LOG_END: Final = re.compile(r"log ends at term (\d+), index (\d+)")
 async def follow(site: Site) -> None:
     """Follow the advice of one member after another, until all serve.
 
-    All members run and reach each other when it is read, so its conditions hold. The operator picks
-    any member that does not serve: each one's advice must be right.
+    All members run and are connected when the advice is read, as it requires. The operator picks
+    any member that does not serve, so every member's advice must be right.
     """
     for _ in range(STEPS_FOR_A_MEMBER * len(site.members)):
         if await _all_serve(site):
@@ -43,7 +43,7 @@ def _works(host: Host) -> bool:
 
 
 async def _all_serve(site: Site) -> bool:
-    """Start the members that are down, and later once more, as the messages ask."""
+    """Start the stopped members, twice if needed, and return whether all then serve."""
     for _ in range(2):
         for host in site.members:
             host.start()

@@ -1,4 +1,4 @@
-"""Episodes in which a member takes itself for the whole cluster, and so needs nobody to serve."""
+"""Episodes in which a member believes that it is the whole cluster, and so could serve alone."""
 
 from __future__ import annotations
 
@@ -14,9 +14,9 @@ from kvstore.testing.world.loop import Violation
 
 
 async def _expect_refusal(site: Site, host: Host) -> None:
-    """Start a host within reach of the other members, which run."""
+    """Restart a host that the other members can reach, and check that it refuses to serve."""
     host.kill()
-    await asyncio.sleep(PEER_TIMEOUT_S + 1.0)  # until they have noticed, and dial it
+    await asyncio.sleep(PEER_TIMEOUT_S + 1.0)  # until the others have noticed, and redial
     host.start()
     await site.until(lambda: host.serves or not host.runs, ACT_S)
     if host.serves:
@@ -27,7 +27,7 @@ async def _expect_refusal(site: Site, host: Host) -> None:
 async def _found_beside_newcomers(site: Site, host: Host) -> None:
     """Found a cluster of one, which others list in ``--initial-cluster`` without ``member add``.
 
-    They start first, so that they call before any client has written. Two of them have a quorum.
+    The others start first, so they connect before any client writes. Two of them are a quorum.
     """
     newcomers = [site.new_host() for _ in range(site.random.randint(0, 3))]
     for each in newcomers:
@@ -40,7 +40,7 @@ async def _found_beside_newcomers(site: Site, host: Host) -> None:
 
 
 async def first_member_alone(site: Site) -> None:
-    """The founder of a grown cluster starts on an empty disk, or on a copy from before it grew."""
+    """The founder of a grown cluster starts on an empty disk, or on a clone from before it grew."""
     begin_anew(site, 1)
     [host] = site.members
     await _found_beside_newcomers(site, host)
@@ -50,13 +50,13 @@ async def first_member_alone(site: Site) -> None:
     await site.settle()
     await grow_to(site, 3)
     await site.settle()
-    await asyncio.sleep(1.0)  # until all databases have the claims
+    await asyncio.sleep(1.0)  # until all databases have stored the directory incarnations
     way = site.random.choice(("empty", "copy", "overtaking copy", "copy elsewhere"))
     wrong = site.new_host(host.command.name) if way == "copy elsewhere" else host
     wrong.mount(site.truth.new_directory() if way == "empty" else copy)
     if way == "copy elsewhere":
         set_flags(wrong, join=site.join_flag(wrong))
-    if way == "overtaking copy":  # out of reach, it cannot know better
+    if way == "overtaking copy":  # while it is isolated, it may serve alone
         site.isolate([host])
         for _ in range(3):
             host.kill()
@@ -86,7 +86,7 @@ async def forced_needlessly(site: Site) -> None:
     await grow_to(site, 2)
     await site.settle()
     host = site.random.choice(site.members)
-    await asyncio.sleep(1.0)  # until its database has the members and its last start
+    await asyncio.sleep(1.0)  # until its database has stored the members and its last start
     set_flags(host, force_new_cluster=True)
     await _expect_refusal(site, host)
     set_flags(host, force_new_cluster=False)

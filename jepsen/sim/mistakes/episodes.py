@@ -1,4 +1,4 @@
-"""Episodes with a mistake. Each makes it, lets it act, undoes it, and expects service again."""
+"""Episodes that each make an operator's mistake, wait, undo it, and expect service again."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ from kvstore.server.node.request import Kind
 from raft import Message
 
 ACT_S: Final = 6.0
-"""Time for which a mistake acts."""
+"""Time for which a mistake stays in effect."""
 NOWHERE: Final = "http://nowhere.invalid:2380"
 
 
@@ -42,7 +42,7 @@ def begin_anew(site: Site, size: int) -> None:
 
 
 async def _start_on(site: Site, wrong: dict[Host, Directory]) -> dict[Host, Directory]:
-    """Run hosts on wrong directories, perhaps out of sight of the rest. Return the right ones."""
+    """Start hosts on wrong directories, perhaps isolated. Return their right directories."""
     right = {host: host.mount(directory) for host, directory in wrong.items()}
     if site.chance():
         site.isolate(list(wrong))
@@ -63,14 +63,14 @@ async def _mount_again(site: Site, right: dict[Host, Directory]) -> None:
 
 
 def _followers(site: Site, *besides: Host) -> list[Host]:
-    """Return the largest minority of the members, without some hosts and without the leader."""
+    """Return a largest minority of the members that excludes `besides` and the leader."""
     others = site.shuffled(_others(site, *besides))
     others.sort(key=lambda host: host.up and host.parts.member.is_leader)
     return others[: (len(site.members) - 1) // 2]
 
 
 async def _leave_behind(site: Site, *hosts: Host, behind: Sequence[Host]) -> None:
-    """Kill members with writes that some others lack. Perhaps leave only those others running."""
+    """Kill `hosts` after writes that `behind` lacks. Perhaps kill all members but `behind`."""
     site.isolate(behind)
     directory = hosts[0].directory
     count = len(directory.history.acknowledged)
@@ -108,7 +108,7 @@ async def lost_disk(site: Site) -> None:
 
 
 async def early_empty_disks(site: Site) -> None:
-    """Founders of a new cluster start without their disks before all know that they have run."""
+    """Founders restart on empty disks before all other founders know of their first start."""
     begin_anew(site, max(len(site.members), site.random.choice((3, 3, 6))))
     hosts = _followers(site)
     behind = _followers(site, *hosts)
@@ -117,7 +117,7 @@ async def early_empty_disks(site: Site) -> None:
     await site.until(lambda: all(each.speaker.heard for each in behind), ACT_S)
     await _leave_behind(site, *hosts, behind=behind)
     if not hosts[0].directory.history.acknowledged:
-        hosts = []  # with the founders that have no history yet, they could found a second one
+        hosts = []  # together with the unstarted founders, they could found a second cluster
     right = {host: host.mount(site.truth.new_directory()) for host in hosts}
     for host in hosts:
         host.start()
@@ -239,17 +239,17 @@ async def living_name(site: Site) -> None:
 
 
 async def _stale_copy(site: Site) -> tuple[Host, Directory]:
-    """Return a member, and a copy of its directory that lacks a write."""
-    await grow_to(site, 2)  # only another member can recognise a copy
+    """Return a member, and a clone of its directory that lacks a write."""
+    await grow_to(site, 2)  # only another member can recognise a clone
     host = site.random.choice(site.members)
-    await asyncio.sleep(1.0)  # until its database has its last start
+    await asyncio.sleep(1.0)  # until its database has stored its last start
     copy = site.copy(host.directory)
     await site.settle()
     return host, copy
 
 
 async def copy_elsewhere(site: Site) -> None:
-    """A stale copy starts under other URLs. It may get the id while the original is away."""
+    """A stale clone starts under other URLs. It may take the member id if the original is down."""
     host, copy = await _stale_copy(site)
     twin = site.new_host(host.command.name)
     twin.mount(copy)
@@ -263,7 +263,7 @@ async def copy_elsewhere(site: Site) -> None:
 
 
 async def original_returns(site: Site) -> None:
-    """A copy gets the id, and the original returns to members that have not heard the outcome."""
+    """A clone takes the member id, and the original returns to members that do not know that."""
     await grow_to(site, 3)
     host, copy = await _stale_copy(site)
     twin = site.new_host(host.command.name)
@@ -295,7 +295,7 @@ async def original_returns(site: Site) -> None:
 
 
 async def copy_beside(site: Site) -> None:
-    """A stale copy starts with the original's command, on another host.
+    """A stale clone starts with the original's command, on another host.
 
     There are no faults: if the original were away, nothing could tell the two apart.
     """
@@ -310,11 +310,11 @@ async def copy_beside(site: Site) -> None:
 
 
 async def rollback(site: Site) -> None:
-    """A member starts on a copy from before its last restart."""
+    """A member starts on a clone of its directory from before its last restart."""
     host, copy = await _stale_copy(site)
     host.kill()
     await site.settle()
-    await asyncio.sleep(1.0)  # until all databases have that start
+    await asyncio.sleep(1.0)  # until all databases have stored that start
     await _leave_behind(site, host, behind=_followers(site, host))
     await _mount_again(site, await _start_on(site, {host: copy}))
 
@@ -338,10 +338,11 @@ async def partial_restore(site: Site) -> None:
 
 
 async def forced_cluster(site: Site) -> None:
-    """One member is forced to be a new cluster, and the others return. They keep their history."""
+    """One member is forced into a new cluster. The others return, and must stay in the old one."""
     await grow_to(site, 3)
     host = site.random.choice(site.members)
-    if len(site.members) < upkeep.MAX_MEMBERS and site.chance():  # it will not know one member
+    # The forced member's directory will predate the newest member.
+    if len(site.members) < upkeep.MAX_MEMBERS and site.chance():
         stale = site.copy(host.directory)
         await upkeep.join(site)
         host.mount(stale)
@@ -355,7 +356,7 @@ async def forced_cluster(site: Site) -> None:
     await site.disturb(ACT_S)
     await site.settle([host])
     for each in old:
-        set_flags(each, join=None)  # with it, they refuse to start
+        set_flags(each, join=None)  # with --join, they would refuse to start
     await site.settle(old)
     for each in old:
         each.mount(site.truth.new_directory())

@@ -1,4 +1,4 @@
-"""A host: a URL, a command line, a mounted directory, and the process that they make."""
+"""A simulated host that runs the real server's start code."""
 
 from __future__ import annotations
 
@@ -42,28 +42,28 @@ from kvstore.testing.world.rpc import Exchange, SimPort
 from raft import Message
 
 SMALL_QUOTA: Final = 8192
-"""Bytes; less than the data of any cluster in which it is used."""
+"""A quota in bytes that is smaller than the data of any cluster that uses it."""
 
 
 class Host:
-    """See the module docstring.
+    """A URL, a command line, a mounted data directory, and at most one server process.
 
     Attributes:
-        cluster: the name of the cluster that the operator means it for.
-        command: the flags of its next start; `config` has those of its last one.
+        cluster: the name of the cluster that the operator intends it to join.
+        command: the flags of its next start; `config` has the flags of its last start.
         refusal: why its last process has ended by itself; empty if it has not.
-        start_warning: the last one of its ``--join``.
+        start_warning: the last warning that ``--join`` logged.
         on_message: sees each Raft message that it receives, to time a fault.
         disturbed_until: the end of its last start or fault.
     """
 
-    # Of the present process.
+    # These belong to the current process.
     config: Config
     outside: _Outside
     parts: Parts
     server: Server
     sender: Speaker
-    """The process whose bytes it is reading."""
+    """The peer process that sent the bytes being read."""
 
     def __init__(self, loop: Loop, hosts: Hosts, truth: Truth, cluster: str) -> None:
         self.id = len(hosts.all) + 1
@@ -101,7 +101,7 @@ class Host:
 
     @property
     def leader(self) -> Speaker | None:
-        """The process that its member takes for the leader."""
+        """The process that this host's member believes to be the leader."""
         raft = self.parts.member.raft if self.up else None
         if raft is None or not raft.leader:
             return None
@@ -113,14 +113,14 @@ class Host:
 
     @property
     def advice(self) -> str:
-        """Why its process has exited, or else the last thing that it has said it waits for."""
+        """The process's exit message, or else its last message on what it is waiting for."""
         if not self.up or self.parts.identities is None:
             return self.refusal or self.start_warning
         return self.parts.identities.waiting.advice
 
     @property
     def listed_urls(self) -> tuple[str, ...]:
-        """The peer URLs of its member, in that member's own list."""
+        """This member's peer URLs, according to its own member list."""
         return self.parts.core.cluster.members[self.parts.member.raft.id].peer_urls
 
     @property
@@ -128,11 +128,11 @@ class Host:
         return self.config.quota_backend_bytes == SMALL_QUOTA
 
     def later(self, what: str, work: Callable[[], None]) -> None:
-        """Do something in an event of its own, unless the process dies first."""
+        """Schedule `work` as a separate event, which is dropped if the process dies first."""
         self.loop.after(0.0, f"{self.name} {what}", work, self.process)
 
     def start(self, kill_at: int = 0) -> None:
-        """Run the command, unless it runs. See `Start` for the argument."""
+        """Start the process unless it is running. See `Start` for `kill_at`."""
         if self.runs:
             return
         self.config = replace(self.command, data_dir=str(self.directory.path))
@@ -168,7 +168,7 @@ class Host:
         return before
 
     def end(self, refusal: str) -> None:
-        """Let the process exit."""
+        """Let the process exit with a message."""
         self.refusal = refusal.replace(self.config.data_dir, self.directory.path.name)
         refusals.count(self.observer, refusal)
         self.later(f"exits: {self.refusal}", self.kill)
@@ -252,14 +252,14 @@ class Host:
         parts.router.on_failure = self.loop.fail
 
     def _check_stop(self) -> None:
-        """A member that serves may be stopped only by one that has a leader."""
+        """Check that a serving member is stopped only by a peer that has a leader."""
         for host in self.hosts.all:
             if host.speaker is self.sender and host.leader is None:
                 stop = f"{host.name} has no quorum, and stops {self.name}, which serves"
                 self.loop.fail(Violation(stop))
 
     def _applied(self) -> None:
-        """If this member is the first to have come so far, check promotions and alarms."""
+        """If this member is the first to apply this index, check promotions and alarms."""
         member, history = self.parts.member, self.directory.history
         if member.applied_index <= max(history.committed, FIRST_INDEX) or history.has_branches:
             return
@@ -283,7 +283,7 @@ class Host:
 
 
 class _Log(Disk):
-    """The real log, behind the delays of `DiskWriter`."""
+    """The real WAL, written with the simulated delays of `DiskWriter`."""
 
     def __init__(self, wal: Wal, directory: Directory) -> None:
         super().__init__(LogState())
@@ -299,7 +299,7 @@ class _Log(Disk):
 
 
 class _Outside:
-    """The `Outside` of one process, and its log writer."""
+    """The simulated I/O of one server process. It also acts as the log writer."""
 
     def __init__(self, host: Host, wal: Wal) -> None:
         self.random = host.loop.random
@@ -328,7 +328,7 @@ class _Outside:
         self._writer.close()
 
     def on_full_disk(self, make_room: Callable[[], None]) -> None:
-        """Do nothing: the disk always has room."""
+        """Do nothing: this disk never fills up."""
 
     def transport(self, state: State) -> PeerTransport:
         host = self._host

@@ -1,4 +1,4 @@
-"""Connections between hosts. A URL leads to a host, whichever member runs there."""
+"""Simulated connections between hosts. A URL names a host, whichever member runs there."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ if TYPE_CHECKING:
 P = TypeVar("P", bound=asyncio.Protocol)
 
 CALL_S: Final = 3.0
-"""Time that a client gives a call."""
+"""The timeout of a client's call."""
 UNREACHABLE: Final = Status(Code.UNAVAILABLE, REFUSED)
 
 
@@ -60,7 +60,7 @@ class Hosts(Streams):
     async def page(
         self, host: Host, url: str, path: str, timeout_s: float
     ) -> tuple[bytes, http.client.HTTPMessage]:
-        """Do what `peer_pages.get` does. Raises OSError."""
+        """Fetch a page from a peer port, like `peer_pages.get`. Raises OSError."""
         async with asyncio.timeout(timeout_s):
             transport, download = await self.dial(host, url, _Download)
             try:

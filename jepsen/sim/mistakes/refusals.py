@@ -1,4 +1,4 @@
-"""The server's refusals, by their words. They are counted to show that a run has reached them."""
+"""Recognises and counts the server's refusal messages, to show that a run has triggered them."""
 
 from __future__ import annotations
 

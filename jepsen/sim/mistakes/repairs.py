@@ -14,9 +14,8 @@ from raft import CONF_CHANGE, Message
 
 
 async def second_newcomer(site: Site) -> None:
-    """A voter is added, and another is removed, but some members do not hear that this is
-    committed. The new voter starts beside the others, and then again on an empty disk beside them.
-    """
+    """A voter is added and another removed, but some members miss the removal's commit. The new
+    voter starts among the informed members, and again on an empty disk among the uninformed."""
     await grow_to(site, 3)
     host, twin = await upkeep.newcomer(site), site.new_host()
     await upkeep.announce(site, host, "voter")

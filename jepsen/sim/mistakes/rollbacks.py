@@ -1,4 +1,4 @@
-"""The episode in which any members go back to copies of any age, and the advice is followed."""
+"""An episode that rolls members back to clones of any age, and then follows their advice."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from jepsen.sim.mistakes.truth import Directory
 from kvstore.pb import rpc_pb2
 
 COPY_EVERY_S: Final = 0.5
-"""Mean time between two copies, of any members."""
+"""Mean time between two rounds of cloning directories."""
 
 Copies = dict[Host, list[Directory]]
 
@@ -23,7 +23,7 @@ async def any_rollback(site: Site) -> None:
     await grow_to(site, 3 if site.chance(0.8) else 2)
     copies = await _live_and_copy(site)
     size = len(site.members)
-    # A bare majority is the most likely to begin a branch, and leaves the most members on the old.
+    # A bare majority is the most likely to fork the log, and leaves most members on the old fork.
     count = size // 2 + 1 if site.chance() else site.random.randint(1, size)
     back = site.random.sample(site.members, count)
     history = site.members[0].directory.history
@@ -34,7 +34,7 @@ async def any_rollback(site: Site) -> None:
         else:
             _leave(site, host)
     order = site.shuffled(site.members)
-    if site.chance(0.7):  # the others come too late to hand their entries on
+    if site.chance(0.7):  # start the intact members too late to replicate their entries
         order.sort(key=lambda host: host not in back)
     for host in order:
         if host not in back and site.chance(0.8):
@@ -47,12 +47,12 @@ async def any_rollback(site: Site) -> None:
 
 
 def _any_age(site: Site, copies: list[Directory]) -> Directory:
-    """Return one of some copies. The first is the most likely to lack a restart."""
+    """Draw a clone, with a bias towards the oldest, which most likely predates a restart."""
     return copies[0] if site.chance(0.3) else site.random.choice(copies)
 
 
 def _leave(site: Site, host: Host) -> None:
-    """Let a member that keeps its directory run on, or kill, pause or cut it off."""
+    """Kill, pause or isolate a member that is not rolled back, or leave it running."""
     fate = site.random.choice(("runs", "killed", "killed", "killed", "paused", "cut off"))
     if fate == "killed":
         host.kill()
@@ -63,7 +63,7 @@ def _leave(site: Site, host: Host) -> None:
 
 
 async def _live_and_copy(site: Site) -> Copies:
-    """Return copies from a time with restarts and elections, perhaps from the founding on."""
+    """Clone the directories during restarts and elections, perhaps from the founding on."""
     founds = site.chance(0.2)
     if founds:
         begin_anew(site, len(site.members))
@@ -71,7 +71,7 @@ async def _live_and_copy(site: Site) -> Copies:
 
     async def keep_copying() -> None:
         while True:
-            # Copies that are made together differ by a few entries only.
+            # Clones that are made together differ by a few entries only.
             for host in site.shuffled(site.members)[: site.random.randint(1, len(copies))]:
                 if host.directory.has_spoken:
                     copies[host].append(site.copy(host.directory))
@@ -89,7 +89,7 @@ async def _live_and_copy(site: Site) -> Copies:
 
 
 async def _change_leader(site: Site) -> None:
-    """Begin a term without a restart, which no claim records."""
+    """Begin a term without a restart, so that no new directory incarnation records it."""
     target = site.random.choice(site.members).parts.member.raft.id
     for host in site.members:
         if host.parts.member.is_leader:
@@ -105,7 +105,7 @@ async def _restart_in_turn(site: Site) -> None:
 
 
 async def _replace_one(site: Site) -> None:
-    """Give a host another member id, so that copies disagree on the member list."""
+    """Give a host another member id, so that clones disagree on the member list."""
     if len(site.members) > 2:
         await advice.replace(site, site.random.choice(site.members))
         await site.settle()

@@ -42,11 +42,11 @@ EPISODES: Final[dict[str, Callable[[Site], Awaitable[None]]]] = {
 EPISODES_IN_A_RUN: Final = 3
 CLIENTS: Final = 2
 LONGEST_S: Final = 3600.0
-"""Virtual time that only bounds a hang."""
+"""Virtual time after which a run counts as hanging."""
 
 
 class Mistakes:
-    """One run. Make it, then `run` it, once."""
+    """One run with an operator's mistakes. Call `run` only once."""
 
     def __init__(self, plan: Plan) -> None:
         self.plan = plan
@@ -59,7 +59,7 @@ class Mistakes:
         self._episodes = 0
 
     def run(self) -> Outcome:
-        """Raises Violation for any promise broken, any exception of the members included."""
+        """Run the episodes. Raises Violation for a broken invariant or a member's exception."""
         with self._folder, simulated_starts(self.plan.stream("tokens")):
             try:
                 for number in range(CLIENTS):
@@ -75,7 +75,6 @@ class Mistakes:
         return self.outcome()
 
     def outcome(self) -> Outcome:
-        """What happened so far."""
         histories = [directory.history for directory in self._truth.directories]
         return Outcome(
             self.plan.seed,
@@ -91,7 +90,7 @@ class Mistakes:
 
     def _spawn(self, work: Any) -> asyncio.Task[None]:
         task: asyncio.Task[None] = self._aio.enter(lambda: self._aio.create_task(work))
-        task.add_done_callback(asyncio.Task.result)  # what it raises ends the run
+        task.add_done_callback(asyncio.Task.result)  # an exception in the task ends the run
         return task
 
     async def _operate(self) -> None:

@@ -1,4 +1,4 @@
-"""What an operator can do with one cluster, and the clients and faults that go on meanwhile."""
+"""The operator's actions on one cluster, and the clients and faults that run meanwhile."""
 
 from __future__ import annotations
 
@@ -22,20 +22,20 @@ from kvstore.server.config.config import Config, InitialCluster, Join
 from kvstore.testing.world.loop import Loop, Violation
 
 PATIENCE_S: Final = 60.0
-"""Time for whatever must succeed once nothing is wrong."""
+"""Time allowed for any action that must succeed once all faults have ended."""
 RETRY_S: Final = 0.5
 THINK_S: Final = 0.15
 """Mean pause of a client."""
 START_STEPS: Final = 24
-"""Steps of the longest start that need not wait."""
+"""The most steps that a start takes if it need not wait for other members."""
 
 
 class Site:
     """The hosts of one cluster.
 
     Attributes:
-        members: those that are meant to serve.
-        random: the chance of the present episode.
+        members: the hosts that should be serving.
+        random: the random stream of the current episode.
     """
 
     def __init__(self, loop: Loop, hosts: Hosts, truth: Truth, name: str, random: Random) -> None:
@@ -85,7 +85,7 @@ class Site:
     # Disks.
 
     def copy(self, directory: Directory) -> Directory:
-        """Return a copy of a directory as a crash would leave it."""
+        """Return a clone of a directory as a crash would leave it."""
         made = self.truth.new_directory(directory.history)
         made.last_index = directory.last_index
         shutil.copytree(directory.path, made.path, ignore=shutil.ignore_patterns("*-lock"))
@@ -151,7 +151,7 @@ class Site:
         return bool(answer)
 
     async def be_client(self, random: Random) -> None:
-        """Write and read through any process that serves, whichever cluster it is of."""
+        """Keep writing and reading through random serving hosts, of any cluster."""
         while True:
             await asyncio.sleep(random.expovariate(1 / THINK_S))
             if serving := [host for host in self.hosts.all if host.serves]:
@@ -195,7 +195,7 @@ class Site:
     # Waiting.
 
     async def until(self, holds: Callable[[], object], seconds: float) -> None:
-        """Wait until something holds, but at most so long."""
+        """Wait until a condition holds, for at most `seconds`."""
         end = self.loop.now + seconds
         while not holds() and self.loop.now < end:
             await asyncio.sleep(0.005 + (self.loop.now - end + seconds) / 50)
@@ -203,10 +203,10 @@ class Site:
     async def settle(
         self, some: Sequence[Host] = (), spares: Mapping[Host, Directory] | None = None
     ) -> None:
-        """Restart the members, or some, until they all vote and serve one history.
+        """Restart all members, or `some`, until they vote and serve as one cluster.
 
         Args:
-            spares: the directory that a host gets if it says that another one has its id.
+            spares: the directory to mount if a host reports that its member id is taken.
         """
         hosts, left = some or self.members, dict(spares or {})
         deadline = self.loop.now + PATIENCE_S

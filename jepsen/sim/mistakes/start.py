@@ -1,7 +1,7 @@
 """Runs the server's blocking start code on virtual time.
 
-Each start has a thread, which runs only while the simulation waits for it. Its contacts with the
-outside and its durable steps hand control back, and a kill may come at any of them.
+Each start runs in a thread, and only while the simulation waits for it. The thread yields at each
+network call and each durable write, and can be killed at any of these steps.
 """
 
 from __future__ import annotations
@@ -54,7 +54,7 @@ class Start(threading.Thread):
     """The start of one process, up to its event loop."""
 
     def __init__(self, host: Host, kill_at: int) -> None:
-        """Args: kill_at: the number of the step at which the process is killed; 0: none."""
+        """`kill_at` is the number of the step at which the process is killed; 0 for none."""
         super().__init__(daemon=True)
         self.host = host
         self._steps_left = kill_at
@@ -62,7 +62,7 @@ class Start(threading.Thread):
         self._waits = threading.Semaphore(0)
         self._killed = False
         self._next: Callable[[], object]
-        """What the thread wants done in the host's event loop, once it waits."""
+        """The callback to run in the host's event loop when the thread yields."""
         self.start()
 
     def run(self) -> None:
@@ -91,7 +91,7 @@ class Start(threading.Thread):
         self.join()
 
     def wait(self, work: Callable[[], Coroutine[Any, Any, T]]) -> T:
-        """In the thread: have the host's event loop do something, and return its result."""
+        """From the thread, run a coroutine in the host's event loop and return its result."""
         host, tasks = self.host, []
 
         def begin() -> None:
@@ -130,7 +130,7 @@ def _start() -> Start:
 
 @contextmanager
 def simulated_starts(random: Random) -> Iterator[None]:
-    """Replace what the start code has outside its process, and make its files small."""
+    """Patch the start code to use the simulated clock and network, and small files."""
     clock = SimpleNamespace(
         monotonic=lambda: _start().host.loop.now, sleep=lambda seconds: _start().sleep(seconds)
     )
@@ -162,7 +162,7 @@ def simulated_starts(random: Random) -> Iterator[None]:
 
 
 def _note_warning(text: str, *values: object, **_: object) -> None:
-    """Keep what a start waits for, so that an operator can read it."""
+    """Record a warning of the start code, so that the simulated operator can read it."""
     if start := _current():
         start.host.start_warning = text % values
 
@@ -178,7 +178,7 @@ def _get(url: str, path: str, tls: object, timeout_s: float) -> Any:
 
 
 async def fetch_members(host: Host, peer_urls: Sequence[str]) -> join.Remote | None:
-    """Do what `join.fetch` does, for a running member. Its simulated threads cannot block."""
+    """An asynchronous `join.fetch` for a running member, whose simulated threads cannot block."""
     for url in peer_urls:
         with suppress(OSError):
             page = await host.hosts.page(host, url, "/members", join.BOOTSTRAP_TIMEOUT_S)
@@ -188,7 +188,7 @@ async def fetch_members(host: Host, peer_urls: Sequence[str]) -> join.Remote | N
 
 
 def _step(durable: Callable[..., T]) -> Callable[..., T]:
-    """Return a function that a start can be killed before and after."""
+    """Wrap a durable write, so that a start can be killed just before or after it."""
 
     def pause() -> None:
         if start := _current():

@@ -1,8 +1,8 @@
-"""Which directory continues which history, and the checks that follow from that.
+"""Tracks the cluster incarnation of each data directory, and checks that incarnations never mix.
 
-Histories are not read from the server's identities, which a broken server could get wrong. Each
-directory begins one of its own, and a Raft message makes one of the sender's and the receiver's.
-That is a violation if they began with different data, or if each has committed entries already.
+The server's own identities are not trusted here. Each directory begins its own incarnation, and a
+Raft message merges the sender's with the receiver's. The merge is a violation if the two began with
+different data, or if both have committed entries.
 """
 
 from __future__ import annotations
@@ -24,31 +24,31 @@ EMPTY: Final = "no data"
 
 @dataclass(slots=True, eq=False)
 class History:
-    """What some directories have done together."""
+    """The shared state of the directories that have replicated one log."""
 
     origin: str | None = None
-    """The data with which it began; None for a directory that takes whatever a leader sends."""
+    """Names the initial data; None for a directory that accepts whatever a leader sends."""
     committed: int = 0
     """The highest index that a member has applied; 0 until one has applied an entry."""
     voters: Collection[int] = ()
     learners: Collection[int] = ()
-    """Both as of `committed`."""
+    """The voters and learners as of `committed`."""
     holders: dict[int, Directory] = field(default_factory=dict)
-    """Member id -> the directory that has begun to speak for it last."""
+    """Member id -> the last directory that began to send Raft messages under that id."""
     terms: dict[int, EntryTerm] = field(default_factory=dict)
     """Index -> term, of entries that were applied."""
     revisions: dict[int, list[bytes]] = field(default_factory=dict)
     """The keys that each revision has written."""
     acknowledged: list[bytes] = field(default_factory=list)
     has_branches: bool = False
-    """After a rollback, members may apply different entries as long as they are kept apart."""
+    """Set after a rollback. Members on separate forks may then apply different entries."""
 
     def roll_back(self) -> None:
-        """Promise nothing about the writes so far, nor about those in flight."""
+        """Allow forks, and stop expecting the past and in-flight writes to survive."""
         self.has_branches, self.acknowledged = True, []
 
     def end_branches(self, members: Iterable[Host]) -> None:
-        """Go on with the branch on which all these members serve."""
+        """Continue with the fork on which all these members serve."""
         self.has_branches, self.committed = False, min(self.committed, 1)
         self.terms.clear()
         self.revisions.clear()
@@ -62,17 +62,17 @@ class Directory:
     path: Path
     history: History
     last_index: int = 0
-    """Of its durable log."""
+    """The last index of its durable log."""
     has_spoken: bool = False
-    """Whether a member has received a Raft message from it, with a whole vote behind it."""
+    """Whether a member has received a Raft message from it while it was not provisional."""
     is_provisional: Callable[[], bool] = lambda: False
-    """Whether its process says that it has half a vote. The id is then not yet taken over, and the
-    checks of what members apply and read show whether that holds."""
+    """Whether its process reports that its vote counts only half. It has then not taken over the
+    member id yet. The checks on applied entries and on reads verify that this is safe."""
 
 
 @dataclass(frozen=True, slots=True, eq=False)
 class Speaker:
-    """One process of a member."""
+    """One run of a server process, as a sender of Raft messages."""
 
     name: str
     directory: Directory
@@ -134,8 +134,7 @@ class Truth:
 
 
 def _take_over(speaker: Speaker, member_id: int) -> None:
-    """Give an id to a directory. Every quorum must still have what its predecessor helped to
-    commit."""
+    """Give a member id to a directory. Every quorum must still hold all committed entries."""
     history = speaker.directory.history
     before = history.holders.get(member_id)
     history.holders[member_id] = speaker.directory
@@ -151,7 +150,7 @@ def _take_over(speaker: Speaker, member_id: int) -> None:
 
 
 def check_applied(speaker: Speaker, index: int, term: EntryTerm) -> None:
-    """All members of a history apply the same entry at an index."""
+    """Check that all members of a cluster incarnation apply the same entry at an index."""
     if speaker.directory.history.has_branches:
         return
     first = speaker.directory.history.terms.setdefault(index, term)
@@ -163,7 +162,7 @@ def check_applied(speaker: Speaker, index: int, term: EntryTerm) -> None:
 
 
 def check_revision(speaker: Speaker, revision: int, keys: list[bytes]) -> None:
-    """All members of a history write the same at a revision."""
+    """Check that all members of a cluster incarnation write the same keys at a revision."""
     if speaker.directory.history.has_branches:
         return
     first = speaker.directory.history.revisions.setdefault(revision, keys)
@@ -184,6 +183,6 @@ def check_together(name: str, leader: Speaker, found: Iterable[tuple[int, bytes]
 
 
 def check_read(name: str, acknowledged: Collection[bytes], found: Collection[bytes]) -> None:
-    """A linearizable read has every write that its history had acknowledged before."""
+    """Check that a linearizable read includes every write that was acknowledged before it."""
     if lost := sorted(set(acknowledged).difference(found)):
         raise Violation(f"{lost[0]!r} was acknowledged, and {name} reads without it")

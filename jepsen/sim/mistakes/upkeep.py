@@ -14,7 +14,7 @@ MAX_MEMBERS: Final = 5
 
 
 def plan_founding(site: Site, hosts: Sequence[Host]) -> None:
-    """Make some hosts the members, with the commands of founders."""
+    """Give these hosts the flags to found a new cluster together."""
     site.members = list(hosts)
     for host in hosts:
         set_flags(
@@ -23,7 +23,7 @@ def plan_founding(site: Site, hosts: Sequence[Host]) -> None:
 
 
 async def found(site: Site) -> None:
-    """Start the founders, at once or far apart. A minority may come only once the others serve."""
+    """Start the founders, at once or far apart. A minority may start only once the others serve."""
     spread_s = site.random.choice((0.0, 0.0, 1.0, 30.0))
     first = site.shuffled(site.members)[site.random.randint(0, (len(site.members) - 1) // 2) :]
 
@@ -101,7 +101,7 @@ async def _update(site: Site, member_id: int, url: str) -> None:
 
 async def update_list(site: Site, hosts: Sequence[Host]) -> None:
     wrong = [host for host in hosts if host.listed_urls != (host.url,)]
-    # Two members cannot have one URL, so those that have swapped each get a second step.
+    # URLs must be unique, so members that swap theirs first get a temporary one.
     for host in wrong:
         await _update(site, host.parts.member.raft.id, host.url.replace(":2380", ":1"))
     for host in wrong:

@@ -16,7 +16,7 @@ SYMPTOMS = {
     "20271": "failed to recover v3 backend from snapshot|recovering backend from snapshot error",
     "15247": "^lease ended early",
 }
-"""etcd's issue -> the finding that has the symptom which its hunt shows (model-labelled)."""
+"""etcd issue number -> the finding that matches that bug's symptom (model-labelled)."""
 
 HIDDEN_TOPICS = {"users", "identity", "rollbacks"}
 """These need a login, or an operator's mistake."""

@@ -10,7 +10,7 @@ STEP_S = 0.1
 
 class Lock(LeaseLock):
     steps = 0
-    """Since the last renewal. Unlike a clock, they stand still while the process is frozen."""
+    """The ticks since the last renewal. Unlike a clock, they stop while the process is frozen."""
 
     def update(self, *arguments, **options):
         if renewed := super().update(*arguments, **options):

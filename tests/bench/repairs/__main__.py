@@ -92,7 +92,7 @@ def run_all(
 ) -> dict[Procedure, Outcomes]:
     """Print a line for each procedure, and return those that reached a verdict on all servers."""
     judged = {}
-    # Each process claims its own ports, so no run takes those of a member that is down.
+    # Each process reserves its own ports, so no run takes the ports of a stopped member.
     workers = ProcessPoolExecutor(jobs)
     try:
         trials = {

@@ -44,7 +44,7 @@ class Role(StrEnum):
     LEARNER = "a learner"
     UNSTARTED = "an unstarted member"
     FAULTY = "a faulty member"
-    """One that is killed or frozen, or whose disk fails."""
+    """A member that is killed or frozen, or whose disk fails."""
 
 
 CHANGES = (Action.ADD_VOTER, Action.ADD_LEARNER, Action.PROMOTE, Action.REMOVE)

@@ -24,7 +24,7 @@ POLL_S = 0.1
 
 
 def carry_out(steps: Sequence[Step], fleet: Fleet) -> list[str]:
-    """Return the result of each step. One whose role nobody has is skipped."""
+    """Return the result of each step. A step is skipped if no member has its target role."""
     results: list[str | Future[str]] = []
     with ThreadPoolExecutor() as requests:
         for index, step in enumerate(steps):
@@ -45,7 +45,7 @@ def carry_out(steps: Sequence[Step], fleet: Fleet) -> list[str]:
 
 
 def _with_role(fleet: Fleet, role: Role) -> set[int]:
-    """Use what the operator last saw: a fresh look would part a fault from the next change."""
+    """Select by the last known roles. A new query would delay the change that follows a fault."""
     listed, started = fleet.latest, fleet.started
     return {
         Role.LEADER: {fleet.leader},

@@ -17,13 +17,13 @@ NAMES = ["w", *(f"w-{number}" for number in (1, 2, 10, 11, 12))]
 
 
 def pair(kind, name, revision=1, **fields):
-    whole = {"apiVersion": "v1", "kind": kind, "metadata": {"name": name, "uid": name}, **fields}
-    whole["metadata"]["namespace"] = "default"
+    manifest = {"apiVersion": "v1", "kind": kind, "metadata": {"name": name, "uid": name}, **fields}
+    manifest["metadata"]["namespace"] = "default"
     key = f"/registry/{kind.lower()}s/default/{name}".encode()
-    return KeyValue(key=key, value=json.dumps(whole).encode(), mod_revision=revision)
+    return KeyValue(key=key, value=json.dumps(manifest).encode(), mod_revision=revision)
 
 
-def explain(expected, actual, order, deleted="", went_on=False, code="500"):
+def explain(expected, actual, order, deleted="", continued=False, code="500"):
     """Each Widget's child fails to be created in the second of its place in `order`."""
     changes = [Change.of(0, pair("Widget", n, r), deleted=False) for r, n in enumerate(NAMES, 1)]
     stores = [Call(0, 0, "Txn", revision=change.revision) for change in changes]
@@ -33,7 +33,7 @@ def explain(expected, actual, order, deleted="", went_on=False, code="500"):
     for second, name in enumerate(order, 1):
         time, path = second * NS_PER_S, f"/api/v1/namespaces/default/childs/{name}-child".encode()
         calls.append(Call(time, time, "create", path, code=code, hits=(Hit(time, "fail"),)))
-    if went_on:
+    if continued:
         calls.append(Call(9 * NS_PER_S, 9 * NS_PER_S, "create", calls[-1].key))
     faults = [Fault("fail", [], 0, 10 * NS_PER_S, effect=1)]
     faults.append(Fault("cut-copy", ["program"], 20 * NS_PER_S, 30 * NS_PER_S, effect=1))
@@ -68,12 +68,14 @@ def test_a_leak_is_tied_to_the_deletion_that_the_program_has_missed():
 
 
 def test_work_that_went_on_is_tied_to_its_first_error_and_other_work_to_its_last():
-    for went_on, second in ((True, 1), (False, 3)):
-        finding = explain([pair("Other", "w-1-other")], [], ["w-1"] * 3, went_on=went_on)
+    for continued, second in ((True, 1), (False, 3)):
+        finding = explain([pair("Other", "w-1-other")], [], ["w-1"] * 3, continued=continued)
         assert finding.time == second * NS_PER_S
 
 
 def test_a_429_is_blamed_only_if_its_request_never_succeeded():
-    for went_on in (False, True):
-        finding = explain([pair("Other", "w-1-other")], [], ["w-1"], went_on=went_on, code="429")
-        assert ("ended with 429" in finding.text) != went_on
+    for continued in (False, True):
+        finding = explain(
+            [pair("Other", "w-1-other")], [], ["w-1"], continued=continued, code="429"
+        )
+        assert ("ended with 429" in finding.text) != continued

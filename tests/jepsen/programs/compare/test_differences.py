@@ -68,8 +68,8 @@ class Run:
     def any(self, kind):
         return self.luck.choice([each for each in self.objects if self._is_owned(each, kind)])
 
-    def _is_owned(self, whole, kind):
-        return whole["kind"] == kind and whole["metadata"]["name"].startswith("widget-")
+    def _is_owned(self, manifest, kind):
+        return manifest["kind"] == kind and manifest["metadata"]["name"].startswith("widget-")
 
     def pairs(self):
         return [

@@ -11,7 +11,7 @@ from jepsen.programs.compare.state import Reader
 from jepsen.programs.samples import Sample
 from jepsen.programs.sweep.baseline import Baseline
 from jepsen.programs.sweep.cohort import Cohort
-from jepsen.programs.sweep.copies import Copies
+from jepsen.programs.sweep.instances import Instances
 from jepsen.programs.sweep.parts import Parts
 from jepsen.programs.sweep.writes import Writes
 from kvstore.pb.kv_pb2 import KeyValue
@@ -30,8 +30,8 @@ class Operator:
         self.random = random = Random(seed)
         name = random.choice(["w", "my-db", "db-100", "a.b", "shop2"])
         self.sample = Sample(Manifest(Path("s.yaml"), "x/v1", "Widget", "", name, ""), "", [{}], ())
-        self.copies = Copies([self.sample])
-        self.parts, self.writes = Parts(self.copies), Writes(self.copies, usual_s=1000)
+        self.instances = Instances([self.sample])
+        self.parts, self.writes = Parts(self.instances), Writes(self.instances, fault_s=1000)
         self.steps = [(random.choice(STYLES), f"step{n}") for n in range(random.randint(1, 5))]
         self.pairs, self.objects, self.reader = {}, {}, Reader()
         self.revisions, self.hits = itertools.count(1), []
@@ -40,20 +40,20 @@ class Operator:
 
     def cohort(self, faulted):
         references = [self.create() for _ in range(3)]
-        for copy in references:
-            copy.has_matched = not self.baseline.differences(copy)
+        for instance in references:
+            instance.has_matched = not self.baseline.differences(instance)
         return Cohort(self.baseline, 0, references, list(faulted))
 
     def create(self, aim=None, steps=None):
-        copy = self.copies.add(self.sample, aim)
-        copy.stage, name = 0, self.sample.name(copy.number)
+        instance = self.instances.add(self.sample, aim)
+        instance.stage, name = 0, self.sample.name(instance.number)
         widget = self.store(self.new("Widget", name))
         self.read()
         for number, (style, tag) in enumerate(self.steps[:steps]):
             if fault := self.send(*self.step(style, tag, name, widget["metadata"]["uid"])):
-                self.hits.append((copy, number, fault))
+                self.hits.append((instance, number, fault))
         self.read()
-        return copy
+        return instance
 
     def new(self, kind, name, **metadata):
         uid = str(uuid.UUID(int=self.random.getrandbits(128)))
@@ -100,6 +100,6 @@ class Operator:
         return whole
 
     def read(self):
-        for copy, part in self.parts.split(self.reader.state(self.pairs.values())).items():
-            if copy:
-                copy.part = part
+        for instance, part in self.parts.split(self.reader.state(self.pairs.values())).items():
+            if instance:
+                instance.state = part

@@ -11,7 +11,7 @@ pytestmark = [pytest.mark.long, pytest.mark.skipif(bool(WHY_NOT), reason=str(WHY
 
 def test_a_shared_pool_need_not_shrink(tmp_path):
     code, output = run(tmp_path, "pools", "--faults=lose-answer")
-    assert (code, "comparing what the copies have shared" in output) == (0, True), output
+    assert (code, "comparing what the instances have shared" in output) == (0, True), output
 
 
 def test_the_verdict_says_that_a_count_which_only_grows_is_not_compared(tmp_path):

@@ -23,7 +23,7 @@ def plan_of(*words):
 
 
 @pytest.mark.parametrize(
-    ("options", "at_each_write", "by_the_clock"),
+    ("options", "at_each_write", "timed_plan"),
     [
         ("", USUAL, ["compact-watch", "fail"]),
         ("--copies=2 --restartable", [*USUAL, "kill-copy"], ["cut-copy", "compact-watch", "fail"]),
@@ -33,11 +33,11 @@ def plan_of(*words):
         ("--seconds=30", USUAL, "as without a sweep"),
     ],
 )
-def test_the_released_options_still_choose_the_faults(options, at_each_write, by_the_clock):
+def test_the_released_options_still_choose_the_faults(options, at_each_write, timed_plan):
     plan = plan_of(*options.split())
-    first = timed.by_the_clock(plan, has_lease=True, has_anonymous_writes=False)
+    first = timed.timed_plan(plan, has_lease=True, has_anonymous_writes=False)
     assert faults.aimed(plan) == at_each_write
-    assert ("as without a sweep" if first is plan else first and first.faults) == by_the_clock
+    assert ("as without a sweep" if first is plan else first and first.faults) == timed_plan
 
 
 def test_the_new_options_take_no_released_abbreviation():

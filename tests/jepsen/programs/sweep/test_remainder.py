@@ -1,4 +1,5 @@
-"""State that names no copy is blamed exactly if it comes back without faults, but not with them."""
+"""State that names no instance is blamed exactly if it comes back without faults, but not with
+them."""
 
 import hashlib
 from random import Random

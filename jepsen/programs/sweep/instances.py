@@ -1,0 +1,189 @@
+"""The numbered instances of the samples, and the fault that is aimed at each."""
+
+from __future__ import annotations
+
+import re
+from collections import Counter, defaultdict
+from collections.abc import Collection, Sequence
+from dataclasses import dataclass, field
+from typing import Final, NamedTuple
+
+from jepsen.programs.compare.state import State
+from jepsen.programs.samples import Sample
+from kvstore.testing.recording.calls import Call
+from kvstore.testing.recording.records import Fault
+
+ERROR: Final = "fail-write"
+LOST_RESPONSE: Final = "lose-answer"
+STALE_CACHE: Final = "silence-watch"
+CRASH: Final = "kill-copy"
+AIMED_FAULTS: Final = (ERROR, LOST_RESPONSE, STALE_CACHE, CRASH)
+"""The faults that can be aimed at one write."""
+NUMBER_PLACEHOLDER: Final = "NNN"
+"""Placeholder for an instance's number, so that instances can be compared."""
+WORD: Final = re.compile(r"[^\W_]+")
+MAX_ORDINAL: Final = 8
+"""Further identical writes to one object in one stage count as a heartbeat, and are ignored."""
+_UID: Final = re.compile(r"[0-9a-f]{8}(?:-[0-9a-f]{4}){3}-[0-9a-f]{12}")
+_TIMESTAMP: Final = re.compile(r"\b\d{6,}\b")
+"""Matches a possible timestamp in a name. References that are created together would agree on
+it."""
+
+
+class Write(NamedTuple):
+    """Identifies one of the program's writes, independently of the instance.
+
+    Attributes:
+        resource: such as "deployments.apps/status".
+        name: the object's namespace and name. "*" stands for a random word.
+        ordinal: counts the writes of one stage that are otherwise the same.
+    """
+
+    verb: str
+    resource: str
+    name: str
+    ordinal: int = 1
+
+    def __str__(self) -> str:
+        resource = re.sub(r"\.[^/]*", "", self.resource)
+        return f"{self.verb} {resource} {self.name}" + f" #{self.ordinal}" * (self.ordinal > 1)
+
+    def masked(self, fixed_words: Collection[str]) -> Write:
+        """Replace all words of the name that are not `fixed_words`."""
+        return self._replace(
+            name=WORD.sub(lambda w: w[0] if w[0] in fixed_words else "*", self.name)
+        )
+
+
+class Cell(NamedTuple):
+    """A cell of the coverage table: one fault at one write."""
+
+    sample: Sample
+    stage: int
+    write: Write
+    fault: str
+
+
+@dataclass(eq=False, slots=True, kw_only=True)
+class Aim:
+    """A fault that waits for one write of one instance.
+
+    Attributes:
+        fixed_words: the words in written objects' names that are not random.
+        is_resumed: the program has tried a write for the instance since the fault was disarmed.
+        call: the first call that the fault hit, made by `caller` at the monotonic time `hit_at`.
+    """
+
+    fault: str
+    stage: int
+    write: Write
+    fixed_words: Collection[str]
+    is_armed: bool = True
+    is_resumed: bool = False
+    call: Call | None = None
+    caller: str = ""
+    hit_at: float = 0.0
+
+
+@dataclass(eq=False, repr=False, slots=True)
+class Instance:
+    """A numbered duplicate of a sample, and its progress. Times are on the monotonic clock.
+
+    Attributes:
+        fault: the fault that it got, aimed or timed.
+        fault_stage: the stage that it entered during a timed fault.
+        is_bystander: it was idle during its fault, or during all timed faults.
+        state: its objects, with `NUMBER_PLACEHOLDER` for its number. `previous_state` is from the
+            previous stage.
+        stage_writes: the successful writes of each stage, with whole names and without ordinals.
+        has_matched: its state has equalled the baseline at some time in this stage.
+        lists: how often the program had listed its resource at `changed_at`.
+    """
+
+    sample: Sample
+    number: int
+    aim: Aim | None = None
+    fault: Fault | None = None
+    fault_stage: int = 0
+    is_bystander: bool = False
+    stage: int = -1
+    acted_at: float = 0.0
+    changed_at: float = 0.0
+    state: State = field(default_factory=lambda: State([]))
+    previous_state: State = field(default_factory=lambda: State([]))
+    stage_writes: defaultdict[int, list[Write]] = field(default_factory=lambda: defaultdict(list))
+    has_matched: bool = False
+    lists: int = 0
+
+    @property
+    def title(self) -> str:
+        return f"{self.sample.manifest.kind} {self.sample.name(self.number)}"
+
+    @property
+    def is_hit(self) -> bool:
+        """Whether this instance's fault has hit the write that it is aimed at."""
+        return self.aim is not None and self.aim.call is not None
+
+    def writes(self, stage: int, fixed_words: Collection[str]) -> list[Write]:
+        """Return the program's distinct writes for this instance in a stage, in order."""
+        seen, writes = Counter[Write](), []
+        for write in [each.masked(fixed_words) for each in self.stage_writes[stage]]:
+            seen[write] += 1
+            writes.append(write._replace(ordinal=seen[write]))
+        return [each for each in writes if each.ordinal <= MAX_ORDINAL]
+
+    def with_number(self, text: str) -> str:
+        """Replace the placeholder `NUMBER_PLACEHOLDER` in a text with this instance's number."""
+        return text.replace(NUMBER_PLACEHOLDER, f"{self.number:03}")
+
+
+class Instances:
+    """All instances of a run. The proxy's thread may look them up.
+
+    Attributes:
+        by_uid: the instance to which each object belongs.
+    """
+
+    def __init__(self, samples: Sequence[Sample]) -> None:
+        self.by_number: dict[int, Instance] = {}
+        self.by_uid: dict[str, Instance] = {}
+        # A program may turn "my-db-001" into "MY_DB_001".
+        names = "|".join(r"[\W_]*".join(WORD.findall(each.manifest.name)) for each in samples)
+        self._mention = re.compile(rf"((?:{names})[-_.]?)(\d{{3,}})", re.IGNORECASE)
+        self._original = re.compile(rf"(?<![^\W_])(?:{names})(?![^\W_])")
+        applied = {name for each in samples for name in (*each.others, each.manifest.name)}
+        self._reserved_numbers = {
+            int(m[2]) for name in applied for m in self._mention.finditer(name)
+        }
+
+    def add(self, sample: Sample, aim: Aim | None = None) -> Instance:
+        """Register and return a new instance, which does not exist in Kubernetes yet."""
+        number = max(self.by_number, default=0) + 1
+        while number in self._reserved_numbers:
+            number += 1
+        instance = self.by_number[number] = Instance(sample, number, aim)
+        return instance
+
+    def mentioned(self, text: str) -> Counter[Instance]:
+        """Count how often a text contains each instance's name, or the uid of one of its
+        objects."""
+        # Skip names such as "web-123abc", which is the sample's own name with a hash.
+        whole = (m for m in self._mention.finditer(text) if not WORD.match(text, m.end()))
+        named = (self.by_number.get(int(m[2][:20])) for m in whole)
+        return Counter(filter(None, (*named, *map(self.by_uid.get, _UID.findall(text)))))
+
+    def names_a_sample(self, name: str) -> bool:
+        """Return whether `name` refers to an original sample. Callers have ruled out instances."""
+        return self._original.search(name) is not None
+
+    def mask_number(self, text: str, instance: Instance) -> str:
+        """Replace an instance's number in a text with the placeholder `NUMBER_PLACEHOLDER`."""
+        if (digits := f"{instance.number:03}") not in text:
+            return text
+        return self._mention.sub(
+            lambda m: m[1] + NUMBER_PLACEHOLDER if m[2] == digits else m[0], text
+        )
+
+    def mask_name(self, name: str, instance: Instance) -> str:
+        """Return an object's name without an instance's number, a uid or a time."""
+        return _TIMESTAMP.sub("*", _UID.sub("*", self.mask_number(name, instance)))
