@@ -76,6 +76,9 @@ MOVED = {
         """catalogue cluster_kinds failing_writes kind kubernetes_kinds lagging program_kinds
         recovery_kinds settling steps""",
     ),
+    "kvstore.testing.simulation.life": "kvstore.testing.simulation.incarnation",
+    "kvstore.testing.simulation.unheard": "kvstore.testing.simulation.unretrieved",
+    "kvstore.testing.world.surroundings": "kvstore.testing.world.random_config",
     "kvstore.testing.cluster": "kvstore.testing.clusters.cluster",
     "kvstore.testing.faults.healing": "kvstore.testing.clusters.member_faults",
     "kvstore.testing.faults.members": "kvstore.testing.clusters.member_faults",

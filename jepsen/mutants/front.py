@@ -10,9 +10,9 @@ from kvstore.server.front.coalescing import WriteCoalescer
 from kvstore.server.front.protocols import Http2Protocol
 from kvstore.server.http2.connection import Connection
 from kvstore.server.http2.sending import Sender, Stream
-from kvstore.testing.world.surroundings import Surroundings
+from kvstore.testing.world.random_config import RandomConfig
 
-BY_HTTP2: Final = Sim(around=Surroundings(http2=True, value_bytes=2000, burst=10))
+BY_HTTP2: Final = Sim(around=RandomConfig(http2=True, value_bytes=2000, burst=10))
 RESTARTS: Final = replace(BY_HTTP2, faults=("restart", "slow_disk"), clients=8, watchers=0)
 """Members stop while writes wait for a disk."""
 RULES: Final = "rules of HTTP/2"

@@ -14,7 +14,7 @@ from kvstore.server.peer.codec import FrameReader
 from kvstore.server.peer.handshake import Standing, Verdict
 from kvstore.server.peer.transport import PeerTransport
 from kvstore.server.storage.codec import Blocks
-from kvstore.testing.world.surroundings import Surroundings
+from kvstore.testing.world.random_config import RandomConfig
 from raft import ConfState, Entry, EntryTerm, Message, MessageKind, SnapshotMeta
 
 STANDSTILL = ("liveness", "calm")
@@ -56,7 +56,7 @@ def forwarded_requests_measured_again(patch: Patches) -> None:
 
 
 @mutant("a dead member keeps no message from the others", "scenario 36", *STANDSTILL,
-        hunt=Sim(around=Surroundings(streams=True, minority="dead")))  # fmt: skip
+        hunt=Sim(around=RandomConfig(streams=True, minority="dead")))  # fmt: skip
 def first_lost_message_ends_the_sending(patch: Patches) -> None:
     @patch.around(PeerTransport, "send")
     def send(original: Any, self: PeerTransport, messages: Sequence[Message]) -> None:
@@ -91,7 +91,7 @@ def new_members_are_not_dialed(patch: Patches) -> None:
 
 @mutant("a member that was away listens to those added meanwhile", "CLU-11", *STANDSTILL,
         hunt=Sim(changes=True, chaos_s=40.0, clients=1, watchers=0, transactors=0,
-                 around=Surroundings(streams=True)))  # fmt: skip
+                 around=RandomConfig(streams=True)))  # fmt: skip
 def strangers_are_refused(patch: Patches) -> None:
     @patch.around(PeerTransport, "_admit")
     def admit(original: Any, self: PeerTransport, peer: int, urls: Any) -> Any:
@@ -108,7 +108,7 @@ def removed_members_are_refused_without_a_reason(patch: Patches) -> None:
 
 
 @mutant("a frame may come in pieces", "RFT-08", "frames arrive whole",
-        hunt=Sim(around=Surroundings(streams=True)))  # fmt: skip
+        hunt=Sim(around=RandomConfig(streams=True)))  # fmt: skip
 def pieces_of_frames_are_dropped(patch: Patches) -> None:
     @patch.around(FrameReader, "feed")
     def feed(original: Any, self: FrameReader, data: bytes) -> Any:
@@ -118,7 +118,7 @@ def pieces_of_frames_are_dropped(patch: Patches) -> None:
 
 
 @mutant("a snapshot says who votes", "CLU-09", "member list", "a member fails",
-        *STANDSTILL, hunt=Sim(changes=True, around=Surroundings(streams=True)))  # fmt: skip
+        *STANDSTILL, hunt=Sim(changes=True, around=RandomConfig(streams=True)))  # fmt: skip
 def snapshots_call_learners_voters(patch: Patches) -> None:
     @patch.around(codec, "encode_snapshot_meta")
     def encode(original: Any, meta: SnapshotMeta) -> bytes:
@@ -135,7 +135,7 @@ def lost_snapshots_not_reported(patch: Patches) -> None:
             original(self, peer, ok)
 
 
-SEVERED: Final = Sim(faults=("sever",), around=Surroundings(streams=True), changes=True)
+SEVERED: Final = Sim(faults=("sever",), around=RandomConfig(streams=True), changes=True)
 
 
 @mutant("a leader outlives its connections", "Raft thesis 4.2.3", "a leader that lives stays",

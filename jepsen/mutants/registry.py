@@ -14,7 +14,7 @@ from contextlib import contextmanager
 from dataclasses import dataclass
 from typing import Any, Final
 
-from kvstore.testing.world.surroundings import Surroundings
+from kvstore.testing.world.random_config import RandomConfig
 
 TOPICS: Final = ("elections", "log", "members", "reads", "node", "peer", "storage", "mvcc", "txn",
                  "watch", "lease", "server", "front", "users", "scheduling",
@@ -129,7 +129,7 @@ class Sim:
     """Whether every seed uses real files, instead of one in four."""
     adversary: str = ""
     """A function of `jepsen.mutants.adversaries`, which replaces random faults and all clients."""
-    around: Surroundings | None = None
+    around: RandomConfig | None = None
     """The run's configuration; None: drawn from the seed."""
     pre_vote: bool = True
     """Raft's pre-vote. Without it, many more candidates compete in one term."""

@@ -13,16 +13,16 @@ from kvstore.server.mvcc.steps import Steps
 from kvstore.server.mvcc.store import Store
 from kvstore.server.node.state_machine import StateMachine
 from kvstore.server.watch.hub import WatchHub
-from kvstore.testing.world.surroundings import Surroundings
+from kvstore.testing.world.random_config import RandomConfig
 
 BUDGET: Final = "an iteration keeps its budget"
 ANSWERS: Final = ("answers agree with the history", "a compare tells the truth")
 SLOW: Final = Sim(
-    around=Surroundings(step_s=0.005, slice_keys=1, burst=40, value_bytes=100), transactors=2
+    around=RandomConfig(step_s=0.005, slice_keys=1, burst=40, value_bytes=100), transactors=2
 )
 """Every step uses up the budget, so every entry of several keys pauses."""
 WATCHED: Final = replace(SLOW, members=1, watchers=12)
-PIPELINED: Final = Sim(around=Surroundings(step_s=0.005, http2=True, leases=MANY_LEASES))
+PIPELINED: Final = Sim(around=RandomConfig(step_s=0.005, http2=True, leases=MANY_LEASES))
 """A client sends many requests in one packet."""
 
 

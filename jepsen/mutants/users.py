@@ -10,11 +10,11 @@ from kvstore.server.auth import authorization, checks
 from kvstore.server.auth.tokens import SimpleTokens
 from kvstore.server.node import as_user
 from kvstore.server.rpc.callers import Callers
-from kvstore.testing.world.surroundings import Surroundings
+from kvstore.testing.world.random_config import RandomConfig
 
-WITH_USERS: Final = Sim(around=Surroundings(users=True), clients=6, watchers=0)
+WITH_USERS: Final = Sim(around=RandomConfig(users=True), clients=6, watchers=0)
 LAGGING: Final = Sim(
-    around=Surroundings(users=True),
+    around=RandomConfig(users=True),
     clients=6,
     watchers=0,
     faults=("partition", "pause", "one_way"),

@@ -96,7 +96,7 @@ class Deployment:
 
         await self._until(lambda: counts[copy.name] > earlier_calls or ended(), MAX_START_S)
         if exits and activity.ttl_s:  # nobody works until the Lease of its last life has expired
-            await self._until(lambda: activity.claims or ended(), past_lease_s(activity.ttl_s))
+            await self._until(lambda: activity.leased_keys or ended(), past_lease_s(activity.ttl_s))
         await self._until(ended, SET_UP_S)
         self._starting -= 1
 

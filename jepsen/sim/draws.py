@@ -15,7 +15,7 @@ from kvstore.server.config.features import (
 )
 from kvstore.server.storage.snapshot_stream import CHUNK_BYTES
 from kvstore.testing.world.node import Node
-from kvstore.testing.world.surroundings import Surroundings
+from kvstore.testing.world.random_config import RandomConfig
 
 MIN_REQUEST_BYTES = 4096
 """Smallest ``--max-request-bytes`` of a member: more than any request that must succeed."""
@@ -39,14 +39,14 @@ MINORITY_FAULTS = ("cut off", "deaf", "mute", "half reached", "dead", "flapping"
 one crashes and starts again and again."""
 
 
-def draw_surroundings(plan: Plan) -> Surroundings:
+def draw_surroundings(plan: Plan) -> RandomConfig:
     """Draw a plan's random configuration, or return the default one for a plain plan."""
     if plan.days and plan.plain:
-        return Surroundings(tick_s=DAYS_TICK_S, unhurried=True)
+        return RandomConfig(tick_s=DAYS_TICK_S, unhurried=True)
     if plan.days:
         return _draw_for_days(plan)
     if plan.plain:
-        return Surroundings()
+        return RandomConfig()
     drawn = _draw_ordinary(plan)
     processor = plan.stream("processor")
     return replace(
@@ -69,7 +69,7 @@ def draw_contenders(plan: Plan) -> int:
     return random.randint(2, 4) if random.random() < CONTENDERS else 0
 
 
-def _draw_ordinary(plan: Plan) -> Surroundings:
+def _draw_ordinary(plan: Plan) -> RandomConfig:
     """Draw the configuration of an ordinary, short run."""
     if plan.stream("large values").random() < LARGE_VALUES:
         return _draw_large(plan)
@@ -78,7 +78,7 @@ def _draw_ordinary(plan: Plan) -> Surroundings:
     value_bytes = choice((100, 2000, 20_000))
     # Scale the copy rate with the value size, so that copying a store never takes a minute.
     copied_bytes_per_s = choice((math.inf, 500.0, 50.0)) * (value_bytes + 1000)
-    return Surroundings(
+    return RandomConfig(
         streams=streams,
         message_bytes=message_bytes if streams else 1 << 20,
         buffer_bytes=choice((5_000, 100_000, 1 << 25)),
@@ -97,11 +97,11 @@ def _draw_ordinary(plan: Plan) -> Surroundings:
     )
 
 
-def _draw_for_days(plan: Plan) -> Surroundings:
+def _draw_for_days(plan: Plan) -> RandomConfig:
     """Draw the configuration of a run of days. Long heartbeat intervals cut an idle day's events to
     a tenth. Simulated connections are rare, since they cost three times as much as messages."""
     choice = plan.stream("surroundings").choice
-    return Surroundings(
+    return RandomConfig(
         tick_s=DAYS_TICK_S,
         unhurried=True,
         streams=choice((True, False, False, False)),
@@ -113,11 +113,11 @@ def _draw_for_days(plan: Plan) -> Surroundings:
     )
 
 
-def _draw_large(plan: Plan) -> Surroundings:
+def _draw_large(plan: Plan) -> RandomConfig:
     """Draw a configuration with values up to the request limit, and fast machines and links. A
     cluster that is too slow for its load never recovers, through no fault of the server."""
     choice = plan.stream("surroundings").choice
-    return Surroundings(
+    return RandomConfig(
         streams=choice((True, False)),
         bytes_per_s=choice((5e7, 1e9)),
         distance_s=choice((0.0, 0.005, 0.02)),

@@ -80,7 +80,7 @@ class Judge:
 
     def ask(self, client: str, node: Node, request: Any, *, deadline: bool = False) -> Asked:
         """Note a unary request before it is sent."""
-        checks, life = self._checks, node.process.life
+        checks, life = self._checks, node.process.incarnation
         if isinstance(request, rpc_pb2.LeaseRevokeRequest):
             checks.lease_ends[request.ID] = 0.0
         compacted = node.store.compact_revision if node.up else 0
@@ -110,7 +110,7 @@ class Judge:
                     raise Violation(f"{left} outlived the revocation of lease {lease}")
             case rpc_pb2.CompactionRequest(revision=revision, physical=True):
                 node = asked.node
-                alive = node.up and node.process.life == asked.life
+                alive = node.up and node.process.incarnation == asked.life
                 if alive and node.store.finished_compact_revision < revision:
                     raise Violation(f"{node.name} has not removed revisions below {revision} yet")
                 checks.count("physical compaction")

@@ -183,7 +183,7 @@ class Operator:
         node, checks = self._asked(), self._checks
         if node is None:
             return
-        member, life = node.member, node.process.life
+        member, life = node.member, node.process.incarnation
         number = self._changes = self._changes + 1
         self._open.add(number)
         self._loop.trace(f"operator asks {node.name}: {what} {body.decode()}")
@@ -206,7 +206,7 @@ class Operator:
             if number in self._open:
                 checks.count(f"{what}: no answer")
                 self._open.discard(number)
-                if node.process.life == life:
+                if node.process.incarnation == life:
                     member.changes.forget(request_id)
 
         request_id = 0

@@ -15,7 +15,7 @@ from kvstore.pb import rpc_pb2
 from kvstore.server.node.proposals import Result
 from kvstore.server.node.request import Kind
 from kvstore.testing.world.node import Node
-from kvstore.testing.world.surroundings import Surroundings
+from kvstore.testing.world.random_config import RandomConfig
 
 SCENARIOS: list[Scenario] = []
 """The scenarios that the running test has created."""
@@ -29,7 +29,7 @@ class Scenario:
         seed: int,
         *,
         files: bool = False,
-        around: Surroundings | None = None,
+        around: RandomConfig | None = None,
         members: int = 3,
     ) -> None:
         plan = Plan(seed, members=members, files=files, pre_vote=True, plain=True, identities=True)

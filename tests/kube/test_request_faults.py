@@ -333,7 +333,7 @@ def test_fail_write_fails_one_write_at_a_time(plane, maps):
             api.request("PATCH", f"{maps}/written", {}, MERGE)
             for other in (each for each in writes if each is not failing):
                 api.request(*other)
-            rule.turn_end -= 10_000
+            rule.failing_until -= 10_000
         assert (is_over(), list(script)) == (True, [])
     assert (fault.hits, fault.detail) == (3, "on create configmaps, then create secrets")
     api.request("PATCH", f"{maps}/written", {}, MERGE)

@@ -8,7 +8,7 @@ from kvstore.server.members.changes import encode_update
 from kvstore.server.node.proposals import Result
 from kvstore.server.node.request import Kind
 from kvstore.testing.world.node import ELECTION_S
-from kvstore.testing.world.surroundings import Surroundings
+from kvstore.testing.world.random_config import RandomConfig
 from tests.harness.scenario import Scenario
 
 
@@ -24,7 +24,7 @@ def test_a_dead_leader_is_replaced_before_an_election_time_out(seed: int) -> Non
 
 def test_a_leader_that_is_told_to_move_is_not_taken_for_dead() -> None:
     """CLU-12: nobody listens at its new address yet, and its connections break as well."""
-    scenario = Scenario(0, around=Surroundings(streams=True))
+    scenario = Scenario(0, around=RandomConfig(streams=True))
     streams = scenario.simulation.network.streams
     assert streams is not None
     for number in range(10):

@@ -8,12 +8,12 @@ from jepsen.sim.calls import call_to, unary
 from kvstore.api.errors import Code, Status
 from kvstore.pb import rpc_pb2
 from kvstore.testing.world.http2 import WINDOWS
+from kvstore.testing.world.random_config import RandomConfig
 from kvstore.testing.world.rpc import OK, REFUSED
-from kvstore.testing.world.surroundings import Surroundings
 from tests.harness.scenario import Scenario
 
 RANGE, PUT, WATCH = (f"/etcdserverpb.{name}" for name in ("KV/Range", "KV/Put", "Watch/Watch"))
-HTTP2 = Surroundings(http2=True)
+HTTP2 = RandomConfig(http2=True)
 
 
 def test_a_bulk_load_waits_for_a_slow_log(monkeypatch: pytest.MonkeyPatch) -> None:

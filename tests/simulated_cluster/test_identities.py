@@ -10,7 +10,7 @@ from jepsen.sim.cli import plans
 from jepsen.sim.simulator import Simulation
 from kvstore.pb.rpc_pb2 import MemberAddRequest
 from kvstore.server.bootstrap import identity_file
-from kvstore.testing.world.surroundings import Surroundings
+from kvstore.testing.world.random_config import RandomConfig
 from raft import untagged
 from tests.harness.scenario import Scenario
 from tests.harness.scenario_requests import call, put
@@ -22,7 +22,7 @@ either_transport = pytest.mark.parametrize("streams", [False, True])
 
 def finished(*options, streams=False):
     [plan] = plans([*SMALL, *IDLE, *options])
-    simulation = Simulation(plan, Surroundings(streams=streams))
+    simulation = Simulation(plan, RandomConfig(streams=streams))
     simulation.run()
     return simulation.checks
 
@@ -64,7 +64,7 @@ def test_nine_seeds_in_ten_have_identities_unless_the_command_says_otherwise(opt
 
 @either_transport
 def test_each_restart_records_the_next_claim(streams):
-    scenario = Scenario(0, around=Surroundings(streams=streams))
+    scenario = Scenario(0, around=RandomConfig(streams=streams))
     node = scenario.followers[0]
     for number in 2, 3:
         scenario.run(0.1)  # the last claim becomes durable
@@ -76,7 +76,7 @@ def test_each_restart_records_the_next_claim(streams):
 
 @either_transport
 def test_a_directory_of_another_history_gets_no_entries(streams):
-    scenario = Scenario(0, around=Surroundings(streams=streams))
+    scenario = Scenario(0, around=RandomConfig(streams=streams))
     node = scenario.followers[0]
     revision = put(scenario, node, b"before")
     scenario.run(0.1)
@@ -98,7 +98,7 @@ def test_a_directory_of_another_history_gets_no_entries(streams):
 
 @pytest.mark.parametrize("seed", range(3))
 def test_a_second_member_is_admitted_although_a_third_was_added_at_the_same_time(seed):
-    scenario = Scenario(seed, members=1, around=Surroundings(streams=True))
+    scenario = Scenario(seed, members=1, around=RandomConfig(streams=True))
     first = scenario.leader
     scenario.run(6.0)
     for url in "http://x:2380", "http://y:2380":

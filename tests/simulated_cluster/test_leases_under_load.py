@@ -9,7 +9,7 @@ from kvstore.server.node.as_user import SERVER, encode_as
 from kvstore.server.node.request import Kind
 from kvstore.testing.world.node import ELECTION_S, MIN_TTL_S
 from kvstore.testing.world.outside import CHECKPOINT_INTERVAL_S
-from kvstore.testing.world.surroundings import TICK_S
+from kvstore.testing.world.random_config import TICK_S
 from tests.harness.scenario import Scenario
 from tests.harness.scenario_leases import LONG_S, KeepAlive, grant, grant_many, renew
 

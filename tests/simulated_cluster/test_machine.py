@@ -11,18 +11,18 @@ from jepsen.sim.plan import Plan
 from jepsen.sim.simulator import Outcome, Simulation
 from kvstore.server.sockets import PEER_TIMEOUT_S
 from kvstore.server.storage.free_space import MARGIN_BYTES
-from kvstore.testing.world.surroundings import Surroundings
+from kvstore.testing.world.random_config import RandomConfig
 from tests.harness.scenario import Scenario
 
 SMALL = Plan(1, members=3, clients=2, transactors=0, watchers=1, chaos_s=15.0, changes=False)
 
 
-def simulate(around: Surroundings, plan: Plan = SMALL) -> Outcome:
+def simulate(around: RandomConfig, plan: Plan = SMALL) -> Outcome:
     return Simulation(plan, around).run()
 
 
 def test_applying_and_answering_take_time_in_proportion_to_the_data() -> None:
-    scenario = Scenario(0, around=Surroundings(handled_bytes_per_s=1e6))
+    scenario = Scenario(0, around=RandomConfig(handled_bytes_per_s=1e6))
     node, now = scenario.leader, scenario.simulation.loop.now
     node.machine.handle(100_000)
     assert node.process.paused_until == pytest.approx(now + 0.1, abs=0.001)
@@ -31,7 +31,7 @@ def test_applying_and_answering_take_time_in_proportion_to_the_data() -> None:
 
 
 def test_copying_takes_time_in_proportion_to_the_store() -> None:
-    scenario = Scenario(0, around=Surroundings(copied_bytes_per_s=1e6))
+    scenario = Scenario(0, around=RandomConfig(copied_bytes_per_s=1e6))
     before = scenario.leader.machine.copy_s()
     answers = [
         scenario.put(scenario.leader, b"k" * 10_000 + b"%d" % number) for number in range(10)
@@ -42,7 +42,7 @@ def test_copying_takes_time_in_proportion_to_the_store() -> None:
 
 
 def test_each_link_has_a_length_of_its_own_in_either_direction() -> None:
-    scenario = Scenario(0, around=Surroundings(distance_s=0.02))
+    scenario = Scenario(0, around=RandomConfig(distance_s=0.02))
     ids = [node.id for node in scenario.nodes]
     network = scenario.simulation.network
     lengths = [network.distance(a, b) for a in ids for b in ids if a != b]
@@ -54,7 +54,7 @@ def test_each_link_has_a_length_of_its_own_in_either_direction() -> None:
 def test_a_member_without_disk_space_takes_its_snapshot_later(streams: bool) -> None:
     """With the rules of `server.storage.free_space`: the sender needs none, and the receiver
     little."""
-    scenario = Scenario(0, around=Surroundings(streams=streams))
+    scenario = Scenario(0, around=RandomConfig(streams=streams))
     behind, counts = scenario.followers[0], scenario.simulation.checks.counts
     scenario.leave_behind(behind)
     answers = [scenario.put(scenario.leader, b"receiver %d" % n) for n in range(200)]
@@ -70,14 +70,14 @@ def test_a_member_without_disk_space_takes_its_snapshot_later(streams: bool) -> 
 
 
 def test_a_process_that_holds_too_much_is_killed_and_the_others_serve() -> None:
-    around = Surroundings(streams=True, burst=20, value_bytes=20_000, memory_bytes=200_000)
+    around = RandomConfig(streams=True, burst=20, value_bytes=20_000, memory_bytes=200_000)
     assert simulate(around).counts["killed: out of memory"] > 0
 
 
 @pytest.mark.long
 @pytest.mark.parametrize("streams", [False, True])
 def test_values_up_to_the_request_limit(streams: bool) -> None:
-    around = Surroundings(streams=streams, bytes_per_s=5e7, burst=10, value_bytes=LARGEST_VALUE)
+    around = RandomConfig(streams=streams, bytes_per_s=5e7, burst=10, value_bytes=LARGEST_VALUE)
     outcome = simulate(around)
     assert outcome.counts["probe"] > 0
 
@@ -85,6 +85,6 @@ def test_values_up_to_the_request_limit(streams: bool) -> None:
 @pytest.mark.long
 def test_hundreds_of_leases_live_on_one_stream() -> None:
     """LSE-05: answered in order; the judge knows which of them may be gone."""
-    counts = simulate(Surroundings(leases=MANY_LEASES)).counts
+    counts = simulate(RandomConfig(leases=MANY_LEASES)).counts
     assert counts["all leases of a stream renewed"] > 0
     assert counts["renewal"] >= MANY_LEASES

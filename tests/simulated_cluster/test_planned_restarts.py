@@ -10,8 +10,8 @@ from kvstore.pb import rpc_pb2
 from kvstore.server.main.process import RECONNECT_S
 from kvstore.server.node.proposals import Result
 from kvstore.testing.world.node import ELECTION_S, Node
+from kvstore.testing.world.random_config import RandomConfig
 from kvstore.testing.world.rpc import OK, REFUSED, Exchange
-from kvstore.testing.world.surroundings import Surroundings
 from tests.harness.sampling import rest_long
 from tests.harness.scenario import Scenario
 
@@ -21,7 +21,7 @@ PAUSE_S = 0.01
 
 @pytest.fixture(params=rest_long(range(3)))
 def scenario(request: pytest.FixtureRequest) -> Scenario:
-    return Scenario(request.param, around=Surroundings(streams=True, distance_s=0.005))
+    return Scenario(request.param, around=RandomConfig(streams=True, distance_s=0.005))
 
 
 def restart(scenario: Scenario, node: Node) -> list[Result]:

@@ -27,7 +27,7 @@ from kvstore.server.node.proposals import Result
 from kvstore.server.node.request import Kind
 from kvstore.server.rpc import kv
 from kvstore.server.storage.backend.contract import REVISIONS
-from kvstore.testing.world.surroundings import Surroundings
+from kvstore.testing.world.random_config import RandomConfig
 from tests.harness.kv_member import put_op, range_op
 from tests.harness.scenario import SCENARIOS, Scenario
 from tests.harness.scenario_users import carry_out, change, log_in
@@ -58,7 +58,7 @@ class Server:
 
     def __init__(self, *, auth: bool = False, members: int = 1) -> None:
         self.scenario = scenario = Scenario(
-            0, members=members, around=Surroundings(real_sizes=True)
+            0, members=members, around=RandomConfig(real_sizes=True)
         )
         self.node, self.parts = scenario.leader, scenario.leader.parts
         self.client, self.sent, self.tokens = Client(), 0, dict[str, str]()

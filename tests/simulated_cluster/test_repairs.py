@@ -6,7 +6,7 @@ from jepsen.sim.outages import KINDS
 from kvstore.server.members import changes
 from kvstore.server.members.cluster import MemberInfo
 from kvstore.server.node.request import Kind
-from kvstore.testing.world.surroundings import Surroundings
+from kvstore.testing.world.random_config import RandomConfig
 from tests.harness.scenario import Scenario
 from tests.harness.scenario_requests import put
 
@@ -15,7 +15,7 @@ either_transport = pytest.mark.parametrize("streams", [False, True])
 
 
 def cluster(size=3, streams=False):
-    return Scenario(0, members=size, around=Surroundings(streams=streams))
+    return Scenario(0, members=size, around=RandomConfig(streams=streams))
 
 
 def ask_to_add(scenario, member_id):

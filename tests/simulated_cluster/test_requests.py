@@ -16,8 +16,8 @@ from kvstore.api.errors import (
 from kvstore.pb.rpc_pb2 import PutRequest
 from kvstore.server.node.member import Limits
 from kvstore.testing.world.node import ELECTION_S, REQUEST_TIMEOUT_S
+from kvstore.testing.world.random_config import TICK_S, RandomConfig
 from kvstore.testing.world.rpc import OK, Exchange
-from kvstore.testing.world.surroundings import TICK_S, Surroundings
 from kvstore.testing.world.transport import DIAL_S
 from tests.harness.scenario import Scenario
 
@@ -151,7 +151,7 @@ def test_a_fresh_cluster_is_at_revision_1(scenario: Scenario) -> None:
 
 def test_calls_that_gather_during_a_pause_are_served_within_the_budget() -> None:
     """They all reach the member in one iteration, and the simulator fails one that is too long."""
-    scenario = Scenario(0, around=Surroundings(step_s=0.005), members=1)
+    scenario = Scenario(0, around=RandomConfig(step_s=0.005), members=1)
     loop, member, calls = scenario.simulation.loop, scenario.leader, 100
     scenario.until(lambda: member.serves)
     member.pause(1.0)

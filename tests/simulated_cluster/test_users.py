@@ -14,8 +14,8 @@ from jepsen.sim.simulator import Simulation
 from kvstore.api.errors import PERMISSION_DENIED, REQUEST_TOO_MANY_REQUESTS, EtcdError, Status
 from kvstore.pb import rpc_pb2
 from kvstore.testing.world.node import Node
+from kvstore.testing.world.random_config import RandomConfig
 from kvstore.testing.world.rpc import OK
-from kvstore.testing.world.surroundings import Surroundings
 from tests.harness.scenario import Scenario
 from tests.harness.scenario_users import KEY, change, log_in
 
@@ -29,7 +29,7 @@ Op = rpc_pb2.RequestOp
 @pytest.mark.long
 def test_users_are_judged_and_a_run_is_a_function_of_its_seed(http2: bool) -> None:
     plan = Plan(4, members=3, clients=5, transactors=1, watchers=1, chaos_s=20.0, changes=False)
-    around = Surroundings(users=True, http2=http2)
+    around = RandomConfig(users=True, http2=http2)
     first, second = (Simulation(plan, around).run() for _ in range(2))
     assert first == second
     seen = ("answered", "denied", "write", "login", "AuthEnable", "RoleGrantPermission")

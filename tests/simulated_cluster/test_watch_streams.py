@@ -7,8 +7,8 @@ from itertools import pairwise
 import pytest
 
 from kvstore.pb import rpc_pb2
+from kvstore.testing.world.random_config import RandomConfig
 from kvstore.testing.world.rpc import Exchange
-from kvstore.testing.world.surroundings import Surroundings
 from tests.harness.scenario import Scenario
 
 PATH = "/etcdserverpb.Watch/Watch"
@@ -47,7 +47,7 @@ def test_a_client_that_creates_watches_and_reads_nothing_is_stopped(scenario: Sc
 
 def test_progress_comes_at_its_interval_and_not_at_the_next_heartbeat() -> None:
     """WCH-33: here a heartbeat takes as long as the interval."""
-    scenario = Scenario(1, around=Surroundings(tick_s=PROGRESS_S))
+    scenario = Scenario(1, around=RandomConfig(tick_s=PROGRESS_S))
     loop, times = scenario.simulation.loop, list[float]()
     scenario.run(PROGRESS_S / 2)
     stream = Exchange(

@@ -150,7 +150,7 @@ class Host:
         self._start.kill()
         self._start = None
         self.hosts.died(cast(Node, self))
-        self.process.life += 1
+        self.process.incarnation += 1
         self.process.paused_until = 0.0
         if self.up:
             self.outside.crash()
@@ -158,7 +158,7 @@ class Host:
         for exchange in self.calls:
             exchange.died()
         self.calls = {}
-        self.aio.bury()
+        self.aio.close_tasks()
         self.files.close()
 
     def mount(self, directory: Directory) -> Directory:

@@ -13,9 +13,9 @@ from kvstore.testing.world.aio import fail, succeed
 from kvstore.testing.world.loop import Loop
 from kvstore.testing.world.network import Network
 from kvstore.testing.world.node import Node
+from kvstore.testing.world.random_config import RandomConfig
 from kvstore.testing.world.rpc import REFUSED, Exchange
 from kvstore.testing.world.streams import End, Streams
-from kvstore.testing.world.surroundings import Surroundings
 
 if TYPE_CHECKING:
     from jepsen.sim.mistakes.host import Host
@@ -33,7 +33,7 @@ class Hosts(Streams):
     def __init__(self, loop: Loop) -> None:
         self.links = Network(loop)
         self.all: list[Host] = []
-        super().__init__(self.links, loop, Surroundings())
+        super().__init__(self.links, loop, RandomConfig())
 
     def add(self, host: Host) -> None:
         self.all.append(host)

@@ -69,7 +69,7 @@ class Mistakes:
             except Exception as error:
                 raise failure(self.plan, self.loop, error) from error
             finally:
-                self._aio.bury()
+                self._aio.close_tasks()
                 for host in self._hosts.all:
                     host.kill()
         return self.outcome()

@@ -141,24 +141,26 @@ def make_certificates(
         make_private_directory(folder.path)
         for entry in entries:
             if entry.new:
-                _keep_foreign(folder, entry.name, authority)
+                _move_foreign_aside(folder, entry.name, authority)
                 entry.pair.write(*folder.files(entry.name))
     except OSError as error:
         raise CertsError(str(error)) from error
     return entries
 
 
-def _keep_foreign(folder: Folder, name: str, authority: Authority) -> None:
+def _move_foreign_aside(folder: Folder, name: str, authority: Authority) -> None:
     """Move a certificate and its key to a new subdirectory, unless the authority issued them."""
     files = folder.files(name)
     with suppress(FileNotFoundError, ValueError):
         if authority.has_signed(files[0].read_bytes()):
             return
     if found := [path for path in files if path.exists()]:
-        aside = Path(tempfile.mkdtemp(prefix=f"{name}.old-", dir=folder.path))
+        backup_dir = Path(tempfile.mkdtemp(prefix=f"{name}.old-", dir=folder.path))
         for path in found:
-            path.rename(aside / path.name)
-            sys.stderr.write(f"kvstore certs: {path} is not from this CA; moved it to {aside}\n")
+            path.rename(backup_dir / path.name)
+            sys.stderr.write(
+                f"kvstore certs: {path} is not from this CA; moved it to {backup_dir}\n"
+            )
 
 
 def _authority(folder: Folder, now: datetime) -> tuple[Authority, bool]:
@@ -177,11 +179,11 @@ def _authority(folder: Folder, now: datetime) -> tuple[Authority, bool]:
 
 def _existing(folder: Folder, name: str) -> Pair | None:
     certificate, key = folder.files(name)
-    there = [path.exists() for path in (certificate, key)]
-    if not any(there):
+    exists = [path.exists() for path in (certificate, key)]
+    if not any(exists):
         return None
-    if not all(there):
-        found, missing = (certificate, key) if there[0] else (key, certificate)
+    if not all(exists):
+        found, missing = (certificate, key) if exists[0] else (key, certificate)
         raise CertsError(f"{found} exists, but not {missing}: put that one back, or remove both")
     return Pair(certificate.read_bytes(), key.read_bytes())
 

@@ -57,7 +57,7 @@ _SHOWN_BY: Final = {
 
 
 @dataclass(slots=True, eq=False)
-class Claim:
+class LeasedKey:
     """A leased key. Its times are on the monotonic clock.
 
     Attributes:
@@ -79,14 +79,14 @@ class Write:
     """A request that is about to write.
 
     Attributes:
-        claim: the caller's newest one, if the request writes other keys than claims.
+        leased: the caller's newest one, if the request writes other keys than claims.
         previous: the caller's last write, if that has just succeeded.
         targets: the names by which a fault selects a request to kube-apiserver.
     """
 
     caller: str
     shape: Shape
-    claim: Claim | None
+    leased: LeasedKey | None
     previous: Shape | None
     targets: tuple[bytes, ...] = ()
 
@@ -95,14 +95,14 @@ class Breakpoint:
     """Holds back the first write that it selects, until `release`."""
 
     def __init__(
-        self, name: str, place: Callable[[Write], object], on_hit: Callable[[Write], bool]
+        self, name: str, location: Callable[[Write], object], on_hit: Callable[[Write], bool]
     ) -> None:
         """Args:
         name: of the fault, for the call's record.
-        place: returns what distinguishes a write from others, or None if it does not qualify.
+        location: returns what distinguishes a write from others, or None if it does not qualify.
         on_hit: acts on the caller. If it returns False, the write passes.
         """
-        self.name, self.place, self.on_hit = name, place, on_hit
+        self.name, self.location, self.on_hit = name, location, on_hit
         self.hit: Write | None = None
         self.passed: set[object] = set()
         self._released = asyncio.Event()
@@ -126,15 +126,15 @@ class Activity:
         shown: the needs that the program has met at some time.
         member: the name of the member that got the last call.
         ttl_s: that of the last lease with a key, or 0.
-        works_under_claims: whether a caller has written other keys while it had a claim.
+        works_as_holder: whether a caller has written other keys while it had a claim.
         chains: whether a caller has made two writes in a row.
     """
 
     def __init__(self) -> None:
         self.shown = {Need.NOTHING, Need.COPY, Need.CALL}
         self.member, self.ttl_s, self.chains = "", 0, False
-        self.works_under_claims = False
-        self.claims: dict[bytes, Claim] = {}
+        self.works_as_holder = False
+        self.leased_keys: dict[bytes, LeasedKey] = {}
         self.breakpoints: list[Breakpoint] = []
         self._ttls: dict[int, int] = {}
         self._last_write: dict[str, tuple[Shape, float]] = {}
@@ -177,10 +177,10 @@ class Activity:
         self, caller: str, method: str, keys: dict[bytes, int], targets: tuple[bytes, ...] = ()
     ) -> Breakpoint | None:
         """Like `stops`, for the keys that a request writes, each with its lease."""
-        claim = self.newest_claim(caller) if self._is_work(keys) else None
+        leased = self.newest_leased_key(caller) if self._is_work(keys) else None
         shape, at = self._last_write.get(caller, (None, 0.0))
         previous = shape if time.monotonic() < at + RELATED_S else None
-        write = Write(caller, _shape(method, keys), claim, previous, targets)
+        write = Write(caller, _shape(method, keys), leased, previous, targets)
         for point in self.breakpoints:
             if point.hit is None and self._stops(point, write):
                 point.hit = write
@@ -189,9 +189,9 @@ class Activity:
 
     def _stops(self, point: Breakpoint, write: Write) -> bool:
         """Prefer places that were not tried: one that was is taken only when it comes again."""
-        if (place := point.place(write)) is None:
+        if (location := point.location(write)) is None:
             return False
-        key = (point.name, place)
+        key = (point.name, location)
         if key in self._tried and (write.caller, key) not in point.passed:
             point.passed.add((write.caller, key))
             return False
@@ -210,7 +210,7 @@ class Activity:
                 del self._ttls[next(iter(self._ttls))]
         elif call.method in ("Lock", "Campaign"):
             key = response.key if call.method == "Lock" else response.leader.key
-            self._claim(caller, key, request.lease, response.header.revision)
+            self._add_leased_key(caller, key, request.lease, response.header.revision)
         elif call.revision:
             self.on_write(caller, call, dict(_written(request, response)))
 
@@ -219,10 +219,12 @@ class Activity:
         if call.holder and call.ttl:
             self.shown |= {Need.WRITE, Need.LEASE}
             self.ttl_s = call.ttl
-            self._claim(caller, call.key, hash((caller, call.holder, call.ttl)), call.revision)
-            self.claims[call.key].renewed = time.monotonic()
-        elif call.key in self.claims:
-            self.claims.pop(call.key).ended = time.monotonic()
+            self._add_leased_key(
+                caller, call.key, hash((caller, call.holder, call.ttl)), call.revision
+            )
+            self.leased_keys[call.key].renewed = time.monotonic()
+        elif call.key in self.leased_keys:
+            self.leased_keys.pop(call.key).ended = time.monotonic()
 
     def on_write(self, caller: str, call: Call, keys: dict[bytes, int]) -> None:
         """Note the keys that a call has written, each with its lease."""
@@ -230,69 +232,76 @@ class Activity:
         self.shown.add(Need.WRITE)
         if self._is_work(keys):
             self._last_work[caller] = now
-            self.works_under_claims = self.works_under_claims or bool(self.newest_claim(caller))
+            self.works_as_holder = self.works_as_holder or bool(self.newest_leased_key(caller))
         for key, lease in keys.items():
             if lease:
-                self._claim(caller, key, lease, call.revision)
+                self._add_leased_key(caller, key, lease, call.revision)
         if keys:
             self.chains |= now < self._last_write.get(caller, (None, -RELATED_S))[1] + RELATED_S
             self._last_write[caller] = (_shape(call.method, keys), now)
 
-    def _claim(self, caller: str, key: bytes, lease: int, revision: int) -> None:
-        old = self.claims.get(key)
+    def _add_leased_key(self, caller: str, key: bytes, lease: int, revision: int) -> None:
+        old = self.leased_keys.get(key)
         if old is not None and old.lease == lease:
             return
         if old is not None:
-            self.claims.pop(key).ended = time.monotonic()
+            self.leased_keys.pop(key).ended = time.monotonic()
         self.ttl_s = self._ttls.get(lease, self.ttl_s)
-        self.claims[key] = Claim(caller, key, lease, self.ttl_s, revision)
+        self.leased_keys[key] = LeasedKey(caller, key, lease, self.ttl_s, revision)
         if self.ttl_s:
             self.shown.add(Need.LEASED_KEY)
 
     def _is_work(self, keys: dict[bytes, int]) -> bool:
-        return any(not lease and key not in self.claims for key, lease in keys.items())
+        return any(not lease and key not in self.leased_keys for key, lease in keys.items())
 
     def on_change(self, change: Change) -> None:
         """Note an event of the store, which tells when a claim ends."""
-        claim = self.claims.get(change.key)
-        if claim and change.lease != claim.lease and change.revision > claim.revision:
-            self.claims.pop(change.key).ended = time.monotonic()
+        leased = self.leased_keys.get(change.key)
+        if leased and change.lease != leased.lease and change.revision > leased.revision:
+            self.leased_keys.pop(change.key).ended = time.monotonic()
 
     def forget(self, caller: str) -> None:
         """Note that a caller's process has ended. Its next life knows nothing of its claims."""
         self._last_write.pop(caller, None)
-        self.claims = {key: claim for key, claim in self.claims.items() if claim.caller != caller}
+        self.leased_keys = {
+            key: leased for key, leased in self.leased_keys.items() if leased.caller != caller
+        }
 
-    def newest_claim(self, caller: str) -> Claim | None:
+    def newest_leased_key(self, caller: str) -> LeasedKey | None:
         """Return the claim that a caller has made last, of those that it still has."""
-        claims = reversed(list(self.claims.values()))
-        return next((claim for claim in claims if claim.caller == caller), None)
+        leased_keys = reversed(list(self.leased_keys.values()))
+        return next((leased for leased in leased_keys if leased.caller == caller), None)
 
-    def held(self, caller: str) -> Claim | None:
+    def held(self, caller: str) -> LeasedKey | None:
         """Return a caller's newest claim that waits for no older one in a lock's queue."""
-        first: dict[bytes, Claim] = {}
-        for claim in self.claims.copy().values():
-            first.setdefault(lock_of(claim.key, claim.lease), claim)
-        return next((claim for claim in reversed(first.values()) if claim.caller == caller), None)
+        first: dict[bytes, LeasedKey] = {}
+        for leased in self.leased_keys.copy().values():
+            first.setdefault(lock_of(leased.key, leased.lease), leased)
+        return next(
+            (leased for leased in reversed(first.values()) if leased.caller == caller), None
+        )
 
-    def exclusive_first(self) -> list[Claim]:
+    def exclusive_first(self) -> list[LeasedKey]:
         """Return the claims, first those in folders with the fewest callers, then the oldest.
 
         So a leader's key comes before the keys with which all copies register.
         """
-        claims, callers = list(self.claims.copy().values()), defaultdict[bytes, set[str]](set)
-        for claim in claims:
-            callers[claim.key.rpartition(b"/")[0]].add(claim.caller)
-        return sorted(claims, key=lambda claim: len(callers[claim.key.rpartition(b"/")[0]]))
+        leased_keys, callers = (
+            list(self.leased_keys.copy().values()),
+            defaultdict[bytes, set[str]](set),
+        )
+        for leased in leased_keys:
+            callers[leased.key.rpartition(b"/")[0]].add(leased.caller)
+        return sorted(leased_keys, key=lambda leased: len(callers[leased.key.rpartition(b"/")[0]]))
 
     def idle_s(self) -> float:
         """Return the time since any caller last wrote something other than a claim."""
         return time.monotonic() - max(self._last_work.copy().values(), default=-math.inf)
 
-    def taken_over(self, claim: Claim) -> bool:
+    def taken_over(self, leased: LeasedKey) -> bool:
         """Return whether a claim has ended, and another caller has done some work since."""
-        others = (at for caller, at in self._last_work.copy().items() if caller != claim.caller)
-        return bool(claim.ended) and any(at > claim.ended for at in others)
+        others = (at for caller, at in self._last_work.copy().items() if caller != leased.caller)
+        return bool(leased.ended) and any(at > leased.ended for at in others)
 
 
 def _written(request: Any, response: Any) -> Iterator[tuple[bytes, int]]:

@@ -14,7 +14,7 @@ MAX_LEASE_S: Final = 15
 
 def before_a_write(on_hit: Callable[[Write], bool], *, skip: int = 0) -> Breakpoint:
     """Return a breakpoint for a write that its caller makes under a claim, after `skip` such."""
-    return Breakpoint("pause-holder", _after(skip, lambda w: w.claim and w.shape), on_hit)
+    return Breakpoint("pause-holder", _after(skip, lambda w: w.leased and w.shape), on_hit)
 
 
 def between_writes(on_hit: Callable[[Write], bool], *, skip: int = 0) -> Breakpoint:
@@ -24,6 +24,6 @@ def between_writes(on_hit: Callable[[Write], bool], *, skip: int = 0) -> Breakpo
     )
 
 
-def _after(skip: int, place: Callable[[Write], object]) -> Callable[[Write], object]:
+def _after(skip: int, location: Callable[[Write], object]) -> Callable[[Write], object]:
     seen = itertools.count()
-    return lambda write: found if (found := place(write)) and next(seen) >= skip else None
+    return lambda write: found if (found := location(write)) and next(seen) >= skip else None

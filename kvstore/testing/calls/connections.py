@@ -87,16 +87,20 @@ def is_http2(first: bytes) -> bool:
 
 
 async def relay(
-    reader: asyncio.StreamReader, first: bytes, near: Socket, far: Socket, start: StartCall
+    reader: asyncio.StreamReader,
+    first: bytes,
+    downstream: Socket,
+    upstream: Socket,
+    start: StartCall,
 ) -> None:
     """Relay until one side closes. `reader` is the client's, and `first` was read from it."""
     try:
         if not is_http2(first):
-            await http1.relay(near, far, start, first)
+            await http1.relay(downstream, upstream, start, first)
         elif first + await reader.readexactly(len(PREFACE) - len(first)) == PREFACE:
-            await http2.relay(near, far, start)
+            await http2.relay(downstream, upstream, start)
     finally:
-        far[1].transport.abort()
+        upstream[1].transport.abort()
 
 
 def reset(client: asyncio.StreamWriter) -> None:

@@ -24,8 +24,8 @@ class Control(Interceptor[Shared]):
         recorder, activity = self._shared.recorder, self._shared.activity
         assert recorder is not None and activity is not None
         recorder.change(change)
-        if change.key in activity.claims:
-            self._heal(partial(activity.on_change, change))
+        if change.key in activity.leased_keys:
+            self._call_if_open(partial(activity.on_change, change))
 
     def silence(self, name: str, prefix: bytes) -> tuple[list[Watch], Callable[[], None]]:
         """Silence the open watches on a prefix; return them and the function that resumes them."""
@@ -43,7 +43,7 @@ class Control(Interceptor[Shared]):
                 watch.stream.resume(watch, fault)
 
         self._call(begin)
-        return watches, partial(self._heal, resume)
+        return watches, partial(self._call_if_open, resume)
 
     def compact(self, watches: list[Watch], revision: int, name: str) -> int:
         """End the silent watches that need a revision below this one; return how many."""
@@ -54,7 +54,7 @@ class Control(Interceptor[Shared]):
     def cut(self, prefix: bytes, delay_s: float, again: int) -> tuple[WatchCut, Callable[[], None]]:
         """Begin to end the watch streams on a prefix; also return the function that stops it."""
         cut = self._call(partial(WatchCut, self._shared, prefix, delay_s, again))
-        return cut, partial(self._heal, cut.stop)
+        return cut, partial(self._call_if_open, cut.stop)
 
     def expire_tokens(self) -> int:
         """Expire all tokens that clients have; return how many."""

@@ -32,21 +32,21 @@ class Gate:
     def closed(self) -> bool:
         return bool(self._closed_by)
 
-    async def passable(self) -> None:
+    async def wait_open(self) -> None:
         """Wait until it is open."""
         await self._open.wait()
 
     def around(self, socket: Socket) -> Socket:
         """Return a socket that reads only while the gate is open."""
-        return _Behind(self, socket[0]), socket[1]
+        return _GatedReader(self, socket[0]), socket[1]
 
 
 @dataclass(frozen=True, slots=True)
-class _Behind:
+class _GatedReader:
     gate: Gate
     reader: Reader
 
     async def read(self, size: int, /) -> bytes:
         data = await self.reader.read(size)
-        await self.gate.passable()
+        await self.gate.wait_open()
         return data

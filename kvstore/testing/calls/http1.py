@@ -46,10 +46,10 @@ class _Side(Stream):
                     self._may_read.clear()
                     await self._may_read.wait()
                 else:
-                    self._take(event)
+                    self._on_event(event)
         self.deliver(Reset())
 
-    def _take(self, event: object) -> None:
+    def _on_event(self, event: object) -> None:
         if isinstance(event, h11.Request):
             if self.http.they_are_waiting_for_100_continue:
                 self._write(h11.InformationalResponse(status_code=100, headers=[]))
@@ -74,7 +74,9 @@ class _Side(Stream):
             self.request = None
         if isinstance(part, Head):
             status = int(part.get(b":status"))
-            fields = _plain(part) + [(b"connection", b"close")] * (not self.other.reusable)
+            fields = _regular_headers(part) + [(b"connection", b"close")] * (
+                not self.other.reusable
+            )
             reason = http.client.responses.get(status, "")
             self._write(h11.Response(status_code=status, headers=fields, reason=reason))
         elif isinstance(part, bytes):
@@ -84,7 +86,9 @@ class _Side(Stream):
         await self.writer.drain()
 
     def _request(self, head: Head) -> h11.Request:
-        fields = [field for field in _plain(head) if field[0].lower() not in _NOT_FORWARDED]
+        fields = [
+            field for field in _regular_headers(head) if field[0].lower() not in _NOT_FORWARDED
+        ]
         if not head.get(b"host"):  # HTTP/1.0 needs none
             fields.append((b"host", b"127.0.0.1"))
         return h11.Request(method=head.get(b":method"), target=head.get(b":path"), headers=fields)
@@ -111,11 +115,11 @@ class _Side(Stream):
 
 async def relay(client: Socket, member: Socket, start: StartCall, first: bytes) -> None:
     """Relay until one side closes. `first` has been read from the client."""
-    near, far = _Side(client, h11.SERVER), _Side(member, h11.CLIENT)
-    near.other = far
-    near.http.receive_data(first)
-    readers = [asyncio.create_task(near.read()), asyncio.create_task(far.read())]
-    work: asyncio.Task[Part | None] = asyncio.create_task(near.receive())
+    downstream, upstream = _Side(client, h11.SERVER), _Side(member, h11.CLIENT)
+    downstream.other = upstream
+    downstream.http.receive_data(first)
+    readers = [asyncio.create_task(downstream.read()), asyncio.create_task(upstream.read())]
+    work: asyncio.Task[Part | None] = asyncio.create_task(downstream.receive())
     try:
         while True:
             await asyncio.wait([work, *readers], return_when=asyncio.FIRST_COMPLETED)
@@ -123,41 +127,44 @@ async def relay(client: Socket, member: Socket, start: StartCall, first: bytes) 
                 return None
             if head.get(b"upgrade").lower() == b"websocket":
                 await _stop(readers)
-                return await _tunnel(near, far, head)
-            work = asyncio.create_task(_exchange(near, far, head, start))
+                return await _tunnel(downstream, upstream, head)
+            work = asyncio.create_task(_exchange(downstream, upstream, head, start))
             # The member's end is not a reason to stop: its answer may still be on the way.
             await asyncio.wait([work, readers[0]], return_when=asyncio.FIRST_COMPLETED)
-            if not (work.done() and near.next_exchange() and far.next_exchange()):
+            if not (work.done() and downstream.next_exchange() and upstream.next_exchange()):
                 return None
-            work = asyncio.create_task(near.receive())
+            work = asyncio.create_task(downstream.receive())
     finally:
         await _stop([work, *readers])
 
 
-async def _exchange(near: _Side, far: _Side, head: Head, start: StartCall) -> None:
-    await start(head, near, far)
+async def _exchange(downstream: _Side, upstream: _Side, head: Head, start: StartCall) -> None:
+    await start(head, downstream, upstream)
     # Closing with unread bytes would reset the connection, and the client might miss the answer.
-    while near.http.our_state in (h11.DONE, h11.MUST_CLOSE) and not near.received_all:
-        await near.receive()
+    while downstream.http.our_state in (h11.DONE, h11.MUST_CLOSE) and not downstream.received_all:
+        await downstream.receive()
 
 
-async def _tunnel(near: _Side, far: _Side, head: Head) -> None:
+async def _tunnel(downstream: _Side, upstream: _Side, head: Head) -> None:
     request = h11.Request(
-        method=head.get(b":method"), target=head.get(b":path"), headers=_plain(head)
+        method=head.get(b":method"), target=head.get(b":path"), headers=_regular_headers(head)
     )
-    far.writer.write((far.http.send(request) or b"") + near.http.trailing_data[0])
+    upstream.writer.write((upstream.http.send(request) or b"") + downstream.http.trailing_data[0])
 
-    async def copy(source: _Side, target: _Side) -> None:
+    async def forward(source: _Side, target: _Side) -> None:
         with contextlib.suppress(OSError):
             while data := await source.reader.read(READ_BYTES):
                 target.writer.write(data)
                 await target.writer.drain()
 
-    copies = [asyncio.create_task(copy(near, far)), asyncio.create_task(copy(far, near))]
+    directions = [
+        asyncio.create_task(forward(downstream, upstream)),
+        asyncio.create_task(forward(upstream, downstream)),
+    ]
     try:
-        await asyncio.wait(copies, return_when=asyncio.FIRST_COMPLETED)
+        await asyncio.wait(directions, return_when=asyncio.FIRST_COMPLETED)
     finally:
-        await _stop(copies)
+        await _stop(directions)
 
 
 async def _stop(tasks: list[asyncio.Task[Part | None]] | list[asyncio.Task[None]]) -> None:
@@ -166,5 +173,5 @@ async def _stop(tasks: list[asyncio.Task[Part | None]] | list[asyncio.Task[None]
     await asyncio.wait(tasks)
 
 
-def _plain(head: Head) -> list[tuple[bytes, bytes]]:
+def _regular_headers(head: Head) -> list[tuple[bytes, bytes]]:
     return [field for field in head.fields if not field[0].startswith(b":")]

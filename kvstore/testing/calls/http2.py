@@ -45,19 +45,19 @@ async def relay(client: Socket, member: Socket, start: StartCall) -> None:
 class _Side:
     """The connection to the client or to the member."""
 
-    def __init__(self, socket: Socket, *, greeted: bool) -> None:
+    def __init__(self, socket: Socket, *, has_settings: bool) -> None:
         self.reader, self.writer = socket
         self.streams: dict[int, _Stream] = {}
         self.window = self.initial_window = _WINDOW
         self.window_grew = asyncio.Event()
-        self.greeted = greeted
+        self.has_settings = has_settings
         """Whether it may get frames: a client must get the member's SETTINGS first."""
         self.data_sent_at = 0.0
         self.decoder = Decoder()
         self.block = b""
         self.block_ends_stream = False
         self.table_update = b""
-        self.owed = 0
+        self.unacked_bytes = 0
         self.output: list[bytes] = []
 
     def write(self, data: bytes) -> None:
@@ -66,7 +66,7 @@ class _Side:
         self.output.append(data)
 
     def flush(self) -> None:
-        if self.greeted and self.output:
+        if self.has_settings and self.output:
             if not self.writer.is_closing():
                 self.writer.write(b"".join(self.output))
             self.output.clear()
@@ -104,7 +104,7 @@ class _Stream(Stream):
         self.granted = 0
         """What window updates have added to the initial window, less what was sent."""
         self.has_head = self.received_all = self.sent_all = False
-        self._owed = 0
+        self._unacked_bytes = 0
         side.streams[number] = self
 
     def deliver(self, part: Part) -> None:
@@ -118,10 +118,10 @@ class _Stream(Stream):
             self.credit(len(part))
 
     def credit(self, size: int) -> None:
-        self._owed += size
-        if self._owed >= _CREDIT_BYTES and not self.received_all:
-            self._side.write(frames.window_update(self._number, self._owed))
-            self._owed = 0
+        self._unacked_bytes += size
+        if self._unacked_bytes >= _CREDIT_BYTES and not self.received_all:
+            self._side.write(frames.window_update(self._number, self._unacked_bytes))
+            self._unacked_bytes = 0
 
     async def send(self, part: Part) -> None:
         side, number = self._side, self._number
@@ -153,18 +153,18 @@ class _Stream(Stream):
                 stream.request = None
 
     async def _send_data(self, data: bytes) -> None:
-        side, at = self._side, 0
-        while at < len(data) and not self.sent_all:
-            room = min(side.window, side.initial_window + self.granted)
-            if (size := min(len(data) - at, frames.FRAME_BYTES, room)) <= 0:
+        side, offset = self._side, 0
+        while offset < len(data) and not self.sent_all:
+            capacity = min(side.window, side.initial_window + self.granted)
+            if (size := min(len(data) - offset, frames.FRAME_BYTES, capacity)) <= 0:
                 side.window_grew.clear()
                 await side.window_grew.wait()
                 continue
-            side.write(frames.frame(frames.DATA, 0, self._number, data[at : at + size]))
+            side.write(frames.frame(frames.DATA, 0, self._number, data[offset : offset + size]))
             side.window -= size
             self.granted -= size
             side.data_sent_at = time.monotonic()
-            at += size
+            offset += size
             await side.writer.drain()
 
     def cancel(self) -> None:
@@ -179,10 +179,13 @@ class _Stream(Stream):
 
 class _Relay:
     def __init__(self, client: Socket, member: Socket, start: StartCall) -> None:
-        self._client, self._member = _Side(client, greeted=False), _Side(member, greeted=True)
+        self._client, self._member = (
+            _Side(client, has_settings=False),
+            _Side(member, has_settings=True),
+        )
         self._start = start
         self._calls: dict[int, asyncio.Task[None]] = {}
-        self._newest = 0
+        self._last_stream_id = 0
         self._member.write(frames.PREFACE)
 
     async def run(self) -> None:
@@ -208,12 +211,12 @@ class _Relay:
             while data := await side.reader.read(READ_BYTES):
                 buffer += data
                 while len(buffer) >= frames.HEAD_BYTES:
-                    word, flags, stream = frames.read_head(buffer)
-                    if len(buffer) < (end := frames.HEAD_BYTES + (word >> 8)):
+                    length_and_type, flags, stream = frames.read_head(buffer)
+                    if len(buffer) < (end := frames.HEAD_BYTES + (length_and_type >> 8)):
                         break
                     payload = bytes(buffer[frames.HEAD_BYTES : end])
                     del buffer[:end]
-                    self._frame(side, other, word & 0xFF, flags, stream, payload)
+                    self._frame(side, other, length_and_type & 0xFF, flags, stream, payload)
 
     def _frame(
         self, side: _Side, other: _Side, kind: int, flags: int, number: int, payload: bytes
@@ -231,11 +234,11 @@ class _Relay:
                     self._calls[number].cancel()
         elif kind == frames.SETTINGS and not flags & frames.ACK:
             settings = frames.settings(side.take_settings(payload))
-            if other.greeted:
+            if other.has_settings:
                 other.write(settings)
             else:
                 other.output.insert(0, settings)
-                other.greeted = True
+                other.has_settings = True
                 other.flush()
         elif kind == frames.PING and not flags and side is self._client and self._caused_ping():
             side.write(frames.frame(frames.PING, frames.ACK, 0, payload))
@@ -252,10 +255,10 @@ class _Relay:
         return after_data or (bool(answered) and all(answered))
 
     def _data(self, side: _Side, flags: int, number: int, payload: bytes) -> None:
-        side.owed += len(payload)
-        if side.owed >= _CREDIT_BYTES:
-            side.write(frames.window_update(0, side.owed))
-            side.owed = 0
+        side.unacked_bytes += len(payload)
+        if side.unacked_bytes >= _CREDIT_BYTES:
+            side.write(frames.window_update(0, side.unacked_bytes))
+            side.unacked_bytes = 0
         if (stream := side.streams.get(number)) is not None:
             data = _unpadded(flags, payload)
             stream.credit(len(payload) - len(data))
@@ -277,8 +280,8 @@ class _Relay:
         if (stream := side.streams.get(number)) is not None:
             stream.deliver(End(head.fields) if stream.has_head else head)
             stream.has_head |= not head.get(b":status").startswith(b"1")
-        elif side is self._client and number > self._newest:
-            self._newest = number
+        elif side is self._client and number > self._last_stream_id:
+            self._last_stream_id = number
             self._call(number, head)
 
     def _call(self, number: int, head: Head) -> None:

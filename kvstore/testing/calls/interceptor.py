@@ -37,7 +37,7 @@ class Interceptor(ABC, Generic[S_co]):
         """Call a function in the proxy's event loop."""
 
     @abstractmethod
-    def _heal(self, undo: Callable[[], None]) -> None:
+    def _call_if_open(self, undo: Callable[[], None]) -> None:
         """Like `_call`, but do nothing once the proxy is closed."""
 
     def follow(self, recorder: Recorder, activity: Activity) -> None:
@@ -52,7 +52,7 @@ class Interceptor(ABC, Generic[S_co]):
     def forget(self, caller: str) -> None:
         """Tell the activity that a caller's process has ended."""
         if (activity := self._shared.activity) is not None:
-            self._heal(partial(activity.forget, caller))
+            self._call_if_open(partial(activity.forget, caller))
 
     def stop_at(self, point: Breakpoint, *, forward: bool) -> Callable[[], None]:
         """Set a breakpoint; return the function that ends it, and forwards or drops its write."""
@@ -65,7 +65,7 @@ class Interceptor(ABC, Generic[S_co]):
                 point.release(forward=forward)
 
         self._call(partial(activity.breakpoints.append, point))
-        return partial(self._heal, remove)
+        return partial(self._call_if_open, remove)
 
     def add(self, rule: Rule) -> Callable[[], None]:
         """Put a rule in force; return the function that ends it."""
@@ -75,4 +75,4 @@ class Interceptor(ABC, Generic[S_co]):
             rule.healed.set()
 
         self._call(partial(self._shared.rules.append, rule))
-        return partial(self._heal, remove)
+        return partial(self._call_if_open, remove)

@@ -11,7 +11,7 @@ from kvstore.system import procfs
 from kvstore.testing.net.owners import Address
 
 _ROOT: Final = 0
-_READINGS: Final = 5
+_READ_ATTEMPTS: Final = 5
 """The kernel's table is read in pieces, and a line may be missed while others come and go."""
 
 
@@ -29,7 +29,7 @@ class OwnUser:
         # Decided once: a later failure to read the table must not let everybody in.
         with socket.create_server(("127.0.0.1", 0)) as probe:
             self.recognisable = any(
-                procfs.tcp_sockets(probe.getsockname()[1]) for _ in range(_READINGS)
+                procfs.tcp_sockets(probe.getsockname()[1]) for _ in range(_READ_ATTEMPTS)
             )
 
     async def has_dialed(self, client: Address, port: Address) -> bool:
@@ -38,7 +38,7 @@ class OwnUser:
 
 
 def _is_ours(client: Address, port: Address) -> bool:
-    for _ in range(_READINGS):
+    for _ in range(_READ_ATTEMPTS):
         for found in procfs.tcp_sockets(client[1]):
             if (found.local, found.remote) == (client, port):
                 return found.user in (os.geteuid(), _ROOT) or any(

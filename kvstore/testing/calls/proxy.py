@@ -90,7 +90,7 @@ class CallProxy(Control):
 
     def disconnect(self, caller: str) -> Callable[[], None]:
         """Hold back all that a caller sends and gets; return the function that delivers it."""
-        return partial(self._heal, self._call(lambda: self._gates[caller].close()))
+        return partial(self._call_if_open, self._call(lambda: self._gates[caller].close()))
 
     def refresh(self) -> None:
         """Notice now, instead of within milliseconds, which members listen."""
@@ -110,7 +110,7 @@ class CallProxy(Control):
     def _call(self, function: Callable[[], T]) -> T:
         return self.thread.call(function)
 
-    def _heal(self, undo: Callable[[], None]) -> None:
+    def _call_if_open(self, undo: Callable[[], None]) -> None:
         if not self.thread.loop.is_closed():
             self.thread.call(undo)
 
@@ -142,8 +142,10 @@ class CallProxy(Control):
             caller = await asyncio.to_thread(self.identify, source, target) or caller
         connection = Connection(caller, member.name, partial(connections.reset, writer))
 
-        def start(head: Head, near: Stream, far: Stream) -> Coroutine[Any, Any, None]:
-            return Call(self._spared.get(caller, self._shared), connection, head, near, far).run()
+        def start(head: Head, downstream: Stream, upstream: Stream) -> Coroutine[Any, Any, None]:
+            return Call(
+                self._spared.get(caller, self._shared), connection, head, downstream, upstream
+            ).run()
 
         session = writer.get_extra_info("ssl_object")
         context = self._tls.for_dialing(session) if self._tls and session else None
@@ -154,6 +156,6 @@ class CallProxy(Control):
                 return
             context = self._tls.for_dialing_unnamed(http2=connections.is_http2(first))
         gate = self._gates[caller]
-        await gate.passable()
-        far = gate.around(await asyncio.open_connection(*member.address, ssl=context))
-        await connections.relay(reader, first, gate.around(client), far, start)
+        await gate.wait_open()
+        upstream = gate.around(await asyncio.open_connection(*member.address, ssl=context))
+        await connections.relay(reader, first, gate.around(client), upstream, start)

@@ -28,7 +28,7 @@ def names(method: str, request: Any) -> tuple[str, ...]:
     return (*own, READ, COUNT) if actions == {Action.COUNT} else (*own, READ)
 
 
-class StreamedAnswer:
+class StreamedResponse:
     """Fills in a read's result from the parts of a RangeStream, and keeps none of them.
 
     Attributes:

@@ -25,7 +25,7 @@ class Record:
         self.call = Call(now, now, method, member=member, code=OPEN)
         self._recorder = recorder
         self._unanswered: deque[Renewal] | None = None
-        self._answer: reads.StreamedAnswer | None = None
+        self._streamed: reads.StreamedResponse | None = None
         recorder.call(caller, self.call)
 
     def hit(self, fault: str) -> None:
@@ -42,7 +42,7 @@ class Record:
             if self._unanswered is None:
                 self._unanswered = deque()
             self._unanswered.append(Renewal(self._recorder.now(), request.ID))
-            call.renewals = _with(call.renewals, self._unanswered[-1])
+            call.renewals = _appended(call.renewals, self._unanswered[-1])
             self._recorder.grow()
         elif call.method == "LeaseGrant":
             call.ttl = request.TTL
@@ -51,7 +51,7 @@ class Record:
         else:
             call.request = summaries.of_request(request)
             if call.method == reads.STREAMED and isinstance(call.request, Operation):
-                self._answer = reads.StreamedAnswer(call.request)
+                self._streamed = reads.StreamedResponse(call.request)
 
     def on_response(self, response: Any) -> None:
         """Note the member's answer to a unary call, even if a fault keeps it from the client."""
@@ -67,10 +67,10 @@ class Record:
         self.call.heard = self._recorder.now()
         if response is None:
             return
-        if self._answer is not None:
-            self._answer.add(response.range_response)
+        if self._streamed is not None:
+            self._streamed.add(response.range_response)
             # Only the last part has a header, but a client may stop reading earlier.
-            self.call.read_at = self._answer.revision or max(1, self._recorder.revision)
+            self.call.read_at = self._streamed.revision or max(1, self._recorder.revision)
         elif self._unanswered:
             self._unanswered.popleft().ttl = response.TTL
         elif watch is not None and watch.ending is Ending.OPEN:
@@ -94,7 +94,7 @@ class Record:
             puts=WatchCreateRequest.NOPUT not in create.filters,
             deletes=WatchCreateRequest.NODELETE not in create.filters,
         )
-        self.call.watches = _with(self.call.watches, watch)
+        self.call.watches = _appended(self.call.watches, watch)
         self._recorder.grow()
         return watch
 
@@ -105,7 +105,7 @@ class Record:
 
     def finish(self, status: Status) -> None:
         """End the call and its watches, unless it has ended."""
-        if self._answer is not None and status is GAVE_UP and self.call.heard:
+        if self._streamed is not None and status is GAVE_UP and self.call.heard:
             status = _READ_ENOUGH
         # A member also ends a call when the client's own deadline has passed.
         given_up = status is GAVE_UP or status.code is Code.DEADLINE_EXCEEDED
@@ -121,7 +121,7 @@ class Record:
             call.given_up = given_up
 
 
-def _with(items: Any, item: object) -> Any:
+def _appended(items: Any, item: object) -> Any:
     """Append to a list, or replace the empty tuple that most calls share."""
     grown = items or []
     grown.append(item)

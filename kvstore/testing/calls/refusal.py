@@ -13,6 +13,7 @@ from typing import Final
 
 from kvstore.testing.calls import reads
 from kvstore.testing.calls.rules import WRITES, Range, Rule
+from kvstore.testing.launch.processes import never
 from kvstore.testing.recording.key_history import key_shape
 
 REFUSAL_S: Final = 2.0
@@ -37,7 +38,7 @@ class Refusal(Rule):
 
     def __init__(self, methods: frozenset[str], error: str) -> None:
         super().__init__("fail", methods, b"", None, 1.0, 0, error=error)
-        self.has_begun: Callable[[], object] = bool
+        self.has_begun: Callable[[], object] = never
         self.tried: set[str] = set()
         self._first_tries: dict[str, dict[_Step, float]] = defaultdict(dict)
         self._unrepeated: set[tuple[str, _Step]] = set()

@@ -36,9 +36,9 @@ class Releases:
             self._own.pop((caller, write.key), None)
         return False
 
-    def _remember(self, caller: str, what: bytes | int) -> None:
-        self._own.pop((caller, what), None)
-        self._own[caller, what] = None
+    def _remember(self, caller: str, key_or_lease: bytes | int) -> None:
+        self._own.pop((caller, key_or_lease), None)
+        self._own[caller, key_or_lease] = None
         if len(self._own) > MAX_REMEMBERED:
             self._own = dict.fromkeys(list(self._own)[MAX_REMEMBERED // 2 :])
 

@@ -46,21 +46,21 @@ def of_request(request: Any) -> Operation | Txn | None:
     return None
 
 
-def complete(asked: Operation | Txn, response: Any) -> bool:
+def complete(summary: Operation | Txn, response: Any) -> bool:
     """Add a response's results to its request. Return whether the call made a revision."""
     kind = response.DESCRIPTOR.name
-    if isinstance(asked, Txn):
-        asked.succeeded = response.succeeded
-        ran = asked.then if response.succeeded else asked.otherwise
+    if isinstance(summary, Txn):
+        summary.succeeded = response.succeeded
+        ran = summary.then if response.succeeded else summary.otherwise
         changes = [complete(*each) for each in zip(ran, _inner(response.responses), strict=False)]
         return any(changes)
     if kind == "RangeResponse":
-        asked.count, asked.partial = response.count, response.count > len(response.kvs)
-        asked.pairs = pairs(response.kvs)
+        summary.count, summary.partial = response.count, response.count > len(response.kvs)
+        summary.pairs = pairs(response.kvs)
     elif kind == "DeleteRangeResponse":
-        asked.count = response.deleted
+        summary.count = response.deleted
         return bool(response.deleted)
-    return asked.action in (Action.PUT, Action.DELETE)
+    return summary.action in (Action.PUT, Action.DELETE)
 
 
 def pairs(kvs: Sequence[Any]) -> tuple[Pair, ...]:

@@ -56,7 +56,7 @@ from kvstore.testing.members import membership, probes
 from kvstore.testing.members.clients import Clients
 from kvstore.testing.members.journal import Journal
 from kvstore.testing.members.layout import Layout
-from kvstore.testing.members.probes import ASK_S
+from kvstore.testing.members.probes import PROBE_TIMEOUT_S
 from kvstore.testing.net.links import Links
 from kvstore.testing.net.namespaces import Namespaces
 
@@ -354,7 +354,7 @@ class Cluster:
 
     # Questions.
 
-    def status(self, number: int, timeout_s: float = ASK_S) -> Any:
+    def status(self, number: int, timeout_s: float = PROBE_TIMEOUT_S) -> Any:
         """Return a member's StatusResponse. Raises grpc.RpcError."""
         return self._admin.call(number, "Maintenance/Status", rpc_pb2.StatusRequest(), timeout_s)
 

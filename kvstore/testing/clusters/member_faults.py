@@ -149,7 +149,10 @@ def require_silence(cluster: Cluster, number: int, after: str) -> None:
     deadline = time.monotonic() + _SIGNAL_S
     while time.monotonic() < deadline:
         try:
-            call(rpc_pb2.StatusRequest(), timeout=_PROBE_S if member.running else probes.ASK_S)
+            call(
+                rpc_pb2.StatusRequest(),
+                timeout=_PROBE_S if member.running else probes.PROBE_TIMEOUT_S,
+            )
         except grpc.RpcError as error:
             if not needs_login(error):
                 return

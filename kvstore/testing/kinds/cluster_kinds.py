@@ -20,8 +20,8 @@ T = TypeVar("T")
 RATE: Final = 0.5
 """Share of the calls that a fault hits. The others let a program get further into its work."""
 LINK_DELAY_S: Final = 0.1
-LOOKS: Final = 10
-LOOK_S: Final = 0.1
+ATTEMPTS: Final = 10
+RETRY_S: Final = 0.1
 """Clients may be reconnecting, so a fault looks several times for what it needs."""
 ELECTION_S: Final = 5.0
 RECONNECT_S: Final = 3.0
@@ -44,12 +44,12 @@ def _member(scene: Scene) -> int:
     return number
 
 
-def soon(inject: Callable[[], T]) -> Generator[Wait, None, T]:
+def retrying(inject: Callable[[], T]) -> Generator[Wait, None, T]:
     """Inject a fault as soon as it has something to hit. Raises FaultMissed."""
-    for _ in range(LOOKS):
+    for _ in range(ATTEMPTS):
         with contextlib.suppress(FaultMissed):
             return inject()
-        yield Wait(LOOK_S)
+        yield Wait(RETRY_S)
     return inject()
 
 
@@ -153,7 +153,7 @@ def delay(scene: Scene) -> Script:
 )
 def silence_watch(scene: Scene) -> Script:
     """Silence all open watches, for five times as long as other faults last."""
-    yield (yield from soon(partial(calls.silence_watch, scene.cluster)))
+    yield (yield from retrying(partial(calls.silence_watch, scene.cluster)))
 
 
 @_on_calls(
@@ -171,7 +171,7 @@ def silence_watch(scene: Scene) -> Script:
 def compact_watch(scene: Scene) -> Script:
     """Let all open watches fall behind, then compact the events that they missed."""
     behind = calls.FallingBehind(scene.cluster, "")
-    yield (yield from soon(behind.begin))
+    yield (yield from retrying(behind.begin))
     yield from _await_leader(scene)
     scene.on_incident(lambda: True)
     with contextlib.suppress(FaultMissed):  # the program has closed its watches
@@ -183,7 +183,7 @@ def cut_watch(scene: Scene) -> Script:
     """Let all open watches fall behind, end their streams, and the next just after `created`."""
     delay_s = scene.random.randint(7, 15) / 10
     cutting = partial(calls.cut_watch, scene.cluster, delay_s=delay_s, again=1)
-    injection = yield from soon(cutting)
+    injection = yield from retrying(cutting)
     scene.on_incident(lambda: injection.hits)
     yield injection
     yield Wait(delay_s + RECONNECT_S, lambda: not injection.active)
@@ -204,7 +204,7 @@ def expire_lease(scene: Scene) -> Script:
     """Expire all leases."""
     yield from _await_leader(scene)
     scene.on_incident(lambda: True)
-    yield (yield from soon(partial(store.expire_lease, scene.cluster)))
+    yield (yield from retrying(partial(store.expire_lease, scene.cluster)))
 
 
 @_on_calls(method=calls.fail_release, needs=Need.RELEASE, closing=5)
@@ -220,7 +220,7 @@ def fail_release(scene: Scene) -> Script:
 def expire_tokens(scene: Scene) -> Script:
     """Expire all tokens."""
     scene.on_incident(lambda: True)
-    yield (yield from soon(partial(calls.expire_tokens, scene.cluster)))
+    yield (yield from retrying(partial(calls.expire_tokens, scene.cluster)))
 
 
 @kind(Reach.ALARM, method=store.nospace, as_root=True, felt_with=Need.WRITE, weight=0.5)

@@ -12,7 +12,7 @@ from kvstore.testing.kube.proxy.writes import Attempt, WriteRule
 from kvstore.testing.recording.key_history import key_shape
 
 NAME: Final = "fail-write"
-LINGER: Final = 0.5
+FAILING_SHARE: Final = 0.5
 """How long a write fails, as a share of a fault's usual time. A queued reconcile must fail too."""
 MAX_NAMES: Final = 4
 """For one verb and resource. Names that all differ would otherwise shield every later write."""
@@ -22,22 +22,25 @@ class FailingWrites(WriteRule):
     """Writes are the same if their objects' names differ only in numbers or a generated suffix."""
 
     def __init__(self, usual_s: float) -> None:
-        self.hits, self.turn_end, self._linger_s = 0, time.monotonic(), LINGER * usual_s
-        self._turns: list[tuple[str, bytes]] = []
+        self.hits, self.failing_until, self._linger_s = 0, time.monotonic(), FAILING_SHARE * usual_s
+        self._failed_writes: list[tuple[str, bytes]] = []
 
     @property
     def kinds(self) -> list[str]:
         """The verbs and resources that it has hit, such as "create secrets"."""
-        return list(dict.fromkeys(kind for kind, _ in self._turns))
+        return list(dict.fromkeys(kind for kind, _ in self._failed_writes))
 
     def refuses(self, attempt: Attempt) -> str:
         request, now = attempt.request, time.monotonic()
         kind = f"{request.verb} {request.full_resource}/{request.subresource}".rstrip("/")
         write = kind, key_shape(request.shape(attempt.name))
-        is_due = write not in self._turns and sum(k == kind for k, _ in self._turns) < MAX_NAMES
-        if is_due and now >= self.turn_end:
-            self._turns.append(write)
-            self.turn_end = now + self._linger_s
-        is_hit = now < self.turn_end and write == self._turns[-1]
+        is_due = (
+            write not in self._failed_writes
+            and sum(k == kind for k, _ in self._failed_writes) < MAX_NAMES
+        )
+        if is_due and now >= self.failing_until:
+            self._failed_writes.append(write)
+            self.failing_until = now + self._linger_s
+        is_hit = now < self.failing_until and write == self._failed_writes[-1]
         self.hits += is_hit
         return NAME * is_hit

@@ -19,6 +19,7 @@ from kvstore.testing.calls.activity import Activity, Need
 from kvstore.testing.calls.aims import MAX_LEASE_S
 from kvstore.testing.faults.backend import Backend, Copy
 from kvstore.testing.faults.injection import Injection
+from kvstore.testing.launch.processes import never
 from kvstore.testing.recording.run import Reach
 
 if TYPE_CHECKING:
@@ -31,7 +32,7 @@ class Wait(NamedTuple):
     """Wait for some time, or less if a condition comes true."""
 
     seconds: float
-    until: Callable[[], object] = bool
+    until: Callable[[], object] = never
 
 
 Script = Generator[Wait | Injection, None, None]
@@ -58,7 +59,7 @@ class Scene:
 
     Attributes:
         random: draws the fault's arguments, which repeat with its step.
-        chance: chooses among moments that are equally good. A shrinker may vary it.
+        variant_random: chooses among moments that are equally good. A shrinker may vary it.
         copies: returns the processes of the program that run.
         may_revoke: whether the run's faults include expire-lease.
         exact: what only the simulation can do, where faults are cheap and runs repeat.
@@ -71,9 +72,9 @@ class Scene:
 
     cluster: Backend
     random: Random
-    chance: Random
+    variant_random: Random
     activity: Activity = field(default_factory=Activity)
-    copies: Callable[[], Sequence[Copy]] = list
+    copies: Callable[[], Sequence[Copy]] = lambda: ()
     may_revoke: bool = False
     exact: Exact | None = None
     plane: ControlPlane | None = None

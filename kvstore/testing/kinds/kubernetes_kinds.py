@@ -13,10 +13,10 @@ from dataclasses import replace
 from functools import partial
 from typing import TYPE_CHECKING, Final
 
-from kvstore.testing.calls.activity import Claim, Need
+from kvstore.testing.calls.activity import LeasedKey, Need
 from kvstore.testing.faults.injection import FaultMissed, Injection
 from kvstore.testing.kinds import cluster_kinds, failing_writes, lagging, program_kinds
-from kvstore.testing.kinds.cluster_kinds import RATE, draw_seed, soon
+from kvstore.testing.kinds.cluster_kinds import RATE, draw_seed, retrying
 from kvstore.testing.kinds.kind import Kind, Mix, Requires, Scene, Script, Wait, kind
 from kvstore.testing.kube import faults
 from kvstore.testing.recording.run import Reach
@@ -50,11 +50,11 @@ def past_lease_s(ttl_s: int) -> float:
     return ttl_s + TAKEOVER_S if ttl_s <= MAX_LEASE_S else 0.0
 
 
-def _leader(scene: Scene) -> tuple[str, list[Claim]]:
+def _leader(scene: Scene) -> tuple[str, list[LeasedKey]]:
     """Return the copy with the most Leases, since each may have one of its own, or any copy."""
-    held: dict[str, list[Claim]] = {copy.name: [] for copy in scene.copies()}
-    for claim in scene.activity.exclusive_first():
-        held.get(claim.caller, []).append(claim)
+    held: dict[str, list[LeasedKey]] = {copy.name: [] for copy in scene.copies()}
+    for leased in scene.activity.exclusive_first():
+        held.get(leased.caller, []).append(leased)
     return max(held.items(), key=lambda each: len(each[1]), default=("", []))
 
 
@@ -63,16 +63,16 @@ def _outage(scene: Scene, inject: Callable[[str], Injection]) -> Script:
     began = time.monotonic()
 
     def leads() -> bool:
-        claims = _leader(scene)[1]
-        return not claims or any(claim.renewed > began for claim in claims)
+        leased_keys = _leader(scene)[1]
+        return not leased_keys or any(leased.renewed > began for leased in leased_keys)
 
     yield Wait(RENEWAL_S, leads)
-    name, claims = _leader(scene)
-    if not (names := [name] if claims else [copy.name for copy in scene.copies()]):
+    name, leased_keys = _leader(scene)
+    if not (names := [name] if leased_keys else [copy.name for copy in scene.copies()]):
         raise FaultMissed("no process of the program runs")
     injection, end = inject(scene.random.choice(names)), time.monotonic()
-    if claims:
-        ttl_s = max((claim.ttl_s for claim in claims), key=past_lease_s)
+    if leased_keys:
+        ttl_s = max((leased.ttl_s for leased in leased_keys), key=past_lease_s)
         end += past_lease_s(ttl_s)
         injection.detail = f"{'' if past_lease_s(ttl_s) else 'but not '}past its Lease of {ttl_s} s"
     yield injection
@@ -120,7 +120,7 @@ def lose_answer(scene: Scene) -> Script:
 
 
 def _fall_behind(scene: Scene, name: str) -> Script:
-    injection, watches = yield from soon(partial(faults.fall_behind, _plane(scene), name))
+    injection, watches = yield from retrying(partial(faults.fall_behind, _plane(scene), name))
     yield injection
     yield Wait(BEHIND_S, lambda: any(watch.withheld for watch in watches))
 
@@ -131,7 +131,7 @@ def cut_watch(scene: Scene) -> Script:
     reset = scene.random.random() < 0.5
     yield from _fall_behind(scene, "cut-watch")
     with contextlib.suppress(FaultMissed):  # the program has closed its watches
-        yield from soon(partial(_plane(scene).cut_watch, reset=reset))
+        yield from retrying(partial(_plane(scene).cut_watch, reset=reset))
 
 
 @_on_requests(needs=Need.WATCH, after="cut-watch")
@@ -139,13 +139,13 @@ def compact_watch(scene: Scene) -> Script:
     """Let all open watches fall behind and end them. Resuming them gets 410 until a new list."""
     yield from _fall_behind(scene, "compact-watch")
     with contextlib.suppress(FaultMissed):
-        yield from soon(_plane(scene).compact_watch)
+        yield from retrying(_plane(scene).compact_watch)
 
 
 @_on_requests(needs=Need.WATCH, length=0)
 def silence_watch(scene: Scene) -> Script:
     """Hold back the events of up to four resources in turn, so that one cache lags at a time."""
-    yield from lagging.in_turn(scene, _plane(scene))
+    yield from lagging.silence_each(scene, _plane(scene))
 
 
 @_on_requests(needs=Need.CALL, closing=2)
@@ -164,7 +164,7 @@ def fail_write(scene: Scene) -> Script:
     )
     yield injection
     await_s = AWAIT_WRITE * scene.usual_s
-    yield Wait(MAX_FAILING * scene.usual_s, lambda: time.monotonic() > rule.turn_end + await_s)
+    yield Wait(MAX_FAILING * scene.usual_s, lambda: time.monotonic() > rule.failing_until + await_s)
     injection.detail = f"on {', then '.join(rule.kinds)}" * bool(rule.hits)
 
 
@@ -183,7 +183,7 @@ rollback = replace(cluster_kinds.rollback, script=_rollback)
 partition = replace(cluster_kinds.partition, outlasts_leases=False)
 
 
-def _beneath(on_calls: Kind, reach: Reach = Reach.MEMBERS) -> Kind:
+def _on_etcd_calls(on_calls: Kind, reach: Reach = Reach.MEMBERS) -> Kind:
     """The proxy marks only kube-apiserver's calls, so the program's must show the effect."""
     name = on_calls.name
     meaning = f"Inject {name} between kube-apiserver and the members."
@@ -200,10 +200,10 @@ KINDS: Final = {
     for kind in (
         *IN_FRONT,
         *(fail_write, kill_copy, rollback, partition),
-        *map(_beneath, (cluster_kinds.lose_answer, cluster_kinds.fail, cluster_kinds.delay)),
-        _beneath(cluster_kinds.silence_watch, Reach.WATCHES),
-        _beneath(cluster_kinds.compact_watch, Reach.WATCHES),
-        _beneath(cluster_kinds.cut_watch, Reach.WATCHES),
+        *map(_on_etcd_calls, (cluster_kinds.lose_answer, cluster_kinds.fail, cluster_kinds.delay)),
+        _on_etcd_calls(cluster_kinds.silence_watch, Reach.WATCHES),
+        _on_etcd_calls(cluster_kinds.compact_watch, Reach.WATCHES),
+        _on_etcd_calls(cluster_kinds.cut_watch, Reach.WATCHES),
     )
 }
 """Those that differ from the catalogue's, or that it lacks."""

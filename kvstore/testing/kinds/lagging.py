@@ -13,7 +13,7 @@ from random import Random
 from typing import TYPE_CHECKING, Final
 
 from kvstore.testing.faults.injection import FaultMissed
-from kvstore.testing.kinds.cluster_kinds import draw_seed, soon
+from kvstore.testing.kinds.cluster_kinds import draw_seed, retrying
 from kvstore.testing.kinds.kind import Scene, Script, Wait
 from kvstore.testing.kube import faults
 from kvstore.testing.kube.proxy.ports import RequestProxy
@@ -23,7 +23,7 @@ if TYPE_CHECKING:
     from kvstore.testing.kube.control_plane import ControlPlane
 
 NAME: Final = "silence-watch"
-MAX_TURNS: Final = 4
+MAX_RESOURCES: Final = 4
 """The whole fault lasts as long as this many usual ones, however few turns it has."""
 
 
@@ -37,20 +37,20 @@ def order(watched: Iterable[str], written: Collection[str], seed: int) -> list[s
     def rank(resource: str) -> tuple[bool, float]:
         return resource not in written, Random(f"{seed}/{resource}").random()
 
-    return sorted(set(watched), key=rank)[:MAX_TURNS]
+    return sorted(set(watched), key=rank)[:MAX_RESOURCES]
 
 
-def in_turn(scene: Scene, plane: ControlPlane) -> Script:
+def silence_each(scene: Scene, plane: ControlPlane) -> Script:
     """Silence each chosen resource for its share of the time."""
     proxy = faults.proxy(plane)
-    resources = yield from soon(partial(_choose, proxy, draw_seed(scene)))
-    silence, end = _Silence(proxy), time.monotonic() + MAX_TURNS * scene.usual_s
+    resources = yield from retrying(partial(_choose, proxy, draw_seed(scene)))
+    silence, end = _Silence(proxy), time.monotonic() + MAX_RESOURCES * scene.usual_s
     silence.move_to(resources[0])
     injection = plane.etcd._injections.add(
         NAME, [], _words(resources), unit="watch", hits=lambda: silence.hits, undo=silence.end
     )
     yield injection
-    turns = []
+    outcomes = []
     for number, resource in enumerate(resources):
         if number:
             silence.move_to(resource)
@@ -59,8 +59,8 @@ def in_turn(scene: Scene, plane: ControlPlane) -> Script:
         yield Wait(share_s, silence.is_behind)
         if silence.is_behind():  # the program needs time to act on the stale cache
             yield Wait(max(share_s / 2, now + share_s - time.monotonic()))
-        turns.append(resource if silence.is_behind() else f"{resource} (no event)")
-    injection.detail = _words(turns)
+        outcomes.append(resource if silence.is_behind() else f"{resource} (no event)")
+    injection.detail = _words(outcomes)
 
 
 def _choose(proxy: RequestProxy, seed: int) -> list[str]:

@@ -8,13 +8,14 @@ from functools import partial
 from typing import Final
 
 from kvstore.testing.calls import aims
-from kvstore.testing.calls.activity import MAX_START_S, Claim, Need, Write
+from kvstore.testing.calls.activity import MAX_START_S, LeasedKey, Need, Write
 from kvstore.testing.calls.interceptor import Interception, Interceptor
 from kvstore.testing.faults import calls, store
 from kvstore.testing.faults.backend import Copy
 from kvstore.testing.faults.injection import FaultMissed, Injection
 from kvstore.testing.faults.targets import require_leader
 from kvstore.testing.kinds.kind import Mix, Requires, Scene, Script, Wait, kind
+from kvstore.testing.launch.processes import never
 from kvstore.testing.recording.run import Reach
 from kvstore.text.words import quoted
 
@@ -30,20 +31,20 @@ SETTLE_S: Final = 0.3
 """Time for that copy to finish its work, and then for the stopped write to be applied."""
 JUST_NOW_S: Final = 0.03
 """The stopped write arrives within this time of another one, if the other copy writes often."""
-PLACES: Final = 3
+CANDIDATE_WRITES: Final = 3
 """An aimed fault stops one of so many next writes."""
-FAR_PLACES: Final = (3, 12, 12, 40)
+KILL_CANDIDATE_WRITES: Final = (3, 12, 12, 40)
 """The same for a kill in the simulation, which draws one of these: chains can be long."""
-LINES: Final = 6
+CANDIDATE_LINES: Final = 6
 """A freeze in the code hits one of so many next lines that read a clock or call the cluster."""
-AIMED_KILLS: Final = 0.8
+AIMED_KILL_SHARE: Final = 0.8
 """Share of the kills that wait for a write. The others can hit any place."""
 _on_copies = partial(
     kind, Reach.PROCESSES, requires=Requires.PROGRAM, needs=Need.COPY, repairs=True
 )
 
 
-def _any(scene: Scene, copies: list[Copy]) -> Copy:
+def _draw_copy(scene: Scene, copies: list[Copy]) -> Copy:
     draw = scene.random.random()
     if not copies:
         raise FaultMissed("no process of the program runs")
@@ -63,14 +64,16 @@ def _hit(
 @_on_copies(mixes=Mix.COPIES | Mix.SIMULATION, length=3, outlasts_leases=True)
 def pause_copy(scene: Scene) -> Script:
     """Freeze one copy of the program, for three times as long as other faults last."""
-    copy, paused = _any(scene, list(scene.copies())), list[Injection]()
+    copy, paused = _draw_copy(scene, list(scene.copies())), list[Injection]()
 
     def pause(_: str, line: str) -> None:
         paused.append(_hit(scene, "pause-copy", copy, copy.pause(), f"at {line}" * bool(line)))
 
     yield from _at_a_line(scene, lambda name: name == copy.name, pause, lambda: paused)
     if not paused:
-        pause(_any(scene, [each for each in scene.copies() if each.name == copy.name]).name, "")
+        pause(
+            _draw_copy(scene, [each for each in scene.copies() if each.name == copy.name]).name, ""
+        )
     yield paused[0]
 
 
@@ -82,7 +85,7 @@ def _at_a_line(
 ) -> Script:
     """In half of the simulated steps, try to freeze a copy in the middle of its code."""
     if scene.exact is not None and scene.random.random() < 0.5:
-        remove = scene.exact.at_line(wanted, pause, scene.chance.randrange(LINES))
+        remove = scene.exact.at_line(wanted, pause, scene.variant_random.randrange(CANDIDATE_LINES))
         try:
             yield Wait(AIM_S, done)
         finally:
@@ -92,7 +95,7 @@ def _at_a_line(
 @_on_copies(mixes=Mix.SIMULATION, outlasts_leases=True)
 def cut_copy(scene: Scene) -> Script:
     """Cut one copy of the program off from all members."""
-    copy = _any(scene, list(scene.copies()))
+    copy = _draw_copy(scene, list(scene.copies()))
     yield _hit(scene, "cut-copy", copy, copy.cut())
 
 
@@ -111,13 +114,13 @@ def _proxy(scene: Scene) -> Interceptor[Interception]:
 
 def freeze_holder(scene: Scene, expiry_s: Callable[[int], float]) -> Script:
     """The script of pause-holder. `expiry_s` returns the longest wait for the end of a TTL."""
-    activity, paused = scene.activity, list[tuple[Injection, Claim]]()
+    activity, paused = scene.activity, list[tuple[Injection, LeasedKey]]()
 
-    def pause(claim: Claim | None, remark: str = "") -> bool:
-        if claim is None or (copy := _named(list(scene.copies()), claim.caller)) is None:
+    def pause(leased: LeasedKey | None, remark: str = "") -> bool:
+        if leased is None or (copy := _named(list(scene.copies()), leased.caller)) is None:
             return False
-        detail = f"holding {quoted(claim.key)} with a lease of {claim.ttl_s} s{remark}"
-        paused.append((_hit(scene, "pause-holder", copy, copy.pause(), detail), claim))
+        detail = f"holding {quoted(leased.key)} with a lease of {leased.ttl_s} s{remark}"
+        paused.append((_hit(scene, "pause-holder", copy, copy.pause(), detail), leased))
         return True
 
     def holds(name: str) -> bool:
@@ -128,25 +131,26 @@ def freeze_holder(scene: Scene, expiry_s: Callable[[int], float]) -> Script:
 
     yield from _at_a_line(scene, holds, at_line, lambda: paused)
     point = aims.before_a_write(
-        lambda write: not paused and pause(write.claim), skip=scene.chance.randrange(PLACES)
+        lambda write: not paused and pause(write.leased),
+        skip=scene.variant_random.randrange(CANDIDATE_WRITES),
     )
     release = _proxy(scene).stop_at(point, forward=True)
     try:
-        yield Wait(HOLDER_AIM_S if activity.works_under_claims else AIM_S, lambda: paused)
+        yield Wait(HOLDER_AIM_S if activity.works_as_holder else AIM_S, lambda: paused)
         if point.hit is None:
             release()
         # A lock may protect something outside the cluster.
         without_a_write = (pause(c, ", but not at a write") for c in activity.exclusive_first())
         if not paused and not any(without_a_write):
             raise FaultMissed("no process that runs holds a leased key")
-        [(injection, claim)] = paused
+        [(injection, leased)] = paused
         yield injection
-        if claim.ttl_s > aims.MAX_LEASE_S and scene.may_revoke:
+        if leased.ttl_s > aims.MAX_LEASE_S and scene.may_revoke:
             with contextlib.suppress(FaultMissed):
                 call = partial(scene.cluster._admin.call, require_leader(scene.cluster))
-                injection.detail += ", which is expired early" * store.revoke(call, claim.lease)
-        yield Wait(expiry_s(claim.ttl_s), lambda: claim.ended)
-        yield Wait(TAKEOVER_S, lambda: activity.taken_over(claim))
+                injection.detail += ", which is expired early" * store.revoke(call, leased.lease)
+        yield Wait(expiry_s(leased.ttl_s), lambda: leased.ended)
+        yield Wait(TAKEOVER_S, lambda: activity.taken_over(leased))
         yield Wait(SETTLE_S)
         if scene.exact is None:  # or a write that is under way might hide the stopped one
             yield Wait(AIM_S / 2, lambda: activity.idle_s() < JUST_NOW_S)
@@ -158,7 +162,7 @@ def freeze_holder(scene: Scene, expiry_s: Callable[[int], float]) -> Script:
 @_on_copies(mixes=Mix.RESTARTABLE | Mix.SIMULATION, aimed=True, length=0.25, weight=4)
 def kill_copy(scene: Scene) -> Script:
     """Kill a copy, mostly between two writes if it makes any, and start it again."""
-    return kill_at_write(scene, bool)
+    return kill_at_write(scene, never)
 
 
 def kill_at_write(scene: Scene, at_work: Callable[[], bool]) -> Script:
@@ -182,16 +186,20 @@ def kill_at_write(scene: Scene, at_work: Callable[[], bool]) -> Script:
     yield Wait(MAX_START_S, lambda: recovered() or not scene.copies())
     # In the simulation, a step may come before the program's first write.
     may_chain = activity.chains or (scene.exact is not None and Need.WRITE not in activity.shown)
-    if scene.random.random() < AIMED_KILLS and may_chain:
-        places = scene.random.choice(FAR_PLACES) if scene.exact and not recovering else PLACES
-        point = aims.between_writes(at_write, skip=scene.chance.randrange(places))
+    if scene.random.random() < AIMED_KILL_SHARE and may_chain:
+        candidates = (
+            scene.random.choice(KILL_CANDIDATE_WRITES)
+            if scene.exact and not recovering
+            else CANDIDATE_WRITES
+        )
+        point = aims.between_writes(at_write, skip=scene.variant_random.randrange(candidates))
         drop = _proxy(scene).stop_at(point, forward=False)
         try:
-            yield Wait(AIM_S if places == PLACES else HOLDER_AIM_S, lambda: point.hit)
+            yield Wait(AIM_S if candidates == CANDIDATE_WRITES else HOLDER_AIM_S, lambda: point.hit)
             if point.hit is None and at_work():
                 yield Wait(HOLDER_AIM_S, lambda: point.hit or not at_work())
         finally:
             drop()
     if not killed:
-        kill(_any(scene, recovered()))
+        kill(_draw_copy(scene, recovered()))
     yield killed[0]

@@ -27,30 +27,33 @@ RECOVERY_S: Final = 8.0
 
 def _with_failing_recovery(
     incident: Kind,
-    sign: str,
+    recovery_method: str,
     *,
     name: str = "",
     refused: frozenset[str] = RECOVERING,
     # Go's client repeats a read after the other temporary errors, so its caller would see none.
     error: str = "too-many-requests",
 ) -> Kind:
-    """Args: sign: the method that shows a recovery, or "" if the incident's own calls do."""
+    """Args: recovery_method: shows that recovery has begun; "" if the incident's calls do."""
 
     def script(scene: Scene) -> Script:
         refusal = Refusal(refused, error)
 
-        def on_incident(has_come: Callable[[], object]) -> None:
-            refusal.has_begun = has_come
+        def on_incident(has_happened: Callable[[], object]) -> None:
+            refusal.has_begun = has_happened
 
         scene.on_incident, allow = on_incident, calls.proxy(scene.cluster).add(refusal)
         try:
-            yield from _to_its_end(incident.script(scene))
+            yield from _run_and_heal(incident.script(scene))
             if refusal.has_begun():
                 # Clients renew a lease after a third or a half of its TTL.
                 renewal_s = min(scene.activity.ttl_s / 2, RENEWAL_S) * (
                     incident.needs is Need.LEASE
                 )
-                yield Wait(NOTICE_S + renewal_s, lambda: not sign or sign in refusal.tried)
+                yield Wait(
+                    NOTICE_S + renewal_s,
+                    lambda: not recovery_method or recovery_method in refusal.tried,
+                )
                 yield Wait(RECOVERY_S, lambda: refusal.is_overcome)
         finally:
             allow()
@@ -68,12 +71,12 @@ def _with_failing_recovery(
     )
 
 
-def _to_its_end(script: Script) -> Script:
+def _run_and_heal(script: Script) -> Script:
     """Run a script, and heal its injection without waiting for the driver."""
     injection = None
-    for asked in script:
-        injection = asked if isinstance(asked, Injection) else injection
-        yield asked
+    for yielded in script:
+        injection = yielded if isinstance(yielded, Injection) else injection
+        yield yielded
     if injection is not None:
         injection.heal()
 

@@ -25,11 +25,11 @@ class Settling:
     def __init__(self, proxy: RequestProxy, activity: Activity) -> None:
         self._proxy, self._activity = proxy, activity
         self._expected: set[tuple[str, _Subject]] = set()
-        self._two_work_until = 0.0
+        self._overlap_until = 0.0
 
     def note_thaw(self) -> None:
         """Expect a leader that was frozen and replaced to work on, for up to one Lease."""
-        self._two_work_until = time.monotonic() + self._activity.ttl_s
+        self._overlap_until = time.monotonic() + self._activity.ttl_s
 
     def note_watches(self) -> None:
         """Expect those that are open now to come back. Call it before each fault."""
@@ -42,12 +42,12 @@ class Settling:
             running: the names of the copies that run.
             since: on the monotonic clock. A leader that has not renewed since may be giving up.
         """
-        if time.monotonic() < self._two_work_until:
+        if time.monotonic() < self._overlap_until:
             return "the former leader to give up"
         expected, stable = self._expected, self._open(STABLE_S)
         if Need.LEASE in self._activity.shown:
-            claims = self._activity.claims.copy().values()
-            if not (leaders := {claim.caller for claim in claims if claim.renewed > since}):
+            leased_keys = self._activity.leased_keys.copy().values()
+            if not (leaders := {leased.caller for leased in leased_keys if leased.renewed > since}):
                 return "a copy to hold the Lease"
             # A former leader need not watch, but its successor must.
             of_leaders = {subject for caller, subject in stable if caller in leaders}

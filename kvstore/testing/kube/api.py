@@ -11,7 +11,7 @@ from pathlib import Path
 from typing import Any, Final
 
 HOST: Final = "127.0.0.1"
-ASK_S: Final = 15.0
+TIMEOUT_S: Final = 15.0
 JSON: Final = "application/json"
 APPLY: Final = "application/apply-patch+yaml"
 MERGE: Final = "application/merge-patch+json"
@@ -41,50 +41,52 @@ class Api:
     ) -> Object:
         """Send a body of the media type `kind`, and return the answer."""
         text = json.dumps(body) if isinstance(body, dict) else body
-        with self._answer(method, path, text, {"Content-Type": kind}) as answer:
-            return dict(json.load(answer))
+        with self._response(method, path, text, {"Content-Type": kind}) as response:
+            return dict(json.load(response))
 
-    def answers(self, path: str) -> bool:
+    def can_get(self, path: str) -> bool:
         """Return whether a GET succeeds. This raises nothing."""
-        with contextlib.suppress(ApiError), self._answer("GET", path, None, {}):
+        with contextlib.suppress(ApiError), self._response("GET", path, None, {}):
             return True
         return False
 
     def watch(self, path: str) -> Iterator[Object]:
-        """Yield the events of a watch, which must end within `ASK_S`."""
-        with self._answer("GET", path, None, {}) as answer:
-            yield from map(json.loads, answer)
+        """Yield the events of a watch, which must end within `TIMEOUT_S`."""
+        with self._response("GET", path, None, {}) as response:
+            yield from map(json.loads, response)
 
     def resources(self) -> dict[str, list[Object]]:
         """Return the resources of each apiVersion, as in aggregated discovery."""
         found = {}
         for path in ("/api", "/apis"):
-            with self._answer("GET", path, None, {"Accept": _DISCOVERY}) as answer:
-                for group in json.load(answer).get("items", ()):
+            with self._response("GET", path, None, {"Accept": _DISCOVERY}) as response:
+                for group in json.load(response).get("items", ()):
                     for version in group["versions"]:
                         name = f"{group['metadata'].get('name', '')}/{version['version']}"
                         found[name.lstrip("/")] = version.get("resources", [])
         return found
 
     @contextlib.contextmanager
-    def _answer(
+    def _response(
         self, method: str, path: str, body: str | None, headers: dict[str, str]
     ) -> Iterator[http.client.HTTPResponse]:
-        link = http.client.HTTPSConnection(HOST, self._port, timeout=ASK_S, context=self._context)
+        connection = http.client.HTTPSConnection(
+            HOST, self._port, timeout=TIMEOUT_S, context=self._context
+        )
         headers |= {"Authorization": f"Bearer {self._token}", "User-Agent": "kvstore"}
         try:
-            link.request(method, path, None if body is None else body.encode(), headers)
-            with link.getresponse() as answer:
-                if answer.status >= http.client.MULTIPLE_CHOICES:
-                    raise ApiError(answer.status, _message(answer))
-                yield answer
+            connection.request(method, path, None if body is None else body.encode(), headers)
+            with connection.getresponse() as response:
+                if response.status >= http.client.MULTIPLE_CHOICES:
+                    raise ApiError(response.status, _message(response))
+                yield response
         except (OSError, ValueError, http.client.HTTPException) as error:
             raise ApiError(0, f"kube-apiserver does not answer: {error}") from None
         finally:
-            link.close()
+            connection.close()
 
 
-def _message(answer: http.client.HTTPResponse) -> str:
+def _message(response: http.client.HTTPResponse) -> str:
     with contextlib.suppress(ValueError, KeyError, TypeError):
-        return str(json.load(answer)["message"])
-    return f"{answer.status} {answer.reason}"
+        return str(json.load(response)["message"])
+    return f"{response.status} {response.reason}"

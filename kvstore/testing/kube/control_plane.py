@@ -32,7 +32,7 @@ from kvstore.testing.kube.programs import (
 )
 from kvstore.testing.kube.proxy.ports import RequestProxy
 from kvstore.testing.launch.environment import child_environment
-from kvstore.testing.launch.processes import NotInTime, free_ports, wait_until
+from kvstore.testing.launch.processes import NotInTime, free_ports, never, wait_until
 from kvstore.testing.report.sentences import describe
 
 NODES: Final = "nodes"
@@ -114,11 +114,11 @@ class ControlPlane:
         commands = {name: [path, *self._flags(name)] for name, path in found.items() if path}
         self._has_accounts = CONTROLLER_MANAGER in commands
         store = store_flags(etcd.endpoints, etcd.tls) if _store is None else _store
-        self._guard: egress.Guard | None = None
+        self._egress_proxy: egress.EgressProxy | None = None
         proxies: Mapping[str, str] = {}
         if not egress.is_overridden(flags):
-            self._guard = egress.Guard(directory / "egress.json", credentials)
-            flags, proxies = [*self._guard.flags, *flags], egress.NO_PROXY
+            self._egress_proxy = egress.EgressProxy(directory / "egress.json", credentials)
+            flags, proxies = [*self._egress_proxy.flags, *flags], egress.NO_PROXY
         command = [apiserver, *store, *self._flags(APISERVER), *flags]
         self._components = {APISERVER: self._component(APISERVER, command, proxies)}
         for name, words in commands.items():
@@ -166,13 +166,13 @@ class ControlPlane:
 
     def start(self) -> None:
         """Start what is not running, and wait until it serves. Raises ControlPlaneError."""
-        self._start(stopped=bool)
+        self._start(stopped=never)
 
     def _start(self, stopped: Callable[[], bool]) -> None:
         apiserver, *others = self._components.values()
         self._closed = False
-        if self._guard is not None:
-            self._guard.open()
+        if self._egress_proxy is not None:
+            self._egress_proxy.open()
         apiserver.start()
         # kubectl validates objects with the second one, which comes late.
         for path in ("/readyz", "/openapi/v2", "/api/v1/namespaces/default"):
@@ -194,7 +194,7 @@ class ControlPlane:
             for component in needed:
                 if not component.running and not stopped():
                     raise ControlPlaneError(f"{component.name} has ended; {component.log_tail()}")
-            return stopped() or self._api.answers(path)
+            return stopped() or self._api.can_get(path)
 
         try:
             wait_until(served, START_S, f"{APISERVER} answers {path}", _POLL_S)
@@ -294,8 +294,8 @@ class ControlPlane:
             component.kill()
         if self._proxy is not None:
             self._proxy.close()
-        if self._guard is not None:
-            self._guard.close()
+        if self._egress_proxy is not None:
+            self._egress_proxy.close()
 
     def __enter__(self) -> Self:
         return self
@@ -306,8 +306,8 @@ class ControlPlane:
 
 def _port(record: Path, etcd: Cluster) -> int:
     """Return the port of the last start if it is free, so that running clients go on."""
-    places = [member.place for member in etcd.members]  # which may not be listening yet
-    reserved = {port for place in places for port in (place.client_port, place.peer_port)}
+    addresses = [member.place for member in etcd.members]  # which may not be listening yet
+    reserved = {port for address in addresses for port in (address.client_port, address.peer_port)}
     with contextlib.suppress(OSError, ValueError, OverflowError):
         if (last := int(record.read_text())) and last not in reserved:
             require_free(HOST, last)

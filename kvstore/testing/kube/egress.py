@@ -48,7 +48,7 @@ def is_overridden(flags: Sequence[str]) -> bool:
     return any(flag.partition("=")[0].replace("_", "-") == FLAG for flag in flags)
 
 
-class Guard:
+class EgressProxy:
     """The proxy. Only callers with a certificate of the control plane can use it.
 
     Attributes:
@@ -139,11 +139,11 @@ def _own_addresses(host: str) -> list[str]:
         address = ipaddress.ip_address(host)
     except ValueError:
         return []
-    is_own = address.is_loopback or address.is_unspecified or _is_of_an_interface(host)
+    is_own = address.is_loopback or address.is_unspecified or _is_interface_address(host)
     return [host] if is_own else []
 
 
-def _is_of_an_interface(address: str) -> bool:
+def _is_interface_address(address: str) -> bool:
     """Ask the kernel. Neither step sends a packet."""
     family = socket.AF_INET6 if ":" in address else socket.AF_INET
     with (

@@ -30,7 +30,7 @@ if TYPE_CHECKING:
 Copy = Component | str
 """One that `start_copy` has returned, or a name of `environment_of`."""
 
-BUMP: Final = 1_000_000_000
+REVISION_BUMP: Final = 1_000_000_000
 """The amount that a rollback adds to the revision."""
 _UNKNOWN_OUTCOMES: Final = ("500", "504", RESET, HANG)
 _ANSWERED_ONCE: Final = VERBS - {"watch"}
@@ -210,7 +210,7 @@ def kill_copy(
     """
     verbs, prefix = _verbs(verb, WRITE_VERBS), _target(self, resource)
 
-    def place(write: Write) -> object:
+    def location(write: Write) -> object:
         chosen = write.shape[0] in verbs and selection.selects(prefix, write.targets)
         return object() if chosen else None  # no place counts as tried
 
@@ -220,7 +220,7 @@ def kill_copy(
         if not self._closed:
             process.start()
 
-    aim = partial(Breakpoint, "kill-copy", place)
+    aim = partial(Breakpoint, "kill-copy", location)
     return _at_a_write(self, copy, aim, signal.SIGKILL, restart, forward=False)
 
 
@@ -261,7 +261,7 @@ def rollback(self: ControlPlane, snapshot: Path) -> Injection:
 
     kube-apiserver is stopped meanwhile, the revision is bumped, and the history is compacted.
     """
-    flags = [f"--bump-revision={BUMP}", "--mark-compacted"]
+    flags = [f"--bump-revision={REVISION_BUMP}", "--mark-compacted"]
     self.kill_apiserver()
     try:
         return restoring.restore(self.etcd, snapshot, flags)

@@ -39,8 +39,8 @@ _ORDER: Final = {
     **dict.fromkeys(("MutatingWebhookConfiguration", "ValidatingWebhookConfiguration"), 1),
 }
 """Other kinds have 0."""
-_OF_ANOTHER_CLUSTER: Final = ("managedFields", "resourceVersion", "uid")
-_MAY_PASS: Final = (0, 403, 429, 503, 504)
+_CLUSTER_SPECIFIC_FIELDS: Final = ("managedFields", "resourceVersion", "uid")
+_RETRYABLE_STATUSES: Final = (0, 403, 429, 503, 504)
 _KUSTOMIZATIONS: Final = ("kustomization.yaml", "kustomization.yml", "Kustomization")
 _PATCHES: Final = ("patches", "patchesStrategicMerge", "patchesJson6902")
 _SOURCES: Final = ("resources", "bases", "components")
@@ -139,8 +139,10 @@ def _objects(file: Path, document: Document, node: yaml.Node) -> Iterator[Manife
     for what, value in {"apiVersion": api_version, "kind": kind, "metadata.name": named}.items():
         if not value:
             raise ValueError(f"{where}: this is not a Kubernetes object: it has no {what}")
-    if metadata.keys() & _OF_ANOTHER_CLUSTER:
-        portable = documents.with_fields(fields["metadata"], dict.fromkeys(_OF_ANOTHER_CLUSTER))
+    if metadata.keys() & _CLUSTER_SPECIFIC_FIELDS:
+        portable = documents.with_fields(
+            fields["metadata"], dict.fromkeys(_CLUSTER_SPECIFIC_FIELDS)
+        )
         node = documents.with_fields(node, {"metadata": portable})
     text = document.text if node is document.root else documents.write(node)
     yield Manifest(file, api_version, kind, namespace, name, text)
@@ -197,7 +199,7 @@ def _write(api: Api, collection: str, manifest: Manifest) -> Object:
             path = f"{collection}/{quote(manifest.name, safe='')}?fieldManager=kvstore&force=true"
             return api.request("PATCH", path, manifest.text, APPLY)
         except ApiError as error:
-            if error.status not in _MAY_PASS or time.monotonic() > give_up_at:
+            if error.status not in _RETRYABLE_STATUSES or time.monotonic() > give_up_at:
                 raise
         time.sleep(_POLL_S)
 
@@ -226,9 +228,9 @@ def _is_served(api: Api, resources: dict[str, list[Object]], spec: Object) -> bo
     versions = {f"{spec['group']}/{v['name']}": v for v in spec["versions"] if v["served"]}
     return all(
         any(each["resource"] == plural for each in resources.get(name, ()))
-        and api.answers(f"/apis/{name}")
+        and api.can_get(f"/apis/{name}")
         # Any other version may need a webhook that converts it.
-        and (not version["storage"] or api.answers(f"/apis/{name}/{plural}?resourceVersion=0"))
+        and (not version["storage"] or api.can_get(f"/apis/{name}/{plural}?resourceVersion=0"))
         for name, version in versions.items()
     )
 

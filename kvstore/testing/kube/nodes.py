@@ -28,7 +28,12 @@ LABEL: Final = "kvstore-simulated"
 HEARTBEAT_S: Final = 10.0
 LEASE_S: Final = 40
 RESOURCES: Final = {"cpu": "64", "memory": "256Gi", "ephemeral-storage": "1Ti", "pods": "110"}
-_AMPLE: Final = {"cpu": "64k", "memory": "256Ti", "ephemeral-storage": "1Pi", "pods": "50k"}
+_LARGE_RESOURCES: Final = {
+    "cpu": "64k",
+    "memory": "256Ti",
+    "ephemeral-storage": "1Pi",
+    "pods": "50k",
+}
 _RETRY_S: Final = 0.5
 _WATCH_S: Final = 10
 _NODES: Final = "/api/v1/nodes"
@@ -69,7 +74,7 @@ def register(api: Api, count: int) -> None:
 
 def enlarge(api: Api, count: int) -> None:
     """Give the nodes room for as many pods as a test can make. Raises ApiError."""
-    patch = {"status": {"capacity": _AMPLE, "allocatable": _AMPLE}}
+    patch = {"status": {"capacity": _LARGE_RESOURCES, "allocatable": _LARGE_RESOURCES}}
     for name in names(count):
         api.request("PATCH", f"{_NODES}/{name}/status{_AS_KUBELET}", patch, STRATEGIC)
 
@@ -224,8 +229,8 @@ def _gates_are_open(pod: Object) -> bool:
     return all(conditions.get(g["conditionType"]) for g in pod["spec"].get("readinessGates", ()))
 
 
-def _conditions(thing: Object) -> dict[str, bool]:
-    return {c["type"]: c["status"] == "True" for c in thing["status"].get("conditions", ())}
+def _conditions(resource: Object) -> dict[str, bool]:
+    return {c["type"]: c["status"] == "True" for c in resource["status"].get("conditions", ())}
 
 
 def _condition(kind: str, holds: bool) -> Object:

@@ -12,7 +12,7 @@ from typing import Final
 
 from kvstore.testing.launch.no_proxy import exemptions
 
-_TUNING: Final = frozenset(
+_TUNING_FLAGS: Final = frozenset(
     (
         *("HEARTBEAT_INTERVAL", "ELECTION_TIMEOUT", "INITIAL_ELECTION_TICK_ADVANCE", "PRE_VOTE"),
         *("RAFT_READ_TIMEOUT", "RAFT_WRITE_TIMEOUT", "STRICT_RECONFIG_CHECK", "MAX_LEARNERS"),
@@ -37,13 +37,13 @@ _TUNING: Final = frozenset(
 """The flags whose variables a member inherits. None names a file, address, peer or identity."""
 _NEEDED_TO_START: Final = ("ETCD_UNSUPPORTED_ARCH", "ETCD_BIN", "KVSTORE_BIN")
 """They belong to no flag. Wrapper scripts find their server through the last two."""
-_SETTINGS: Final = (
+_SETTING_PREFIXES: Final = (
     *("ETCD_", "ETCDCTL_", "ETCDUTL_", "KVSTORE_"),
     *("KUBERNETES_", "KUBECONFIG", "NOTIFY_SOCKET"),
 )
 """Prefixes of the variables that our servers and tools read."""
 
-_RIVALS: Final = {
+_CONFLICTING: Final = {
     "ETCDCTL_ENDPOINTS": (
         *("ETCDCTL_DISCOVERY_SRV", "ETCDCTL_DISCOVERY_SRV_NAME", "ETCDCTL_INSECURE_TRANSPORT"),
         *("ETCDCTL_USER", "ETCDCTL_PASSWORD", "ETCDCTL_AUTH_JWT_TOKEN"),
@@ -68,7 +68,7 @@ def child_environment(
     """
     given = given or {}
     if under_test:
-        withheld = {rival for name in given for rival in _RIVALS.get(name, ())}
+        withheld = {other for name in given for other in _CONFLICTING.get(name, ())}
     else:
         withheld = {name for name in os.environ if not _is_harmless(name)}
     inherited = {name: text for name, text in os.environ.items() if name not in withheld}
@@ -76,5 +76,5 @@ def child_environment(
 
 
 def _is_harmless(name: str) -> bool:
-    tunes = name.removeprefix("ETCD_").removeprefix("EXPERIMENTAL_") in _TUNING
-    return tunes or name in _NEEDED_TO_START or not name.startswith(_SETTINGS)
+    tunes = name.removeprefix("ETCD_").removeprefix("EXPERIMENTAL_") in _TUNING_FLAGS
+    return tunes or name in _NEEDED_TO_START or not name.startswith(_SETTING_PREFIXES)

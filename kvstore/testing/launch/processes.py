@@ -52,15 +52,19 @@ class MemberEnded(AssertionError):
     """A member that should serve has ended; the text has the last lines of its log."""
 
 
+def never() -> bool:
+    return False
+
+
 def wait_until(
     condition: Callable[[], T | None], timeout_s: float, what: str, poll_s: float = POLL_S
 ) -> T:
     """Poll until `condition` returns neither None nor False. Raises NotInTime."""
     deadline = time.monotonic() + timeout_s
     while True:
-        answer = condition()
-        if answer is not None and answer is not False:
-            return answer
+        result = condition()
+        if result is not None and result is not False:
+            return result
         if time.monotonic() >= deadline:
             raise NotInTime(f"not within {timeout_s:.0f} s: {what}")
         time.sleep(poll_s)
@@ -73,7 +77,7 @@ def free_ports(count: int) -> list[int]:
     port, not even while its member is down.
     """
     ports = []
-    for port in itertools.islice(_share(), PORTS_OF_A_PROCESS - 1):
+    for port in itertools.islice(_port_block(), PORTS_OF_A_PROCESS - 1):
         try:
             require_free("127.0.0.1", port)
         except OSError:
@@ -85,15 +89,15 @@ def free_ports(count: int) -> list[int]:
 
 
 @functools.cache
-def _share() -> Iterator[int]:
+def _port_block() -> Iterator[int]:
     """Claim a share of the ports until this process ends, and cycle through it forever."""
     for first in _PORTS[::PORTS_OF_A_PROCESS]:
-        with socket.socket() as claim:
+        with socket.socket() as reservation:
             try:
-                claim.bind(("127.0.0.1", first))
+                reservation.bind(("127.0.0.1", first))
             except OSError:
                 continue
-            claim.detach()  # stays bound, so no other process takes the same share
+            reservation.detach()  # stays bound, so no other process takes the same share
         return itertools.cycle(range(first + 1, first + PORTS_OF_A_PROCESS))
     raise OSError(f"all shares of the ports {_PORTS[0]} to {_PORTS[-1]} are claimed")
 
@@ -122,12 +126,12 @@ def _accepts_joins_sixth(cls: type[T]) -> type[T]:
     init: Callable[..., None] = cls.__init__
 
     @functools.wraps(init)
-    def either(self: T, *args: Any, **kwargs: Any) -> None:
+    def compatible_init(self: T, *args: Any, **kwargs: Any) -> None:
         if len(args) > 5 and isinstance(args[5], str):
             args = (*args[:5], (), *args[5:])
         init(self, *args, **kwargs)
 
-    cls.__init__ = either  # type: ignore[assignment,method-assign]
+    cls.__init__ = compatible_init  # type: ignore[assignment,method-assign]
     return cls
 
 

@@ -51,8 +51,14 @@ class Journal:
                 tail.append((offset, line.decode(errors="replace").rstrip()))
                 offset += len(line)
         first = tail[0][0] if tail else 0
-        marks = [(e.log_sizes.get(member.name, 0), f">>> {e.text.lstrip()}") for e in self._events]
-        return [text for at, text in sorted([*marks, *tail], key=lambda x: x[0]) if at >= first]
+        markers = [
+            (e.log_sizes.get(member.name, 0), f">>> {e.text.lstrip()}") for e in self._events
+        ]
+        return [
+            text
+            for position, text in sorted([*markers, *tail], key=lambda x: x[0])
+            if position >= first
+        ]
 
 
 def _state(member: Member) -> str:

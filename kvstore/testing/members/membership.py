@@ -29,27 +29,29 @@ def add(cluster: ClusterView, number: int, learner: bool, timeout_s: float) -> N
 
     def added() -> bool:
         if id_of(cluster, number) is None:  # the answer to an earlier attempt may have been lost
-            _ask(cluster, number, "MemberAdd", request)
+            _call_other_member(cluster, number, "MemberAdd", request)
         return True
 
     retry(added, timeout_s, f"{member.name} is added")
     # A joining etcd asks any member, and exits if that one does not know it yet.
     for other in cluster.numbers:
         if cluster.members[other].running:
-            heard = partial(_knows, cluster, other, member.peer_url)
-            retry(heard, timeout_s, f"{cluster.members[other].name} knows {member.name}")
+            knows_member = partial(_knows, cluster, other, member.peer_url)
+            retry(knows_member, timeout_s, f"{cluster.members[other].name} knows {member.name}")
     member.removed, member.learner = False, learner
-    together = [cluster.members[i] for i in cluster.numbers]
-    member.joins = ",".join(f"{m.name}={m.peer_url}" for m in together)
+    initial_cluster = [cluster.members[i] for i in cluster.numbers]
+    member.joins = ",".join(f"{m.name}={m.peer_url}" for m in initial_cluster)
 
 
 def update_initial_cluster(cluster: ClusterView, number: int) -> None:
     """Let a member that has yet to join start with the list that the others have now."""
     with contextlib.suppress(grpc.RpcError):
-        listed = _ask(cluster, number, "MemberList", rpc_pb2.MemberListRequest()).members
+        listed = _call_other_member(
+            cluster, number, "MemberList", rpc_pb2.MemberListRequest()
+        ).members
         urls = {url for each in listed for url in each.peerURLs}
-        together = [f"{m.name}={m.peer_url}" for m in cluster.members if m.peer_url in urls]
-        cluster.members[number].joins = ",".join(together)
+        initial_cluster = [f"{m.name}={m.peer_url}" for m in cluster.members if m.peer_url in urls]
+        cluster.members[number].joins = ",".join(initial_cluster)
 
 
 def promote(cluster: ClusterView, number: int, timeout_s: float) -> None:
@@ -61,7 +63,7 @@ def promote(cluster: ClusterView, number: int, timeout_s: float) -> None:
         if listed is None or not listed.isLearner:
             return listed is not None
         request = rpc_pb2.MemberPromoteRequest(ID=listed.ID)
-        _ask(cluster, number, "MemberPromote", request)
+        _call_other_member(cluster, number, "MemberPromote", request)
         return True
 
     retry(promoted, timeout_s, f"{member.name} is promoted")
@@ -86,7 +88,7 @@ def unlist(cluster: ClusterView, number: int, timeout_s: float) -> None:
         found = id_of(cluster, number)
         if found is not None:
             request = rpc_pb2.MemberRemoveRequest(ID=found)
-            _ask(cluster, number, "MemberRemove", request)
+            _call_other_member(cluster, number, "MemberRemove", request)
         return True
 
     retry(removed, timeout_s, f"{member.name} is removed")
@@ -103,13 +105,13 @@ def wipe(cluster: ClusterView, number: int) -> None:
 
 def _knows(cluster: ClusterView, other: int, url: str) -> bool:
     request = rpc_pb2.MemberListRequest(linearizable=False)
-    answer = cluster._admin.call(other, "Cluster/MemberList", request)
-    return any(url in member.peerURLs for member in answer.members)
+    response = cluster._admin.call(other, "Cluster/MemberList", request)
+    return any(url in member.peerURLs for member in response.members)
 
 
-def _ask(cluster: ClusterView, about: int, method: str, request: Any) -> Any:
-    """Send a request to a member other than `about`. If it does not answer, try the next."""
-    others = [i for i in cluster.numbers if i != about and cluster.members[i].running]
+def _call_other_member(cluster: ClusterView, excluded: int, method: str, request: Any) -> Any:
+    """Send a request to a member other than `excluded`. If it does not answer, try the next."""
+    others = [i for i in cluster.numbers if i != excluded and cluster.members[i].running]
     failure: grpc.RpcError | None = None
     for number in others:
         if cluster.members[number].learner:
@@ -132,8 +134,8 @@ def _listed(cluster: ClusterView, number: int) -> Any:
     """Return how the other members list a member, or None if they do not know it."""
     url = cluster.members[number].peer_url
     request = rpc_pb2.MemberListRequest(linearizable=True)
-    answer = _ask(cluster, number, "MemberList", request)
-    return next((m for m in answer.members if url in m.peerURLs), None)
+    response = _call_other_member(cluster, number, "MemberList", request)
+    return next((m for m in response.members if url in m.peerURLs), None)
 
 
 def id_of(cluster: ClusterView, number: int) -> int | None:

@@ -23,7 +23,7 @@ from kvstore.testing.access.rpc_errors import needs_login
 from kvstore.testing.launch.processes import POLL_S, MemberEnded, NotInTime, wait_until
 from kvstore.testing.members.view import ClusterView
 
-ASK_S: Final = 1.0
+PROBE_TIMEOUT_S: Final = 1.0
 """Timeout of one probe, seconds; waits repeat it until their own deadline."""
 _CONFIRM_S: Final = 10.0
 """Timeout of the read that confirms a leader, which may have slow links."""
@@ -49,7 +49,7 @@ def serves(cluster: ClusterView, number: int) -> bool:
     if not member.running:
         code = member.process.returncode if member.process is not None else None
         raise MemberEnded(f"{member.name} ended with {code}:\n{member.log_tail()}")
-    error = _read(cluster, number, ASK_S, serializable=member.learner).exception()
+    error = _read(cluster, number, PROBE_TIMEOUT_S, serializable=member.learner).exception()
     return error is None or needs_login(error)
 
 
@@ -87,7 +87,7 @@ def find_leader(cluster: ClusterView, timeout_s: float) -> int:
         if number not in reads:
             reads[number] = _read(cluster, number, _CONFIRM_S)
         try:
-            error = reads[number].exception(POLL_S if timeout_s else ASK_S)
+            error = reads[number].exception(POLL_S if timeout_s else PROBE_TIMEOUT_S)
         except grpc.FutureTimeoutError:
             return False  # the read stays in flight while the other members are asked
         del reads[number]
@@ -118,13 +118,13 @@ def claims_to_lead(cluster: ClusterView, number: int) -> bool:
     """Return whether a member takes itself for the leader; False if it does not answer."""
     call = Rpcs(cluster.channel(number))["Maintenance/Status"]
     try:
-        status = call(rpc_pb2.StatusRequest(), timeout=ASK_S, wait_for_ready=True)
+        status = call(rpc_pb2.StatusRequest(), timeout=PROBE_TIMEOUT_S, wait_for_ready=True)
     except grpc.RpcError as error:
         return needs_login(error) and _IS_LEADER.search(metrics(cluster, number)) is not None
     return bool(status.leader and status.leader == status.header.member_id)
 
 
-def metrics(cluster: ClusterView, number: int, timeout_s: float = ASK_S) -> bytes:
+def metrics(cluster: ClusterView, number: int, timeout_s: float = PROBE_TIMEOUT_S) -> bytes:
     """Return a member's metrics, which need no login; b"" if it does not answer."""
     address = cluster.members[number].own_endpoint
     if cluster.tls is None:

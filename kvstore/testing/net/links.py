@@ -251,9 +251,9 @@ class Links:
         self._connections.add(connection)
         try:
             first = await self._dialers.identify(reader, connection) if dialer is None else b""
-            there, back = _Chunks(_QUEUE_CHUNKS), _Chunks(_QUEUE_CHUNKS)
-            async with asyncio.TaskGroup() as pumps:
-                pumps.create_task(self._receive(reader, there, connection, first, forward=True))
+            to_member, to_dialer = _Chunks(_QUEUE_CHUNKS), _Chunks(_QUEUE_CHUNKS)
+            async with asyncio.TaskGroup() as tasks:
+                tasks.create_task(self._receive(reader, to_member, connection, first, forward=True))
                 await self._direction(connection, forward=True)._wait_open()  # a lost SYN
                 try:
                     far_reader, connection.far = await asyncio.open_connection(
@@ -262,9 +262,11 @@ class Links:
                 except OSError:
                     await self._direction(connection, forward=False)._wait_open()
                     raise
-                pumps.create_task(self._receive(far_reader, back, connection, b"", forward=False))
-                pumps.create_task(self._send(back, writer, connection, forward=False))
-                await self._send(there, connection.far, connection, forward=True)
+                tasks.create_task(
+                    self._receive(far_reader, to_dialer, connection, b"", forward=False)
+                )
+                tasks.create_task(self._send(to_dialer, writer, connection, forward=False))
+                await self._send(to_member, connection.far, connection, forward=True)
         except* OSError:
             pass  # one end has gone, and the connection with it
         finally:

@@ -61,7 +61,7 @@ flush table {_TABLE}
 """Chains for traffic between members, from members to the bridge's own address, and from there to
 members. They are replaced atomically, together with the rules that follow; counters are kept."""
 
-_TRIALS: Final = {
+_FEATURE_PROBES: Final = {
     "network namespaces": ("unshare --net --pid --mount --fork true", ""),
     "bridges (CONFIG_BRIDGE)": ("unshare --net ip link add b0 type bridge", ""),
     "veth pairs (CONFIG_VETH)": ("unshare --net ip link add v0 type veth peer name v1", ""),
@@ -90,7 +90,7 @@ def missing() -> str:
     for program, package in _PROGRAMS.items():
         if shutil.which(program) is None:
             return f"there is no {program} (apt install {package})"
-    for what, (command, text) in _TRIALS.items():
+    for what, (command, text) in _FEATURE_PROBES.items():
         try:
             _run(*command.split(), text=text)
         except NamespaceError as error:
@@ -164,13 +164,13 @@ class Namespaces:
 
         All steps are tried even if one fails; its error is raised at the end.
         """
-        there = {name for _, name in socket.if_nameindex()}
+        interfaces = {name for _, name in socket.if_nameindex()}
         with contextlib.ExitStack() as steps:
             steps.callback(_nft, f"delete table {_TABLE}")
             steps.callback(_ip, f"link delete {_BRIDGE}")
             for member, descriptor in self._networks.items():
                 steps.callback(os.close, descriptor)
-                if f"m{member}" in there:  # otherwise `place` has failed
+                if f"m{member}" in interfaces:  # otherwise `place` has failed
                     steps.callback(_ip, f"link delete m{member}")
 
     # Faults.
@@ -242,12 +242,12 @@ class Namespaces:
         inside = self._inside(member)
         _nft(_RESETS + "".join(map(_rejections, chosen)), inside=inside)
 
-        def left() -> set[_Connection]:
+        def surviving() -> set[_Connection]:
             return chosen & set(self._connections_of(member))
 
         with contextlib.suppress(NotInTime):
-            wait_until(lambda: not left(), RESET_S, "connections break")
-        count = len(chosen) - len(left())
+            wait_until(lambda: not surviving(), RESET_S, "connections break")
+        count = len(chosen) - len(surviving())
         _nft("delete table ip resets", inside=inside)
         return count
 
@@ -331,8 +331,8 @@ def _losses(pair: tuple[int, int], link: Link) -> Iterator[str]:
     if link.loss:
         yield f"{where} numgen random mod 10000 < {round(link.loss * 10000)} {drop}"
     if link.bytes_per_s:
-        most = f"rate over {link.bytes_per_s:.0f} bytes/second burst {BURST_BYTES} bytes"
-        yield f"{where} limit {most} {drop}"
+        limit = f"rate over {link.bytes_per_s:.0f} bytes/second burst {BURST_BYTES} bytes"
+        yield f"{where} limit {limit} {drop}"
 
 
 def _drop(pair: tuple[int, int]) -> str:
@@ -364,6 +364,6 @@ def _nft(text: str, inside: tuple[str, ...] = ()) -> None:
 def _run(*command: str, text: str = "") -> str:
     done = subprocess.run(command, input=text, capture_output=True, text=True, check=False)
     if done.returncode:
-        said = done.stderr.strip().partition("\n")[0] or str(done.returncode)
-        raise NamespaceError(f"{' '.join(command)}: {said}")
+        message = done.stderr.strip().partition("\n")[0] or str(done.returncode)
+        raise NamespaceError(f"{' '.join(command)}: {message}")
     return done.stdout

@@ -17,7 +17,7 @@ Address = tuple[str, int]
 OUTSIDE: Final = -1
 """The other end is not a member but a client or some other program."""
 SEARCH_S: Final = 1.0
-LEAST_TRIES: Final = 3
+MIN_TRIES: Final = 3
 PAUSE_S: Final = 0.02
 """A connection whose owner is not found counts as coming from outside, and no partition cuts it. So
 the search is repeated for a while: a member dials again only when a connection breaks."""
@@ -47,7 +47,7 @@ class Owners:
             return OUTSIDE
         deadline = asyncio.get_running_loop().time() + SEARCH_S
         tries = 0
-        while self.pids and (tries < LEAST_TRIES or asyncio.get_running_loop().time() < deadline):
+        while self.pids and (tries < MIN_TRIES or asyncio.get_running_loop().time() < deadline):
             tries += 1
             if self._next is None:
                 self._next = asyncio.create_task(self._read(self._reading))

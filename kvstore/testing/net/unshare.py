@@ -41,7 +41,7 @@ def enter() -> None:
     sys.stderr.flush()
     child = os.fork()
     if child:
-        _stand_for(child)
+        _wait_for_child(child)
     # Its own process group, so that Ctrl-C reaches it only once, through the waiting process.
     os.setpgrp()
     _check(LIBC.prctl(_PR_SET_PDEATHSIG, signal.SIGKILL, 0, 0, 0))
@@ -52,12 +52,12 @@ def enter() -> None:
         os.environ.pop(name.upper(), None)
 
 
-def _stand_for(child: int) -> NoReturn:
-    def pass_on(number: int, _: FrameType | None) -> None:
+def _wait_for_child(child: int) -> NoReturn:
+    def forward_signal(number: int, _: FrameType | None) -> None:
         os.kill(child, number)
 
     for number in stop_signals():
-        signal.signal(number, pass_on)
+        signal.signal(number, forward_signal)
     _, status = os.waitpid(child, 0)
     code = os.waitstatus_to_exitcode(status)
     sys.exit(code if code >= 0 else 128 - code)

@@ -22,6 +22,7 @@ from kvstore.testing.simulation.invariants import View
 from kvstore.testing.simulation.members import ENDPOINTS
 from kvstore.testing.simulation.process import Process, is_async
 from kvstore.testing.simulation.world import World
+from kvstore.testing.world.aio import do_nothing
 
 P = ParamSpec("P")
 T = TypeVar("T")
@@ -63,7 +64,7 @@ class Simulation:
         if not isinstance(name, str) or not name:
             raise TypeError(f"spawn: expected a name and then a function, not {name!r}")
         if not callable(function):
-            getattr(function, "close", int)()
+            getattr(function, "close", do_nothing)()
             raise TypeError("spawn: pass the function and its arguments, so that it can restart")
         if inspect.isgeneratorfunction(function) or inspect.isasyncgenfunction(function):
             raise TypeError("spawn: calling a generator runs nothing; pass a function that loops")

@@ -31,8 +31,10 @@ _DEADLINE: Final = Status(Code.DEADLINE_EXCEEDED, "Deadline Exceeded")
 
 def rpc_error(status: Status) -> grpc.aio.AioRpcError:
     """Return the exception that grpcio raises for a status."""
-    none = grpc.aio.Metadata()
-    return grpc.aio.AioRpcError(_CODES[status.code], none, none, status.message, status.message)
+    no_metadata = grpc.aio.Metadata()
+    return grpc.aio.AioRpcError(
+        _CODES[status.code], no_metadata, no_metadata, status.message, status.message
+    )
 
 
 class Channel:
@@ -56,14 +58,14 @@ class Channel:
 
     def _method(
         self,
-        sends_many: bool,
+        client_streaming: bool,
         method: str,
         request_serializer: Callable[[Any], bytes] | None = None,
         response_deserializer: Callable[[bytes], Any] | None = None,
         _registered_method: bool = False,
     ) -> Callable[..., Call]:
         codec = request_serializer or bytes, response_deserializer or bytes
-        return partial(Call, self, method, *codec, sends_many)
+        return partial(Call, self, method, *codec, client_streaming)
 
     def unary_unary(self, *args: Any, **kwargs: Any) -> Callable[..., Call]:
         return self._method(False, *args, **kwargs)
@@ -106,7 +108,7 @@ class Call:
         path: str,
         serialize: Callable[[Any], bytes],
         parse: Callable[[bytes], Any],
-        sends_many: bool,
+        client_streaming: bool,
         request: Any = None,
         *,
         timeout: float | None = None,
@@ -115,11 +117,11 @@ class Call:
         **_: object,
     ) -> None:
         if freezes.traps:
-            freezes.passes(running())
+            freezes.freeze_point(running())
         if channel.closed:
             raise grpc.aio.UsageError("Channel is closed.")
         loop = self._loop = channel.loop
-        if running().life is not loop.life and not loop.dead:
+        if running().incarnation is not loop.incarnation and not loop.dead:
             refuse("a gRPC channel that two processes share", "open one in each process")
         self._channel, self._serialize, self._parse = channel, serialize, parse
         self._responses: deque[bytes] = deque()
@@ -133,7 +135,7 @@ class Call:
         )
         if timeout is not None:
             self._pending.append(loop.call_later(timeout, self._end, _DEADLINE))  # type: ignore[arg-type]
-        if not sends_many:
+        if not client_streaming:
             self._send(request, last=True)
         elif request is not None:
             self._pending.append(loop.create_task(self._send_all(request)))
@@ -186,7 +188,7 @@ class Call:
         if self._status is not None and self._status.code is not Code.OK:
             raise rpc_error(self._status)
 
-    async def _changed(self) -> None:
+    async def _wait_for_change(self) -> None:
         self._readers.append(changed := self._loop.create_future())
         try:
             await changed
@@ -196,7 +198,7 @@ class Call:
 
     async def read(self) -> Any:
         while not self._responses and self._status is None:
-            await self._changed()
+            await self._wait_for_change()
         if self._responses and self._status is not _CANCELLED:
             return self._parse(self._responses.popleft())
         self._raise_for_status()
@@ -204,7 +206,7 @@ class Call:
 
     async def _result(self) -> Any:
         while self._status is None:
-            await self._changed()
+            await self._wait_for_change()
         self._raise_for_status()
         return self._parse(self._responses[0])
 
@@ -233,9 +235,9 @@ class Call:
         self._raise_for_status()
 
     def cancel(self) -> bool:
-        running_until_now = self._status is None
+        was_running = self._status is None
         self._end(_CANCELLED)
-        return running_until_now
+        return was_running
 
     def cancelled(self) -> bool:
         return self._status is not None and self._status.code is Code.CANCELLED
@@ -246,20 +248,20 @@ class Call:
     def add_done_callback(self, callback: Callable[[Call], object]) -> None:
         self.ended.add_done_callback(lambda _: callback(self))
 
-    async def _final(self) -> Status:
+    async def _final_status(self) -> Status:
         while self._status is None:
-            await self._changed()
+            await self._wait_for_change()
         return self._status
 
     async def code(self) -> grpc.StatusCode:
-        return _CODES[(await self._final()).code]
+        return _CODES[(await self._final_status()).code]
 
     async def details(self) -> str:
-        return (await self._final()).message
+        return (await self._final_status()).message
 
     async def initial_metadata(self) -> grpc.aio.Metadata:
         return grpc.aio.Metadata()
 
     async def trailing_metadata(self) -> grpc.aio.Metadata:
-        await self._final()
+        await self._final_status()
         return grpc.aio.Metadata()

@@ -21,7 +21,7 @@ from kvstore.testing.faults.injection import FaultMissed, Injection
 from kvstore.testing.kinds.catalogue import KINDS, defaults, known
 from kvstore.testing.kinds.kind import Exact, Kind, Mix, Scene, Wait
 from kvstore.testing.kinds.steps import Step
-from kvstore.testing.launch.processes import NotInTime
+from kvstore.testing.launch.processes import NotInTime, never
 from kvstore.testing.simulation import freezes
 from kvstore.testing.simulation.event_loop import running
 from kvstore.testing.simulation.faults import SimulatedCluster
@@ -32,22 +32,22 @@ from kvstore.testing.world.aio import succeed
 GAP_S: Final = 2.0
 """Mean time between the beginnings of two faults."""
 USUAL_S: Final = (0.2, 4.0)
-LEAST_S: Final = 0.5
+MIN_FAULT_S: Final = 0.5
 """Near the end, a fault gets this time to aim and to last. Only leases are always outlasted."""
 POLL_S: Final = 0.2
-AT_THE_START: Final = 0.25
+IMMEDIATE_START_SHARE: Final = 0.25
 """Share of the runs whose first step comes at once, for work that is done only at the start."""
-ALL_KINDS: Final = 0.25
+ALL_KINDS_SHARE: Final = 0.25
 """Share of the seeds with every default kind. The others have half of them, each more often."""
-IN_RECOVERY: Final = {"lose-answer": 5, "kill-copy": 1, "fail": 1, "": 2}
+RECOVERY_WEIGHTS: Final = {"lose-answer": 5, "kill-copy": 1, "fail": 1, "": 2}
 """The weights of the kinds that follow a restart, and of none."""
 
 
 class _Period(NamedTuple):
-    """One call of `Chaos.run`. A kind that is `off` comes only if no other can be felt."""
+    """One call of `Chaos.run`. A kind that is `disabled` comes only if no other can be felt."""
 
     names: Sequence[str]
-    off: Collection[str]
+    disabled: Collection[str]
     end: float
 
 
@@ -55,7 +55,7 @@ class Chaos:
     """The steps of one run, which are numbered from 1 across all calls of `run`.
 
     Attributes:
-        struck: the steps that have begun.
+        begun: the steps that have begun.
         named: the kinds that the test has asked for by name.
         seconds: the time that the calls of `run` have asked for.
         healed: when the last of them ended.
@@ -64,15 +64,15 @@ class Chaos:
     def __init__(
         self, world: World, cluster: SimulatedCluster, seed: int, only: Iterable[Step] | None
     ) -> None:
-        self.struck: list[Step] = []
+        self.begun: list[Step] = []
         self.named: set[str] = set()
         self.seconds, self.healed = 0.0, 0
         self._world, self._cluster, self._seed = world, cluster, seed
-        self._only = None if only is None else dict(only)
+        self._only_steps = None if only is None else dict(only)
         self._gaps, self._steps = Random(f"{seed}/gaps"), 0
-        every = Random(f"{seed}/kinds").random() < ALL_KINDS
-        self._off = {
-            name for name in KINDS if Random(f"{seed}/{name}").random() < 0.5 and not every
+        has_all_kinds = Random(f"{seed}/kinds").random() < ALL_KINDS_SHARE
+        self._disabled = {
+            name for name in KINDS if Random(f"{seed}/{name}").random() < 0.5 and not has_all_kinds
         }
 
     async def run(self, seconds: float, faults: Iterable[str], without: Iterable[str]) -> None:
@@ -87,8 +87,10 @@ class Chaos:
             raise ValueError("chaos: every kind of fault is left out")
         self.seconds += seconds
         test, ends, end = running(), [], time.monotonic() + seconds
-        at = self._gaps.uniform(0.0, min(GAP_S, seconds)) * (self._gaps.random() >= AT_THE_START)
-        period = _Period(names, frozenset() if named else self._off, end)
+        at = self._gaps.uniform(0.0, min(GAP_S, seconds)) * (
+            self._gaps.random() >= IMMEDIATE_START_SHARE
+        )
+        period = _Period(names, frozenset() if named else self._disabled, end)
         while at < seconds:
             number, self._steps = self._steps + 1, self._steps + 2
             ends.append(test.create_future())
@@ -111,23 +113,27 @@ class Chaos:
             task.result()
             done()
 
-        running().create_task(self._pair(number, period)).add_done_callback(finish)
+        running().create_task(self._run_step_pair(number, period)).add_done_callback(finish)
 
-    async def _pair(self, number: int, period: _Period) -> None:
+    async def _run_step_pair(self, number: int, period: _Period) -> None:
         random, activity = Random(f"{self._seed}/kind {number}"), self._world.activity
         kinds = (KINDS[name] for name in period.names)
-        drawn = sorted(kinds, key=lambda k: (k.name in period.off, random.expovariate(k.weight)))
+        drawn = sorted(
+            kinds, key=lambda k: (k.name in period.disabled, random.expovariate(k.weight))
+        )
         name = next((kind.name for kind in drawn if not kind.lacking(activity)), "")
-        injection = await self._strike(number, name, period, ())
+        injection = await self._run_step(number, name, period, ())
         if injection is not None and injection.name == "kill-copy":
-            [name] = random.choices(list(IN_RECOVERY), list(IN_RECOVERY.values()))
-            await self._strike(number + 1, name * (name in period.names), period, injection.targets)
+            [name] = random.choices(list(RECOVERY_WEIGHTS), list(RECOVERY_WEIGHTS.values()))
+            await self._run_step(
+                number + 1, name * (name in period.names), period, injection.targets
+            )
 
-    async def _strike(
+    async def _run_step(
         self, number: int, drawn: str, period: _Period, restarted: Sequence[str]
     ) -> Injection | None:
-        if self._only is not None:
-            drawn = self._only[number] or drawn if number in self._only else ""
+        if self._only_steps is not None:
+            drawn = self._only_steps[number] or drawn if number in self._only_steps else ""
         if not drawn:
             return None
 
@@ -136,11 +142,11 @@ class Chaos:
             up = (each for each in spawned if each.running and not each.on_stack)
             return [each for each in up if each.name in restarted or not restarted]
 
-        self.struck.append(Step(number, drawn))
+        self.begun.append(Step(number, drawn))
         scene = Scene(
             self._cluster,
             Random(f"{self._seed}/step {number}"),
-            running().chance,
+            running().random_source,
             self._world.activity,
             copies,
             may_revoke="expire-lease" in period.names,
@@ -161,14 +167,14 @@ async def _inject(kind: Kind, scene: Scene, end: float) -> Injection | None:
         contextlib.suppress(FaultMissed, NotInTime, grpc.RpcError),
         contextlib.closing(kind.script(scene)) as script,
     ):
-        for asked in script:
-            left_s = max(LEAST_S, end - time.monotonic())
-            if isinstance(asked, Injection):
-                injection = asked
+        for yielded in script:
+            left_s = max(MIN_FAULT_S, end - time.monotonic())
+            if isinstance(yielded, Injection):
+                injection = yielded
                 await asyncio.sleep(kind.seconds(min(usual_s, left_s), left_s, scene.activity))
             else:
                 await _wait(
-                    asked if injection else asked._replace(seconds=min(asked.seconds, left_s))
+                    yielded if injection else yielded._replace(seconds=min(yielded.seconds, left_s))
                 )
     while injection is not None:  # disarming an alarm needs a majority
         with contextlib.suppress(NotInTime):
@@ -180,4 +186,4 @@ async def _inject(kind: Kind, scene: Scene, end: float) -> Injection | None:
 async def _wait(wait: Wait) -> None:
     end = time.monotonic() + wait.seconds
     while not wait.until() and (left_s := end - time.monotonic()) > 0:
-        await asyncio.sleep(left_s if wait.until is bool else POLL_S)
+        await asyncio.sleep(left_s if wait.until is never else POLL_S)

@@ -11,7 +11,7 @@ from itertools import takewhile
 from typing import Any, Final, NoReturn
 
 from kvstore.testing.simulation.event_loop import Escape, ProgramLoop, SimulationError, running
-from kvstore.testing.simulation.frames import is_users, suspended, users_line
+from kvstore.testing.simulation.frames import is_user_code, suspended, user_line
 
 RECENT_S: Final = 60.0
 """A number in a fixture is taken for a time if a real clock showed it no longer ago than this."""
@@ -28,11 +28,11 @@ def refuse(what: str, remedy: str) -> NoReturn:
     """Fail the run, whether or not the program catches the exception."""
     __tracebackhide__ = True
     loop = running()
-    stack, edge = traceback.walk_stack(inspect.currentframe()), ProgramLoop._run_ready.__code__
-    frames = list(takewhile(lambda each: each[0].f_code is not edge, stack))
-    for task in reversed(loop.life.tasks()):  # a library may connect in a task of its own
+    stack, loop_code = traceback.walk_stack(inspect.currentframe()), ProgramLoop._run_ready.__code__
+    frames = list(takewhile(lambda each: each[0].f_code is not loop_code, stack))
+    for task in reversed(loop.incarnation.tasks()):  # a library may connect in a task of its own
         frames += reversed([(frame, frame.f_lineno) for frame in suspended(task.get_coro())])
-    line = users_line(frames)
+    line = user_line(frames)
     error = Escape(f"{line}: {what} cannot be simulated; {remedy}")
     loop.fail(error)
     raise error
@@ -42,7 +42,7 @@ def refuse_real_times(fixtures: Mapping[str, object]) -> None:
     """Raise SimulationError for a fixture that has read a real clock, and kept the result."""
     clocks = (time.monotonic(), time.time())
     for name, fixture in fixtures.items():
-        for path, number in _fractions(name, fixture, MAX_DEPTH):
+        for path, number in _floats_in(name, fixture, MAX_DEPTH):
             # A setting such as 12.5 has few digits, and a clock's reading has many.
             if round(number, 3) != number and any(0 <= now - number < RECENT_S for now in clocks):
                 raise SimulationError(
@@ -51,11 +51,11 @@ def refuse_real_times(fixtures: Mapping[str, object]) -> None:
                 )
 
 
-def _fractions(path: str, value: Any, depth: int) -> Iterator[tuple[str, float]]:
+def _floats_in(path: str, value: Any, depth: int) -> Iterator[tuple[str, float]]:
     if isinstance(value, float):
         yield path, value
     elif depth:
         file = getattr(sys.modules.get(type(value).__module__), "__file__", None)
-        inner = getattr(value, "__dict__", {}) if file and is_users(file) else {}
+        inner = getattr(value, "__dict__", {}) if file and is_user_code(file) else {}
         for name, each in inner.items():
-            yield from _fractions(f"{path}.{name}", each, depth - 1)
+            yield from _floats_in(f"{path}.{name}", each, depth - 1)

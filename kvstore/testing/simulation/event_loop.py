@@ -17,9 +17,9 @@ from functools import partial
 from typing import Any, Final, TypeVar
 
 from kvstore.testing.simulation import remains
-from kvstore.testing.simulation.life import Life
-from kvstore.testing.simulation.unheard import was_raised
-from kvstore.testing.world.aio import SimEventLoop, SimFuture, SimHandle, SimTask
+from kvstore.testing.simulation.incarnation import Incarnation
+from kvstore.testing.simulation.unretrieved import was_raised
+from kvstore.testing.world.aio import SimEventLoop, SimFuture, SimHandle, SimTask, do_nothing
 from kvstore.testing.world.loop import Loop
 
 T = TypeVar("T")
@@ -27,7 +27,7 @@ T = TypeVar("T")
 FREE_ITERATIONS: Final = 100
 SPIN_S: Final = 0.001
 """Time of each iteration after the free ones, so that others run while a task polls."""
-LAST_WAITS: Final = 100
+MAX_CLEANUP_WAITS: Final = 100
 """Waits that a task gets for its clean-up after the run. One that catches all is abandoned."""
 
 
@@ -42,7 +42,7 @@ class Escape(Exception):
 class _Future(SimFuture):
     def set_exception(self, exception: Any, /) -> None:
         super().set_exception(exception)
-        self._loop.life.failures.add(self)  # type: ignore[attr-defined]
+        self._loop.incarnation.failures.add(self)  # type: ignore[attr-defined]
 
     def cancel(self, msg: Any = None) -> bool:
         return not self.done() and asyncio.Future.cancel(self, msg)
@@ -67,14 +67,24 @@ class ProgramLoop(SimEventLoop):
     """Whether its tasks are the process's threads, and none of the program's tasks."""
 
     def __init__(
-        self, loop: Loop, name: str, pid: int, *, may_block: bool = False, life: Life | None = None
+        self,
+        loop: Loop,
+        name: str,
+        pid: int,
+        *,
+        may_block: bool = False,
+        incarnation: Incarnation | None = None,
     ) -> None:
-        """Args: life: that of another loop of the process. By default, a new life begins."""
-        self.life = life = life or Life(loop, name, pid)
-        life.loops.append(self)
-        self.state, self.chance, self.thread = life.state, life.chance, life.main_thread
+        """Args: incarnation: that of another loop of the process. By default, a new life begins."""
+        self.incarnation = incarnation = incarnation or Incarnation(loop, name, pid)
+        incarnation.loops.append(self)
+        self.state, self.random_source, self.thread = (
+            incarnation.state,
+            incarnation.random_source,
+            incarnation.main_thread,
+        )
         super().__init__(loop, self.state, name)
-        self._life = 0  # so a loop that a dead process makes is dead too
+        self._incarnation_number = 0  # so a loop that a dead process makes is dead too
         self.world, self.name, self.pid, self.may_block = loop, name, pid, may_block
         self.tasks: dict[asyncio.Task[Any], None] = {}
         self._handler: Any = None
@@ -84,11 +94,11 @@ class ProgramLoop(SimEventLoop):
     @property
     def owner(self) -> Any:
         """The `Process` whose loop it is; None for the simulation's own loops."""
-        return self.life.owner
+        return self.incarnation.owner
 
     @owner.setter
     def owner(self, process: Any) -> None:
-        self.life.owner = process
+        self.incarnation.owner = process
 
     def fail(self, error: BaseException) -> None:
         """End the run with an error of this loop's code."""
@@ -96,7 +106,7 @@ class ProgramLoop(SimEventLoop):
             (self.owner or self.world).fail(error)
 
     def enter(self, work: Callable[[], T]) -> T:
-        if self.life.owner is None:
+        if self.incarnation.owner is None:
             return SimEventLoop.enter(self, work)
         hooks = sys.get_asyncgen_hooks()
         sys.set_asyncgen_hooks(None, self._close_generator)
@@ -109,22 +119,26 @@ class ProgramLoop(SimEventLoop):
         self.call_soon(lambda: self.create_task(generator.aclose()))
 
     def stall(self) -> None:
-        """Keep all callbacks until `go_on`. The other loops of the process run as before."""
+        """Keep all callbacks until `unstall`. The other loops of the process run as before."""
         self._stalled = self._stalled or []
         self._stalled += self._ready
         self._ready.clear()
 
-    def go_on(self) -> None:
+    def unstall(self) -> None:
         """Undo `stall`."""
         waiting, self._stalled = self._stalled or [], None
-        self.call_soon(int)  # any callback wakes the loop
+        self.call_soon(do_nothing)  # any callback wakes the loop
         self._ready.extendleft(reversed(waiting))
 
-    def _run_ready(self, carried: bool = False) -> None:
+    def _run_ready(self, in_greenlet: bool = False) -> None:
         if self._stalled is not None:
             self.stall()
-        elif self.life.carry is not None and self._ready and not (carried or self.runs_threads):
-            self.life.carry(self, partial(self._run_ready, carried=True))
+        elif (
+            self.incarnation.run_in_greenlet is not None
+            and self._ready
+            and not (in_greenlet or self.runs_threads)
+        ):
+            self.incarnation.run_in_greenlet(self, partial(self._run_ready, in_greenlet=True))
             return
         ready, world, state, iterations = self._ready, self.world, self.state, 0
         while ready:
@@ -132,9 +146,9 @@ class ProgramLoop(SimEventLoop):
                 self.state.paused_until = world.now + SPIN_S
                 return
             for _ in range(len(ready)):
-                if state.life != self._life or world.failure is not None:
+                if state.incarnation != self._incarnation_number or world.failure is not None:
                     return
-                if not (handle := ready.popleft()).off:
+                if not (handle := ready.popleft()).is_cancelled:
                     try:
                         handle.context.run(handle.callback, *handle.args)
                     except SystemExit as end:
@@ -153,18 +167,18 @@ class ProgramLoop(SimEventLoop):
     ) -> SimHandle:
         handle = SimHandle(callback, args, self, context, when)
         now = self.world.now
-        delay = max(when - now, 0.0) + self.life.lateness_s(now)
-        if self.state.life == self._life and delay != math.inf:
+        delay = max(when - now, 0.0) + self.incarnation.lateness_s(now)
+        if self.state.incarnation == self._incarnation_number and delay != math.inf:
             self.world.after(delay, self._timer_label, partial(self._fire, handle), self.state)
         return handle
 
     def _fire(self, handle: SimHandle) -> None:
-        if not handle.off:
+        if not handle.is_cancelled:
             self.enter(partial(self._ready.append, handle))
 
     def create_future(self) -> asyncio.Future[Any]:
         future = _Future(loop=self)
-        future.number = self._numbers = self._numbers + 1
+        future.number = self._last_number = self._last_number + 1
         return future
 
     def create_task(  # type: ignore[override]
@@ -180,11 +194,11 @@ class ProgramLoop(SimEventLoop):
     def _on_done(self, task: asyncio.Task[Any]) -> None:
         self.tasks.pop(task, None)
         if task._exception is not None:
-            self.life.failures.add(task)
+            self.incarnation.failures.add(task)
 
-    def unheard(self) -> BaseException | None:
+    def unretrieved_error(self) -> BaseException | None:
         """Return the exception of a task of the process that nobody has awaited."""
-        return self.life.failures.unheard()
+        return self.incarnation.failures.unretrieved_error()
 
     def call_exception_handler(self, context: dict[str, Any]) -> None:
         """End the run, unless the program's handler takes the error. It gets no assertions."""
@@ -237,49 +251,49 @@ class ProgramLoop(SimEventLoop):
 
     def kill(self) -> None:
         """Run nothing more. Its tasks stay as they are, so no ``finally`` block runs."""
-        self.state.life += 1
+        self.state.incarnation += 1
         self.state.paused_until = 0.0
 
-    def bury(self) -> None:
+    def close_tasks(self) -> None:
         """Free the tasks of a dead process, once the verdict no longer depends on them."""
         self.kill()
-        if self.life.killed:
+        if self.incarnation.killed:
             self._discard()
-        for _ in range(LAST_WAITS):  # a task's clean-up may start others
-            if not self.life.tasks():
+        for _ in range(MAX_CLEANUP_WAITS):  # a task's clean-up may start others
+            if not self.incarnation.tasks():
                 break
-            for loop in self.life.loops.copy():
+            for loop in self.incarnation.loops.copy():
                 tasks, loop.tasks = loop.tasks, {}
                 for task in tasks:
                     loop.enter(partial(_unwind, task.get_coro()))
         self._forget_tasks()
-        self.life.exit()
-        while self.life.on_burial:
-            self.life.on_burial.pop()()
+        self.incarnation.exit()
+        while self.incarnation.on_teardown:
+            self.incarnation.on_teardown.pop()()
 
     def _discard(self) -> None:
         function = self.owner.function
-        remains.disarm([task.get_coro() for task in self.life.tasks()], function)
-        if greenlets := [each for each in self.life.greenlets if each]:
+        remains.disarm([task.get_coro() for task in self.incarnation.tasks()], function)
+        if greenlets := [each for each in self.incarnation.greenlets if each]:
             self.enter(partial(remains.end_greenlets, greenlets, function))
         self._forget_tasks()
 
     def _forget_tasks(self) -> None:
-        self.life.greenlets.clear()
-        for loop in self.life.loops:
+        self.incarnation.greenlets.clear()
+        for loop in self.incarnation.loops:
             loop._ready.clear()
             loop._stalled = None
             loop.tasks.clear()
 
 
-class Buried(BaseException):
+class RunEnded(BaseException):
     """Ends a task after its run. Unlike GeneratorExit, it allows ``finally`` blocks to await."""
 
 
 def _unwind(coroutine: Any) -> None:
     with contextlib.suppress(BaseException):
-        for _ in range(LAST_WAITS):
-            coroutine.throw(Buried)
+        for _ in range(MAX_CLEANUP_WAITS):
+            coroutine.throw(RunEnded)
 
 
 def _no_greenlet() -> Any:

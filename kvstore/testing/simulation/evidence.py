@@ -25,19 +25,21 @@ def keys(outcome: Outcome, history: KeyHistory) -> list[bytes]:
     newest_first = dict.fromkeys(version.change.key for version in reversed(history.in_order))
     read = outcome.broken[2] if outcome.broken else list(_last_reads(outcome))
     single = {span.key for span in read if not span.end}
-    wide = [span for span in read if span.end]
+    ranges = [span for span in read if span.end]
 
     def is_read(key: bytes) -> bool:
-        return key in single or any(span.covers(key) for span in wide)
+        return key in single or any(span.covers(key) for span in ranges)
 
     chosen = [key for key in newest_first if is_read(key) or (len(key) > 3 and key in message)]
     return sorted(chosen, key=lambda key: (key not in message, key not in single))
 
 
-def writes(history: KeyHistory, about: Sequence[bytes]) -> list[Version]:
+def writes(history: KeyHistory, relevant_keys: Sequence[bytes]) -> list[Version]:
     """Return the last versions of some keys, of which the first matter most."""
-    each = max(1, min(MAX_PER_KEY, MAX_WRITES // max(1, min(len(about), MAX_WRITES // 2))))
-    return [version for key in about for version in history.versions[key][-each:]][:MAX_WRITES]
+    each = max(1, min(MAX_PER_KEY, MAX_WRITES // max(1, min(len(relevant_keys), MAX_WRITES // 2))))
+    return [version for key in relevant_keys for version in history.versions[key][-each:]][
+        :MAX_WRITES
+    ]
 
 
 def overwritten(

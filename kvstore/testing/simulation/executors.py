@@ -18,10 +18,10 @@ from typing import Any
 
 from kvstore.system.cpython import Function, Wrap
 from kvstore.testing.simulation import fibers, locks, patching
-from kvstore.testing.simulation.event_loop import Buried, ProgramLoop, running
-from kvstore.testing.simulation.life import Life, Thread
+from kvstore.testing.simulation.event_loop import ProgramLoop, RunEnded, running
+from kvstore.testing.simulation.incarnation import Incarnation, Thread
 from kvstore.testing.simulation.patching import Patches, inside
-from kvstore.testing.simulation.unheard import OF_FAULTS
+from kvstore.testing.simulation.unretrieved import FAULT_ERRORS
 
 
 class _Job(Future[Any]):
@@ -38,8 +38,8 @@ class _Job(Future[Any]):
 class _Pool:
     """An executor in one life. An idle worker has no greenlet."""
 
-    def __init__(self, life: Life, executor: Any, name: str) -> None:
-        self._life, self._executor, self._name = life, executor, name
+    def __init__(self, incarnation: Incarnation, executor: Any, name: str) -> None:
+        self._incarnation, self._executor, self._name = incarnation, executor, name
         self._queue: deque[tuple[_Job, Callable[[], object]]] = deque()
         self._idle: deque[tuple[Thread, Context]] = deque()
         self._workers = 0
@@ -53,13 +53,13 @@ class _Pool:
             raise BrokenThreadPool("A thread initializer failed")
         if self._closed:
             raise RuntimeError("cannot schedule new futures after shutdown")
-        job = _Job(self._life.loops[0].next_number())
+        job = _Job(self._incarnation.loops[0].next_number())
         self._queue.append((job, function))
         if self._idle:
             self._start(*self._idle.popleft(), is_new=False)
         elif self._workers < self._executor._max_workers:
             self._workers += 1
-            thread = Thread(self._life, f"{self._name}_{self._workers - 1}")
+            thread = Thread(self._incarnation, f"{self._name}_{self._workers - 1}")
             self._start(thread, Context(), is_new=True)
         return job
 
@@ -77,7 +77,7 @@ class _Pool:
                 if self._broken:
                     raise BrokenThreadPool("A thread initializer failed")
                 result = function()
-            except (Buried, KeyboardInterrupt):
+            except (RunEnded, KeyboardInterrupt):
                 raise
             except BaseException as error:
                 job.set_exception(error)
@@ -110,8 +110,8 @@ class _Pool:
 
 
 class _Pools:
-    def __init__(self, life: Life) -> None:
-        self._life = life
+    def __init__(self, incarnation: Incarnation) -> None:
+        self._incarnation = incarnation
         self.all: dict[Executor, _Pool] = {}
         self.defaults: dict[ProgramLoop, Executor] = {}
 
@@ -120,20 +120,20 @@ class _Pools:
             name = getattr(executor, "_thread_name_prefix", "ProcessPoolExecutor")
             if name.startswith("ThreadPoolExecutor-"):  # whose number counts those of all runs
                 name = f"ThreadPoolExecutor-{len(self.all)}"
-            self.all[executor] = _Pool(self._life, executor, name)
+            self.all[executor] = _Pool(self._incarnation, executor, name)
         return self.all[executor]
 
 
 async def finish_default_jobs(loop: ProgramLoop) -> None:
     """Wait for the jobs in a loop's default executor."""
-    pools = loop.life.own(_Pools)
+    pools = loop.incarnation.singleton(_Pools)
     if (executor := pools.defaults.pop(loop, None)) is not None:
         await pools.of(executor).finish()
 
 
 async def finish_jobs(loop: ProgramLoop) -> None:
     """Wait for all jobs, as Python does before it exits. `asyncio.run` first cancels the tasks."""
-    pools = loop.life.own(_Pools).all
+    pools = loop.incarnation.singleton(_Pools).all
     while busy := [pool for pool in pools.values() if not pool.is_idle()]:
         for task in asyncio.all_tasks() - {asyncio.current_task()}:
             task.cancel()
@@ -143,28 +143,33 @@ async def finish_jobs(loop: ProgramLoop) -> None:
 def _submit(_: Function, executor: Executor, function: Function, /, *args: Any, **kw: Any) -> Any:
     call = partial(function, *args, **kw)
     if isinstance(executor, ProcessPoolExecutor):
-        return running().life.own(_Pools).of(executor).submit(lambda: _copy(_copy(call)()))
-    return running().life.own(_Pools).of(executor).submit(call)
+        return (
+            running()
+            .incarnation.singleton(_Pools)
+            .of(executor)
+            .submit(lambda: _through_pickle(_through_pickle(call)()))
+        )
+    return running().incarnation.singleton(_Pools).of(executor).submit(call)
 
 
-def _copy(value: object) -> Any:
+def _through_pickle(value: object) -> Any:
     return pickle.loads(pickle.dumps(value))
 
 
 def _shutdown(
     _: Function, executor: Executor, wait: bool = True, *, cancel_futures: bool = False
 ) -> None:
-    running().life.own(_Pools).of(executor).shutdown(wait, cancel_futures)
+    running().incarnation.singleton(_Pools).of(executor).shutdown(wait, cancel_futures)
 
 
 def _set_default(loop: ProgramLoop, executor: Executor) -> None:
-    loop.life.own(_Pools).defaults[loop] = executor
+    loop.incarnation.singleton(_Pools).defaults[loop] = executor
 
 
 def _run_in_executor(
     loop: ProgramLoop, executor: Executor | None, function: Function, *args: Any
 ) -> asyncio.Future[Any]:
-    defaults = loop.life.own(_Pools).defaults
+    defaults = loop.incarnation.singleton(_Pools).defaults
     if executor is None:
         if loop not in defaults:
             defaults[loop] = ThreadPoolExecutor(thread_name_prefix="asyncio")
@@ -172,42 +177,42 @@ def _run_in_executor(
     job = executor.submit(function, *args)
     result = asyncio.wrap_future(job, loop=loop)
 
-    def excuse(_: object) -> None:
+    def ignore_fault_error(_: object) -> None:
         """A caller that has given up on a job expects that a fault may end it."""
-        if result.cancelled() and isinstance(job._exception, OF_FAULTS):
-            loop.life.failures.heard(job)
+        if result.cancelled() and isinstance(job._exception, FAULT_ERRORS):
+            loop.incarnation.failures.mark_retrieved(job)
 
-    job.add_done_callback(excuse)
-    result.add_done_callback(excuse)
+    job.add_done_callback(ignore_fault_error)
+    result.add_done_callback(ignore_fault_error)
     return result
 
 
 def _set_exception(original: Function, future: Future[Any], error: BaseException) -> None:
-    running().life.failures.add_job(future, error)
+    running().incarnation.failures.add_job(future, error)
     original(future, error)
 
 
-def _hear(original: Function, future: Future[Any], timeout: float | None = None) -> Any:
+def _retrieve(original: Function, future: Future[Any], timeout: float | None = None) -> Any:
     try:
         return original(future, timeout)
     finally:
-        running().life.failures.heard(future)
+        running().incarnation.failures.mark_retrieved(future)
 
 
-def leaving(kind: type[Exception]) -> Wrap:
+def tracking_exit(kind: type[Exception]) -> Wrap:
     """Return a patch of an ``__exit__`` that waits for jobs, which may never end.
 
     An exception of this kind that it holds up counts as unheard meanwhile.
     """
 
     def leave(original: Function, manager: object, *raised: Any) -> Any:
-        failures, error = running().life.failures, raised[1]
-        if isinstance(error, kind) and not isinstance(error, OF_FAULTS):
+        failures, error = running().incarnation.failures, raised[1]
+        if isinstance(error, kind) and not isinstance(error, FAULT_ERRORS):
             failures.add_job(manager, error)
         try:
             return original(manager, *raised)
         finally:
-            failures.heard(manager)
+            failures.mark_retrieved(manager)
 
     return inside(leave)
 
@@ -219,7 +224,7 @@ def patches() -> Patches:
         yield patching.method(kind, "shutdown", inside(_shutdown, in_imports=False))
     yield patching.method(ProgramLoop, "run_in_executor", lambda _: _run_in_executor)
     yield patching.method(ProgramLoop, "set_default_executor", lambda _: _set_default)
-    yield patching.method(Executor, "__exit__", leaving(AssertionError))
+    yield patching.method(Executor, "__exit__", tracking_exit(AssertionError))
     yield patching.method(Future, "set_exception", inside(_set_exception))
     for name in ("result", "exception"):
-        yield patching.method(Future, name, inside(_hear))
+        yield patching.method(Future, name, inside(_retrieve))

@@ -7,7 +7,7 @@ from typing import Final, NoReturn
 
 from kvstore.testing.simulation import explain
 from kvstore.testing.simulation.event_loop import Escape, SimulationError
-from kvstore.testing.simulation.frames import is_users
+from kvstore.testing.simulation.frames import is_user_code
 from kvstore.testing.simulation.invariants import Broken
 from kvstore.testing.simulation.shrink import shrink
 from kvstore.testing.simulation.trial import CheckFailed, Outcome, Test
@@ -47,7 +47,7 @@ def report(outcome: Outcome, name: str, notes: Sequence[str], *, shrunk_from: in
     pass_on_skips(outcome)
     assert outcome.error is not None
     first = trace = outcome.error.__traceback__
-    while trace is not None and not is_users(trace.tb_frame.f_code.co_filename):
+    while trace is not None and not is_user_code(trace.tb_frame.f_code.co_filename):
         trace = trace.tb_next
     outcome.error.add_note(explain.explain(outcome, name, notes, shrunk_from=shrunk_from))
     ours = isinstance(outcome.error, SimulationError | CheckFailed | Broken)

@@ -25,7 +25,7 @@ from kvstore.testing.access.security import ROOT, User
 from kvstore.testing.faults.injection import FaultMissed, Injection, Injections, Target
 from kvstore.testing.faults.links import LinkFaults
 from kvstore.testing.faults.targets import resolve
-from kvstore.testing.launch.processes import START_S, NotInTime
+from kvstore.testing.launch.processes import START_S, NotInTime, never
 from kvstore.testing.recording.records import Fault
 from kvstore.testing.simulation.channel import rpc_error
 from kvstore.testing.simulation.event_loop import SimulationError, running
@@ -53,21 +53,21 @@ def _send(
     metadata: Metadata,
 ) -> Any:
     method, node = find_rpc(rpc), members[number].node
-    answers: list[bytes] = []
-    ends: list[Status] = []
+    responses: list[bytes] = []
+    statuses: list[Status] = []
     exchange = Exchange(
         *(node.loop, node, method.path, "faults"),
         metadata=dict(metadata),
-        on_message=answers.append,
-        on_end=ends.append,
+        on_message=responses.append,
+        on_end=statuses.append,
     )
     exchange.send(request.SerializeToString(), last=True)
-    if not _block(timeout_s, lambda: bool(ends)):
+    if not _block(timeout_s, lambda: bool(statuses)):
         exchange.cancel()
-        ends.append(Status(Code.DEADLINE_EXCEEDED, "Deadline Exceeded"))
-    if ends[0].code is not Code.OK:
-        raise rpc_error(ends[0])
-    return method.response.FromString(answers[0])
+        statuses.append(Status(Code.DEADLINE_EXCEEDED, "Deadline Exceeded"))
+    if statuses[0].code is not Code.OK:
+        raise rpc_error(statuses[0])
+    return method.response.FromString(responses[0])
 
 
 class _Recorded(Injections):
@@ -78,15 +78,15 @@ class _Recorded(Injections):
         self._world = world
         self._all: list[tuple[Injection, Fault]] = []
 
-    def add(self, name: str, numbers: Iterable[int], detail: str = "", **how: Any) -> Injection:
+    def add(self, name: str, numbers: Iterable[int], detail: str = "", **options: Any) -> Injection:
         fault = Fault(name, [], self._world.now_ns, self._world.now_ns)
-        undo = how.pop("undo", None)
+        undo = options.pop("undo", None)
 
         def end() -> None:
             undo()
             fault.end = self._world.now_ns
 
-        injection = super().add(name, numbers, detail, **how, undo=end if undo else None)
+        injection = super().add(name, numbers, detail, **options, undo=end if undo else None)
         self._all.append((injection, fault))
         return injection
 
@@ -209,11 +209,14 @@ class SimulatedCluster:
             "restart", chosen, unit="member", hits=lambda: len(nodes), undo=partial(_start, nodes)
         )
         for node in nodes:
-            life = node.process.life
+            incarnation = node.process.incarnation
             if node.up and not node.stopping:
                 node.resume()
                 node.terminate(lambda: None)
-                if not _block(START_S, lambda n=node, life=life: n.process.life != life):  # type: ignore[misc]
+                if not _block(
+                    START_S,
+                    lambda n=node, incarnation=incarnation: n.process.incarnation != incarnation,
+                ):  # type: ignore[misc]
                     node.crash()
         injection.heal()
         return injection
@@ -225,11 +228,11 @@ class SimulatedCluster:
         node = self.members[number].node
         if not self.members[number].active:
             raise FaultMissed(f"{node.name} is down or paused already")
-        life = node.process.life
+        incarnation = node.process.incarnation
         node.pause(math.inf)
 
         def resume() -> None:
-            if node.process.life == life:
+            if node.process.incarnation == incarnation:
                 node.resume()
 
         return self._injections.add("pause", [number], unit="member", hits=lambda: 1, undo=resume)
@@ -248,7 +251,7 @@ class SimulatedCluster:
         self._world.members.restore(snapshot)
         nodes = [member.node for member in self.members]
         injection = self._injections.add("rollback", [], unit="member", hits=lambda: len(nodes))
-        _block(self.links.longest_s(), bool)  # no message of the old cluster may reach the new one
+        _block(self.links.longest_s(), never)  # no message of the old cluster may reach the new one
         _start(nodes)
         self.leader()
         return injection

@@ -22,7 +22,7 @@ from kvstore.testing.simulation.event_loop import (
     current_greenlet,
     running,
 )
-from kvstore.testing.simulation.life import Life, Thread
+from kvstore.testing.simulation.incarnation import Incarnation, Thread
 
 T = TypeVar("T")
 
@@ -57,9 +57,9 @@ def this_thread(loop: ProgramLoop) -> Thread:
     return loop.thread
 
 
-def has_threads(life: Life) -> bool:
+def has_threads(incarnation: Incarnation) -> bool:
     """Return whether it has started threads, and not all have ended."""
-    return life.carry is not None and bool(life.own(_Scheduler).tasks)
+    return incarnation.run_in_greenlet is not None and bool(incarnation.singleton(_Scheduler).tasks)
 
 
 def wait(awaitable: Awaitable[T]) -> T:
@@ -77,24 +77,26 @@ class _Scheduler(ProgramLoop):
 
     runs_threads = True
 
-    def __init__(self, life: Life) -> None:
-        first = life.loops[0]
-        super().__init__(first.world, first.name, first.pid, may_block=first.may_block, life=life)
+    def __init__(self, incarnation: Incarnation) -> None:
+        first = incarnation.loops[0]
+        super().__init__(
+            first.world, first.name, first.pid, may_block=first.may_block, incarnation=incarnation
+        )
 
 
 def start(thread: Thread, function: Callable[[], T]) -> asyncio.Task[T]:
     """Call a blocking function in a thread. The task belongs to no loop of the program."""
     require_greenlet()
-    loop = thread.life.own(_Scheduler)
-    if thread.number and thread.life.carry is None:
-        thread.life.carry = partial(stalls.carry, loop)
+    loop = thread.incarnation.singleton(_Scheduler)
+    if thread.number and thread.incarnation.run_in_greenlet is None:
+        thread.incarnation.run_in_greenlet = partial(stalls.run_in_greenlet, loop)
     return loop.create_task(_drive(loop, thread, function), context=Context())
 
 
 async def _drive(loop: ProgramLoop, thread: Thread, function: Callable[[], T]) -> T:
     greenlet = importlib.import_module("greenlet").greenlet(function)
     greenlet.simulated_in, greenlet.thread = loop, thread
-    loop.life.greenlets[greenlet] = None
+    loop.incarnation.greenlets[greenlet] = None
     try:
         result = _resume(greenlet, greenlet.switch)
         while not greenlet.dead:
@@ -107,7 +109,7 @@ async def _drive(loop: ProgramLoop, thread: Thread, function: Callable[[], T]) -
             else:
                 result = _resume(greenlet, greenlet.switch, value)
     finally:
-        loop.life.greenlets.pop(greenlet, None)
+        loop.incarnation.greenlets.pop(greenlet, None)
     finished: T = result
     return finished
 
@@ -145,7 +147,7 @@ class Fibers(runtime.Tasks):
             function()
 
     def spawn(self, task: Coroutine[Any, Any, None]) -> None:
-        started = start(Thread(running().life, "kvstore.client"), partial(runtime.run, task))
+        started = start(Thread(running().incarnation, "kvstore.client"), partial(runtime.run, task))
         self._tasks.add(started)
         started.add_done_callback(self._tasks.discard)
 

@@ -23,7 +23,7 @@ from kvstore.system.cpython import Function
 from kvstore.system.files import HAS_OPEN_FILE_LOCKS, lock_range
 from kvstore.testing.simulation import patching
 from kvstore.testing.simulation.event_loop import running
-from kvstore.testing.simulation.life import Life
+from kvstore.testing.simulation.incarnation import Incarnation
 from kvstore.testing.simulation.patching import Patches, inside
 
 __tracebackhide__ = True
@@ -31,15 +31,15 @@ __tracebackhide__ = True
 LOCK_POLL_S: Final = 0.01
 
 
-class _Descriptors(dict[int, tuple[Life, os.stat_result]]):
+class _Descriptors(dict[int, tuple[Incarnation, os.stat_result]]):
     """The life that each descriptor belongs to. Numbers are reused, so the file is compared."""
 
     def add(self, descriptor: int) -> None:
-        (life := running().life).own(_Files)
-        self[descriptor] = life, os.fstat(descriptor)
+        (incarnation := running().incarnation).singleton(_Files)
+        self[descriptor] = incarnation, os.fstat(descriptor)
 
-    def take(self, life: Life, free: Callable[[int], object]) -> None:
-        for descriptor in [number for number, (owner, _) in self.items() if owner is life]:
+    def release_all(self, incarnation: Incarnation, free: Callable[[int], object]) -> None:
+        for descriptor in [number for number, (owner, _) in self.items() if owner is incarnation]:
             with contextlib.suppress(OSError):
                 if os.path.samestat(self.pop(descriptor)[1], os.fstat(descriptor)):
                     free(descriptor)
@@ -53,23 +53,27 @@ _raw: Final = _Descriptors()
 class _Files:
     """The open files and exit handlers of one life."""
 
-    def __init__(self, life: Life) -> None:
-        self._life = life
+    def __init__(self, incarnation: Incarnation) -> None:
+        self._incarnation = incarnation
         self.open: weakref.WeakKeyDictionary[Any, None] = weakref.WeakKeyDictionary()
         self.databases: list[Any] = []
         self.undo_at_kill: list[Callable[[], object]] = []
-        life.on_exit.append(self._free)
-        life.on_burial.append(lambda: _raw.take(life, os.close if life.killed else int))
+        incarnation.on_exit.append(self._free)
+        incarnation.on_teardown.append(
+            lambda: _raw.release_all(
+                incarnation, os.close if incarnation.killed else lambda _: None
+            )
+        )
 
     def _free(self) -> None:
         for file in list(self.open):
             with contextlib.suppress(OSError, ValueError):  # it is closed
-                (_lose_buffer if self._life.killed else type(file).flush)(file)
+                (_lose_buffer if self._incarnation.killed else type(file).flush)(file)
         self.open.clear()
-        _locked.take(self._life, _unlock)
+        _locked.release_all(self._incarnation, _unlock)
         while self.databases:
-            _abandon(self.databases.pop())
-        while self._life.killed and self.undo_at_kill:
+            _release_database(self.databases.pop())
+        while self._incarnation.killed and self.undo_at_kill:
             self.undo_at_kill.pop()()
 
 
@@ -92,7 +96,7 @@ def _unlock(descriptor: int) -> None:
         lock_range(descriptor, fcntl.LOCK_UN)
 
 
-def _abandon(database: Any) -> None:
+def _release_database(database: Any) -> None:
     import sqlite3  # some builds of Python lack it
 
     with contextlib.suppress(sqlite3.Error):  # it is closed
@@ -108,7 +112,7 @@ def _abandon(database: Any) -> None:
 
 
 def _files() -> _Files:
-    return running().life.own(_Files)
+    return running().incarnation.singleton(_Files)
 
 
 def _open(original: Function, *args: Any, **kwargs: Any) -> Any:
@@ -133,13 +137,13 @@ def _connect(original: Function, *args: Any, **kwargs: Any) -> Any:
     return database
 
 
-def _lock(attempt: Function, file: Any, operation: int, *where: int) -> None:
+def _lock(attempt: Function, file: Any, operation: int, *byte_range: int) -> None:
     descriptor = file if isinstance(file, int) else file.fileno()
     if operation & fcntl.LOCK_UN:
-        return attempt(descriptor, operation, *where)  # type: ignore[no-any-return]
+        return attempt(descriptor, operation, *byte_range)  # type: ignore[no-any-return]
     while True:
         try:
-            attempt(descriptor, operation | fcntl.LOCK_NB, *where)
+            attempt(descriptor, operation | fcntl.LOCK_NB, *byte_range)
         except BlockingIOError:
             if operation & fcntl.LOCK_NB:
                 raise
@@ -161,15 +165,15 @@ def _at_exit(original: Function, function: Function, /, *args: Any, **kwargs: An
 
 def patches() -> Patches:
     """Yield the replacements that note what a process opens and locks."""
-    noting = partial(inside, in_imports=False)
-    yield patching.function(io.open, noting(_open))
-    yield patching.function(os.open, noting(_open_raw))
+    tracking = partial(inside, in_imports=False)
+    yield patching.function(io.open, tracking(_open))
+    yield patching.function(os.open, tracking(_open_raw))
     yield patching.function(os.close, inside(_close_raw))
-    yield patching.function(fcntl.flock, noting(_lock))
+    yield patching.function(fcntl.flock, tracking(_lock))
     # The usual lockf belongs to the real process, so simulated ones would not exclude each other.
     lockf = (lambda _, *args: _lock(lock_range, *args)) if HAS_OPEN_FILE_LOCKS else _lock
-    yield patching.function(fcntl.lockf, noting(lockf))
+    yield patching.function(fcntl.lockf, tracking(lockf))
     if importlib.util.find_spec("_sqlite3") is not None:
-        yield patching.function(importlib.import_module("sqlite3").connect, noting(_connect))
-    yield patching.method(weakref.finalize, "__init__", noting(_finalize))
-    yield patching.function(atexit.register, noting(_at_exit))
+        yield patching.function(importlib.import_module("sqlite3").connect, tracking(_connect))
+    yield patching.method(weakref.finalize, "__init__", tracking(_finalize))
+    yield patching.function(atexit.register, tracking(_at_exit))

@@ -12,30 +12,32 @@ from typing import Any, Final
 
 import kvstore
 
-_OURS: Final = f"{Path(kvstore.__file__).parent}/"
+_PACKAGE_DIR: Final = f"{Path(kvstore.__file__).parent}/"
 _LIBRARIES: Final = (
     "<frozen ",
-    _OURS,
+    _PACKAGE_DIR,
     *(f"{sysconfig.get_path(name)}/" for name in ("stdlib", "purelib", "platlib")),
 )
 
 
-def is_users(file: str) -> bool:
+def is_user_code(file: str) -> bool:
     """Return whether a file is neither Python's, nor ours, nor an installed package's."""
     return not file.startswith(_LIBRARIES)
 
 
 @functools.cache
-def is_programs(file: str) -> bool:
+def is_program_code(file: str) -> bool:
     """Return whether a file is the user's or an installed package's, which may be the program."""
-    return is_users(file) or ("-packages/" in file and not file.startswith(_OURS))
+    return is_user_code(file) or ("-packages/" in file and not file.startswith(_PACKAGE_DIR))
 
 
-def users_line(frames: Iterable[tuple[FrameType, int]]) -> str:
+def user_line(frames: Iterable[tuple[FrameType, int]]) -> str:
     """Return "file:line" of the first frame that is the user's, or else of an installed package."""
-    places = [(frame.f_code.co_filename, line) for frame, line in frames]
-    installed = [p for p in places if is_programs(p[0])]
-    file, line = next((p for p in places if is_users(p[0])), None) or (installed or places)[0]
+    locations = [(frame.f_code.co_filename, line) for frame, line in frames]
+    installed = [p for p in locations if is_program_code(p[0])]
+    file, line = (
+        next((p for p in locations if is_user_code(p[0])), None) or (installed or locations)[0]
+    )
     return f"{file}:{line}"
 
 

@@ -16,13 +16,13 @@ from typing import Final
 from kvstore.testing.simulation import fibers, locks, stalls
 from kvstore.testing.simulation.escapes import importing
 from kvstore.testing.simulation.event_loop import ProgramLoop
-from kvstore.testing.simulation.frames import is_programs
+from kvstore.testing.simulation.frames import is_program_code
 
 __tracebackhide__ = True
 
-LONGEST_S: Final = 3600.0
+MAX_FREEZE_S: Final = 3600.0
 SAME_CALL_S: Final = 0.1
-_EDGE: Final = ProgramLoop._run_ready.__code__
+_LOOP_CODE: Final = ProgramLoop._run_ready.__code__
 
 
 class Trap:
@@ -38,17 +38,17 @@ class Trap:
         self, wanted: Callable[[str], bool], on_hit: Callable[[str, str], object], skip: int
     ) -> None:
         self._wanted, self._on_hit, self._skip = wanted, on_hit, skip
-        self._place: object = None
+        self._location: object = None
         self._since = 0.0
 
-    def meet(self, loop: ProgramLoop) -> bool:
+    def try_freeze(self, loop: ProgramLoop) -> bool:
         """Return whether it has paused the calling process."""
         if not self._wanted(loop.name) or (frame := _programs_frame(sys._getframe())) is None:
             return False
         # One call of the client reads the clock many times, and counts as one place.
-        place, now = (frame.f_code, frame.f_lasti), loop.world.now
-        if place != self._place or now > self._since + SAME_CALL_S:
-            self._place, self._since, self._skip = place, now, self._skip - 1
+        location, now = (frame.f_code, frame.f_lasti), loop.world.now
+        if location != self._location or now > self._since + SAME_CALL_S:
+            self._location, self._since, self._skip = location, now, self._skip - 1
         # Other processes may share a lock, such as that of a module.
         if self._skip >= 0 or importing() or locks.has_just_taken(loop):
             return False
@@ -66,11 +66,11 @@ def set_trap(trap: Trap) -> Callable[[], None]:
     return lambda: traps.remove(trap) if trap in traps else None
 
 
-def passes(loop: ProgramLoop) -> None:
+def freeze_point(loop: ProgramLoop) -> None:
     """Let a trap freeze the calling code here, until its process is resumed."""
     if loop.owner is None or loop.dead or loop.owner.is_test:
         return
-    if (trap := next((each for each in traps if each.meet(loop)), None)) is not None:
+    if (trap := next((each for each in traps if each.try_freeze(loop)), None)) is not None:
         traps.remove(trap)
         _wait(loop)
 
@@ -78,14 +78,14 @@ def passes(loop: ProgramLoop) -> None:
 def _wait(loop: ProgramLoop) -> None:
     if fibers.in_fiber():
         return fibers.wait(asyncio.sleep(sys.float_info.min))
-    if stalls.is_carried(loop):
+    if stalls.is_in_greenlet(loop):
         return stalls.wait(asyncio.sleep(sys.float_info.min))
     # A coroutine has no stack of its own, so all else runs on top of this one. The second pause
     # keeps the process's other callbacks back until that has returned.
     process = loop.owner
     resume, process.on_stack = process.pause(), True
     try:
-        loop.block(LONGEST_S, lambda: process.pauses == 1 or loop.dead)
+        loop.block(MAX_FREEZE_S, lambda: process.pauses == 1 or loop.dead)
     finally:
         process.on_stack = False
     if loop.dead:
@@ -96,8 +96,8 @@ def _wait(loop: ProgramLoop) -> None:
 
 def _programs_frame(frame: FrameType | None) -> FrameType | None:
     """Return the program's innermost one in the running callback or thread, if any."""
-    while frame is not None and frame.f_code is not _EDGE:
-        if is_programs(frame.f_code.co_filename):
+    while frame is not None and frame.f_code is not _LOOP_CODE:
+        if is_program_code(frame.f_code.co_filename):
             return frame
         frame = frame.f_back
     return None

@@ -16,7 +16,7 @@ from typing import Any, Final
 from kvstore.system.cpython import Function
 from kvstore.testing.simulation import patching
 from kvstore.testing.simulation.event_loop import running
-from kvstore.testing.simulation.life import Life
+from kvstore.testing.simulation.incarnation import Incarnation
 from kvstore.testing.simulation.patching import Patches, inside
 
 _MULTICAST: Final = 1 << 40
@@ -26,11 +26,11 @@ _tempfile: Final[Any] = tempfile
 
 
 class _State:
-    def __init__(self, life: Life) -> None:
-        self.of_uuid: dict[str, Any] = dict.fromkeys(_UUID_STATE)
+    def __init__(self, incarnation: Incarnation) -> None:
+        self.uuid_globals: dict[str, Any] = dict.fromkeys(_UUID_STATE)
         self.names = _tempfile._RandomNameSequence()
         self.paths: list[Any] = []
-        life.on_burial.append(self._remove_files)
+        incarnation.on_teardown.append(self._remove_files)
 
     def _remove_files(self) -> None:
         """A file that is left would make the next run of this seed choose another name."""
@@ -41,7 +41,7 @@ class _State:
 
 
 def _with_own_state(original: Function, *args: Any, **kwargs: Any) -> Any:
-    state, shared = running().life.own(_State).of_uuid, vars(uuid)
+    state, shared = running().incarnation.singleton(_State).uuid_globals, vars(uuid)
     before = {name: shared[name] for name in state}
     shared.update(state)
     try:
@@ -57,15 +57,15 @@ def _uuid1(original: Function, node: int | None = None, clock_seq: int | None = 
 
 
 def _names(_: Function) -> Any:
-    return running().life.own(_State).names
+    return running().incarnation.singleton(_State).names
 
 
 def _create(original: Function, *args: Any, **kwargs: Any) -> Any:
-    made = original(*args, **kwargs)
-    running().life.own(_State).paths.append(
-        os.path.abspath(made[1] if type(made) is tuple else made)
+    created = original(*args, **kwargs)
+    running().incarnation.singleton(_State).paths.append(
+        os.path.abspath(created[1] if type(created) is tuple else created)
     )
-    return made
+    return created
 
 
 def patches() -> Patches:

@@ -14,10 +14,11 @@ from kvstore.pb.kv_pb2 import KeyValue
 from kvstore.testing.faults.calls import SCRATCH_KEY
 from kvstore.testing.recording.calls import Span
 from kvstore.testing.simulation.returns import NOTHING, result_of, unwatched
+from kvstore.testing.world.aio import do_nothing
 
 __tracebackhide__ = True
 
-_ABOUT_NONE: Final = (
+_NONE_ADVICE: Final = (
     ". A None that a check computes, such as the value of a missing key, is false. If the check"
     " should pass here, return True, or write it as a def that ends without a return value"
 )
@@ -61,18 +62,20 @@ class View:
 
     def entry(self, key: AnyStr) -> Entry[AnyStr] | None:
         """Return a key's value and metadata, or None if the key is missing."""
-        pair = self._now(Span(encode(key, "key"))).pairs.get(encode(key))
+        pair = self._contents_for(Span(encode(key, "key"))).pairs.get(encode(key))
         return None if pair is None else entry_of(pair, key)
 
     def scan(self, prefix: AnyStr) -> list[Entry[AnyStr]]:
         """Return the keys under a prefix, in order."""
         start = encode(prefix, "prefix")
-        contents = self._now(Span(start, prefix_end(start)))
-        places = range(bisect_left(contents.keys, start), len(contents.keys))
-        keys = takewhile(lambda key: key.startswith(start), map(contents.keys.__getitem__, places))
+        contents = self._contents_for(Span(start, prefix_end(start)))
+        positions = range(bisect_left(contents.keys, start), len(contents.keys))
+        keys = takewhile(
+            lambda key: key.startswith(start), map(contents.keys.__getitem__, positions)
+        )
         return unwatched(lambda: [entry_of(contents.pairs[key], prefix) for key in keys])
 
-    def _now(self, span: Span) -> Contents:
+    def _contents_for(self, span: Span) -> Contents:
         if self._contents.revision != self.revision:
             raise RuntimeError(f"the view of revision {self.revision} was kept beyond its check")
         self._read[span] = None
@@ -114,15 +117,17 @@ class Invariants:
             function = condition if _takes_a_view(condition) else partial(_without_view, condition)
             self._sometimes.setdefault(name, []).append(function)
             condition = function(View(self._contents))
-        self.reached[name] |= _is_true(_plain("sometimes", condition))
+        self.reached[name] |= _is_true(_require_plain("sometimes", condition))
 
-    def look(self) -> None:
+    def evaluate(self) -> None:
         """Apply all to the present revision. An exception fails the run."""
         try:
             for check in self._always:
                 self._require(check)
             for name, functions in self._sometimes.items():
-                results = (_plain("sometimes", each(View(self._contents))) for each in functions)
+                results = (
+                    _require_plain("sometimes", each(View(self._contents))) for each in functions
+                )
                 self.reached[name] = self.reached[name] or any(map(_is_true, results))
         except KeyboardInterrupt:
             raise
@@ -137,9 +142,9 @@ class Invariants:
     def _require(self, check: Callable[[View], object]) -> None:
         view, name = View(self._contents), _name(check)
         try:
-            result = _plain("always", result_of(check, view))
+            result = _require_plain("always", result_of(check, view))
             if result is not NOTHING and not _is_true(result):
-                advice = _ABOUT_NONE if result is None else ""
+                advice = _NONE_ADVICE if result is None else ""
                 raise Broken(f"{name} returned {result!r} at revision {view.revision}{advice}")
         except BaseException:
             self.broken = self.broken or (name, view.revision, list(view._read))
@@ -169,10 +174,10 @@ def _without_view(function: Callable[[], object], _: View) -> object:
     return function()
 
 
-def _plain(method: str, result: Any) -> object:
+def _require_plain(method: str, result: Any) -> object:
     """Refuse what is true whatever the store holds."""
     if inspect.isawaitable(result) or isinstance(result, Iterator) or inspect.isasyncgen(result):
-        getattr(result, "close", int)()
+        getattr(result, "close", do_nothing)()
         raise TypeError(f"{method}: the condition must be a plain value, and not {result!r}")
     return result
 

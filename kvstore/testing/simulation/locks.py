@@ -21,7 +21,7 @@ from kvstore.system.cpython import Function, replaced_attribute
 from kvstore.testing.simulation import fibers, stalls
 from kvstore.testing.simulation.escapes import refuse
 from kvstore.testing.simulation.event_loop import ProgramLoop, current, running
-from kvstore.testing.simulation.life import Life, Thread
+from kvstore.testing.simulation.incarnation import Incarnation, Thread
 from kvstore.testing.simulation.patching import Patches, inside
 from kvstore.testing.world.aio import succeed
 
@@ -30,38 +30,40 @@ __tracebackhide__ = True
 _LOCK: Final[Any] = _thread.LockType
 _RLOCK: Final[Any] = type(threading.RLock())
 _acquire, _release = _LOCK.acquire, _LOCK.release
-_reacquire, _rerelease = _RLOCK.acquire, _RLOCK.release
+_real_rlock_acquire, _real_rlock_release = _RLOCK.acquire, _RLOCK.release
 
 _waiters: Final[dict[object, list[asyncio.Future[None]]]] = {}
-_holders: Final[dict[Any, Life]] = {}
+_holders: Final[dict[Any, Incarnation]] = {}
 """The holder of each `Lock`. Any thread may release one, so this is not kept for each life."""
 
 
 class _Held(dict[Any, list[Thread]]):
     """The holder of each `RLock`, once for each level. As in reality, processes do not compete."""
 
-    def __init__(self, life: Life) -> None:
-        self._life = life
+    def __init__(self, incarnation: Incarnation) -> None:
+        self._incarnation = incarnation
         self.taken: list[Any] = []
         self.taken_at = -1.0
         """When it last took a `Lock`. `taken` has all that it took at that moment."""
-        life.on_exit.append(self._free)
+        incarnation.on_exit.append(self._free)
 
     def _free(self) -> None:
         while self:
-            lock, hold = self.popitem()
-            for _ in hold:
-                _rerelease(lock)
-        for lock in [lock for lock, life in _holders.items() if life is self._life]:
+            lock, owners = self.popitem()
+            for _ in owners:
+                _real_rlock_release(lock)
+        for lock in [
+            lock for lock, incarnation in _holders.items() if incarnation is self._incarnation
+        ]:
             with contextlib.suppress(RuntimeError):  # a method that was bound early has released it
                 _release_lock(lock)
 
 
 def has_just_taken(loop: ProgramLoop) -> bool:
     """Return whether its process holds a `Lock` that it took without waiting since."""
-    held = loop.life.own(_Held)
+    held = loop.incarnation.singleton(_Held)
     taken = held.taken if held.taken_at == loop.world.now else ()
-    return any(_holders.get(lock) is loop.life for lock in taken)
+    return any(_holders.get(lock) is loop.incarnation for lock in taken)
 
 
 async def woken(key: object, timeout_s: float = math.inf) -> None:
@@ -90,10 +92,10 @@ def wait_until(key: object, done: Callable[[], bool], timeout_s: float = math.in
     loop = running()
     end = loop.time() + timeout_s
     wait: Callable[[Awaitable[None]], None] = fibers.wait
-    if stalls.is_carried(loop):
+    if stalls.is_in_greenlet(loop):
         wait = stalls.wait
     elif not fibers.in_fiber():
-        if not loop.may_block or loop.dead or fibers.has_threads(loop.life):
+        if not loop.may_block or loop.dead or fibers.has_threads(loop.incarnation):
             refuse(*fibers.BLOCKS)
         return loop.block(timeout_s, done)
     while not done():
@@ -103,7 +105,7 @@ def wait_until(key: object, done: Callable[[], bool], timeout_s: float = math.in
     return True
 
 
-def _patience_s(blocking: bool, timeout: float) -> float:
+def _timeout_s(blocking: bool, timeout: float) -> float:
     return 0.0 if not blocking else math.inf if timeout == -1 else timeout
 
 
@@ -111,24 +113,24 @@ def _acquire_lock(lock: Any, blocking: bool = True, timeout: float = -1) -> bool
     if (loop := current()) is None or (timeout != -1 and (timeout < 0 or not blocking)):
         return _acquire(lock, blocking, timeout)  # type: ignore[no-any-return]
     if not _acquire(lock, False):
-        holder, patience_s = _holders.get(lock), _patience_s(blocking, timeout)
-        if not patience_s:
+        holder, timeout_s = _holders.get(lock), _timeout_s(blocking, timeout)
+        if not timeout_s:
             return False
         if holder is None:  # a real thread
             if not _acquire(lock, blocking, timeout):
                 return False
-        elif holder is not loop.life:
+        elif holder is not loop.incarnation:
             refuse(
                 "a threading.Lock that two processes share",
                 "make it, and what it guards, in the function of the process",
             )
-        elif not wait_until(lock, partial(_acquire, lock, False), patience_s):
+        elif not wait_until(lock, partial(_acquire, lock, False), timeout_s):
             return False
-    held = loop.life.own(_Held)
+    held = loop.incarnation.singleton(_Held)
     if held.taken_at != loop.world.now:
         held.taken, held.taken_at = [], loop.world.now
     held.taken.append(lock)
-    _holders[lock] = loop.life
+    _holders[lock] = loop.incarnation
     return True
 
 
@@ -141,13 +143,13 @@ def _release_lock(lock: Any, *_: object) -> None:
 
 def _acquire_rlock(lock: Any, blocking: bool = True, timeout: float = -1) -> bool:
     if (loop := current()) is None:
-        return _reacquire(lock, blocking, timeout)  # type: ignore[no-any-return]
-    held, thread = loop.life.own(_Held), fibers.this_thread(loop)
+        return _real_rlock_acquire(lock, blocking, timeout)  # type: ignore[no-any-return]
+    held, thread = loop.incarnation.singleton(_Held), fibers.this_thread(loop)
     if lock in held and held[lock][0] is not thread:
-        patience_s = _patience_s(blocking, timeout)
-        if not patience_s or not wait_until(lock, lambda: lock not in held, patience_s):
+        timeout_s = _timeout_s(blocking, timeout)
+        if not timeout_s or not wait_until(lock, lambda: lock not in held, timeout_s):
             return False
-    if not _reacquire(lock, blocking, timeout):
+    if not _real_rlock_acquire(lock, blocking, timeout):
         return False
     held.setdefault(lock, []).append(thread)
     return True
@@ -155,19 +157,19 @@ def _acquire_rlock(lock: Any, blocking: bool = True, timeout: float = -1) -> boo
 
 def _depth(lock: Any) -> int:
     loop = running()
-    return loop.life.own(_Held).get(lock, []).count(fibers.this_thread(loop))
+    return loop.incarnation.singleton(_Held).get(lock, []).count(fibers.this_thread(loop))
 
 
 def _release_rlock(lock: Any, *_: object) -> None:
-    if (loop := current()) is not None and lock in (held := loop.life.own(_Held)):
-        if (hold := held[lock])[0] is not fibers.this_thread(loop):
+    if (loop := current()) is not None and lock in (held := loop.incarnation.singleton(_Held)):
+        if (owners := held[lock])[0] is not fibers.this_thread(loop):
             raise RuntimeError("cannot release un-acquired lock")
-        hold.pop()
-        if not hold:
+        owners.pop()
+        if not owners:
             del held[lock]
             if lock in _waiters:
                 wake(lock)
-    _rerelease(lock)
+    _real_rlock_release(lock)
 
 
 def _release_all(_: Function, lock: Any) -> int:
@@ -183,18 +185,22 @@ def _restore(_: Function, lock: Any, depth: int) -> None:
         _acquire_rlock(lock)
 
 
-def _get(original: Function, simple: Any, block: bool = True, timeout: float | None = None) -> Any:
+def _get(
+    original: Function, simple_queue: Any, block: bool = True, timeout: float | None = None
+) -> Any:
     # A coroutine of a process without threads can only be waiting for a real one.
-    is_virtual = fibers.in_fiber() or fibers.has_threads(running().life)
-    if is_virtual and block and simple.empty() and (timeout is None or timeout > 0):
-        wait_until(simple, lambda: not simple.empty(), math.inf if timeout is None else timeout)
-        return original(simple, False)
-    return original(simple, block, timeout)
+    is_virtual = fibers.in_fiber() or fibers.has_threads(running().incarnation)
+    if is_virtual and block and simple_queue.empty() and (timeout is None or timeout > 0):
+        wait_until(
+            simple_queue, lambda: not simple_queue.empty(), math.inf if timeout is None else timeout
+        )
+        return original(simple_queue, False)
+    return original(simple_queue, block, timeout)
 
 
-def _put(original: Function, simple: Any, *args: Any, **kwargs: Any) -> None:
-    original(simple, *args, **kwargs)
-    wake(simple)
+def _put(original: Function, simple_queue: Any, *args: Any, **kwargs: Any) -> None:
+    original(simple_queue, *args, **kwargs)
+    wake(simple_queue)
 
 
 def forget_waiters() -> None:

@@ -29,8 +29,8 @@ from kvstore.testing.simulation.invariants import Contents
 from kvstore.testing.world.disk import Disk
 from kvstore.testing.world.loop import Loop
 from kvstore.testing.world.network import Network
-from kvstore.testing.world.node import UNHURRIED_COMMIT_S, Node, Observer, bootstrapped
-from kvstore.testing.world.surroundings import Surroundings
+from kvstore.testing.world.node import REAL_COMMIT_INTERVAL_S, Node, Observer, bootstrapped
+from kvstore.testing.world.random_config import RandomConfig
 from raft import Message
 
 ENDPOINTS: Final = ("127.0.0.1:2379", "127.0.0.1:22379", "127.0.0.1:32379")
@@ -38,7 +38,7 @@ SAMPLE_S: Final = 0.5
 HEARTBEAT_MS: Final = 200
 """Twice the default, with the default election timeout. Idle ticks are much of a seed's cost."""
 _PEERS: Final = {f"m{number}": (f"http://m{number}",) for number in range(len(ENDPOINTS))}
-_AROUND: Final = Surroundings(unhurried=True, real_sizes=True, users=True)
+_CONFIG: Final = RandomConfig(unhurried=True, real_sizes=True, users=True)
 _MESSAGE_BYTES: Final = 64
 """What a message counts for in the proof that a fault on a link had an effect."""
 
@@ -80,11 +80,11 @@ class Links(Network):
             from_, to = message.from_, message.to
             if self._faulty and (pair := self._faulty.get((from_, to))):
                 self._affected[pair] += _MESSAGE_BYTES
-                if not self._copies(message):
+                if not self._delivery_count(message):
                     continue
-            self._loop.after(self._latency(from_, to), "message", partial(self._take, message))
+            self._loop.after(self._latency(from_, to), "message", partial(self._deliver, message))
 
-    def _take(self, message: Message) -> None:
+    def _deliver(self, message: Message) -> None:
         if not self.is_cut(message.from_, message.to):
             self.endpoints[message.to].receive(message)
 
@@ -135,7 +135,7 @@ class Members(Observer):
         for (name, urls), endpoint in zip(_PEERS.items(), ENDPOINTS, strict=True):
             member_id, state = compute_member_id(urls, "sim"), bootstrapped(_PEERS)
             node = Node(
-                name, member_id, loop, self.links, self, 0, state, pre_vote=True, around=_AROUND
+                name, member_id, loop, self.links, self, 0, state, pre_vote=True, around=_CONFIG
             )
             node.config = Config(
                 name=name,
@@ -143,7 +143,7 @@ class Members(Observer):
                 heartbeat_ms=HEARTBEAT_MS,
                 enable_grpc_gateway=False,
                 bcrypt_cost=MIN_COST,
-                backend_batch_interval_s=UNHURRIED_COMMIT_S,
+                backend_batch_interval_s=REAL_COMMIT_INTERVAL_S,
             )
             node.limits = limits_of(node.config)
             self.links.endpoints[member_id] = node
@@ -215,7 +215,7 @@ class Members(Observer):
 
     def close(self) -> None:
         for member in self.all:
-            member.node.aio.bury()
+            member.node.aio.close_tasks()
 
 
 def _events(snapshot: Database) -> Iterator[tuple[KeyValue, bool]]:

@@ -30,22 +30,22 @@ def add_options(parser: pytest.Parser) -> None:
     add("--simulate-jobs", type=_jobs, default=1, metavar="N", help="processes for each, or auto")
 
 
-def _whole(text: str, least: int, other: str = "") -> int:
-    if not (text.isascii() and text.isdecimal()) or int(text) < least:
-        raise argparse.ArgumentTypeError(f"expected a whole number from {least}{other}: {text!r}")
+def _whole_number(text: str, minimum: int, other: str = "") -> int:
+    if not (text.isascii() and text.isdecimal()) or int(text) < minimum:
+        raise argparse.ArgumentTypeError(f"expected a whole number from {minimum}{other}: {text!r}")
     return int(text)
 
 
 def _count(text: str) -> int:
-    return _whole(text, 1)
+    return _whole_number(text, 1)
 
 
 def _start(text: str) -> int | None:
-    return None if text == "random" else _whole(text, 0, ", or random")
+    return None if text == "random" else _whole_number(text, 0, ", or random")
 
 
 def _jobs(text: str) -> int:
-    return (os.cpu_count() or 1) if text == "auto" else _whole(text, 1, ", or auto")
+    return (os.cpu_count() or 1) if text == "auto" else _whole_number(text, 1, ", or auto")
 
 
 def _seconds(text: str) -> float:
@@ -113,16 +113,16 @@ def pytest_runtest_makereport(item: pytest.Item) -> Generator[None, Any, None]:
     outcome = yield
     if (settings := item.stash.get(_SETTINGS, None)) is not None:
         del item.stash[_SETTINGS]
-        if settings.said:
-            outcome.get_result().sections.append((SECTION, "\n".join(settings.said)))
+        if settings.summaries:
+            outcome.get_result().sections.append((SECTION, "\n".join(settings.summaries)))
 
 
 def pytest_terminal_summary(terminalreporter: Any, config: pytest.Config) -> None:
     """Show what the tests that passed have to say. With -s they have printed it already."""
     captured = config.getoption("capture", "") != "no"
     reports = terminalreporter.stats.get("passed", []) if captured else []
-    said = [(r.nodeid, text) for r in reports for name, text in r.sections if name == SECTION]
-    if said:
+    summaries = [(r.nodeid, text) for r in reports for name, text in r.sections if name == SECTION]
+    if summaries:
         terminalreporter.section(SECTION)
-    for test, text in said:
+    for test, text in summaries:
         terminalreporter.line(f"{test}\n{textwrap.indent(text, '  ')}")

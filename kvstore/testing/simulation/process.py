@@ -47,7 +47,7 @@ class Process:
         self.pauses = self._cuts = 0
         self._paused_at, self.on_stack = 0.0, False
         self._held: deque[Callable[[], None]] = deque()
-        self._unfinished = {False: "", True: ""}
+        self._partial_lines = {False: "", True: ""}
         self._waiting: list[Callable[[], None]] = []
         self.loop: ProgramLoop
 
@@ -65,7 +65,7 @@ class Process:
         loop.owner = self
         self.running, self.finished, self.pauses = True, False, 0
         loop.call_later(
-            loop.chance.uniform(0.0, START_S),
+            loop.random_source.uniform(0.0, START_S),
             lambda: loop.create_task(self._run(loop)),
             context=copy_context() if self.is_test else Context(),
         )
@@ -107,7 +107,7 @@ class Process:
             else:
                 ended.set_result(result)
 
-        fibers.start(loop.life.main_thread, main)
+        fibers.start(loop.incarnation.main_thread, main)
         result = await ended
         return await result if inspect.isawaitable(result) else result
 
@@ -123,7 +123,7 @@ class Process:
         return self._world.fail(error, self)
 
     def _finish(self, how: str) -> None:
-        if (error := self.loop.unheard()) is not None:
+        if (error := self.loop.unretrieved_error()) is not None:
             return self.fail(error)
         self._end(how)
         self.finished = True
@@ -134,24 +134,24 @@ class Process:
     def blame(self, error: BaseException) -> None:
         """Record the error that has ended the run."""
         text = traceback.format_exception_only(error)[0].strip().partition("\n")[0]
-        raised_at = self._world.now_ns - round(self.loop.life.failures.age_s(error) * 1e9)
+        raised_at = self._world.now_ns - round(self.loop.incarnation.failures.age_s(error) * 1e9)
         self.exits.append(Exit(raised_at, f"failed with {text}", failed=True))
         self.exits.sort(key=lambda end: end.time)
 
     def kill(self, how: str = "was killed") -> None:
         """End the present life at once. What it has sent still arrives."""
-        life = self.loop.life
+        incarnation = self.loop.incarnation
         if self.pauses:
-            life.failures.paused_s += self._world.loop.now - self._paused_at
-        if (error := life.failures.unheard(killed=True)) is not None:
+            incarnation.failures.paused_s += self._world.loop.now - self._paused_at
+        if (error := incarnation.failures.unretrieved_error(killed=True)) is not None:
             self._world.fail(error, self)
-        life.killed = True
+        incarnation.killed = True
         self._end(how)
 
     def _end(self, how: str) -> None:
         self.running = False
         self.loop.kill()
-        self.loop.life.exit()
+        self.loop.incarnation.exit()
         self.exits.append(Exit(self._world.now_ns, how))
         self._held.clear()
         for call in list(self._calls):
@@ -175,7 +175,7 @@ class Process:
             if not loop.dead:
                 self.pauses -= 1
                 if not self.pauses:
-                    loop.life.failures.paused_s += loop.world.now - self._paused_at
+                    loop.incarnation.failures.paused_s += loop.world.now - self._paused_at
                     loop.world.resume(loop.state)
 
         return resume
@@ -184,14 +184,14 @@ class Process:
         """Hold back all that it sends and gets, as TCP would; return the function that mends it."""
         self._cuts += 1
 
-        def mend() -> None:
+        def reconnect() -> None:
             self._cuts -= 1
             while self._held and not self._cuts:
                 self._held.popleft()()
 
-        return mend
+        return reconnect
 
-    def _wire(self, deliver: Callable[[], None]) -> None:
+    def _transmit(self, deliver: Callable[[], None]) -> None:
         if self._cuts:
             self._held.append(deliver)
         else:
@@ -200,12 +200,12 @@ class Process:
     def dial(self, target: str) -> Link:
         """Return a new connection of the running life."""
         node = self._world.members.at(target)
-        return Link(self._world.proxy, running(), node, self._wire, self._calls)
+        return Link(self._world.proxy, running(), node, self._transmit, self._calls)
 
     def write(self, text: str, *, stderr: bool) -> None:
         """Record output."""
-        *lines, rest = (self._unfinished[stderr] + text).split("\n")
-        self._unfinished[stderr] = rest[:LINE_CHARACTERS]
+        *lines, rest = (self._partial_lines[stderr] + text).split("\n")
+        self._partial_lines[stderr] = rest[:LINE_CHARACTERS]
         now = self._world.now_ns
         self.output.extend(Line(now, line[:LINE_CHARACTERS], stderr) for line in lines)
 

@@ -48,7 +48,7 @@ class Proxy(Control):
     def _call(self, function: Callable[[], T]) -> T:
         return self.loop.enter(function)
 
-    def _heal(self, undo: Callable[[], None]) -> None:
+    def _call_if_open(self, undo: Callable[[], None]) -> None:
         self.loop.enter(undo)
 
     def refuse(self, connection: Connection, method: str) -> None:
@@ -57,12 +57,16 @@ class Proxy(Control):
         record = Record(self._shared.recorder, connection.caller, connection.member, method)
         record.finish(Status(Code.UNAVAILABLE, "connection refused"))
 
-    def start(self, link: Link, head: Head, near: Stream, far: Stream) -> asyncio.Task[None]:
+    def start(
+        self, link: Link, head: Head, client_side: Stream, member_side: Stream
+    ) -> asyncio.Task[None]:
         """Begin to forward a call."""
-        return self.loop.create_task(Call(self._shared, link.connection, head, near, far).run())
+        return self.loop.create_task(
+            Call(self._shared, link.connection, head, client_side, member_side).run()
+        )
 
 
-class Wire(Protocol):
+class Transmit(Protocol):
     """A process's way to the network."""
 
     def __call__(self, deliver: Callable[[], None]) -> None:
@@ -73,10 +77,21 @@ class Link:
     """A connection from one life of a process to one member."""
 
     def __init__(
-        self, proxy: Proxy, loop: ProgramLoop, node: Node, wire: Wire, calls: dict[Sender, Link]
+        self,
+        proxy: Proxy,
+        loop: ProgramLoop,
+        node: Node,
+        transmit: Transmit,
+        calls: dict[Sender, Link],
     ) -> None:
         """Args: calls: the open ones of all links of the process."""
-        self.proxy, self.loop, self.node, self.wire, self.calls = proxy, loop, node, wire, calls
+        self.proxy, self.loop, self.node, self.transmit, self.calls = (
+            proxy,
+            loop,
+            node,
+            transmit,
+            calls,
+        )
         self.connection = Connection(loop.name, node.name, self.reset)
 
     def accepts(self) -> bool:
@@ -93,10 +108,10 @@ class Link:
         on_end: Callable[[Status], None],
     ) -> Sender:
         """Begin a call. With `wait`, it does not fail while the port is closed."""
-        far = _MemberSide(self, path, min(timeout_s or 0.0, _MAX_TIMEOUT_S))
+        member_side = _MemberSide(self, path, min(timeout_s or 0.0, _MAX_TIMEOUT_S))
         fields = [(key.encode(), value.encode()) for key, value in tuple(metadata)]
         head = Head([(b":method", b"POST"), (b":path", path.encode()), _GRPC, *fields])
-        return Sender(self, head, far, wait, on_response, on_end)
+        return Sender(self, head, member_side, wait, on_response, on_end)
 
     def reset(self) -> None:
         """Break the connection."""
@@ -112,13 +127,13 @@ class Sender(Stream):
         self,
         link: Link,
         head: Head,
-        far: _MemberSide,
+        member_side: _MemberSide,
         wait: bool,
         on_response: Callable[[bytes], None],
         on_end: Callable[[Status], None],
     ) -> None:
         super().__init__()
-        self._link, self._head, self._far, self._wait = link, head, far, wait
+        self._link, self._head, self._member_side, self._wait = link, head, member_side, wait
         self._on_response, self.on_end = on_response, on_end
         self._task: asyncio.Task[None] | None = None
         self._abandoned = self._complete = False
@@ -127,21 +142,21 @@ class Sender(Stream):
 
     def _to_proxy(self, work: Callable[[], None]) -> None:
         if not self._link.loop.dead:  # a killed process reaches nobody
-            self._link.wire(partial(self._link.proxy.loop.deliver, work))
+            self._link.transmit(partial(self._link.proxy.loop.deliver, work))
 
     def to_client(self, work: Callable[[], None]) -> None:
-        self._link.wire(partial(self._link.loop.deliver, work))
+        self._link.transmit(partial(self._link.loop.deliver, work))
 
     def _connect(self) -> None:
         link, proxy = self._link, self._link.proxy
         if self._abandoned:
             return
         if link.accepts():
-            self._task = proxy.start(link, self._head, self, self._far)
+            self._task = proxy.start(link, self._head, self, self._member_side)
         elif self._wait:
             proxy.loop.call_later(RETRY_S, self._connect)
         else:
-            proxy.refuse(link.connection, self._far.path.rpartition("/")[2])
+            proxy.refuse(link.connection, self._member_side.path.rpartition("/")[2])
             proxy.loop.call_later(DELAY_S, self.to_client, partial(self.on_end, _NOT_CONNECTED))
 
     # The client.
@@ -180,7 +195,7 @@ class Sender(Stream):
 
     def _cancel(self, task: asyncio.Task[None]) -> None:
         task.cancel()
-        self._far.cancel()
+        self._member_side.cancel()
 
     def _consumed(self, part: Part) -> None:
         pass
@@ -194,7 +209,7 @@ class Sender(Stream):
             fields = Head(part.trailers) if isinstance(part, End) else part
             self.to_client(partial(self.on_end, OK if part is _OK_END else _status(fields)))
             self._complete = True
-            self._far.cancel()
+            self._member_side.cancel()
 
 
 class _MemberSide(Stream):
@@ -204,7 +219,7 @@ class _MemberSide(Stream):
         super().__init__()
         self._link, self.path, self._timeout_s = link, path, timeout_s
         self._exchange: Exchange | None = None
-        self._answered = False
+        self._has_sent_head = False
 
     def _consumed(self, part: Part) -> None:
         pass
@@ -230,13 +245,13 @@ class _MemberSide(Stream):
         self._link.proxy.loop.deliver(partial(take, what))
 
     def _on_message(self, message: bytes) -> None:
-        if not self._answered:
-            self._answered = True
+        if not self._has_sent_head:
+            self._has_sent_head = True
             self.deliver(_OK_HEAD)
         self.deliver(_framed(message))
 
     def _on_end(self, status: Status) -> None:
-        if status is OK and self._answered:
+        if status is OK and self._has_sent_head:
             return self.deliver(_OK_END)
         fields = [
             (b"grpc-status", b"%d" % status.code),
@@ -245,7 +260,7 @@ class _MemberSide(Stream):
         if status.code is Code.UNAVAILABLE and status.message in (LOST, REFUSED):
             return self.deliver(Reset())
         return self.deliver(
-            End(fields) if self._answered else Head([*_OK_HEAD.fields, *fields], True)
+            End(fields) if self._has_sent_head else Head([*_OK_HEAD.fields, *fields], True)
         )
 
     def cancel(self) -> None:

@@ -29,12 +29,12 @@ def disarm(objects: Iterable[object], shared: object) -> None:
         shared: leads to objects that outlive the process, such as its arguments.
     """
     seen: dict[int, object] = {}
-    _reach([shared], seen)
-    armed = [each for each in _reach(objects, seen) if _has_finalizer(each)]
-    if not all(type(each) is types.CoroutineType for each in armed):
+    _reachable([shared], seen)
+    finalizable = [each for each in _reachable(objects, seen) if _has_finalizer(each)]
+    if not all(type(each) is types.CoroutineType for each in finalizable):
         of_this_run = set(map(id, gc.get_objects()))  # all older objects are frozen
-        armed = [each for each in armed if id(each) in of_this_run]
-    skip_finalizers(armed)
+        finalizable = [each for each in finalizable if id(each) in of_this_run]
+    skip_finalizers(finalizable)
 
 
 def end_greenlets(greenlets: list[Any], shared: object) -> None:
@@ -53,7 +53,7 @@ def end_greenlets(greenlets: list[Any], shared: object) -> None:
     disarm([*frames, *compress(objects, released)], shared)
 
 
-def _reach(roots: Iterable[object], seen: dict[int, object]) -> list[object]:
+def _reachable(roots: Iterable[object], seen: dict[int, object]) -> list[object]:
     """Return the objects that are not in `seen`, as far as modules and our own objects."""
     found, pending = [], list(roots)
     while pending:

@@ -21,7 +21,9 @@ class ThreadLoop(ProgramLoop):
     """A loop whose callbacks run only while a thread waits in `run_forever`."""
 
     def __init__(self, of: ProgramLoop) -> None:
-        super().__init__(of.world, of.name, of.pid, may_block=of.may_block, life=of.life)
+        super().__init__(
+            of.world, of.name, of.pid, may_block=of.may_block, incarnation=of.incarnation
+        )
         self._stopped: asyncio.Future[None] | None = None
         self._stopping = self._closed = False
         self.stall()
@@ -38,7 +40,7 @@ class ThreadLoop(ProgramLoop):
         self._require_idle()
         self.thread = fibers.this_thread(running())
         self._stopped = running().create_future()
-        self.go_on()
+        self.unstall()
         if self._stopping:
             self.call_soon(self.stop)
         try:
@@ -74,7 +76,7 @@ class ThreadLoop(ProgramLoop):
         if self.is_running():
             raise RuntimeError("Cannot close a running event loop")
         if not self._closed and not self.tasks:
-            self.life.loops.remove(self)
+            self.incarnation.loops.remove(self)
         self._closed = True
 
     async def shutdown_asyncgens(self) -> None:
@@ -129,7 +131,7 @@ def _get_running_loop() -> Any:
 
 def _fail_gathering(original: Function, future: asyncio.Future[Any], error: BaseException) -> None:
     original(future, error)
-    running().life.failures.add(future)
+    running().incarnation.failures.add(future)
 
 
 def patches() -> Patches:
@@ -140,6 +142,6 @@ def patches() -> Patches:
     yield patching.function(asyncio.all_tasks, inside(_all_tasks))
     yield patching.method(asyncio.Runner, "__init__", inside(_new_runner))
     yield patching.method(asyncio, "get_running_loop", lambda _: _get_running_loop)
-    yield patching.method(asyncio.Runner, "__exit__", executors.leaving(Exception))
+    yield patching.method(asyncio.Runner, "__exit__", executors.tracking_exit(Exception))
     gathering = asyncio.tasks._GatheringFuture  # type: ignore[attr-defined]
     yield patching.method(gathering, "set_exception", inside(_fail_gathering))

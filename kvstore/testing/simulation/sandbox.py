@@ -47,7 +47,7 @@ from kvstore.testing.simulation import (
 from kvstore.testing.simulation.channel import Channel
 from kvstore.testing.simulation.escapes import refuse
 from kvstore.testing.simulation.event_loop import ProgramLoop, current, running
-from kvstore.testing.simulation.life import Thread
+from kvstore.testing.simulation.incarnation import Thread
 from kvstore.testing.simulation.patching import inside
 
 __tracebackhide__ = True
@@ -63,22 +63,26 @@ _LOOP_SOCKETS: Final = (
 )
 
 
-def _read(loop: ProgramLoop) -> float:
+def _read_clock(loop: ProgramLoop) -> float:
     """Return the time. The process may freeze before it can use it."""
     now = loop.world.now
     if freezes.traps:
-        freezes.passes(loop)
+        freezes.freeze_point(loop)
     return now
 
 
 def _clock(start_s: float) -> Wrap:
     """Like `inside`, but with fewer calls: clocks are read ten thousand times in a run."""
-    return lambda real: lambda: real() if (loop := current()) is None else start_s + _read(loop)
+    return lambda real: (
+        lambda: real() if (loop := current()) is None else start_s + _read_clock(loop)
+    )
 
 
 def _clock_ns(start_s: float) -> Wrap:
     return lambda real: (
-        lambda: real() if (loop := current()) is None else round((start_s + _read(loop)) * 1e9)
+        lambda: (
+            real() if (loop := current()) is None else round((start_s + _read_clock(loop)) * 1e9)
+        )
     )
 
 
@@ -90,12 +94,12 @@ def _refusing(what: str, remedy: str) -> Wrap:
     return inside(lambda *_, **__: refuse(what, remedy), in_imports=False)
 
 
-def _wall() -> float:
-    return EPOCH_S + _read(running())
+def _wall_clock() -> float:
+    return EPOCH_S + _read_clock(running())
 
 
-def _by_id(clock: int) -> float:
-    return _read(running()) + (EPOCH_S if clock == time.CLOCK_REALTIME else 0.0)
+def _read_clock_id(clock: int) -> float:
+    return _read_clock(running()) + (EPOCH_S if clock == time.CLOCK_REALTIME else 0.0)
 
 
 def _sleep(_: Function, seconds: float) -> None:
@@ -113,26 +117,26 @@ def _start_thread(_: Function, thread: threading.Thread) -> None:
     """anyio has a pool of its own, whose threads only wait for jobs."""
     if not type(thread).__module__.startswith("anyio."):
         refuse("a thread", _NO_THREADS)
-    fibers.start(Thread(running().life, thread.name), thread.run)
+    fibers.start(Thread(running().incarnation, thread.name), thread.run)
 
 
 def _seed(original: Function, *args: Any, **kwargs: Any) -> None:
     """Without a seed, `Random.seed` would ask the system."""
     receiver, given = args[0], args[1] if args[1:] else kwargs.get("a")
     if given is None:
-        original(receiver, running().chance.getrandbits(128))
+        original(receiver, running().random_source.getrandbits(128))
     else:
         original(*args, **kwargs)
 
 
 def _now(_: Function, kind: Any, tz: datetime.tzinfo | None = None) -> Any:
-    return kind.fromtimestamp(_wall(), tz)
+    return kind.fromtimestamp(_wall_clock(), tz)
 
 
 _DATES: Final[dict[tuple[type, str], Function]] = {
     (datetime.datetime, "now"): _now,
     (datetime.datetime, "utcnow"): lambda _, kind: kind.now(datetime.UTC).replace(tzinfo=None),
-    (datetime.date, "today"): lambda _, kind: kind.fromtimestamp(_wall()),
+    (datetime.date, "today"): lambda _, kind: kind.fromtimestamp(_wall_clock()),
 }
 
 
@@ -141,17 +145,19 @@ def _functions() -> Iterator[tuple[Any, Wrap]]:
         start_s = EPOCH_S if name == "time" else 0.0
         yield getattr(time, name), _clock(start_s)
         yield getattr(time, f"{name}_ns"), _clock_ns(start_s)
-    yield time.clock_gettime, inside(lambda _, clock: _by_id(clock))
-    yield time.clock_gettime_ns, inside(lambda _, clock: round(_by_id(clock) * 1e9))
+    yield time.clock_gettime, inside(lambda _, clock: _read_clock_id(clock))
+    yield time.clock_gettime_ns, inside(lambda _, clock: round(_read_clock_id(clock) * 1e9))
     for convert in (time.gmtime, time.localtime, time.ctime):
-        yield convert, inside(lambda real, at=None: real(_wall() if at is None else at))
+        yield convert, inside(lambda real, at=None: real(_wall_clock() if at is None else at))
     yield time.asctime, inside(lambda real, at=None: real(at or time.localtime()))
     yield time.strftime, inside(lambda real, form, at=None: real(form, at or time.localtime()))
     yield time.sleep, inside(_sleep, in_imports=False)
 
-    chance = inside(lambda _, size, flags=0: running().chance.randbytes(size), in_imports=False)
+    random_source = inside(
+        lambda _, size, flags=0: running().random_source.randbytes(size), in_imports=False
+    )
     yield from (
-        (getattr(os, name), chance) for name in ("urandom", "getrandom") if hasattr(os, name)
+        (getattr(os, name), random_source) for name in ("urandom", "getrandom") if hasattr(os, name)
     )
     yield os.getpid, _pid
     yield signal.signal, inside(lambda *_: signal.SIG_DFL)
@@ -199,12 +205,12 @@ class Sandbox:
     def __init__(self, stack: ExitStack) -> None:
         """Install them until `stack` is closed."""
         # Objects that were made at import time have a method of a date, or a state of chance.
-        early = gc.get_referrers(random.Random, datetime.datetime, datetime.date)
-        self._generators = _by_name([each for each in early if type(each) is random.Random])
+        preexisting = gc.get_referrers(random.Random, datetime.datetime, datetime.date)
+        self._generators = _by_name([each for each in preexisting if type(each) is random.Random])
         self._adopted: list[Connection] = []
         for generator in self._generators.values():
             stack.callback(generator.setstate, generator.getstate())
-        for method in early:
+        for method in preexisting:
             if type(method) is types.BuiltinMethodType and isinstance(method.__self__, type):
                 for (owner, name), virtual in _DATES.items():
                     if method.__name__ == name and issubclass(method.__self__, owner):

@@ -32,7 +32,7 @@ __tracebackhide__ = True
 
 MAX_UNTOUCHED: Final = 10
 """Seeds in a row whose faults the program does not feel. They do not count as passed."""
-QUIET_S: Final = 2.0
+PROGRESS_DELAY_S: Final = 2.0
 """A search shows its progress after this time."""
 
 
@@ -135,7 +135,7 @@ class _Search:
     def __init__(self, test: Test, name: str) -> None:
         self._test, self._name = test, name
         self._settings, self._tally = settings.current(), Tally()
-        self._began = self._shown = time.monotonic()
+        self._began = self._shown_at = time.monotonic()
 
     def run(self, seeds: int | list[int]) -> None:
         """Try the failure that was saved, and then the seeds."""
@@ -145,10 +145,10 @@ class _Search:
             if (failed := self._first_failure(seeds)) is not None:
                 self._fail(failed)
         finally:
-            if self._shown > self._began:
+            if self._shown_at > self._began:
                 self._settings.progress("")
         self._require_proof()
-        self._say([*notes, self._tally.heading()])
+        self._print_summary([*notes, self._tally.heading()])
 
     def _try_saved(self) -> list[str]:
         try:
@@ -188,19 +188,21 @@ class _Search:
                     raise SimulationError(f"no fault touched the program in {which}: {why}")
                 if tally.passed == target or (tally.passed and time.monotonic() >= end):
                     break
-                self._show(f"{tally.passed:,}{f'/{target:,}' * (target < math.inf)} seeds")
+                self._show_progress(f"{tally.passed:,}{f'/{target:,}' * (target < math.inf)} seeds")
         return None
 
-    def _show(self, text: str) -> None:
-        if (now := time.monotonic()) > max(self._began + QUIET_S, self._shown + QUIET_S / 10):
-            self._shown = now
+    def _show_progress(self, text: str) -> None:
+        if (now := time.monotonic()) > max(
+            self._began + PROGRESS_DELAY_S, self._shown_at + PROGRESS_DELAY_S / 10
+        ):
+            self._shown_at = now
             self._settings.progress(f"{text}, {now - self._began:.0f} s")
 
     def _outcome(self, result: Result) -> Outcome:
         return result.outcome or self._test.run(Plan(result.seed))
 
     def _fail(self, result: Result) -> NoReturn:
-        self._show(f"shrinking seed {result.seed}")
+        self._show_progress(f"shrinking seed {result.seed}")
         if (found := self._outcome(result)).error is None:
             raise SimulationError(
                 f"seed {result.seed} failed with {printable(result.error, 500)} in another process,"
@@ -227,7 +229,7 @@ class _Search:
         if never := [f'"{name}"' for name, times in tally.reached.items() if not times]:
             raise SimulationError(f"sometimes: {' and '.join(never)} never came true in {seeds}")
 
-    def _say(self, heading: list[str]) -> None:
+    def _print_summary(self, heading: list[str]) -> None:
         tally, lines = self._tally, [*heading, *self._tally.lines()]
         for check, result in sorted(tally.examples.items(), key=lambda e: e[1].found[e[0]]):
             result.outcome = self._outcome(result)
@@ -255,7 +257,7 @@ class _Search:
         if idle := self._tally.idle():
             notes.append(f"The program achieved nothing: {idle}.")
         passed = f"This was only a replay of seed {plan.seed}, and it has passed."
-        self._say(
+        self._print_summary(
             [
                 f"{passed} {explain.hits(outcome)}",
                 *notes,

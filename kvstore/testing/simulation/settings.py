@@ -17,7 +17,7 @@ class Settings:
         progress: shows a line on a terminal; "" removes it.
         saved: the failures of the last run, by the number of their search within the test.
         failures: those of this run.
-        said: what it has to say if it passes, since pytest hides the output then.
+        summaries: what it has to say if it passes, since pytest hides the output then.
     """
 
     seeds: int | None = None
@@ -27,12 +27,12 @@ class Settings:
     progress: Callable[[str], None] = lambda _: None
     saved: dict[str, str] = field(default_factory=dict)
     failures: dict[str, str] = field(default_factory=dict)
-    said: list[str] = field(default_factory=list)
+    summaries: list[str] = field(default_factory=list)
     searches: int = 0
 
     def say(self, text: str) -> None:
         print(text)
-        self.said.append(text)
+        self.summaries.append(text)
 
 
 _in_use: list[Settings] = []

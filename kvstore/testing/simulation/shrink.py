@@ -11,7 +11,7 @@ from kvstore.testing.kinds.steps import Step
 from kvstore.testing.simulation.trial import Outcome, Plan
 
 MAX_RUNS: Final = 60
-FEW: Final = 2
+FEW_STEPS: Final = 2
 """With more steps than this left, other delays are tried too: without one fault, all timing after
 it is different, so a failure can vanish although it does not need that fault."""
 
@@ -26,22 +26,22 @@ def shrink(failed: Outcome, run: Callable[[Plan], Outcome]) -> Outcome:
 
 
 def _smaller(failed: Outcome) -> Iterator[Plan]:
-    struck, seed = failed.steps[::-1], failed.plan.seed  # the last ones are the likeliest causes
-    for subset in _subsets(struck):
+    begun, seed = failed.steps[::-1], failed.plan.seed  # the last ones are the likeliest causes
+    for subset in _subsets(begun):
         yield Plan(seed, frozenset(subset), failed.plan.variant)
-    for variant in range(1, MAX_RUNS) if len(struck) > FEW else ():
-        for subset in islice(_subsets(struck), len(struck)):
+    for variant in range(1, MAX_RUNS) if len(begun) > FEW_STEPS else ():
+        for subset in islice(_subsets(begun), len(begun)):
             yield Plan(seed, frozenset(subset), variant)
 
 
-def _subsets(struck: Sequence[Step]) -> Iterator[Sequence[Step]]:
+def _subsets(begun: Sequence[Step]) -> Iterator[Sequence[Step]]:
     """Yield single steps, no step, all but some neighbours, and then pairs."""
-    if len(struck) > 1:
-        yield from combinations(struck[:12], 1)
-    size = len(struck)
+    if len(begun) > 1:
+        yield from combinations(begun[:12], 1)
+    size = len(begun)
     while size:
-        for start in reversed(range(0, len(struck), size)):
-            yield [*struck[:start], *struck[start + size :]]
+        for start in reversed(range(0, len(begun), size)):
+            yield [*begun[:start], *begun[start + size :]]
         size //= 2
-    if len(struck) > FEW:
-        yield from combinations(struck, FEW)
+    if len(begun) > FEW_STEPS:
+        yield from combinations(begun, FEW_STEPS)

@@ -16,13 +16,15 @@ from typing import Any
 from kvstore.testing.simulation.event_loop import ProgramLoop, current_greenlet
 
 
-def carry(scheduler: ProgramLoop, loop: ProgramLoop, run_callbacks: Callable[[], None]) -> None:
+def run_in_greenlet(
+    scheduler: ProgramLoop, loop: ProgramLoop, run_callbacks: Callable[[], None]
+) -> None:
     """Run a loop's callbacks. If one blocks, a task of the scheduler takes over."""
     greenlet = importlib.import_module("greenlet").greenlet(run_callbacks)
     greenlet.carries = loop
     awaited = greenlet.switch()
     if not greenlet.dead:
-        loop.life.greenlets[greenlet] = None
+        loop.incarnation.greenlets[greenlet] = None
         loop.stall()
         scheduler.create_task(_resume(loop, greenlet, awaited))
 
@@ -38,16 +40,16 @@ async def _resume(loop: ProgramLoop, greenlet: Any, awaited: Awaitable[None]) ->
         else:
             resume = greenlet.switch
         greenlet.parent = current_greenlet()
-        loop.go_on()
+        loop.unstall()
         with _outside_task():
             awaited = loop.enter(resume)
         if greenlet.dead:
-            del loop.life.greenlets[greenlet]
+            del loop.incarnation.greenlets[greenlet]
             return
         loop.stall()
 
 
-def is_carried(loop: ProgramLoop) -> bool:
+def is_in_greenlet(loop: ProgramLoop) -> bool:
     """Return whether the calling code, which runs in this loop, may `wait`."""
     return getattr(current_greenlet(), "carries", None) is loop
 

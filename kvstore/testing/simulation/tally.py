@@ -16,9 +16,9 @@ from kvstore.testing.recording.run import Change, Recording
 from kvstore.testing.simulation.trial import Outcome
 from kvstore.text.words import count, printable, quoted
 
-_ROUTINE: Final = ("Check", "Status", "MemberList", "Authenticate")
+_ROUTINE_METHODS: Final = ("Check", "Status", "MemberList", "Authenticate")
 """Calls that clients make by themselves."""
-_OF_FAULTS: Final = ("UNAVAILABLE", "DEADLINE_EXCEEDED", "CANCELLED")
+_FAULT_CODES: Final = ("UNAVAILABLE", "DEADLINE_EXCEEDED", "CANCELLED")
 
 
 @dataclass(slots=True)
@@ -52,14 +52,14 @@ class Work:
                 work._count(process.name, call, lock_keys)
         return work
 
-    def _count(self, who: str, call: Call, lock_keys: set[bytes]) -> None:
-        if call.method in _ROUTINE and not (call.failed and call.method == "Authenticate"):
+    def _count(self, process_name: str, call: Call, lock_keys: set[bytes]) -> None:
+        if call.method in _ROUTINE_METHODS and not (call.failed and call.method == "Authenticate"):
             return
         if call.failed:
-            of_a_fault = bool(call.hits) or call.code in _OF_FAULTS
-            self.errors[of_a_fault, call.method, call.message or call.code] += 1
+            may_be_fault = bool(call.hits) or call.code in _FAULT_CODES
+            self.errors[may_be_fault, call.method, call.message or call.code] += 1
         if call.revision or call.heard or (call.code == OK and not call.failed):
-            self.successes[who] += 1
+            self.successes[process_name] += 1
         if call.code != OPEN and any(
             each.action in (Action.PUT, Action.DELETE)
             and each.key not in lock_keys
@@ -96,8 +96,8 @@ class Work:
 
     def idle(self) -> str:
         """Say in what way the program never achieved anything; "" if it did."""
-        likeliest = sorted(self.errors.most_common(), key=lambda each: each[0][0])
-        (_, method, message), times = next(iter(likeliest), ((False, "", ""), 0))
+        ranked_errors = sorted(self.errors.most_common(), key=lambda each: each[0][0])
+        (_, method, message), times = next(iter(ranked_errors), ((False, "", ""), 0))
         error = f'; {count(times, f"{method} call")} failed with "{printable(message, 200)}"'
         if self.successes and not self.successes.total():
             return f"none of its calls succeeded{error * bool(times)}"

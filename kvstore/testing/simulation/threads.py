@@ -13,7 +13,7 @@ from kvstore.system.cpython import Function, attribute_setters, mutable
 from kvstore.testing.simulation import fibers, patching
 from kvstore.testing.simulation.escapes import importing
 from kvstore.testing.simulation.event_loop import current, running
-from kvstore.testing.simulation.life import Thread
+from kvstore.testing.simulation.incarnation import Thread
 from kvstore.testing.simulation.patching import Patches, inside
 
 THREADS_PER_PID: Final = 1 << 20
@@ -21,7 +21,7 @@ _real_set, _real_delete = attribute_setters(threading.local)
 _real_attribute: Final = threading.local.__getattribute__
 
 
-class _Public(threading.Thread):
+class _ThreadObject(threading.Thread):
     """The result of `threading.current_thread`."""
 
     def is_alive(self) -> bool:
@@ -46,10 +46,10 @@ def _current_thread(original: Function) -> Any:
     thread = fibers.this_thread(running())
     if not thread.number:
         return original()
-    if thread.public is None:
-        thread.public = _Public(name=thread.name, daemon=False)
-        thread.public._ident = thread.public._native_id = threading.get_ident()
-    return thread.public
+    if thread.thread_object is None:
+        thread.thread_object = _ThreadObject(name=thread.name, daemon=False)
+        thread.thread_object._ident = thread.thread_object._native_id = threading.get_ident()
+    return thread.thread_object
 
 
 def _attributes(local: Any) -> dict[str, Any]:
@@ -66,10 +66,12 @@ def _begin(thread: Thread, local: Any) -> None:
     if not thread.number:
         attributes |= _real_attribute(local, "__dict__")
     if not attributes and type(local).__init__ is not object.__init__ and not _is_new(local):
-        held = gc.get_referents(local)  # its type, then the arguments, then its own dictionaries
-        at = max(place for place, each in enumerate(held) if type(each) is tuple)
-        keywords = [each for each in held[at + 1 :][:1] if _are_keywords(each)]
-        type(local).__init__(local, *held[at], **(keywords[0] if keywords else {}))
+        referents = gc.get_referents(
+            local
+        )  # its type, then the arguments, then its own dictionaries
+        at = max(index for index, each in enumerate(referents) if type(each) is tuple)
+        keywords = [each for each in referents[at + 1 :][:1] if _are_keywords(each)]
+        type(local).__init__(local, *referents[at], **(keywords[0] if keywords else {}))
 
 
 def _are_keywords(value: Any) -> bool:

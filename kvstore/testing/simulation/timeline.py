@@ -20,7 +20,7 @@ MAX_ROWS: Final = 24
 """Rows besides the findings with their calls, the writes without an answer, and the gaps."""
 MAX_UNANSWERED: Final = 6
 MAX_COLUMNS: Final = 200
-_FEW: Final = 3
+_MAX_INLINE_GAP: Final = 3
 """A gap of so few calls that wrote nothing is marked at the end of the row before it."""
 _NO_TIME: Final = f"{'⋮':>8}  "
 
@@ -31,11 +31,14 @@ _Row = tuple[Entry, bool]
 def lines(outcome: Outcome) -> Iterator[str]:
     """Yield the rows in order of time, and then the count of the writes that had no room."""
     history, found = outcome.verdict.history, outcome.verdict.found
-    about = evidence.keys(outcome, history)
-    suspects = [*about, *(key for each in found for key in each.first.keys)]
+    relevant_keys = evidence.keys(outcome, history)
+    suspects = [*relevant_keys, *(key for each in found for key in each.first.keys)]
     unanswered, others = unanswered_writes.choose(history.unanswered, suspects, MAX_UNANSWERED)
     cited = {call for each in found for call in each.first.calls}
-    versions = [*evidence.writes(history, about), *evidence.overwritten(history, found, unanswered)]
+    versions = [
+        *evidence.writes(history, relevant_keys),
+        *evidence.overwritten(history, found, unanswered),
+    ]
     log = Log(outcome.recording, history, found, unanswered)
     rows = _rows(log, list({id(each): each for each in versions}.values()), cited)
     runs = [(shown, [e for e, _ in run]) for shown, run in groupby(rows, key=lambda row: row[1])]
@@ -46,7 +49,11 @@ def lines(outcome: Outcome) -> Iterator[str]:
     for shown, entries in runs:
         if shown:
             text += (f"{e.time / NS_PER_S:8.3f} s  {e.who:{width}}  {words(e)}" for e in entries)
-        elif text and len(entries) <= _FEW and all(_noun(e) == Kind.CALL.value for e in entries):
+        elif (
+            text
+            and len(entries) <= _MAX_INLINE_GAP
+            and all(_noun(e) == Kind.CALL.value for e in entries)
+        ):
             text[-1] += f"  ⋮ {_gap(entries)}"
         else:
             text.append(f"{_NO_TIME}  {'':{width}}  {_gap(entries)}")
@@ -64,29 +71,29 @@ def words(entry: Entry) -> str:
 def _rows(log: Log, versions: Sequence[Version], cited: set[Call]) -> list[_Row]:
     """Return all entries in order, with a row for each version. No write appears twice."""
     shown = log.outline(MAX_ROWS - len(versions) // 2)
-    made = {version.call for version in versions}
+    writing_calls = {version.call for version in versions}
     first_leader = next((entry for entry in log.entries if entry.kind is Kind.LEADER), None)
     rows: list[_Row] = []
-    told = set()
+    shown_revisions = set()
     for number, entry in enumerate(log.entries):
         call = entry.what if isinstance(entry.what, Call) else None
-        only_wrote = call is not None and call in made and entry.kind is Kind.CALL
-        is_told = only_wrote and call not in cited
+        only_wrote = call is not None and call in writing_calls and entry.kind is Kind.CALL
+        has_version_row = only_wrote and call not in cited
         # Clients check their connections on their own, and every run begins with a leader.
         is_health_check = call is not None and call.method == "Check" and number not in shown
-        if is_told or is_health_check or entry is first_leader:
+        if has_version_row or is_health_check or entry is first_leader:
             continue
         # The row of a version must not hide that its caller never heard of it.
-        is_shown = number in shown or (entry.write is not None and call in made)
+        is_shown = number in shown or (entry.write is not None and call in writing_calls)
         rows.append((entry, is_shown))
         if is_shown and entry.write and entry.kind is Kind.LATE:
-            told.add(entry.write.revision)
+            shown_revisions.add(entry.write.revision)
         elif is_shown and call in cited and call is not None and call.method == "Put":
-            told.add(call.revision)
+            shown_revisions.add(call.revision)
     rows += (
         (Entry(v.change.time, Kind.CALL, evidence.writer(v), "ok", evidence.words(v)), True)
         for v in versions
-        if v.change.revision not in told
+        if v.change.revision not in shown_revisions
     )
     return sorted(rows, key=lambda row: (row[0].time, row[0].kind is Kind.FAILURE))
 

@@ -110,8 +110,8 @@ class Outcome:
         if isinstance(self.error, CheckFailed):
             return CheckFailed, self.verdict.failed_check
         frames = list(traceback.walk_tb(self.error.__traceback__))[-1:]
-        places = ((frame.f_code.co_filename, line) for frame, line in frames)
-        return type(self.error), *places, self.broken and self.broken[0]
+        locations = ((frame.f_code.co_filename, line) for frame, line in frames)
+        return type(self.error), *locations, self.broken and self.broken[0]
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -136,7 +136,7 @@ class Test:
             try:
                 return _Trial(self, world, plan).run()
             finally:
-                with _unheard():
+                with _warnings_suppressed():
                     world.close()
                     self.watchdog.world = None
                     del world
@@ -158,10 +158,10 @@ class _Trial:
         self._cluster = SimulatedCluster(world, test.users)
         self._chaos = Chaos(world, self._cluster, plan.seed, plan.steps)
         self._passed = False
-        self._longest_calm_s = calm.longest_wait_s(test.patience_s)
+        self._max_fault_free_s = calm.longest_wait_s(test.patience_s)
         self._returned: list[Exit] = []
         """The end of the test's own life for the checks, although it waits through the calm."""
-        self._healing: int | None = None
+        self._healed_at: int | None = None
         self._judged: tuple[Recording, Verdict] | None = None
 
     def run(self) -> Outcome:
@@ -171,8 +171,8 @@ class _Trial:
         began = loop.now
 
         def end() -> float:
-            calm_s = self._longest_calm_s + START_S if self._passed else 0
-            return began + self._test.timeout_s + self._chaos.seconds + calm_s
+            fault_free_s = self._max_fault_free_s + START_S if self._passed else 0
+            return began + self._test.timeout_s + self._chaos.seconds + fault_free_s
 
         try:
             while not loop.run_until(min(loop.now + COLLECT_S, end()), lambda: test.finished):
@@ -197,7 +197,7 @@ class _Trial:
             error = CheckFailed(verdict.reason)
         digest, chaos = loop.trace_hash()[:DIGEST_CHARACTERS], self._chaos
         invariants = world.invariants
-        ended = (self._plan, error, digest, chaos.struck, chaos.unfelt())
+        ended = (self._plan, error, digest, chaos.begun, chaos.unfelt())
         return Outcome(*ended, recording, verdict, invariants.reached, invariants.broken)
 
     async def _main(self) -> None:
@@ -206,24 +206,26 @@ class _Trial:
         cluster.add_users()
         await test.body(Simulation(world, cluster, self._chaos, test.users))
         for process in world.processes.values():
-            if process.running and (error := process.loop.unheard()) is not None:
+            if process.running and (error := process.loop.unretrieved_error()) is not None:
                 return process.fail(error)
-        world.invariants.look()
+        world.invariants.evaluate()
         world.invariants.stop()
         self._passed = world.loop.failure is None
         self._returned.append(Exit(world.now_ns, "returned"))
-        return await self._calm()
+        return await self._run_fault_free()
 
-    async def _calm(self) -> None:
+    async def _run_fault_free(self) -> None:
         """Let the processes run on without faults, so that the last incidents can be judged."""
         world, cluster, strict = self._world, self._cluster, self._test.strict
         if cluster.faults and not strict:
             return
         if cluster.faults:
             cluster.heal()
-        healing = self._healing = max([self._chaos.healed, *(f.end for f in cluster.records())])
-        bounds = (CALM_S if strict else 0, self._longest_calm_s)
-        for wait_s in calm.waits(lambda: (world.now_ns - healing) / NS_PER_S, self._judge, *bounds):
+        healed_at = self._healed_at = max([self._chaos.healed, *(f.end for f in cluster.records())])
+        bounds = (CALM_S if strict else 0, self._max_fault_free_s)
+        for wait_s in calm.waits(
+            lambda: (world.now_ns - healed_at) / NS_PER_S, self._judge, *bounds
+        ):
             await asyncio.sleep(wait_s)
 
     def _recorded(self, process: Process) -> RecordedProcess:
@@ -240,7 +242,7 @@ class _Trial:
             self._cluster.records(),
             lambda name: KINDS[name].reach,
             world.members.samples,
-            self._healing,
+            self._healed_at,
         )
         recording = replace(recording, has_refusals=True, scripted=not self._chaos.seconds)
         verdict = judge(
@@ -251,8 +253,8 @@ class _Trial:
 
 
 @contextlib.contextmanager
-def _unheard() -> Iterator[None]:
+def _warnings_suppressed() -> Iterator[None]:
     """A killed process would not live to complain about what it has left unfinished."""
-    with warnings.catch_warnings(), mock.patch.object(sys, "unraisablehook", id):
+    with warnings.catch_warnings(), mock.patch.object(sys, "unraisablehook", lambda _: None):
         warnings.simplefilter("ignore")
         yield

@@ -12,7 +12,7 @@ from types import FrameType
 from typing import Final
 
 from kvstore.testing.simulation.event_loop import ProgramLoop, SimulationError, current
-from kvstore.testing.simulation.frames import is_users, suspended, users_line
+from kvstore.testing.simulation.frames import is_user_code, suspended, user_line
 from kvstore.testing.simulation.world import World
 
 BUSY_S: Final = 10
@@ -73,7 +73,7 @@ class Watchdog:
         frames = list(takewhile(lambda each: each[0].f_code is not _RUN_READY, frames))
         loop.fail(
             Stuck(
-                f"{users_line(frames)}: {loop.name} has neither awaited nor slept for {BUSY_S:g}"
+                f"{user_line(frames)}: {loop.name} has neither awaited nor slept for {BUSY_S:g}"
                 " real seconds; time passes only while all processes wait\n"
                 f"{_formatted([each for each, _ in reversed(frames)])}{stacks(self.world)}"
             )
@@ -85,12 +85,12 @@ def stacks(world: World) -> str:
     """Return where the tasks of each process wait."""
     lines: list[str] = []
     for process in world.processes.values():
-        tasks = process.loop.life.tasks() if process.running else []
+        tasks = process.loop.incarnation.tasks() if process.running else []
         found = dict.fromkeys(_formatted(list(suspended(task.get_coro()))) for task in tasks)
         lines += [f"{process.name} waits at:\n{stack}" for stack in found if stack]
     return "".join(lines).rstrip()
 
 
 def _formatted(frames: list[FrameType]) -> str:
-    own = [frame for frame in frames if is_users(frame.f_code.co_filename)]
+    own = [frame for frame in frames if is_user_code(frame.f_code.co_filename)]
     return "".join(traceback.StackSummary.extract((f, f.f_lineno) for f in own).format())

@@ -37,7 +37,7 @@ class World:
         self.proxy.follow(self.recorder, self.activity)
         self.members = Members(self.loop, self.recorder.now, self.proxy.changed)
         self.invariants = Invariants(self.members.contents, self.loop.fail)
-        self.members.on_revision = self.invariants.look
+        self.members.on_revision = self.invariants.evaluate
 
     def start(self) -> None:
         """Start the members, and wait until they serve."""
@@ -65,5 +65,5 @@ class World:
         for loop in self.loops:
             loop.kill()
         for loop in reversed(self.loops):
-            loop.bury()
+            loop.close_tasks()
         self.members.close()

@@ -24,7 +24,7 @@ T = TypeVar("T")
 
 THREAD_S = 0.001
 """Mean time of work in the default pool of threads."""
-PRUNE_TASKS = 256
+PRUNE_EVERY_TASKS = 256
 
 
 class SimHandle:
@@ -33,7 +33,7 @@ class SimHandle:
     asyncio's own ask their loop whether to debug, which costs much where there are so many.
     """
 
-    __slots__ = ("args", "callback", "context", "loop", "off", "time")
+    __slots__ = ("args", "callback", "context", "is_cancelled", "loop", "time")
 
     def __init__(
         self,
@@ -47,17 +47,17 @@ class SimHandle:
         self.args = args
         self.loop = loop
         self.context = copy_context() if context is None else context
-        self.off = False
+        self.is_cancelled = False
         self.time = time
 
     def cancel(self) -> None:
         """Let go of the callback; the handle stays in its queue."""
-        self.off = True
-        self.callback = _nothing
+        self.is_cancelled = True
+        self.callback = do_nothing
         self.args = ()
 
     def cancelled(self) -> bool:
-        return self.off
+        return self.is_cancelled
 
     def when(self) -> float:
         """The time of a timer."""
@@ -74,7 +74,7 @@ class SimHandle:
 
     def fire(self) -> None:
         """Call it because its time has come."""
-        if not self.off:
+        if not self.is_cancelled:
             self.loop.enter(self.run)
 
 
@@ -91,9 +91,11 @@ class SimFuture(asyncio.Future[Any]):
 class SimTask(asyncio.Task[Any]):
     """A task whose place in a set depends on its number alone."""
 
-    def __init__(self, coro: Coroutine[Any, Any, Any], *, loop: SimEventLoop, **named: Any) -> None:
+    def __init__(
+        self, coro: Coroutine[Any, Any, Any], *, loop: SimEventLoop, **options: Any
+    ) -> None:
         self._number = loop.next_number()
-        super().__init__(coro, loop=loop, **named)
+        super().__init__(coro, loop=loop, **options)
         self._log_destroy_pending = False
 
     def __hash__(self) -> int:
@@ -166,11 +168,11 @@ class SimEventLoop(asyncio.AbstractEventLoop):
     def __init__(self, loop: Loop, process: Process, name: str) -> None:
         self._loop = loop
         self._process = process
-        self._life = process.life
+        self._incarnation_number = process.incarnation
         self._name = name
         self._ready: deque[SimHandle] = deque()
         self._draining = False
-        self._numbers = 0
+        self._last_number = 0
         self._tasks: list[SimTask] = []
         self.read_bytes_per_s = math.inf
         """How fast the threads of the default pool read data."""
@@ -180,12 +182,12 @@ class SimEventLoop(asyncio.AbstractEventLoop):
         self._timer_label = f"{name} timer"
 
     def next_number(self) -> int:
-        self._numbers += 1
-        return self._numbers
+        self._last_number += 1
+        return self._last_number
 
     @property
     def dead(self) -> bool:
-        return self._process.life != self._life
+        return self._process.incarnation != self._incarnation_number
 
     # What asyncio asks for.
 
@@ -205,7 +207,7 @@ class SimEventLoop(asyncio.AbstractEventLoop):
         self, callback: Callable[..., object], *args: Any, context: Context | None = None
     ) -> SimHandle:
         handle = SimHandle(callback, args, self, context)
-        if self._process.life == self._life:
+        if self._process.incarnation == self._incarnation_number:
             self._ready.append(handle)
             if len(self._ready) == 1 and not self._draining:
                 self._loop.at_once(self._label, self._drain, self._process)
@@ -252,7 +254,7 @@ class SimEventLoop(asyncio.AbstractEventLoop):
             coro.close()
         task = SimTask(coro, loop=self, name=name or "", context=context)
         self._tasks.append(task)
-        if len(self._tasks) % PRUNE_TASKS == 0:
+        if len(self._tasks) % PRUNE_EVERY_TASKS == 0:
             self._tasks = [task for task in self._tasks if not task.done()]
         return task
 
@@ -341,7 +343,7 @@ class SimEventLoop(asyncio.AbstractEventLoop):
         """Call something that comes from outside: now, behind what is ready, or when the process
         runs again; never, once it is dead. What it raises ends the run."""
         loop, process = self._loop, self._process
-        if process.life != self._life:
+        if process.incarnation != self._incarnation_number:
             return
         if process.paused_until > loop.now:
             # Each by itself, so that the checks look behind each.
@@ -357,10 +359,15 @@ class SimEventLoop(asyncio.AbstractEventLoop):
                 self.call_exception_handler({"exception": error})
 
     def _run_ready(self) -> None:
-        loop, ready, process, life = self._loop, self._ready, self._process, self._life
-        while ready and process.life == life and loop.failure is None:
+        loop, ready, process, incarnation = (
+            self._loop,
+            self._ready,
+            self._process,
+            self._incarnation_number,
+        )
+        while ready and process.incarnation == incarnation and loop.failure is None:
             handle = ready.popleft()
-            if not handle.off:
+            if not handle.is_cancelled:
                 try:  # as `SimHandle.run`, without the call: it is the busiest place
                     handle.context.run(handle.callback, *handle.args)
                 except (SystemExit, KeyboardInterrupt):
@@ -369,13 +376,13 @@ class SimEventLoop(asyncio.AbstractEventLoop):
                     self.call_exception_handler({"exception": error})
 
     def _drain(self) -> None:
-        self.enter(_nothing)
+        self.enter(do_nothing)
 
     def open_tasks(self) -> int:
         """Return the number of tasks that have not ended."""
         return sum(not task.done() for task in self._tasks)
 
-    def unheard(self) -> BaseException | None:
+    def unretrieved_error(self) -> BaseException | None:
         """Return what a task has ended with that nobody has asked for: asyncio says so only when it
         throws the task away."""
         for task in self._tasks:
@@ -383,13 +390,13 @@ class SimEventLoop(asyncio.AbstractEventLoop):
                 return task.exception()
         return None
 
-    def bury(self) -> None:
+    def close_tasks(self) -> None:
         """Close the coroutines of a dead process, so that the garbage collector has no say.
 
         The process may be one that lives to the end of the run: it is dead from now on, so that
         what the closing wakes does not run.
         """
-        self._life = -1
+        self._incarnation_number = -1
         self.on_event = None
         self._ready.clear()
         for task in self._tasks:
@@ -400,7 +407,7 @@ class SimEventLoop(asyncio.AbstractEventLoop):
         self._tasks.clear()
 
 
-def _nothing() -> None:
+def do_nothing() -> None:
     pass
 
 

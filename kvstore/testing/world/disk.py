@@ -90,11 +90,11 @@ class Disk:
     def holds(self, index: int, term: EntryTerm | int, *, any_tag: bool = False) -> bool:
         """Whether the entry at `index` of `term` is durable here, by itself or in a snapshot.
         With `any_tag`, the term is given without its tag."""
-        at = index - self._log.base_index - 1
+        offset = index - self._log.base_index - 1
         entries = self._log.entries
-        if not 0 <= at < len(entries):
-            return at < 0
-        return term == (untagged(entries[at][0]) if any_tag else entries[at][0])
+        if not 0 <= offset < len(entries):
+            return offset < 0
+        return term == (untagged(entries[offset][0]) if any_tag else entries[offset][0])
 
 
 class DiskWriter:

@@ -75,7 +75,7 @@ class FileBackend(LmdbBackend):
         self.files = StoredFiles(folder)
         self.free_bytes = sys.maxsize
         """As in `MemoryBackend`: the simulated disk's, not that of the real one."""
-        self._measured: tuple[object, int, int] = None, 0, 0
+        self._cached_size: tuple[object, int, int] = None, 0, 0
         """Environment and transaction of the last commit that `size_in_use` saw, and its size."""
 
     @classmethod
@@ -92,9 +92,9 @@ class FileBackend(LmdbBackend):
     def crash(self) -> FileBackend:
         """The process has died; return what a restart finds."""
         self.close()
-        survivor = FileBackend(self._folder)
-        survivor.free_bytes = self.free_bytes
-        return survivor
+        reopened = FileBackend(self._folder)
+        reopened.free_bytes = self.free_bytes
+        return reopened
 
     def free_space(self) -> int:
         return self.free_bytes
@@ -108,11 +108,11 @@ class FileBackend(LmdbBackend):
 
     def size_in_use(self) -> int:
         newest: int = self._env.info()["last_txnid"]
-        env, transaction, size = self._measured
+        env, transaction, size = self._cached_size
         if env is not self._env or transaction != newest:
             with closing(self.last_commit()) as commit:
                 size = commit.size()
-            self._measured = self._env, newest, size
+            self._cached_size = self._env, newest, size
         return size
 
     def last_commit(self) -> FileCommit:
@@ -120,14 +120,14 @@ class FileBackend(LmdbBackend):
         return FileCommit(self._env.begin(), tables, self._tables[SUMS][0], self._page_bytes())
 
     def new_file(self, path: str, size: int) -> PackedFile:
-        self._require_room(path, size)
+        self._require_free_space(path, size)
         return super().new_file(path, size)
 
     def pack(self, stop: Callable[[], bool] = never) -> None:
-        self._require_room(_BACKEND, 0)
+        self._require_free_space(_BACKEND, 0)
         super().pack(stop)
 
-    def _require_room(self, path: str, size: int) -> None:
+    def _require_free_space(self, path: str, size: int) -> None:
         if self.free_bytes < size + MARGIN_BYTES:
             # The text travels to the sender, so the directory's length would change the run.
             raise CopyFailed("/".join(Path(path).parts[-2:]), "no space left on device")
@@ -173,13 +173,13 @@ class FileDisk(Disk):
         lost = self._random.sample(sectors, self._random.randint(1, len(sectors)))
         before = os.pread(tail.fd, size, start)
         for sector in lost:
-            self._lose(tail.fd, max(start, sector * SECTOR_BYTES),
+            self._zero_range(tail.fd, max(start, sector * SECTOR_BYTES),
                        min(end, (sector + 1) * SECTOR_BYTES))  # fmt: skip
         if os.pread(tail.fd, size, start) == before:  # nothing but zeros was lost
-            self._lose(tail.fd, start, min(end, (sectors[0] + 1) * SECTOR_BYTES))
+            self._zero_range(tail.fd, start, min(end, (sectors[0] + 1) * SECTOR_BYTES))
 
     @staticmethod
-    def _lose(descriptor: int, start: int, end: int) -> None:
+    def _zero_range(descriptor: int, start: int, end: int) -> None:
         os.pwrite(descriptor, bytes(end - start), start)
 
     def crash(self) -> None:

@@ -28,7 +28,7 @@ from kvstore.server.front.messages import PREFIX_BYTES, framed
 from kvstore.server.front.protocols import Http2Protocol
 from kvstore.server.http2.frames import GOAWAY, HEAD_BYTES, MAX_STREAM, read_head
 from kvstore.testing.world.loop import Loop, Violation
-from kvstore.testing.world.rpc import DELAY_S, LOST, REFUSED, SPLIT, Answers
+from kvstore.testing.world.rpc import DELAY_S, LOST, REFUSED, SPLIT_PROBABILITY, ResponseReader
 
 if TYPE_CHECKING:
     from kvstore.testing.world.node import Node
@@ -38,27 +38,29 @@ WINDOWS: Final = (100, 5_000, 65_535, 1 << 20)
 CONNECTION_WINDOW: Final = 1 << 24
 
 
-class Way:
+class Direction:
     """One direction of a connection. Packets keep their order."""
 
     def __init__(self, loop: Loop, label: str) -> None:
         self._loop = loop
         self._label = label
         self._packets: deque[Callable[[], object]] = deque()
-        self._last = 0.0
+        self._last_arrival = 0.0
 
-    def carry(self, arrive: Callable[[], object]) -> None:
+    def transmit(self, arrive: Callable[[], object]) -> None:
         """Call something at the other end, after a while."""
         loop = self._loop
         self._packets.append(arrive)
-        self._last = max(self._last, loop.now + loop.random.expovariate(1 / DELAY_S))
-        loop.after(self._last - loop.now, self._label, self._next)
+        self._last_arrival = max(
+            self._last_arrival, loop.now + loop.random.expovariate(1 / DELAY_S)
+        )
+        loop.after(self._last_arrival - loop.now, self._label, self._deliver_next)
 
-    def _next(self) -> None:
+    def _deliver_next(self) -> None:
         self._packets.popleft()()
 
 
-class Door:
+class ListeningSocket:
     """The listening socket of one life, as `front.listener.Listener` uses it."""
 
     family = socket.AF_INET
@@ -68,7 +70,7 @@ class Door:
         """Set while the member accepts connections (`SimEventLoop.add_reader`)."""
         self._waiting: deque[Socket] = deque()
 
-    def knock(self, client: Socket) -> None:
+    def enqueue(self, client: Socket) -> None:
         """Let a client in."""
         if self.on_client is None:
             client.close()
@@ -101,11 +103,11 @@ class Socket(asyncio.Transport):
         self._aio = node.aio
         self._incoming: deque[bytes] = deque()
         self._protocol: Any = None
-        self._reads = True
+        self._is_reading = True
         self._closing = False
-        self._high = 1 << 16
+        self._high_water = 1 << 16
         self._buffered = 0
-        self._full = False
+        self._is_writing_paused = False
 
     def setblocking(self, flag: bool) -> None:
         """Nothing to do: it never blocks."""
@@ -128,7 +130,7 @@ class Socket(asyncio.Transport):
 
     def read(self) -> None:
         """Hand over what has come."""
-        while self._incoming and self._reads and self._protocol and not self._closing:
+        while self._incoming and self._is_reading and self._protocol and not self._closing:
             data = self._incoming.popleft()
             if data:
                 self._protocol.data_received(data)
@@ -136,11 +138,11 @@ class Socket(asyncio.Transport):
                 self.close()
 
     def pause_reading(self) -> None:
-        self._reads = False
+        self._is_reading = False
 
     def resume_reading(self) -> None:
-        if not self._reads:
-            self._reads = True
+        if not self._is_reading:
+            self._is_reading = True
             self._aio.call_soon(self.read)
 
     # To the client.
@@ -148,26 +150,26 @@ class Socket(asyncio.Transport):
     @property
     def waiting_bytes(self) -> int:
         """What the member holds for a client that is slow."""
-        wire = self._protocol
-        held = wire.connection.waiting_bytes if isinstance(wire, Http2Protocol) else 0
+        protocol = self._protocol
+        held = protocol.connection.waiting_bytes if isinstance(protocol, Http2Protocol) else 0
         return self._buffered + held
 
     def set_write_buffer_limits(self, high: int | None = None, low: int | None = None) -> None:
         assert high is not None
-        self._high = high
+        self._high_water = high
 
     def write(self, data: Any) -> None:
         self._node.machine.handle(len(data))
         self._buffered += len(data)
-        if self._buffered > self._high and not self._full:
-            self._full = True
+        if self._buffered > self._high_water and not self._is_writing_paused:
+            self._is_writing_paused = True
             self._protocol.pause_writing()
-        self._connection.back.carry(partial(self._arrived, bytes(data)))
+        self._connection.to_client.transmit(partial(self._arrived, bytes(data)))
 
     def _arrived(self, data: bytes) -> None:
         self._buffered -= len(data)
-        if self._full and self._buffered <= self._high // 4:
-            self._full = False
+        if self._is_writing_paused and self._buffered <= self._high_water // 4:
+            self._is_writing_paused = False
             self._aio.deliver(self._protocol.resume_writing)
         self._connection.receive(data)
 
@@ -175,7 +177,7 @@ class Socket(asyncio.Transport):
         return True
 
     def write_eof(self) -> None:
-        self._connection.back.carry(self._connection.closed)
+        self._connection.to_client.transmit(self._connection.closed)
 
     def is_closing(self) -> bool:
         return self._closing
@@ -200,14 +202,14 @@ class Connection:
     def __init__(self, loop: Loop, node: Node, client: str) -> None:
         self.client = client
         self.over = False
-        self.back = Way(loop, f"{node.name}>{client} bytes")
+        self.to_client = Direction(loop, f"{node.name}>{client} bytes")
         self.socket: Socket | None = None
         """The member's end, once it has answered."""
-        self._there = Way(loop, f"{client}>{node.name} bytes")
+        self._to_member = Direction(loop, f"{client}>{node.name} bytes")
         self._loop = loop
         self._node = node
         self._calls: dict[int, ClientCall] = {}
-        self._rest = b""
+        self._unparsed = b""
         self._packet, self._packet_at = bytearray(), 0.0
         """The last packet to the member while it is on its way, and when it left."""
         # Texts as bytes: what a server sends is not looked at twice.
@@ -219,21 +221,21 @@ class Connection:
 
     def begin(self, call: ClientCall, fields: Sequence[tuple[str, str]]) -> int:
         """Open a stream for a call; return its number."""
-        number = self.h2.get_next_available_stream_id()
-        self._calls[number] = call
-        self.h2.send_headers(number, fields)
-        return number
+        stream_id = self.h2.get_next_available_stream_id()
+        self._calls[stream_id] = call
+        self.h2.send_headers(stream_id, fields)
+        return stream_id
 
     def flush(self) -> None:
         """Send what h2 has to say. What is said at one moment shares packets, as with TCP."""
         data, random = self.h2.data_to_send(), self._loop.random
-        cut = random.randrange(len(data)) if data and random.random() < SPLIT else 0
-        for part, joins in ((data[:cut], True), (data[cut:], not cut)):
-            if joins and self._packet and self._packet_at == self._loop.now:
+        cut = random.randrange(len(data)) if data and random.random() < SPLIT_PROBABILITY else 0
+        for part, may_coalesce in ((data[:cut], True), (data[cut:], not cut)):
+            if may_coalesce and self._packet and self._packet_at == self._loop.now:
                 self._packet += part
             elif part:
                 self._packet, self._packet_at = bytearray(part), self._loop.now
-                self._there.carry(partial(self._arrive, self._packet))
+                self._to_member.transmit(partial(self._arrive, self._packet))
 
     def _arrive(self, packet: bytearray) -> None:
         node, data = self._node, bytes(packet)
@@ -243,17 +245,17 @@ class Connection:
         if self.socket is None:
             if not node.up or node.door.on_client is None:
                 self.over = True
-                self.back.carry(self.closed)
+                self.to_client.transmit(self.closed)
                 return
             self.socket = Socket(self, node)
-            node.aio.deliver(partial(node.door.knock, self.socket))
+            node.aio.deliver(partial(node.door.enqueue, self.socket))
         self.socket.receive(data)
 
-    def forget(self, number: int) -> None:
+    def forget(self, stream_id: int) -> None:
         """Hear nothing more of a call."""
-        if self._calls.pop(number, None) is not None:
+        if self._calls.pop(stream_id, None) is not None:
             with contextlib.suppress(h2.exceptions.ProtocolError):  # it has ended meanwhile
-                self.h2.reset_stream(number, ErrorCodes.CANCEL)
+                self.h2.reset_stream(stream_id, ErrorCodes.CANCEL)
             self.flush()
 
     def closed(self) -> None:
@@ -265,7 +267,7 @@ class Connection:
         for call in calls.values():
             call.end(Status(Code.UNAVAILABLE, LOST if self.socket else REFUSED))
         if self.socket is not None:
-            self._there.carry(partial(self.socket.receive, b""))
+            self._to_member.transmit(partial(self.socket.receive, b""))
 
     def died(self) -> None:
         """The member's process has ended."""
@@ -276,27 +278,27 @@ class Connection:
         """Take bytes from the member. GOAWAY is not for h2, which hears no answers after it."""
         if self not in self._node.connections:
             return
-        data, at = self._rest + data, 0
-        while at + HEAD_BYTES <= len(data):
-            word = read_head(data, at)[0]
-            end = at + HEAD_BYTES + (word >> 8)
+        data, offset = self._unparsed + data, 0
+        while offset + HEAD_BYTES <= len(data):
+            length_and_type = read_head(data, offset)[0]
+            end = offset + HEAD_BYTES + (length_and_type >> 8)
             if end > len(data):
                 break
-            if word & 0xFF == GOAWAY:
-                self._sent_away(data[at + HEAD_BYTES : end])
+            if length_and_type & 0xFF == GOAWAY:
+                self._on_goaway(data[offset + HEAD_BYTES : end])
             else:
-                self._handle(data[at:end])
-            at = end
-        self._rest = data[at:]
+                self._handle(data[offset:end])
+            offset = end
+        self._unparsed = data[offset:]
         self.flush()
 
-    def _sent_away(self, payload: bytes) -> None:
+    def _on_goaway(self, payload: bytes) -> None:
         last, code = int.from_bytes(payload[:4], "big") & MAX_STREAM, payload[4:8]
         if any(code):
             self._loop.fail(Violation(f"{self._node.name} ended a connection: {payload[8:]!r}"))
         self.over = True
-        for number in [number for number in self._calls if number > last]:
-            self._calls.pop(number).end(Status(Code.UNAVAILABLE, REFUSED))
+        for stream_id in [stream_id for stream_id in self._calls if stream_id > last]:
+            self._calls.pop(stream_id).end(Status(Code.UNAVAILABLE, REFUSED))
 
     def _handle(self, frame: bytes) -> None:
         try:
@@ -311,10 +313,10 @@ class Connection:
                 size = event.flow_controlled_length or 0
                 self.grant(size)
                 if call is not None:
-                    call.take(event.data, size)
+                    call.on_data(event.data, size)
             elif isinstance(event, h2.events.ResponseReceived | h2.events.TrailersReceived):
                 if call is not None:
-                    call.take_fields(dict(event.headers or ()))
+                    call.on_headers(dict(event.headers or ()))
             elif isinstance(event, h2.events.StreamReset) and call is not None and event.error_code:
                 self._loop.fail(Violation(f"{self._node.name} reset {call}: {event.error_code}"))
             elif isinstance(event, h2.events.WindowUpdated | h2.events.RemoteSettingsChanged):
@@ -328,7 +330,7 @@ class Connection:
                 self.h2.increment_flow_control_window(size, stream)
 
 
-class ClientCall(Answers):
+class ClientCall(ResponseReader):
     """One call, as its client sees it. See `rpc.Exchange` for the arguments."""
 
     def __init__(
@@ -351,7 +353,7 @@ class ClientCall(Answers):
             node.connections.append(connection)
         self._connection = connection
         self._received = b""
-        self._answered = False
+        self._has_status = False
         """Whether the member has ended the call, which its client may not have read yet."""
         self._requests: deque[tuple[bytes, bool]] = deque()
         fields = [
@@ -367,7 +369,7 @@ class ClientCall(Answers):
             left_us = round(timeout_s * 1e6) - connection.h2.get_next_available_stream_id()
             fields.append(("grpc-timeout", f"{left_us}u"))
         fields += (metadata or {}).items()
-        self._number = connection.begin(self, fields)
+        self._stream_id = connection.begin(self, fields)
 
     def send(self, message: bytes, *, last: bool = False) -> None:
         """Send a request message."""
@@ -378,29 +380,31 @@ class ClientCall(Answers):
     def push(self) -> None:
         """Send as much as the member's windows allow."""
         h2 = self._connection.h2
-        while self._requests and not (self.ended or self._answered):
+        while self._requests and not (self.ended or self._has_status):
             data, last = self._requests[0]
-            room = min(h2.local_flow_control_window(self._number), h2.max_outbound_frame_size)
-            if room <= 0:
+            capacity = min(
+                h2.local_flow_control_window(self._stream_id), h2.max_outbound_frame_size
+            )
+            if capacity <= 0:
                 return
-            if len(data) > room:
-                self._requests[0] = (data[room:], last)
-                h2.send_data(self._number, data[:room])
+            if len(data) > capacity:
+                self._requests[0] = (data[capacity:], last)
+                h2.send_data(self._stream_id, data[:capacity])
             else:
                 self._requests.popleft()
-                h2.send_data(self._number, data, end_stream=last)
+                h2.send_data(self._stream_id, data, end_stream=last)
 
     def cancel(self) -> None:
         """Reset the stream; nothing more is heard of it."""
         if not self.ended:
             self.ended = True
-            self._connection.forget(self._number)
+            self._connection.forget(self._stream_id)
 
     def end(self, status: Status) -> None:
         super().end(status)
-        self._connection.forget(self._number)
+        self._connection.forget(self._stream_id)
 
-    def take(self, data: bytes, size: int) -> None:
+    def on_data(self, data: bytes, size: int) -> None:
         """Take a piece of the answers. `size` is what it counts in the stream's window."""
         received, messages = self._received + data, []
         while len(received) >= PREFIX_BYTES:
@@ -413,16 +417,16 @@ class ClientCall(Answers):
         if messages:
             self.arrived([(messages, None, size)])
         else:
-            self._has_read(size)  # else a long message would never end
+            self._on_consumed(size)  # else a long message would never end
 
-    def take_fields(self, fields: Mapping[bytes, bytes]) -> None:
+    def on_headers(self, fields: Mapping[bytes, bytes]) -> None:
         """Take a header section of the answer."""
         code = fields.get(b"grpc-status")
         if code is not None:
-            self._answered = True
+            self._has_status = True
             text = unquote(fields.get(b"grpc-message", b"").decode())
             self.arrived([((), Status(Code(int(code)), text), 0)])
 
-    def _has_read(self, size: int) -> None:
-        self._connection.grant(size, self._number)
+    def _on_consumed(self, size: int) -> None:
+        self._connection.grant(size, self._stream_id)
         self._connection.flush()

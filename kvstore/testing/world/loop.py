@@ -31,7 +31,7 @@ class Process:
     """What an event belongs to: it is lost when the process has died since it was planned, and
     waits while the process is paused."""
 
-    life: int = 0
+    incarnation: int = 0
     paused_until: float = 0.0
 
 
@@ -45,22 +45,22 @@ class Loop:
         self.events = 0
         self.failure: BaseException | None = None
         self.touched: list[Process] = []
-        """Processes in which something ran since `look` was called."""
-        self.look: Callable[[], None] = self.touched.clear
+        """Processes in which something ran since `after_event` was called."""
+        self.after_event: Callable[[], None] = self.touched.clear
         """Called behind each event in which something ran; clears `touched`."""
         self.on_event: Callable[[str], None] | None = None
         """Gets each line of the trace."""
         self._queue: list[tuple[float, int, Process | None, int, str, Callable[[], None]]] = []
         self._at_once: deque[tuple[Process, int, str, Callable[[], None]]] = deque()
-        self._planned = 0
+        self._sequence = 0
         self._digest = hashlib.blake2b(digest_size=16)
         self._undigested: list[str] = []
         self._digested_last: list[str] = []
         self.entered: AbstractEventLoop | None = None
         """The event loop of asyncio in which something runs."""
-        self._told: AbstractEventLoop | None = None
+        self._asyncio_loop: AbstractEventLoop | None = None
         """What asyncio takes for its running loop."""
-        self._runs = False
+        self._is_running = False
         """Whether the queue runs."""
 
     def after(
@@ -71,9 +71,9 @@ class Loop:
         process: Process | None = None,
     ) -> None:
         """Plan an event `delay` >= 0 seconds from now."""
-        self._planned += 1
-        life = process.life if process is not None else 0
-        heappush(self._queue, (self.now + delay, self._planned, process, life, label, run))
+        self._sequence += 1
+        incarnation = process.incarnation if process is not None else 0
+        heappush(self._queue, (self.now + delay, self._sequence, process, incarnation, label, run))
 
     def at_once(self, label: str, run: Callable[[], None], process: Process) -> None:
         """Plan an event for now, behind those planned so, and before any from the queue.
@@ -81,15 +81,15 @@ class Loop:
         They go past the queue, and into the trace without their time, which is that of the line
         before.
         """
-        self._at_once.append((process, process.life, label, run))
+        self._at_once.append((process, process.incarnation, label, run))
 
     def run_until(self, end: float, done: Callable[[], bool] | None = None) -> bool:
         """Run events up to time `end`, or until `done()` holds; returns whether it does."""
-        self._runs = True
+        self._is_running = True
         try:
             return self._run_until(end, done)
         finally:
-            self._runs = False
+            self._is_running = False
             self.switch_to(None)
 
     def block(self, process: Process, end: float, done: Callable[[], bool] | None) -> bool:
@@ -106,11 +106,11 @@ class Loop:
         queue, at_once, touched = self._queue, self._at_once, self.touched
         while done is None or not done():
             if at_once:
-                process, life, label, run = at_once.popleft()
-                if process.life != life:
+                process, incarnation, label, run = at_once.popleft()
+                if process.incarnation != incarnation:
                     continue
                 if process.paused_until > self.now:
-                    self._wait(process, life, label, run)
+                    self._defer_until_resumed(process, incarnation, label, run)
                     continue
                 self._undigested.append(label)
                 if self.on_event is not None:
@@ -119,37 +119,41 @@ class Loop:
                 self.now = max(self.now, end)  # an event that blocked may have passed it
                 return done is not None and done()
             else:
-                time, _, owner, life, label, run = heappop(queue)
+                time, _, owner, incarnation, label, run = heappop(queue)
                 self.now = time
                 if owner is not None:
-                    if owner.life != life:
+                    if owner.incarnation != incarnation:
                         continue
                     if owner.paused_until > time:
-                        self._wait(owner, life, label, run)
+                        self._defer_until_resumed(owner, incarnation, label, run)
                         continue
                 self.trace(label)
             self.events += 1
             run()
             if touched:
-                self.look()
+                self.after_event()
             if self.failure is not None:
                 raise self.failure
         return True
 
-    def _wait(self, process: Process, life: int, label: str, run: Callable[[], None]) -> None:
+    def _defer_until_resumed(
+        self, process: Process, incarnation: int, label: str, run: Callable[[], None]
+    ) -> None:
         """Let an event wait for the end of a pause, behind what was due before it."""
-        self._planned += 1
-        heappush(self._queue, (process.paused_until, self._planned, process, life, label, run))
+        self._sequence += 1
+        heappush(
+            self._queue, (process.paused_until, self._sequence, process, incarnation, label, run)
+        )
 
     def resume(self, process: Process) -> None:
         """End a pause now. What waits for its end follows at once, in the order in which it was
         due."""
-        woken, process.paused_until = process.paused_until, 0.0
-        if woken > self.now:
+        pause_end, process.paused_until = process.paused_until, 0.0
+        if pause_end > self.now:
             queue = self._queue
-            for place, event in enumerate(queue):
-                if event[2] is process and event[0] == woken:
-                    queue[place] = (self.now, *event[1:])
+            for index, event in enumerate(queue):
+                if event[2] is process and event[0] == pause_end:
+                    queue[index] = (self.now, *event[1:])
             heapify(queue)
 
     def switch_to(self, entered: AbstractEventLoop | None) -> None:
@@ -160,8 +164,8 @@ class Loop:
         the loop of the last member for the running one where there is none.
         """
         self.entered = entered
-        if entered is not self._told and (entered is not None or not self._runs):
-            self._told = entered
+        if entered is not self._asyncio_loop and (entered is not None or not self._is_running):
+            self._asyncio_loop = entered
             events._set_running_loop(entered)
 
     def fail(self, error: BaseException) -> None:

@@ -14,7 +14,7 @@ from kvstore.server.storage.backend.contract import TABLES
 if TYPE_CHECKING:
     from kvstore.testing.world.node import Node
 
-LEAST_PAUSE_S: Final = 0.0005
+MIN_PAUSE_S: Final = 0.0005
 """Work that takes less time is added up before it keeps the process busy."""
 
 
@@ -23,32 +23,32 @@ class Machine:
 
     def __init__(self, node: Node) -> None:
         self._node = node
-        self._around = node.around
-        self._owed_s = 0.0
+        self._config = node.around
+        self._unbilled_s = 0.0
 
     # Time.
 
     def handle(self, size: int) -> None:
         """Keep the process busy for as long as it takes to apply or to answer `size` bytes."""
-        if self._around.handled_bytes_per_s == math.inf:
+        if self._config.handled_bytes_per_s == math.inf:
             return
-        self._owed_s += size / self._around.handled_bytes_per_s
-        if self._owed_s >= LEAST_PAUSE_S:
+        self._unbilled_s += size / self._config.handled_bytes_per_s
+        if self._unbilled_s >= MIN_PAUSE_S:
             process = self._node.process
-            process.paused_until = max(process.paused_until, self._node.loop.now) + self._owed_s
-            self._owed_s = 0.0
+            process.paused_until = max(process.paused_until, self._node.loop.now) + self._unbilled_s
+            self._unbilled_s = 0.0
 
     def copy_s(self) -> float:
         """Return the time that copying the whole backend takes, seconds."""
-        if self._around.copied_bytes_per_s == math.inf:
+        if self._config.copied_bytes_per_s == math.inf:
             return 0.0
         backend = self._node.backend
         pairs = (pair for table in TABLES for pair in backend.scan(table, b"", None))
-        return sum(len(key) + len(value) for key, value in pairs) / self._around.copied_bytes_per_s
+        return sum(len(key) + len(value) for key, value in pairs) / self._config.copied_bytes_per_s
 
     def thread_s(self) -> float:
         """Return the mean time of the next work on the backend's thread: a commit or a copy."""
-        written_s = self._node.backend.uncommitted_bytes / self._around.handled_bytes_per_s
+        written_s = self._node.backend.uncommitted_bytes / self._config.handled_bytes_per_s
         copying = self._node.parts.defragmenter.running
         return self._node.commit_s + written_s + (self.copy_s() if copying else 0.0)
 
@@ -60,9 +60,9 @@ class Machine:
         streams = node.network.streams
         messages = streams.waiting_bytes(node) if streams is not None else 0
         events = sum(stream.queued_bytes for stream in node.hub.streams)
-        answers = sum(exchange.unread_bytes for exchange in node.calls)
-        answers += sum(c.socket.waiting_bytes for c in node.connections if c.socket is not None)
-        return node.backend.uncommitted_bytes + messages + events + answers
+        responses = sum(exchange.unread_bytes for exchange in node.calls)
+        responses += sum(c.socket.waiting_bytes for c in node.connections if c.socket is not None)
+        return node.backend.uncommitted_bytes + messages + events + responses
 
     def held_bytes(self) -> int:
         """Return the size of the log's entries in memory, and of what is buffered."""

@@ -24,8 +24,8 @@ class Names:
 
     def __init__(self, folder: Path, random: Random) -> None:
         self._folder = folder
-        self._kept = folder.with_name(f"{folder.name}.names")
-        self._kept.mkdir(parents=True)
+        self._durable_links = folder.with_name(f"{folder.name}.names")
+        self._durable_links.mkdir(parents=True)
         self._random = random
 
     @contextlib.contextmanager
@@ -33,38 +33,40 @@ class Names:
         """Note each sync of the directory while something is done."""
         sync = files.sync_file
 
-        def noting(fd: int) -> None:
+        def sync_and_record(fd: int) -> None:
             sync(fd)
             if os.path.samestat(os.fstat(fd), os.stat(self._folder)):
-                self._note()
+                self._mark_durable()
 
-        files.sync_file = noting
+        files.sync_file = sync_and_record
         try:
             yield
         finally:
             files.sync_file = sync
 
-    def _note(self) -> None:
+    def _mark_durable(self) -> None:
         """What the directory holds now is durable."""
-        here, kept = _inodes(self._folder), _inodes(self._kept)
-        for name in kept:
-            if here.get(name) != kept[name]:
-                os.unlink(self._kept / name)
-        for name in here:
-            if here[name] != kept.get(name):
-                os.link(self._folder / name, self._kept / name)
+        current, durable = _inodes(self._folder), _inodes(self._durable_links)
+        for name in durable:
+            if current.get(name) != durable[name]:
+                os.unlink(self._durable_links / name)
+        for name in current:
+            if current[name] != durable.get(name):
+                os.link(self._folder / name, self._durable_links / name)
 
     def crash(self) -> int:
         """Take back some of what was not synced; returns how many names."""
-        here, kept = _inodes(self._folder), _inodes(self._kept)
-        changed = sorted(n for n in here.keys() | kept.keys() if here.get(n) != kept.get(n))
+        current, durable = _inodes(self._folder), _inodes(self._durable_links)
+        changed = sorted(
+            n for n in current.keys() | durable.keys() if current.get(n) != durable.get(n)
+        )
         lost = [name for name in changed if self._random.random() < 0.5]
         for name in lost:
-            if name in here:
+            if name in current:
                 os.unlink(self._folder / name)
-            if name in kept:
-                os.link(self._kept / name, self._folder / name)
-        self._note()
+            if name in durable:
+                os.link(self._durable_links / name, self._folder / name)
+        self._mark_durable()
         return len(lost)
 
 

@@ -21,9 +21,9 @@ from raft import Message, MessageKind
 
 HELD_GAP_S = 0.0005
 """Mean gap between messages that were held back, when they flow again."""
-NAMES = {kind: kind.name for kind in MessageKind}
+KIND_NAMES = {kind: kind.name for kind in MessageKind}
 """An enumeration's own look-up of a name takes six times as long."""
-Answered = Callable[[bytes | Status | None], None]
+OnResponse = Callable[[bytes | Status | None], None]
 """Gets the answer to a call; None when the connection was lost."""
 
 
@@ -37,7 +37,7 @@ class Endpoint(Protocol):
         self, message: Message, content: Chunks, report: Callable[[bool], None]
     ) -> None: ...
     def receive_call(
-        self, method: int, payload: bytes, answer: Answered, peer: int = 0
+        self, method: int, payload: bytes, answer: OnResponse, peer: int = 0
     ) -> None: ...
     def unreachable(self, peer: int) -> None: ...
     def standing(self, peer: int) -> Standing | None: ...
@@ -145,10 +145,10 @@ class Network:
         """Send in order; what is lost is sometimes reported, as a broken connection would be."""
         for message in messages:
             frame = encode_message(message)
-            for _ in range(self._copies(message)):
+            for _ in range(self._delivery_count(message)):
                 self._send_frame(message, frame)
 
-    def _copies(self, message: Message) -> int:
+    def _delivery_count(self, message: Message) -> int:
         random = self._loop.random
         if self.is_cut(message.from_, message.to):
             if random.random() < 0.3:
@@ -167,7 +167,7 @@ class Network:
             delay += random.uniform(0.02, 1.0)
         receiver = self.endpoints[to]
         label = (
-            f"{self.endpoints[from_].name}>{receiver.name} {NAMES[message.kind]} {message.term}"
+            f"{self.endpoints[from_].name}>{receiver.name} {KIND_NAMES[message.kind]} {message.term}"
             f" {message.index} {message.commit} {len(message.entries)} {message.reject:d}"
         )
         self._loop.after(delay, label, partial(self._arrive, from_, to, receiver, frame))
@@ -179,14 +179,18 @@ class Network:
             for _, body in self._reader.feed(frame):  # a whole frame: none is left over
                 receiver.receive(decode_message(body))
 
-    def call(self, from_: int, to: int, method: int, payload: bytes, answered: Answered) -> None:
-        """Ask a member; what is lost on the way there or back is answered None, or not at all."""
+    def call(
+        self, from_: int, to: int, method: int, payload: bytes, on_response: OnResponse
+    ) -> None:
+        """Call a member. If a message is lost, `on_response` gets None or is never called."""
         random = self._loop.random
         sender = self.endpoints[from_]
 
         def lost() -> None:
             if random.random() < 0.5:
-                self._loop.after(self.delay_s, f"{sender.name} lost a call", lambda: answered(None))
+                self._loop.after(
+                    self.delay_s, f"{sender.name} lost a call", lambda: on_response(None)
+                )
 
         def passes(a: int, b: int) -> bool:
             return not self.is_cut(a, b) and random.random() >= self.drop
@@ -202,7 +206,7 @@ class Network:
                 lost()
                 return
             delay = self._latency(to, from_)
-            self._loop.after(delay, f"{sender.name} is answered", lambda: answered(result))
+            self._loop.after(delay, f"{sender.name} is answered", lambda: on_response(result))
 
         if to in self.endpoints:
             delay = self._latency(from_, to)

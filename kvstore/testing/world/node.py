@@ -46,17 +46,17 @@ from kvstore.server.storage.errors import StorageError
 from kvstore.server.storage.wal.log import Batch
 from kvstore.server.storage.wal.replay import LogState
 from kvstore.server.watch.hub import WatchHub
-from kvstore.testing.world.aio import SimThread, new_event_loop
+from kvstore.testing.world.aio import SimThread, do_nothing, new_event_loop
 from kvstore.testing.world.disk import Disk, DiskFailed, DiskWriter
 from kvstore.testing.world.files import FileBackend, FileDisk, StoredFiles
-from kvstore.testing.world.http2 import Connection, Door
+from kvstore.testing.world.http2 import Connection, ListeningSocket
 from kvstore.testing.world.identity import IdentityFile
 from kvstore.testing.world.loop import Loop, Process, Violation
 from kvstore.testing.world.machine import Machine
-from kvstore.testing.world.network import Answered, Network
+from kvstore.testing.world.network import Network, OnResponse
 from kvstore.testing.world.outside import SimOutside, assemble
+from kvstore.testing.world.random_config import TICK_S, RandomConfig
 from kvstore.testing.world.rpc import Exchange, SimPort
-from kvstore.testing.world.surroundings import TICK_S, Surroundings
 from raft import Message, SnapshotMeta
 
 T = TypeVar("T")
@@ -73,12 +73,12 @@ COMMIT_INTERVALS_S = (0.1, 0.1, 1.0)
 COMMIT_S = 0.002
 """Mean time of a backend's commit, and of other work of its thread."""
 HASH_CHECK_S = 7.0
-UNHURRIED_COMMIT_S = 1.0
-UNHURRIED_HASH_CHECK_S = 60.0
-UNHURRIED_CHECK_S = 3600.0
+REAL_COMMIT_INTERVAL_S = 1.0
+REAL_HASH_CHECK_S = 60.0
+REAL_CORRUPT_CHECK_S = 3600.0
 """Between two comparisons of all members' data."""
 SNAP_DIR = Path("snap")
-PLAIN = Surroundings()
+DEFAULT_CONFIG = RandomConfig()
 
 
 class Observer:
@@ -162,7 +162,7 @@ class Node:
         folder: Path | None = None,
         *,
         pre_vote: bool,
-        around: Surroundings = PLAIN,
+        around: RandomConfig = DEFAULT_CONFIG,
         identity_dir: Path | None = None,
     ) -> None:
         """Args:
@@ -198,10 +198,10 @@ class Node:
         if around.unhurried:
             self.config = replace(
                 self.config,
-                backend_batch_interval_s=UNHURRIED_COMMIT_S,
+                backend_batch_interval_s=REAL_COMMIT_INTERVAL_S,
                 watch_progress_interval_s=DEFAULT_WATCH_PROGRESS_INTERVAL_S,
-                compact_hash_check_s=UNHURRIED_HASH_CHECK_S,
-                corrupt_check_s=UNHURRIED_CHECK_S,
+                compact_hash_check_s=REAL_HASH_CHECK_S,
+                corrupt_check_s=REAL_CORRUPT_CHECK_S,
                 auto_compaction=loop.random.choice(
                     (AutoCompaction(PERIODIC, 3600.0), AutoCompaction(REVISION, 1000))
                 ),
@@ -250,16 +250,16 @@ class Node:
         """What clients are asking, as messages."""
         self.connections: list[Connection] = []
         """Connections of clients that speak HTTP/2."""
-        self.door = Door()
+        self.door = ListeningSocket()
         self.receiving: list[Callable[[bool], None]] = []
         """Who hears how the receipt of a snapshot ends."""
-        self.on_snapshot_logged: Callable[[], None] = _nothing
+        self.on_snapshot_logged: Callable[[], None] = do_nothing
         """A fault may be waiting for the record of a snapshot to go to the log."""
-        self.on_log_released: Callable[[], None] = _nothing
+        self.on_log_released: Callable[[], None] = do_nothing
         """Or for the log to be shortened."""
-        self.on_half_applied: Callable[[], float] = float
+        self.on_half_applied: Callable[[], float] = no_delay
         """Or for an entry to pause. It returns for how many seconds; 0: as usual."""
-        self.on_death: Callable[[], None] = _nothing
+        self.on_death: Callable[[], None] = do_nothing
         """Called when the process has ended by itself."""
 
     # The life's parts.
@@ -337,7 +337,7 @@ class Node:
                 applied = load_applied(self.backend)
                 assert applied is not None
         self.files.clear()
-        self.on_snapshot_logged = self.on_log_released = _nothing
+        self.on_snapshot_logged = self.on_log_released = do_nothing
         if problem := datadir.log_mismatch(applied, recovered, Path("wal")):
             raise Violation(
                 f"{self.name} cannot start: its backend is at {applied.index}, {problem}"
@@ -365,7 +365,7 @@ class Node:
         self.outside = SimOutside(self)
         self.parts = assemble(self, state, self.outside)
         self.server = Server(self.parts)
-        self.door = Door()
+        self.door = ListeningSocket()
         listener = Listener(self.parts.sites.clients, cast(Any, self.door), self.parts.coalescer)
         self.server.ports = [listener if self.around.http2 else SimPort(self.calls)]
         self.up = True
@@ -438,7 +438,7 @@ class Node:
         self.up = self.stopping = False
         if self.network.streams is not None:
             self.network.streams.died(self)
-        self.process.life += 1
+        self.process.incarnation += 1
         self.process.paused_until = 0.0
         self.writer.crash()
         self.disk.crash()
@@ -453,7 +453,7 @@ class Node:
             report(False)
         self.receiving = []
         self.backend = self.backend.crash()
-        self.loop.after(0, f"{self.name} is gone", self.aio.bury)
+        self.loop.after(0, f"{self.name} is gone", self.aio.close_tasks)
 
     def dies(self, error: DiskFailed) -> None:
         """The process ends by itself: its disk has failed."""
@@ -496,19 +496,19 @@ class Node:
             report(False)
             return
 
-        async def take() -> None:
-            taken = True
+        async def store_snapshot() -> None:
+            stored = True
             try:
                 await self._handler.receive_snapshot(message, content)
             except StorageError:  # its disk is nearly full
-                taken = False
+                stored = False
             self.receiving.remove(report)
-            report(taken)
+            report(stored)
 
         self.receiving.append(report)
-        self._spawn(take)
+        self._spawn(store_snapshot)
 
-    def receive_call(self, method: int, payload: bytes, answer: Answered, peer: int = 0) -> None:
+    def receive_call(self, method: int, payload: bytes, answer: OnResponse, peer: int = 0) -> None:
         """Answer another member's call."""
         if not self.up:
             answer(None)
@@ -516,8 +516,10 @@ class Node:
 
         async def handle() -> None:
             try:
-                quick = self.parts.transport.quick_call(peer, method, payload)
-                result: bytes | Status = quick or await self._handler.handle_call(method, payload)
+                fast_response = self.parts.transport.quick_call(peer, method, payload)
+                result: bytes | Status = fast_response or await self._handler.handle_call(
+                    method, payload
+                )
             except EtcdError as error:
                 result = error.status
             answer(result)
@@ -542,5 +544,5 @@ class Node:
             self.aio.deliver(partial(self._handler.told_removed, by))
 
 
-def _nothing() -> None:
-    pass
+def no_delay() -> float:
+    return 0.0

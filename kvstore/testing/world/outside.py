@@ -180,12 +180,12 @@ def _follow_identities(node: Node, parts: Parts, folder: Path) -> None:
     identities._snap_dir = folder  # that of a backend in memory does not exist
     meet = identities.meet
 
-    def met(peer: int, introduction: bytes, *, listed: bool) -> str:
+    def count_introduction(peer: int, introduction: bytes, *, listed: bool) -> str:
         objection = meet(peer, introduction, listed=listed)
         node.observer.count(f"introduction {'refused' if objection else 'accepted'}")
         return objection
 
-    identities.meet = met  # type: ignore[method-assign]
+    identities.meet = count_introduction  # type: ignore[method-assign]
 
 
 def _follow_users(node: Node, parts: Parts) -> None:
@@ -193,9 +193,9 @@ def _follow_users(node: Node, parts: Parts) -> None:
     carry_out = users.carry_out
 
     def carried_out(body: bytes, revision: int, index: int) -> Response:
-        answer = carry_out(body, revision, index)
+        response = carry_out(body, revision, index)
         node.observer.changed_users(node, body, index)
-        return answer
+        return response
 
     users.carry_out = carried_out  # type: ignore[method-assign]
     # Tokens have a part in the length of packets, so they must not differ from run to run.
@@ -204,11 +204,11 @@ def _follow_users(node: Node, parts: Parts) -> None:
     auth._random = node.loop.random
     on_thread = auth._on_thread
 
-    def quickly(work: partial[Any]) -> Awaitable[Any]:
+    def with_cached_check(work: partial[Any]) -> Awaitable[Any]:
         known = partial(_is_right, *work.args) if work.func is is_correct else work
         return cast(Awaitable[Any], on_thread(known))
 
-    auth._on_thread = quickly
+    auth._on_thread = with_cached_check
 
 
 _is_right = cache(is_correct)

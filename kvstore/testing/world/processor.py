@@ -29,8 +29,8 @@ T = TypeVar("T")
 
 ITERATION_S: Final = 0.0001
 """Time until the scheduler's jobs run."""
-ENTRY_STALLS: Final = 0.15
-FAN_OUT_STALLS: Final = 0.03
+ENTRY_STALL_SHARE: Final = 0.15
+FAN_OUT_STALL_SHARE: Final = 0.03
 """Share of the pauses that last long, while there are faults."""
 STALL_S: Final = 0.02
 """Their mean length."""
@@ -40,7 +40,11 @@ two when its share is used up: those of an old job and of a new one, or that of 
 first of its fan-out. The work that runs at once may do the same."""
 
 _DEFERRED: Final = tuple(f"deferred: {work.name.lower()}" for work in Work)
-_BESIDE: Final = {"between_entries": "commit or look", "replace": "snapshot", "stop": "stop"}
+_MID_ENTRY_METHODS: Final = {
+    "between_entries": "commit or look",
+    "replace": "snapshot",
+    "stop": "stop",
+}
 """Methods of the state machine that may find an entry half applied, and their names in counts."""
 
 
@@ -62,7 +66,7 @@ class Processor:
         """The longest step of the present event."""
         self._idle_at = 0.0
         """Virtual time at which the work of the last iteration would be over."""
-        self._renewed = True
+        self._budget_renewed = True
         self._alone = node.loop.random.random() < 0.5
         """Whether each event passes for the only input of its iteration. Else none does."""
         self._half_written = False
@@ -76,7 +80,7 @@ class Processor:
             return hold_s
         if (self._half_written or self._fanning_out) and node.loop.now < node.stalls_until:
             random = node.loop.random
-            if random.random() < (ENTRY_STALLS if self._half_written else FAN_OUT_STALLS):
+            if random.random() < (ENTRY_STALL_SHARE if self._half_written else FAN_OUT_STALL_SHARE):
                 node.observer.stalled(node)
                 return random.expovariate(1 / STALL_S)
         return ITERATION_S
@@ -99,11 +103,11 @@ class Processor:
         """Begin an iteration, unless the event has come while the last one would still work."""
         node = self._node
         if took_s := self.spent_s - self._event_began_s:
-            self._idle_at, self._renewed = self._event_at + took_s, False
+            self._idle_at, self._budget_renewed = self._event_at + took_s, False
             self._event_began_s, self._longest_s = self.spent_s, self._step_s
         self._event_at = node.loop.now
-        if not self._renewed and self._event_at >= self._idle_at:
-            self._renewed = True
+        if not self._budget_renewed and self._event_at >= self._idle_at:
+            self._budget_renewed = True
             node.parts.scheduler.renew(alone=self._alone)
 
     def meter(self, parts: Parts) -> None:
@@ -120,8 +124,8 @@ class Processor:
         _wrap(parts.core.reader, "start", self._start_read)
         _wrap(parts.scheduler, "submit", self._submit)
         _wrap(parts.member, "begin_commit", self._begin_commit)
-        for name, what in _BESIDE.items():
-            _wrap(machine, name, partial(self._beside, what))
+        for name, what in _MID_ENTRY_METHODS.items():
+            _wrap(machine, name, partial(self._count_and_call, what))
 
     # The work.
 
@@ -135,7 +139,7 @@ class Processor:
     def _entry(self, steps: Steps[Pieces]) -> Steps[Pieces]:
         """Run the steps of an entry. One that writes more keys than it should costs more."""
         node, paused = self._node, False
-        backend, most = node.backend, 2 * node.around.slice_keys
+        backend, max_writes = node.backend, 2 * node.around.slice_keys
         try:
             while True:
                 before = backend.pending_ops
@@ -147,7 +151,7 @@ class Processor:
                 finally:
                     written = backend.pending_ops - before
                     self._half_written |= written > 0
-                    self._spend(max(written / most, 1.0))
+                    self._spend(max(written / max_writes, 1.0))
                 event = node.loop.events
                 yield
                 if node.loop.events != event and self._half_written and not paused:
@@ -166,8 +170,8 @@ class Processor:
         finally:
             self._fanning_out = False
 
-    def _call(self, call: Callable[..., None], *arguments: Any, **named: Any) -> None:
-        call(*arguments, **named)
+    def _call(self, call: Callable[..., None], *arguments: Any, **options: Any) -> None:
+        call(*arguments, **options)
         self._spend()
 
     def _start_read(self, start: Callable[[Read], None], read: Read) -> None:
@@ -180,9 +184,9 @@ class Processor:
             self._node.observer.count("read beside a half applied entry")
         return (yield from begin())
 
-    def _submit(self, submit: Callable[..., None], work: Work, job: Job, **named: bool) -> None:
+    def _submit(self, submit: Callable[..., None], work: Work, job: Job, **options: bool) -> None:
         self._node.observer.count(_DEFERRED[work])
-        submit(work, partial(self._job, job) if work >= Work.WATCHES else job, **named)
+        submit(work, partial(self._job, job) if work >= Work.WATCHES else job, **options)
 
     def _job(self, job: Job) -> bool:
         more = job()
@@ -196,7 +200,7 @@ class Processor:
         if self._half_written:
             self._node.observer.count(f"{what} in a half applied entry")
 
-    def _beside(self, what: str, method: Callable[..., None], *arguments: Any) -> None:
+    def _count_and_call(self, what: str, method: Callable[..., None], *arguments: Any) -> None:
         self.note(what)
         method(*arguments)
 
@@ -207,6 +211,6 @@ class Processor:
         return begin_commit()
 
 
-def _wrap(owner: object, name: str, around: Callable[..., Any]) -> None:
+def _wrap(owner: object, name: str, wrapper: Callable[..., Any]) -> None:
     """Replace a method of one object by a function that gets the original first."""
-    setattr(owner, name, partial(around, getattr(owner, name)))
+    setattr(owner, name, partial(wrapper, getattr(owner, name)))

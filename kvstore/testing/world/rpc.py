@@ -28,7 +28,7 @@ DELAY_S = 0.001
 """Mean time on the way between a client and a member."""
 WINDOW = 4
 """Responses that may be on the way or unread before the server must wait."""
-SPLIT = 0.1
+SPLIT_PROBABILITY = 0.1
 """How often the next part of a request takes a packet of its own, so that the server has to wait
 for it: else headers and body always come together."""
 LOST = "connection lost"
@@ -38,7 +38,7 @@ REFUSED = "refused"
 
 OK = Status(Code.OK, "")
 
-Answer = tuple[Sequence[bytes], Status | None, int]
+ResponseBatch = tuple[Sequence[bytes], Status | None, int]
 """Messages, the status if they are the last, and their size."""
 
 
@@ -56,7 +56,7 @@ class MemberEnd:
         return self.send(unframed(b"".join(pieces)))
 
 
-class Answers:
+class ResponseReader:
     """What the client of a call hears: each message, then the status, once.
 
     It takes what comes at once, or takes its time (`read_slowly`).
@@ -68,7 +68,7 @@ class Answers:
         self._on_end = on_end
         self._on_arrival: Callable[[], None] | None = None
         """None: the client takes what comes at once."""
-        self._unread: deque[Answer] = deque()
+        self._unread: deque[ResponseBatch] = deque()
 
     def read_slowly(self, on_arrival: Callable[[], None] = lambda: None) -> None:
         """Let responses wait until `read_next`; `on_arrival` hears of each packet."""
@@ -81,18 +81,18 @@ class Answers:
         self._read(self._unread.popleft())
         return True
 
-    def arrived(self, packet: Sequence[Answer]) -> None:
+    def arrived(self, packet: Sequence[ResponseBatch]) -> None:
         """Take answers that have come together."""
         if self._on_arrival is None:
-            for answer in packet:
-                self._read(answer)
+            for batch in packet:
+                self._read(batch)
         else:
             self._unread.extend(packet)
             self._on_arrival()
 
-    def _read(self, answer: Answer) -> None:
-        messages, status, size = answer
-        self._has_read(size)
+    def _read(self, batch: ResponseBatch) -> None:
+        messages, status, size = batch
+        self._on_consumed(size)
         for message in messages:
             if self.ended:
                 return
@@ -100,7 +100,7 @@ class Answers:
         if status is not None:
             self.end(status)
 
-    def _has_read(self, size: int) -> None:
+    def _on_consumed(self, size: int) -> None:
         """Let the member send more."""
 
     def end(self, status: Status) -> None:
@@ -110,7 +110,7 @@ class Answers:
             self._on_end(status)
 
 
-class Exchange(Answers):
+class Exchange(ResponseReader):
     """One call, from both sides. To the router it is the `Caller` of a unary call.
 
     ``work`` is done when the member has finished with the call.
@@ -139,56 +139,56 @@ class Exchange(Answers):
         self._node = node
         self._aio = node.aio
         self._label = f"{client}>{node.name} {path.rpartition('/')[2]}"
-        self._back = f"{node.name}>{client}"
+        self._response_label = f"{node.name}>{client}"
         self._metadata = {k.encode(): v.encode() for k, v in (metadata or {}).items()}
         self._timeout = b"%dm" % round(timeout_s * 1000) if timeout_s else b""
         self._path = path
         self._plan: Plan | None = None
-        self._arrival = self._answer = loop.now
+        self._request_arrival = self._response_arrival = loop.now
         self._request: list[Callable[[], None]] = []
         self._request_at = -1.0
         self._unhandled: list[Callable[[], None]] = []
         """Parts of the request that have reached the member and wait for its time."""
-        self._response: list[Answer] = []
+        self._response: list[ResponseBatch] = []
         self._response_at = -1.0
         self._requests: deque[bytes | None] = deque()
         self._receiver: asyncio.Future[None] | None = None
         self._sender: asyncio.Future[None] | None = None
         self._in_flight = 0
-        self._later(self._arrive)
+        self._send_to_member(self._arrive)
 
     # The client.
 
     def send(self, message: bytes, *, last: bool = False) -> None:
         """Send a request message."""
-        self._later(lambda: self._take(message))
+        self._send_to_member(lambda: self._on_request(message))
         if last:
             self.finish()
 
     def finish(self) -> None:
         """Send no more requests."""
-        self._later(lambda: self._take(None))
+        self._send_to_member(lambda: self._on_request(None))
 
     def cancel(self) -> None:
         """Reset the stream; nothing more is heard of it."""
         if not self.ended:
             self.ended = True
-            self._later(self._reset)
+            self._send_to_member(self._reset)
 
-    def _later(self, work: Callable[[], None]) -> None:
+    def _send_to_member(self, work: Callable[[], None]) -> None:
         """Do something at the member, behind what was sent before. What is sent at one moment goes
         in one packet, mostly."""
         loop = self._loop
         if self._request_at == loop.now:
-            if loop.random.random() >= SPLIT:
+            if loop.random.random() >= SPLIT_PROBABILITY:
                 self._request.append(work)
                 return
             self._node.observer.count("request in parts")
         packet = self._request = [work]
         self._request_at = loop.now
         delay = loop.random.expovariate(1 / DELAY_S)
-        self._arrival = max(self._arrival, loop.now + delay)
-        loop.after(self._arrival - loop.now, self._label, lambda: self._unpack(packet))
+        self._request_arrival = max(self._request_arrival, loop.now + delay)
+        loop.after(self._request_arrival - loop.now, self._label, lambda: self._unpack(packet))
 
     def _unpack(self, packet: list[Callable[[], None]]) -> None:
         if self._request is packet:  # which leads back here: a cycle
@@ -201,9 +201,9 @@ class Exchange(Answers):
 
     def _receive_packet(self, packet: list[Callable[[], None]]) -> None:
         """Handle a packet if the member has time, else defer it, as `front.protocols` does."""
-        is_put_off = bool(self._unhandled)
+        is_deferred = bool(self._unhandled)
         self._unhandled += packet
-        if is_put_off:
+        if is_deferred:
             return
         scheduler = self._node.parts.scheduler
         if scheduler.has_time():
@@ -226,7 +226,7 @@ class Exchange(Answers):
     def _arrive(self) -> None:
         node = self._node
         if not node.serves:
-            self._client(self._lost)
+            self._send_to_client(self._lost)
             return
         plan = node.parts.router.plan(self._path, self._metadata)
         streamed = isinstance(plan, Plan) and plan.method.kind != "unary"
@@ -241,14 +241,14 @@ class Exchange(Answers):
         assert self._plan is not None
         pipe = MemberEnd(self.receive, self.ready, self.respond)
         status = await self._node.parts.router.run(self._plan, pipe, self._timeout)
-        await self._room()
+        await self._wait_for_window()
         self._respond((), status)
 
     def died(self) -> None:
         """The member's process has ended."""
-        self._loop.after(DELAY_S, f"{self._back} reset", self._lost)
+        self._loop.after(DELAY_S, f"{self._response_label} reset", self._lost)
 
-    def _take(self, message: bytes | None) -> None:
+    def _on_request(self, message: bytes | None) -> None:
         plan = self._plan
         if plan is None:
             return
@@ -301,10 +301,10 @@ class Exchange(Answers):
 
     async def respond(self, messages: Sequence[bytes]) -> None:
         """Take responses of a streaming call; wait while too many are on the way."""
-        await self._room()
+        await self._wait_for_window()
         self._respond(messages, None)
 
-    async def _room(self) -> None:
+    async def _wait_for_window(self) -> None:
         while self._in_flight >= WINDOW:
             self._sender = self._aio.create_future()
             await self._sender
@@ -314,27 +314,27 @@ class Exchange(Answers):
         size = sum(map(len, messages))
         self.unread_bytes += size
         self._node.machine.handle(size)
-        answer = (messages, status, size)
+        batch = (messages, status, size)
         if self._response_at == self._loop.now:
-            self._response.append(answer)
+            self._response.append(batch)
             return
-        packet = self._response = [answer]
+        packet = self._response = [batch]
         self._response_at = self._loop.now
-        self._client(lambda: self._arrived(packet))
+        self._send_to_client(lambda: self._arrived(packet))
 
-    def _client(self, work: Callable[[], None]) -> None:
+    def _send_to_client(self, work: Callable[[], None]) -> None:
         """Do something at the client, behind what was sent before."""
         loop = self._loop
         delay = loop.random.expovariate(1 / DELAY_S)
-        self._answer = max(self._answer, loop.now + delay)
-        loop.after(self._answer - loop.now, self._back, work)
+        self._response_arrival = max(self._response_arrival, loop.now + delay)
+        loop.after(self._response_arrival - loop.now, self._response_label, work)
 
-    def _arrived(self, packet: list[Answer]) -> None:
+    def _arrived(self, packet: list[ResponseBatch]) -> None:
         if self._response is packet:
             self._response, self._response_at = [], -1.0
         self.arrived(packet)
 
-    def _has_read(self, size: int) -> None:
+    def _on_consumed(self, size: int) -> None:
         self._in_flight -= 1
         self.unread_bytes -= size
         if self._sender is not None and not self._sender.done():

@@ -23,7 +23,7 @@ from kvstore.server.peer.transport import MAX_BUFFERED_BYTES
 from kvstore.server.sockets import PEER_TIMEOUT_S
 from kvstore.server.storage.errors import CodecError
 from kvstore.testing.world.loop import Loop, Violation
-from kvstore.testing.world.surroundings import Surroundings
+from kvstore.testing.world.random_config import RandomConfig
 
 if TYPE_CHECKING:
     from kvstore.testing.world.network import Network
@@ -33,12 +33,12 @@ P = TypeVar("P", bound=asyncio.Protocol)
 
 RETRANSMIT_S: Final = 0.2
 """Time until lost bytes are sent again for the first time; it doubles with each attempt."""
-CUT_ANYWHERE: Final = 0.1
+SHORT_READ_PROBABILITY: Final = 0.1
 """How often a read ends within what has arrived."""
 CALLS_BYTES: Final = 50_000
 """Bytes of calls, answers, heartbeats and votes, which are always sent, that wait on a connection
 until it is given up."""
-MOVES_S: Final = 3.0
+MAX_MOVE_S: Final = 3.0
 """Longest time from the first look at a member's new address until somebody listens there."""
 _SOCKET: Final = SimpleNamespace(family=socket.AF_UNIX)
 """A socket without options to set."""
@@ -67,18 +67,18 @@ class End(asyncio.Transport):
         self._label = f"{node.name}~{peer.name}"
         self._sent: deque[tuple[float, bytes]] = deque()
         """(time of arrival, bytes) on their way."""
-        self._longest = 0
+        self._largest_write = 0
         """Most bytes of one write."""
         self.waiting = 0
         """Bytes in `_sent`."""
-        self._last = 0.0
+        self._last_arrival = 0.0
         """Time at which the last of them arrives."""
         self._ending = False
         """The other end hears of the end after the last byte: of `_error`, or of a close."""
         self._error: Exception | None = None
-        self._planned = False
+        self._is_scheduled = False
         self._reading = True
-        self._unheard_since: float | None = None
+        self._unacknowledged_since: float | None = None
         """Since when nothing of what was sent has been acknowledged."""
         self._retransmit_s = RETRANSMIT_S
 
@@ -105,7 +105,7 @@ class End(asyncio.Transport):
 
     def resume_reading(self) -> None:
         self._reading = True
-        self.other.flow()
+        self.other.schedule_delivery()
 
     def is_closing(self) -> bool:
         return self._closing
@@ -114,16 +114,16 @@ class End(asyncio.Transport):
         if self._closing or not data:
             return
         around, now = self._streams.around, self._loop.now
-        self._longest = max(self._longest, len(data))
+        self._largest_write = max(self._largest_write, len(data))
         # What an old leader has not taken moves to the new one at once, full buffer or not.
         forwarded = around.burst * (around.value_bytes + 100)
-        if self.waiting > around.buffer_bytes + forwarded + 2 * self._longest + CALLS_BYTES:
+        if self.waiting > around.buffer_bytes + forwarded + 2 * self._largest_write + CALLS_BYTES:
             raise Violation(f"{self.waiting} bytes wait on a connection: {self._label}")
         arrival = now + self._streams.latency(self.node.id, self._peer.id)
-        self._last = max(self._last, arrival) + len(data) / around.bytes_per_s
-        self._sent.append((self._last, bytes(data)))
+        self._last_arrival = max(self._last_arrival, arrival) + len(data) / around.bytes_per_s
+        self._sent.append((self._last_arrival, bytes(data)))
         self.waiting += len(data)
-        self.flow()
+        self.schedule_delivery()
 
     def close(self) -> None:
         self._finish(None)
@@ -133,9 +133,9 @@ class End(asyncio.Transport):
 
     # What happens to it.
 
-    def break_off(self, heard_s: float) -> None:
-        """End it with a beginning of what is on its way; the other end hears of that `heard_s`
-        seconds later at the earliest."""
+    def break_off(self, notice_delay_s: float) -> None:
+        """Reset the connection, so that only a prefix of the bytes in flight arrives. The peer
+        notices the reset after at least `notice_delay_s`."""
         if self._closing:
             return
         random, sent = self._loop.random, self._sent
@@ -145,14 +145,14 @@ class End(asyncio.Transport):
             at, data = sent.pop()
             sent.append((at, data[: random.randint(1, len(data))]))
         self.waiting = sum(len(data) for _, data in sent)
-        self._last = max(self._last, self._loop.now) + heard_s
+        self._last_arrival = max(self._last_arrival, self._loop.now) + notice_delay_s
         self._finish(ConnectionResetError("reset by peer"))
 
     def _finish(self, error: Exception | None) -> None:
         if not self._closing:
             self._closing = self._ending = True
             self._error = error
-            self.flow()
+            self.schedule_delivery()
             self._aio.call_soon(self.lose, None)
 
     def lose(self, error: Exception | None) -> None:
@@ -162,34 +162,34 @@ class End(asyncio.Transport):
             if self.protocol is not None:
                 self.protocol.connection_lost(error)
 
-    def flow(self) -> None:
+    def schedule_delivery(self) -> None:
         """Plan the next arrival, if there is anything to arrive and somebody to read it."""
-        if self._planned or self.other.lost or not self.other._reading:
+        if self._is_scheduled or self.other.lost or not self.other._reading:
             return
         if self._sent:
             at = self._sent[0][0]
         elif self._ending:
-            at = self._last
+            at = self._last_arrival
         else:
             return
-        self._plan(at - self._loop.now)
+        self._schedule(at - self._loop.now)
 
-    def _plan(self, delay_s: float) -> None:
-        self._planned = True
+    def _schedule(self, delay_s: float) -> None:
+        self._is_scheduled = True
         self._loop.after(max(delay_s, 0.0), self._label, self._arrive, self._peer.process)
 
     def _arrive(self) -> None:
         """Deliver what is due, unless the link is cut."""
-        self._planned = False
+        self._is_scheduled = False
         if self.other.lost:
             return
         passes = self._network.passes(self.node.id, self._peer.id)
         if passes and self._network.passes(self._peer.id, self.node.id):
-            self._unheard_since, self._retransmit_s = None, RETRANSMIT_S
-        elif self._is_given_up():
+            self._unacknowledged_since, self._retransmit_s = None, RETRANSMIT_S
+        elif self._time_out_if_due():
             return
         if not passes:
-            self._plan(self._retransmit_s)
+            self._schedule(self._retransmit_s)
             self._retransmit_s *= 2
             return
         data = self._take_due()
@@ -197,15 +197,15 @@ class End(asyncio.Transport):
             self.other._aio.deliver(partial(self.other.read, data))
         elif not self._sent and self._ending:
             self._ending = False
-            self.other._aio.deliver(partial(self.other.hear_end, self._error))
-        self.flow()
+            self.other._aio.deliver(partial(self.other.on_peer_closed, self._error))
+        self.schedule_delivery()
 
-    def _is_given_up(self) -> bool:
+    def _time_out_if_due(self) -> bool:
         """End both sides if nothing was acknowledged for too long; return whether so."""
         now = self._loop.now
-        if self._unheard_since is None:
-            self._unheard_since = now
-        if now - self._unheard_since < PEER_TIMEOUT_S:
+        if self._unacknowledged_since is None:
+            self._unacknowledged_since = now
+        if now - self._unacknowledged_since < PEER_TIMEOUT_S:
             return False
         self._sent.clear()
         for end in (self, self.other):  # the other one by its own keep-alives
@@ -217,7 +217,7 @@ class End(asyncio.Transport):
         while sent and sent[0][0] <= loop.now:
             parts.append(sent.popleft()[1])
         data = b"".join(parts)
-        if len(data) > 1 and loop.random.random() < CUT_ANYWHERE:
+        if len(data) > 1 and loop.random.random() < SHORT_READ_PROBABILITY:
             at = loop.random.randint(1, len(data) - 1)
             sent.appendleft((loop.now, data[at:]))
             data = data[:at]
@@ -229,7 +229,7 @@ class End(asyncio.Transport):
         if not self._closing and self.protocol is not None:
             self.protocol.data_received(data)
 
-    def hear_end(self, error: Exception | None) -> None:
+    def on_peer_closed(self, error: Exception | None) -> None:
         """The other end has closed the connection, or its process has died."""
         if error is not None:
             self.lose(error)
@@ -240,11 +240,11 @@ class End(asyncio.Transport):
 class Streams:
     """All connections between members."""
 
-    def __init__(self, network: Network, loop: Loop, around: Surroundings) -> None:
+    def __init__(self, network: Network, loop: Loop, around: RandomConfig) -> None:
         self.around = around
         self._network = network
         self._loop = loop
-        self._opens: dict[str, float] = {}
+        self._listens_from: dict[str, float] = {}
         """URL to which a member has been told to move -> time at which it listens there."""
         self._ends: list[End] = []
 
@@ -283,9 +283,9 @@ class Streams:
         """Whether a member has a listener at a URL: always at its first one, later at others."""
         if not node.up or url == f"http://{node.name}":
             return node.up
-        if url not in self._opens:
-            self._opens[url] = self._loop.now + self._loop.random.uniform(0.0, MOVES_S)
-        return self._loop.now >= self._opens[url]
+        if url not in self._listens_from:
+            self._listens_from[url] = self._loop.now + self._loop.random.uniform(0.0, MAX_MOVE_S)
+        return self._loop.now >= self._listens_from[url]
 
     def _arrive(self, node: Node, peer: int, url: str, dialed: asyncio.Future[End]) -> None:
         """The kernel of the dialed machine answers, whatever its process does."""
@@ -297,7 +297,7 @@ class Streams:
             end = self.join(node, None, receiver, protocol)
             receiver.aio.deliver(partial(protocol.connection_made, end.other))
 
-        def answered() -> None:
+        def finish_dial() -> None:
             if dialed.done():  # the dialer has given up
                 if end is not None:
                     end.abort()
@@ -309,7 +309,7 @@ class Streams:
                 dialed.set_result(end)
 
         aio = node.aio
-        self._later(peer, node.id, f"{node.name} has dialed", lambda: aio.deliver(answered))
+        self._later(peer, node.id, f"{node.name} has dialed", lambda: aio.deliver(finish_dial))
 
     def join(
         self, node: Node, ours: asyncio.Protocol | None, peer: Node, theirs: asyncio.Protocol
@@ -330,8 +330,8 @@ class Streams:
         on, and one of them may hear of it late."""
         random = self._loop.random
         for end in [end for end in self._ends if not end.lost and random.random() < 0.25]:
-            heard_s = random.choice((0.0, random.uniform(0.0, PEER_TIMEOUT_S)))
-            end.node.aio.deliver(partial(end.break_off, heard_s))
+            notice_delay_s = random.choice((0.0, random.uniform(0.0, PEER_TIMEOUT_S)))
+            end.node.aio.deliver(partial(end.break_off, notice_delay_s))
 
     def waiting_bytes(self, node: Node) -> int:
         """Return how much of what a member has written waits in its buffers."""

@@ -51,8 +51,8 @@ class SimTransport(PeerTransport):
         super().__init__(cluster_id, node.id)
         self._node = node
         self._peers: tuple[int, ...] = ()
-        self._met: dict[int, int] = {}
-        """Member id -> its `Process.life` at the last handshake, if that succeeded."""
+        self._accepted: dict[int, int] = {}
+        """Member id -> its `Process.incarnation` at the last handshake, if that succeeded."""
         self._redial: SimHandle | None = None
 
     async def listen(self, urls: Sequence[str]) -> None:
@@ -111,7 +111,10 @@ class SimTransport(PeerTransport):
             return True
         other = self._node_of(peer)
         remote = cast(SimTransport, other.parts.transport)
-        mutual = self._met.get(peer) == other.process.life and self._node.id in remote._met
+        mutual = (
+            self._accepted.get(peer) == other.process.incarnation
+            and self._node.id in remote._accepted
+        )
         return (mutual and peer in self.stats.connected) or self._shake_hands(other)
 
     def _shake_hands(self, other: Node) -> bool:
@@ -122,7 +125,7 @@ class SimTransport(PeerTransport):
         ours, theirs, ends = self.introducer, remote.introducer, ((self, other), (remote, node))
         assert ours is not None and theirs is not None
         for end, peer in ends:
-            if end._met.get(peer.id) != peer.process.life:
+            if end._accepted.get(peer.id) != peer.process.incarnation:
                 end.hang_up(peer.id)  # a connection ends with its process
         objection = ours.meet(other.id, theirs.introduce(node.id), listed=True)
         refusal = other.enter(partial(theirs.meet, node.id, ours.introduce(other.id), listed=False))
@@ -130,7 +133,7 @@ class SimTransport(PeerTransport):
             if objection or refusal:
                 end.hang_up(peer.id)
             else:
-                end._met[peer.id] = peer.process.life
+                end._accepted[peer.id] = peer.process.incarnation
         return not (objection or refusal)
 
     def meet_again(self) -> None:
@@ -139,7 +142,7 @@ class SimTransport(PeerTransport):
                 self._shake_hands(self._node_of(peer))
 
     def hang_up(self, peer: int) -> None:
-        self._met.pop(peer, None)
+        self._accepted.pop(peer, None)
         self.stats.disconnect(peer)
 
     def _node_of(self, peer: int) -> Node:
@@ -148,7 +151,7 @@ class SimTransport(PeerTransport):
     # Sending.
 
     def _may_send(self, peer: int) -> bool:
-        return self.introducer is None or peer in self._met
+        return self.introducer is None or peer in self._accepted
 
     def send(self, messages: Sequence[Message]) -> None:
         allowed = []
@@ -175,13 +178,13 @@ class SimTransport(PeerTransport):
             raise ConnectionError(f"no connection to member {peer:x}")
         waiting, aio = [done], self._node.aio
 
-        def answered(result: bytes | Status | None) -> None:
+        def on_response(result: bytes | Status | None) -> None:
             reply = EtcdError(result) if isinstance(result, Status) else result
             if waiting:
                 waiting.pop()(ConnectionError("lost") if reply is None else reply)
 
         def arrived(result: bytes | Status | None) -> None:
-            aio.deliver(partial(self.gather, partial(answered, result)))
+            aio.deliver(partial(self.gather, partial(on_response, result)))
 
         self._node.network.call(self._node.id, peer, method, payload, arrived)
         return waiting.clear

@@ -37,5 +37,5 @@ def test_written_resources_lag_first_and_the_seed_alone_orders_the_turns():
     watched = [f"kind-{number}" for number in range(10)]
     orders = [lagging.order(watched, {"kind-7"}, seed) for seed in range(30)]
     assert orders == [lagging.order(watched[::-1] * 2, {"kind-7"}, seed) for seed in range(30)]
-    assert {(order[0], len(order)) for order in orders} == {("kind-7", lagging.MAX_TURNS)}
+    assert {(order[0], len(order)) for order in orders} == {("kind-7", lagging.MAX_RESOURCES)}
     assert set().union(*orders) == set(watched)

@@ -76,7 +76,7 @@ def test_only_a_holders_write_is_stopped_and_it_arrives_when_it_is_released(etcd
         with ThreadPoolExecutor() as pool:
             writing = pool.submit(holder.put, "total", "1")
             write = wait_until(lambda: point.hit, 60, "the write is stopped")
-            assert (write.caller, write.claim.key, write.claim.ttl_s) == ("holder", lock.key, 60)
+            assert (write.caller, write.leased.key, write.leased.ttl_s) == ("holder", lock.key, 60)
             assert etcd.client().value("total") is None
             release()
             writing.result()
@@ -117,7 +117,7 @@ def test_a_leaders_key_comes_before_the_keys_that_all_copies_have(etcd):
             lease = client.lease(60, renew=False)
             for key in keys:
                 client.put(key, name, lease=lease)
-    assert [claim.key for claim in activity.exclusive_first()][:2] == [
+    assert [leased.key for leased in activity.exclusive_first()][:2] == [
         b"pg/leader",
         b"pg/members/a",
     ]

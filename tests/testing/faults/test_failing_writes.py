@@ -14,7 +14,7 @@ def failed_in_a_turn(rule, writes, number):
         return rule.refuses(Attempt("", request, f"w-{number}-{name}", b"", Call(0, 0, ""), int))
 
     failed = [write for write in writes if fails(*write)]
-    rule.turn_end = 0
+    rule.failing_until = 0
     return failed
 
 

@@ -363,5 +363,5 @@ def test_sometimes_takes_a_false_with_a_reason_for_false():
     invariants.sometimes("value", (False, "why"))
     invariants.sometimes("function", lambda: (False, "why"))
     invariants.sometimes("true", lambda store: (True, "why"))
-    invariants.look()
+    invariants.evaluate()
     assert invariants.reached == {"value": False, "function": False, "true": True}

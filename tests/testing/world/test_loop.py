@@ -31,7 +31,7 @@ def test_what_waits_goes_with_the_life_that_planned_it() -> None:
     process.paused_until = 4.0
     loop.at_once("lost", lambda: ran.append(loop.now), process)
     loop.run_until(1.0)
-    process.life += 1
+    process.incarnation += 1
     loop.resume(process)
     loop.run_until(5.0)
     assert ran == []
@@ -100,7 +100,7 @@ def test_a_delivery_waits_for_a_paused_process_and_goes_with_its_life() -> None:
     assert ran == []
     loop.run_until(4.0)
     assert ran == [4.0, 4.0]
-    process.life += 1
+    process.incarnation += 1
     aio.deliver(lambda: ran.append(loop.now))
     loop.run_until(5.0)
     assert ran == [4.0, 4.0]
@@ -123,7 +123,7 @@ def test_each_of_what_a_resumed_process_was_sent_is_an_event() -> None:
     loop, process = Loop(0), Process()
     aio = new_event_loop(loop, process, "n1")
     seen, state = list[int](), [0]
-    loop.look = lambda: (seen.append(state[0]), loop.touched.clear())[1]
+    loop.after_event = lambda: (seen.append(state[0]), loop.touched.clear())[1]
     process.paused_until = 1.0
     for number in (1, 2, 3):
         aio.deliver(lambda number=number: state.__setitem__(0, number))
@@ -164,7 +164,7 @@ def test_nothing_of_a_buried_process_runs() -> None:
         ran.append("woken")
 
     aio.enter(lambda: (aio.create_task(ends()), aio.create_task(waits())))
-    aio.bury()
+    aio.close_tasks()
     loop.run_until(1.0)
     assert ran == []
 

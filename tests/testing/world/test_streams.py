@@ -8,8 +8,8 @@ import pytest
 
 from kvstore.server.sockets import PEER_TIMEOUT_S
 from kvstore.testing.world.node import Node
+from kvstore.testing.world.random_config import RandomConfig
 from kvstore.testing.world.streams import End
-from kvstore.testing.world.surroundings import Surroundings
 from tests.harness.scenario import Scenario
 
 SENT = [b"%d " % number * (number % 7 + 1) for number in range(200)]
@@ -31,7 +31,7 @@ class Reader(asyncio.Protocol):
 
 @pytest.fixture(params=range(3))
 def scenario(request: pytest.FixtureRequest) -> Scenario:
-    return Scenario(request.param, around=Surroundings(streams=True, distance_s=0.02))
+    return Scenario(request.param, around=RandomConfig(streams=True, distance_s=0.02))
 
 
 def connect(scenario: Scenario, a: Node, b: Node) -> tuple[End, Reader, Reader]:

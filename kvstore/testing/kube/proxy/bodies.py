@@ -152,14 +152,14 @@ def error(status: str) -> list[Part]:
     """Return the answer with one of `ERRORS`. Clients that ask for protobuf accept JSON too."""
     fields = _status(int(status), *ERRORS[status])
     if status != "429":
-        return _answer(status, fields)
-    return _answer(status, fields | {"details": {"retryAfterSeconds": 1}}, (b"retry-after", b"1"))
+        return _response(status, fields)
+    return _response(status, fields | {"details": {"retryAfterSeconds": 1}}, (b"retry-after", b"1"))
 
 
 def expired(asked: int, oldest: int) -> list[Part]:
     """Return the answer to a watch whose revision is too old. The error is its only event."""
     status = _status(410, "Expired", f"too old resource version: {asked} ({oldest})")
-    return _answer("200", {"type": "ERROR", "object": status})
+    return _response("200", {"type": "ERROR", "object": status})
 
 
 def _status(code: int, reason: str, message: str) -> dict[str, object]:
@@ -167,7 +167,7 @@ def _status(code: int, reason: str, message: str) -> dict[str, object]:
     return {"kind": "Status", "apiVersion": "v1", "metadata": {}, **failure}
 
 
-def _answer(status: str, fields: dict[str, object], *more: tuple[bytes, bytes]) -> list[Part]:
+def _response(status: str, fields: dict[str, object], *more: tuple[bytes, bytes]) -> list[Part]:
     body = json.dumps(fields).encode() + b"\n"
     headers = [(b"content-type", b"application/json"), (b"content-length", b"%d" % len(body))]
     return [Head([(b":status", status.encode()), *headers, *more]), body, End()]

@@ -108,7 +108,7 @@ class Exchange:
             for each in self._shared.write_rules:
                 if fault := each.refuses(self._attempt):
                     self._server.cancel()
-                    return await self._answer_with(fault, "500")
+                    return await self._respond_with(fault, "500")
         oldest = self._shared.oldest.get((self._caller, request.prefix), 0)
         if request.verb == "watch" and 0 < request.resumes_at < oldest:
             return await self._expire(oldest)
@@ -120,7 +120,7 @@ class Exchange:
                 await self._server.send(last)
                 last = await self._client.receive()
             await self._server.send(last)
-        return await self._forward_answer()
+        return await self._forward_response()
 
     def _read_delete_options(self, body: bytes) -> None:
         """kube-apiserver ignores the options in the URL of a delete that has a body."""
@@ -139,7 +139,7 @@ class Exchange:
             self._record.hit("cut-copy")
             self._shared.held[self._caller] += not self._was_held
             self._was_held = True
-            await gate.passable()
+            await gate.wait_open()
 
     def _select(self, fault: str) -> Rule | None:
         ranges = [(target, b"") for target in self._request.targets]
@@ -165,7 +165,9 @@ class Exchange:
         return len(silenced)
 
     def _is_work(self) -> bool:
-        return self._request.is_work and self._record.call.key not in self._shared.activity.claims
+        return (
+            self._request.is_work and self._record.call.key not in self._shared.activity.leased_keys
+        )
 
     async def _pass_breakpoints(self, name: str) -> bool:
         """Return False if one drops the request."""
@@ -178,7 +180,7 @@ class Exchange:
         self._record.hit(point.name)
         return await point.hold()
 
-    async def _forward_answer(self) -> None:
+    async def _forward_response(self) -> None:
         head = await self._server.receive()
         while isinstance(head, Head) and head.get(b":status").startswith(b"1"):
             head = await self._server.receive()
@@ -197,12 +199,12 @@ class Exchange:
             return await self._finish([], part, status)
         body, last = await _read(self._server, None)
         if isinstance(last, End):
-            self._learn(status, body)
+            self._record_response(status, body)
             applied = request.is_write and status < HTTPStatus.MULTIPLE_CHOICES
             if applied and self._attempt and self._is_work():  # it may have turned out to be a lock
                 for each in self._shared.write_rules:
                     if each.loses(self._attempt, body):
-                        return await self._answer_with("lose-answer", "504")
+                        return await self._respond_with("lose-answer", "504")
             if applied and (rule := self._select("lose-answer")) is not None:
                 return await self._end_with(rule)
             if (rule := self._select("delay")) is not None:
@@ -221,7 +223,7 @@ class Exchange:
         finally:
             del shared.watches[watch]
 
-    def _learn(self, status: int, body: bytes) -> None:
+    def _record_response(self, status: int, body: bytes) -> None:
         """Note kube-apiserver's answer, even if a fault keeps it from the client."""
         request, call, shared = self._request, self._record.call, self._shared
         succeeded = status < HTTPStatus.MULTIPLE_CHOICES
@@ -241,7 +243,7 @@ class Exchange:
         elif request.is_write and succeeded:
             # A write that changes nothing returns the revision of an earlier one.
             call.revision = facts.revision * (facts.revision > self._revision)
-            if lease is not None or call.key in shared.activity.claims:
+            if lease is not None or call.key in shared.activity.leased_keys:
                 shared.activity.on_lease(self._caller, call)
             elif request.is_work:
                 shape = request.shape(facts.name or request.name)
@@ -281,9 +283,9 @@ class Exchange:
             await rule.hold(None)
         if error == RESET:
             return break_off(self._connection, rule.name)
-        return await self._answer_with(rule.name, "504" if error == HANG else error)
+        return await self._respond_with(rule.name, "504" if error == HANG else error)
 
-    async def _answer_with(self, fault: str, status: str) -> None:
+    async def _respond_with(self, fault: str, status: str) -> None:
         self._record.hit(fault)
         *parts, last = bodies.error(status)
         return await self._finish(parts, last, int(status))

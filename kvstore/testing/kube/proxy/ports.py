@@ -29,7 +29,7 @@ from kvstore.testing.net.owners import Address
 from kvstore.testing.recording.calls import Call, Ending
 from kvstore.testing.recording.recorder import Recorder
 
-REMEMBERED: Final = 1000
+MAX_RECORDED_REQUESTS: Final = 1000
 """Requests, unless `follow` names another recorder."""
 _PROTOCOLS: Final = ("h2", "http/1.1")
 Selects = Callable[[OpenWatch], bool]
@@ -51,7 +51,7 @@ class RequestProxy(Interceptor[Shared]):
         """
         raise_open_files(OPEN_MAX)  # each connection takes two
         began = time.monotonic_ns()
-        recorder = Recorder(lambda: time.monotonic_ns() - began, REMEMBERED)
+        recorder = Recorder(lambda: time.monotonic_ns() - began, MAX_RECORDED_REQUESTS)
         super().__init__(Shared(recorder=recorder))
         self._server, self._probe = server, Probe(server)
         self._accepting = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
@@ -78,7 +78,7 @@ class RequestProxy(Interceptor[Shared]):
 
     def watches(self) -> list[OpenWatch]:
         """Return those that are open."""
-        return self._each(lambda _: True, lambda _: None)
+        return self._for_each_watch(lambda _: True, lambda _: None)
 
     def written(self) -> set[str]:
         """Return the resources on which any caller has worked, such as "jobs.batch"."""
@@ -95,7 +95,7 @@ class RequestProxy(Interceptor[Shared]):
     def add_write_rule(self, rule: WriteRule) -> Callable[[], None]:
         """Put a rule in force; return the function that ends it."""
         self._call(partial(self._shared.write_rules.append, rule))
-        return partial(self._heal, partial(self._shared.write_rules.remove, rule))
+        return partial(self._call_if_open, partial(self._shared.write_rules.remove, rule))
 
     def port(self, caller: str) -> int:
         """Return the port whose requests are recorded under a name. It opens at the first call."""
@@ -111,13 +111,13 @@ class RequestProxy(Interceptor[Shared]):
 
     def refresh(self) -> None:
         """Notice now, instead of within milliseconds, whether kube-apiserver listens."""
-        self._heal(self._refresh)
+        self._call_if_open(self._refresh)
 
     def hang(self, caller: str) -> tuple[Callable[[], int], Callable[[], None]]:
         """Hold back a caller's requests and answers; return their count, and what delivers them."""
         held = self._shared.held
         before, reopen = self._call(lambda: (held[caller], self._shared.gates[caller].close()))
-        return lambda: held[caller] - before, partial(self._heal, reopen)
+        return lambda: held[caller] - before, partial(self._call_if_open, reopen)
 
     def refuse(self, caller: str, fault: str) -> Callable[[], None]:
         """Close a caller's port and break its connections; return what opens the port again."""
@@ -130,7 +130,7 @@ class RequestProxy(Interceptor[Shared]):
                     break_off(connection, fault)
 
         self._call(partial(change, 1))
-        return partial(self._heal, partial(change, -1))
+        return partial(self._call_if_open, partial(change, -1))
 
     def silence(self, selects: Selects, name: str) -> tuple[list[OpenWatch], Callable[[], None]]:
         """Silence open watches; return them and the function that resumes them."""
@@ -141,8 +141,8 @@ class RequestProxy(Interceptor[Shared]):
                 if watch in self._shared.watches:
                     watch.resume(fault)
 
-        watches = self._each(selects, lambda watch: watch.silence(fault, name))
-        return watches, partial(self._heal, resume)
+        watches = self._for_each_watch(selects, lambda watch: watch.silence(fault, name))
+        return watches, partial(self._call_if_open, resume)
 
     def cut(self, selects: Selects, *, reset: bool) -> int:
         """End open watches, or with `reset` their connections; return how many."""
@@ -152,7 +152,7 @@ class RequestProxy(Interceptor[Shared]):
             if reset:
                 break_off(watch.connection, "cut-watch")
 
-        return len(self._each(selects, cut))
+        return len(self._for_each_watch(selects, cut))
 
     def compact(self, selects: Selects) -> int:
         """End open watches, and refuse to resume them where they were; return how many."""
@@ -162,7 +162,7 @@ class RequestProxy(Interceptor[Shared]):
             oldest[key] = max(oldest.get(key, 0), watch.withheld, watch.sent + 1)
             watch.end("compact-watch", Ending.COMPACTED)
 
-        return len(self._each(selects, compact))
+        return len(self._for_each_watch(selects, compact))
 
     def last_requests(self) -> dict[str, list[Call]]:
         """Return those of each caller, also after `close`."""
@@ -173,12 +173,14 @@ class RequestProxy(Interceptor[Shared]):
         """Close all ports and connections."""
         listeners, self._listeners = self._listeners, {}
         for listener in listeners.values():
-            self._heal(listener.close)
-        self._heal(self._connections.reset)
+            self._call_if_open(listener.close)
+        self._call_if_open(self._connections.reset)
         if self._owns_thread and not self._thread.loop.is_closed():
             self._thread.close()
 
-    def _each(self, selects: Selects, act: Callable[[OpenWatch], None]) -> list[OpenWatch]:
+    def _for_each_watch(
+        self, selects: Selects, act: Callable[[OpenWatch], None]
+    ) -> list[OpenWatch]:
         def each() -> list[OpenWatch]:
             chosen = [w for w in self._shared.watches if not w.ending and selects(w)]
             for watch in chosen:
@@ -190,7 +192,7 @@ class RequestProxy(Interceptor[Shared]):
     def _call(self, function: Callable[[], T]) -> T:
         return self._thread.call(function)
 
-    def _heal(self, undo: Callable[[], None]) -> None:
+    def _call_if_open(self, undo: Callable[[], None]) -> None:
         if not self._thread.loop.is_closed():
             self._thread.call(undo)
 
@@ -218,8 +220,8 @@ class RequestProxy(Interceptor[Shared]):
         reader, writer = client
         connection = Connection(caller, APISERVER, partial(connections.reset, writer))
 
-        def start(head: Head, near: Stream, far: Stream) -> Coroutine[Any, Any, None]:
-            return Exchange(self._shared, connection, head, near, far).run()
+        def start(head: Head, downstream: Stream, upstream: Stream) -> Coroutine[Any, Any, None]:
+            return Exchange(self._shared, connection, head, downstream, upstream).run()
 
         if self._refused[caller]:  # since its handshake began
             return connection.reset()
@@ -227,7 +229,7 @@ class RequestProxy(Interceptor[Shared]):
         try:
             first = await reader.readexactly(connections.FIRST_BYTES)
             context = self._dialing["h2" if connections.is_http2(first) else "http/1.1"]
-            far = await asyncio.open_connection(*self._server, ssl=context)
-            return await connections.relay(reader, first, client, far, start)
+            upstream = await asyncio.open_connection(*self._server, ssl=context)
+            return await connections.relay(reader, first, client, upstream, start)
         finally:
             del self._open[id(connection)]

@@ -33,6 +33,6 @@ class WriteRule:
         """Return the fault that answers with 500 in place of kube-apiserver, or ""."""
         return ""
 
-    def loses(self, attempt: Attempt, answer: bytes) -> bool:
+    def loses(self, attempt: Attempt, response: bytes) -> bool:
         """Return whether a write that has succeeded is answered with 504."""
         return False

@@ -14,11 +14,11 @@ from typing import Any, Final, NamedTuple
 from kvstore.client import errors
 from kvstore.testing.world.loop import Loop
 
-COLLECT_S: Final = 1.0
+GRACE_S: Final = 1.0
 """A process that is killed this soon after a task has failed may have been about to await it."""
-COLLECT_AFTER_FAULT_S: Final = 30.0
+FAULT_GRACE_S: Final = 30.0
 """The same for an error that faults cause. They also delay whatever the process awaits first."""
-OF_FAULTS: Final = (
+FAULT_ERRORS: Final = (
     *(errors.Unavailable, errors.OutcomeUnknown, errors.LeaseLost, errors.NoSpace),
     *(errors.Compacted, errors.WatchCanceled, errors.Closed, TimeoutError),
 )
@@ -73,19 +73,19 @@ class Failures:
         if was_raised(error):
             self._jobs[future] = error, self._now()
 
-    def heard(self, future: object) -> None:
+    def mark_retrieved(self, future: object) -> None:
         """Forget a future of `add_job`."""
         self._jobs.pop(future, None)
 
-    def unheard(self, *, killed: bool = False) -> BaseException | None:
+    def unretrieved_error(self, *, killed: bool = False) -> BaseException | None:
         """Return an exception that nobody has asked for. A kill excuses the most recent ones."""
-        if self._first_unheard(killed) is not None:
+        if self._first_unretrieved(killed) is not None:
             gc.collect()  # a future in a cycle has yet to reach the program's own handler
-        return self._first_unheard(killed)
+        return self._first_unretrieved(killed)
 
-    def _first_unheard(self, killed: bool) -> BaseException | None:
+    def _first_unretrieved(self, killed: bool) -> BaseException | None:
         for error, when in self._all():
-            grace_s = COLLECT_AFTER_FAULT_S if isinstance(error, OF_FAULTS) else COLLECT_S
+            grace_s = FAULT_GRACE_S if isinstance(error, FAULT_ERRORS) else GRACE_S
             had_time = self._now().running_at - when.running_at > grace_s
             if not killed or isinstance(error, AssertionError) or had_time:
                 return error

@@ -12,7 +12,7 @@ TICK_S = 0.1
 
 
 @dataclass(frozen=True, slots=True)
-class Surroundings:
+class RandomConfig:
     """One run's surroundings. The defaults are plain: equal members, instant work, no bursts."""
 
     tick_s: float = TICK_S
@@ -66,3 +66,6 @@ class Surroundings:
     def slower(self) -> float:
         """How much longer than in an ordinary run elections, and all that waits for them, take."""
         return self.tick_s / TICK_S
+
+
+Surroundings = RandomConfig  # its name in earlier releases, whose `Node` takes it as `around`
