@@ -57,7 +57,7 @@ def watchers():
 
 def leader():
     """It exits, as client-go does, once it has not renewed its Lease for two thirds of it."""
-    client.ASK_S, spec = 2, {"holderIdentity": "me", "leaseDurationSeconds": 9}
+    client.TIMEOUT_S, spec = 2, {"holderIdentity": "me", "leaseDurationSeconds": 9}
     with contextlib.suppress(ApiError):
         direct.request("POST", LEASES, {"metadata": {"name": "leader"}})
     renewed = time.monotonic()

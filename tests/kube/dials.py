@@ -137,7 +137,7 @@ def conversion(plane):
     definitions = "/apis/apiextensions.k8s.io/v1/customresourcedefinitions"
     create(plane, definitions, "things.example.test", spec=spec)
     things = "/apis/example.test/v2/things"
-    wait_until(lambda: plane._api.answers(things), 60, "things are served", 0.1)
+    wait_until(lambda: plane._api.can_get(things), 60, "things are served", 0.1)
     return error_of(lambda: create(plane, things, "a", apiVersion="example.test/v2", kind="Thing"))
 
 

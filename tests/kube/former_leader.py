@@ -14,7 +14,7 @@ SPEC = {"holderIdentity": f"{COPY}-{os.getpid()}", "leaseDurationSeconds": LEASE
 
 
 def main(twin):
-    client.ASK_S = 1
+    client.TIMEOUT_S = 1
     seen, seen_at, leads_until = "", 0.0, 0.0
     for number in range(ROUNDS):
         time.sleep(0.2)

@@ -24,7 +24,7 @@ PAUSE_S = 3
 CAPACITY = 15
 failed, lives = set(), {}
 cached, provisioned, suspected, ready_at = set(), set(), {}, {}
-client.ASK_S = 600
+client.TIMEOUT_S = 600
 link = http.client.HTTPSConnection(HOST, api._port, context=api._context)
 
 

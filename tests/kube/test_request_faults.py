@@ -99,7 +99,7 @@ def test_a_request_that_fails_was_not_applied_and_other_copies_are_spared(plane,
     hit, spared = client(plane, "hit"), client(plane)
     with plane.fail(error, copy="hit"):
         assert status_of(create, hit, maps, "a") == error
-        assert hit.answers("/version")
+        assert hit.can_get("/version")
         create(spared, maps, "b")
     assert names(plane, maps) == ["b"]
 
@@ -186,8 +186,8 @@ def test_a_refused_copy_cannot_connect_and_loses_its_watch(plane, maps):
             assert list(events) == []
         last = recorded(plane, "hit")[-1]
         assert (last.method, last.failed, last.fault) == ("watch", True, "refuse-copy")
-        assert client(plane).answers(maps)
-    assert api.answers(maps)
+        assert client(plane).can_get(maps)
+    assert api.can_get(maps)
 
 
 @contextmanager
@@ -210,7 +210,7 @@ def test_a_silent_watch_gets_its_events_at_healing(plane, maps):
     with watching(plane, maps) as (events, _), ThreadPoolExecutor() as threads:
         with fall_behind(plane, maps):
             event = threads.submit(next, events)
-            assert client(plane).answers(maps) and not event.done()
+            assert client(plane).can_get(maps) and not event.done()
         assert event.result()["object"]["metadata"]["name"] == "missed"
 
 
@@ -256,7 +256,7 @@ def test_a_streamed_list_ends_the_410_of_a_compacted_watch(plane, maps):
 
 def test_a_watch_from_the_future_does_not_get_fresh_revisions_refused(plane, maps):
     api = client(plane)
-    future = api._answer("GET", f"{maps}?watch=1&resourceVersion={10**15}", None, {})
+    future = api._response("GET", f"{maps}?watch=1&resourceVersion={10**15}", None, {})
     with future, watching(plane, maps):
         plane.compact_watch()
     version = create(api, maps, "fresh")
@@ -276,7 +276,7 @@ def test_the_fail_of_chaos_mixes_its_errors_but_gives_no_watch_504(plane, maps):
         found = set()
         for _ in range(40):
             try:
-                with api._answer("GET", url, None, {}) as answer:
+                with api._response("GET", url, None, {}) as answer:
                     found.add(answer.status)
             except ApiError as error:
                 found.add(error.status)
@@ -354,7 +354,7 @@ def test_a_program_has_settled_once_its_new_leader_has_the_watches_of_the_old(pl
     assert settling.awaited(*arguments) == "a copy to hold the Lease"
     new.request("PATCH", f"{leases}/leader", {"spec": {"holderIdentity": "new"}}, MERGE)
     assert settling.awaited(*arguments) == "the program to watch again"
-    with new._answer("GET", f"{maps}?watch=1", None, {}):
+    with new._response("GET", f"{maps}?watch=1", None, {}):
         wait_until(lambda: not settling.awaited(*arguments), WAIT_S, "it has settled")
         settling.note_thaw()
         assert settling.awaited(*arguments) == "the former leader to give up"
@@ -378,19 +378,19 @@ def test_a_resource_with_a_group_spares_its_namesake_in_another_group(plane):
     api = client(plane)
     with plane.fail(500, resource="events.v1.events.k8s.io"):
         assert status_of(api.request, "GET", "/apis/events.k8s.io/v1/events") == 500
-        assert api.answers("/api/v1/events")
+        assert api.can_get("/api/v1/events")
 
 
 def test_protobuf_lists_and_watches_are_recorded_with_their_revisions(plane, maps):
     first, second = (int(create(plane._api, maps, name)) for name in "ab")
     headers = {"Accept": "application/vnd.kubernetes.protobuf", "Accept-Encoding": "gzip"}
     for query in ("limit=1", f"watch=1&timeoutSeconds=1&resourceVersion={first}"):
-        with client(plane, "go")._answer("GET", f"{maps}?{query}", None, dict(headers)) as answer:
+        with client(plane, "go")._response("GET", f"{maps}?{query}", None, dict(headers)) as answer:
             assert b"k8s\0" in answer.read()
     listing, watch = recorded(plane, "go")
     assert listing.read_at >= second and listing.request.partial
     assert (watch.code, watch.watches[0].first, watch.watches[0].last) == ("OK", first + 1, second)
-    with plane._api._answer("GET", f"{maps}/b", None, headers) as answer:
+    with plane._api._response("GET", f"{maps}/b", None, headers) as answer:
         assert bodies.facts(answer.read())[:2] == (second, "b")
 
 
@@ -446,9 +446,9 @@ def test_a_closed_control_plane_starts_again_on_the_same_port(plane, maps):
     api = client(plane)
     create(api, maps, "kept")
     plane.close()
-    assert not api.answers(maps) and f"create {maps}/kept" in plane.report()
+    assert not api.can_get(maps) and f"create {maps}/kept" in plane.report()
     plane.start()
-    assert api.answers(f"{maps}/kept")
+    assert api.can_get(f"{maps}/kept")
 
 
 def test_a_rollback_loses_later_writes_and_leaves_a_working_control_plane(plane, maps):

@@ -255,6 +255,10 @@ class _Trial:
 @contextlib.contextmanager
 def _warnings_suppressed() -> Iterator[None]:
     """A killed process would not live to complain about what it has left unfinished."""
-    with warnings.catch_warnings(), mock.patch.object(sys, "unraisablehook", lambda _: None):
+    with warnings.catch_warnings(), mock.patch.object(sys, "unraisablehook", _ignore):
         warnings.simplefilter("ignore")
         yield
+
+
+def _ignore(_: object) -> None:
+    pass

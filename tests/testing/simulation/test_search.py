@@ -96,7 +96,7 @@ def test_a_pass_says_what_was_tried_and_achieved():
         ("lock", 'it never got the lock "billing"'),
     ],
 )
-def test_a_program_that_never_achieves_anything_fails(how, summaries):
+def test_a_program_that_never_achieves_anything_fails(how, said):
     async def worker():
         async def work(_):
             if how == "writes":
@@ -114,9 +114,7 @@ def test_a_program_that_never_achieves_anything_fails(how, summaries):
         sim.spawn("w", worker)
         await sim.chaos(seconds=3, faults=["pause-copy"])
 
-    assert re.match(
-        f"FAILED: the program achieved nothing in 2 seeds: {summaries}", search(scenario, 2)
-    )
+    assert re.match(f"FAILED: the program achieved nothing in 2 seeds: {said}", search(scenario, 2))
 
 
 def test_a_write_whose_compare_is_never_true_is_not_a_failed_one():
