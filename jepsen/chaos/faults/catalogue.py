@@ -30,7 +30,7 @@ class Scripted(Fault):
 
     def __init__(self, cluster: Cluster, random: Random) -> None:
         super().__init__(cluster, random)
-        self.scene = Scene(cluster, random, chance=random, targets=self.hit)
+        self.scene = Scene(cluster, random, variant_random=random, targets=self.hit)
         self._script: Script = self.kind.script(self.scene)
         self._abandoned = False
 

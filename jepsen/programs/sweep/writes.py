@@ -17,7 +17,7 @@ from jepsen.programs.sweep.instances import (
     Instances,
     Write,
 )
-from kvstore.testing.kinds.failing_writes import LINGER
+from kvstore.testing.kinds.failing_writes import FAILING_SHARE
 from kvstore.testing.kube.proxy import bodies
 from kvstore.testing.kube.proxy.writes import Attempt, WriteRule
 from kvstore.text.kube.objects import decode
@@ -73,7 +73,11 @@ class Writes(WriteRule):
                 _hit(aim, instance, attempt)
             # Failing all of an instance's writes until the restart imitates a crash at the first.
             has_crashed = aim.fault == CRASH and aim.call
-            fails = aim.fault == ERROR and is_aimed_at and now < aim.hit_at + LINGER * self._fault_s
+            fails = (
+                aim.fault == ERROR
+                and is_aimed_at
+                and now < aim.hit_at + FAILING_SHARE * self._fault_s
+            )
             if has_crashed or fails:
                 return aim.fault
         return ""

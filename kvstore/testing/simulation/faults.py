@@ -269,6 +269,10 @@ def _has_committed(node: Node, index: int) -> bool:
     return applied is not None and applied.index >= index
 
 
+def _has_ended(node: Node, incarnation: int) -> bool:
+    return node.process.incarnation != incarnation
+
+
 def _serves(node: Node) -> bool:
     return node.serves
 

@@ -142,7 +142,7 @@ class Network:
         return True
 
     def send(self, messages: Sequence[Message]) -> None:
-        """Send in order; what is lost is sometimes reported, as a broken connection would be."""
+        """Send in order. A loss is sometimes reported, as a broken connection would be."""
         for message in messages:
             frame = encode_message(message)
             for _ in range(self._delivery_count(message)):

@@ -205,13 +205,13 @@ def _follow_users(node: Node, parts: Parts) -> None:
     on_thread = auth._on_thread
 
     def with_cached_check(work: partial[Any]) -> Awaitable[Any]:
-        known = partial(_is_right, *work.args) if work.func is is_correct else work
+        known = partial(_is_correct, *work.args) if work.func is is_correct else work
         return cast(Awaitable[Any], on_thread(known))
 
     auth._on_thread = with_cached_check
 
 
-_is_right = cache(is_correct)
+_is_correct = cache(is_correct)
 """Simulated clients have few passwords, and each check would take a real millisecond."""
 
 
