@@ -18,9 +18,9 @@ _USAGE = """Usage:
   python -m jepsen power [options]   cut the power of real members (needs root and loop devices)
   python -m jepsen sim [options]     simulate clusters under faults, one for each seed
   python -m jepsen soak [options]    run chaos, sim and power in turn until time is up
-  python -m jepsen check PLACE       check the history of an earlier run again
+  python -m jepsen check PATH        check the history of an earlier run again
   python -m jepsen mutants [options] check that servers broken on purpose are caught
-  python -m jepsen emptied PLACE     check that tests notice each function that does nothing
+  python -m jepsen emptied PATH      check that tests notice each function that does nothing
   python -m jepsen hunts [options]   look for etcd's known bugs in a server
   python -m jepsen fuzz [NAME ...]   look for inputs on which a decoder fails (needs atheris)
 """

@@ -1,4 +1,4 @@
-"""``python -m jepsen check PLACE``: check a recorded history again."""
+"""``python -m jepsen check PATH``: check a recorded history again."""
 
 from __future__ import annotations
 
@@ -33,25 +33,25 @@ def main(arguments: Sequence[str]) -> int:
         description="Check a recorded history again. Checks that need live members (recovery,"
         " hashes, logs) are not repeated. Exit code: 0 valid, 1 invalid, 3 unknown.",
     )
-    parser.add_argument("place", type=Path, help="directory of a run, or a history file")
+    parser.add_argument("path", type=Path, help="directory of a run, or a history file")
     parser.add_argument("--report", type=output_file, help="also write an HTML report to this file")
     options = parser.parse_args(arguments)
-    file = options.place / HISTORY if options.place.is_dir() else options.place
+    file = options.path / HISTORY if options.path.is_dir() else options.path
     try:
         records = list(history.read(file))
     except (OSError, BadHistory, UnicodeDecodeError) as error:
         sys.stderr.write(f"{error}\n")
         return 2
-    return _judge(records, file, options.report)
+    return _check_history(records, file, options.report)
 
 
-def _judge(records: list[Record], file: Path, report: Path | None) -> int:
+def _check_history(records: list[Record], file: Path, report: Path | None) -> int:
     recorder = Recorder()
     recorder.records = records
-    there = {record.workload for record in records if isinstance(record, Op)}
-    if unknown := sorted(there - set(WORKLOADS)):
+    present = {record.workload for record in records if isinstance(record, Op)}
+    if unknown := sorted(present - set(WORKLOADS)):
         print(f"left out: operations of unknown workloads: {', '.join(unknown)}")
-    workloads = [kind(recorder, Random(0)) for name, kind in WORKLOADS.items() if name in there]
+    workloads = [kind(recorder, Random(0)) for name, kind in WORKLOADS.items() if name in present]
     verdicts = judge(records, workloads)
     sys.stdout.write(summary(verdicts, records))
     if report is not None:

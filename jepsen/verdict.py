@@ -53,7 +53,7 @@ class Verdict:
             self.found += bool(self.found)
 
     @property
-    def told(self) -> str:
+    def summary(self) -> str:
         """The note and the number of findings."""
         counted = max(self.found, len(self.findings))
         words = f"{counted} finding{'s' * (counted > 1)}" if counted else ""

@@ -73,7 +73,7 @@ def summary(
     for verdict in verdicts:
         meaning = glossary.CHECKS.get(verdict.checker, "")
         meaning = meaning and f"  {_PREFIXES[verdict.validity]}{meaning}"
-        note = f"  ({verdict.told})" if verdict.told else ""
+        note = f"  ({verdict.summary})" if verdict.summary else ""
         checked = f"{verdict.checked or '-':>8} checked"
         lines.append(f"{verdict.checker:14} {verdict.validity:8} {checked}{meaning}{note}")
         for group in groups:

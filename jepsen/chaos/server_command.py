@@ -118,8 +118,8 @@ def mutant_outcome(verdicts: Sequence[Verdict], mutant: Mutant) -> str:
     found = f"found by {', '.join(dict.fromkeys(verdict.checker for verdict in invalid))}"
     kinds = {f"{v.checker}: {finding.kind}" for v in invalid for finding in v.findings}
     # Other mutants list findings of the simulation or of power cuts, which chaos never reports.
-    if isinstance(mutant.hunt, Chaos) and kinds.isdisjoint(mutant.told_by):
-        return f"{found}, but not by a usual finding such as '{mutant.told_by[0]}'"
+    if isinstance(mutant.hunt, Chaos) and kinds.isdisjoint(mutant.caught_by):
+        return f"{found}, but not by a usual finding such as '{mutant.caught_by[0]}'"
     return found
 
 

@@ -43,10 +43,10 @@ _Edges = dict[int, dict[int, str]]
 
 
 def check(ops: Iterable[Op]) -> Verdict:
-    judged = [op for op in ops if op.workload == "append"]
-    analysis = _Analysis(judged)
+    checked_ops = [op for op in ops if op.workload == "append"]
+    analysis = _Analysis(checked_ops)
     analysis.run()
-    return analysis.findings.verdict(CHECKER, len(judged))
+    return analysis.findings.verdict(CHECKER, len(checked_ops))
 
 
 class _Analysis:
@@ -67,7 +67,7 @@ class _Analysis:
     def run(self) -> None:
         for number, op in enumerate(self.ops):
             if op.outcome is Outcome.OK:
-                self._check_alone(number, op)
+                self._check_transaction(number, op)
         self._find_orders()
         if self.findings:
             return  # dependencies that are already wrong would only cause confusing cycles
@@ -77,7 +77,7 @@ class _Analysis:
 
     # Single reads.
 
-    def _check_alone(self, number: int, op: Op) -> None:
+    def _check_transaction(self, number: int, op: Op) -> None:
         own: dict[str, list[Any]] = defaultdict(list)
         seen: dict[str, list[Any]] = {}
         for f, key, found in op.result:
@@ -88,30 +88,30 @@ class _Analysis:
             self._check_list(op, key, elements)
             for element in elements:
                 if self._writer.get((key, element)) == number and element not in own[key]:
-                    self._find("read of its own future", f"{key!r} as {elements}", op)
+                    self._report("read of its own future", f"{key!r} as {elements}", op)
             expected_end = own[key]
             if expected_end and elements[-len(expected_end) :] != expected_end:
-                self._find("own writes missing", f"{key!r} as {elements} lacks {own[key]}", op)
+                self._report("own writes missing", f"{key!r} as {elements} lacks {own[key]}", op)
             if key in seen and elements[: len(seen[key])] != seen[key]:
-                self._find("reads of one transaction differ", f"{key!r} first {seen[key]}", op)
+                self._report("reads of one transaction differ", f"{key!r} first {seen[key]}", op)
             seen[key] = elements
 
     def _check_list(self, op: Op, key: str, elements: list[Any]) -> None:
         if len(set(elements)) != len(elements):
-            self._find("duplicate element", f"{key!r} is {elements}", op)
+            self._report("duplicate element", f"{key!r} is {elements}", op)
         for position, element in enumerate(elements):
             failed = self._failed.get((key, element))
             if failed is not None:
                 text = f"{element!r} in {key!r} is of a transaction that failed"
-                self._find("aborted read (G1a)", text, failed, op)
+                self._report("aborted read (G1a)", text, failed, op)
             writer = self._writer.get((key, element))
             if writer is None:
                 if failed is None:
-                    self._find("element out of nowhere", f"{element!r} in {key!r}", op)
+                    self._report("element out of nowhere", f"{element!r} in {key!r}", op)
                 continue
-            self._check_whole(op, key, elements, position, self.ops[writer])
+            self._check_atomic(op, key, elements, position, self.ops[writer])
 
-    def _check_whole(
+    def _check_atomic(
         self, op: Op, key: str, elements: list[Any], position: int, writer: Op
     ) -> None:
         """Check that all of a transaction's appends to a key appear together."""
@@ -120,7 +120,7 @@ class _Analysis:
         following = elements[position + 1 : position + 2]
         if at + 1 < len(together) and following != [together[at + 1]] and writer is not op:
             text = f"{key!r} as {elements} shows a part of {together}"
-            self._find("intermediate read (G1b)", text, writer, op)
+            self._report("intermediate read (G1b)", text, writer, op)
 
     def _find_orders(self) -> None:
         """Take the longest list of each key as its order. All others must be prefixes of it."""
@@ -133,10 +133,10 @@ class _Analysis:
             whole, by = longest[key]
             if whole[: len(found)] != found:
                 text = f"{key!r} is {found} for one and {whole} for another"
-                self._find("incompatible order", text, by, op)
+                self._report("incompatible order", text, by, op)
         self._orders = {key: whole for key, (whole, _) in longest.items()}
 
-    def _find(self, kind: str, text: str, *ops: Op) -> None:
+    def _report(self, kind: str, text: str, *ops: Op) -> None:
         self.findings.append(Finding(kind, text, list(ops)))
 
     # Dependencies.
@@ -198,19 +198,19 @@ class _Analysis:
     def _find_cycles(self, edges: _Edges) -> None:
         """Report one smallest cycle for each component, strongest anomaly first. Skip a component
         if it contains a cycle that was already reported."""
-        tangled = {n for part in components(edges) if len(part) > 1 for n in part}
+        in_cycles = {n for part in components(edges) if len(part) > 1 for n in part}
         search = _Search(len(self.ops))
-        told: set[int] = set()
+        reported: set[int] = set()
         for allowed in ({WW}, {WW, WR}, {WW, WR, RW}, {WW, WR, RW, RT}):
-            own = _restricted(edges, tangled, allowed)
+            own = _restricted(edges, in_cycles, allowed)
             for component in components(own):
-                if len(component) == 1 or not told.isdisjoint(component):
+                if len(component) == 1 or not reported.isdisjoint(component):
                     continue
                 cycle = search.smallest(own, component)
-                told.update(cycle)
-                self._tell(edges, cycle)
+                reported.update(cycle)
+                self._report_cycle(edges, cycle)
 
-    def _tell(self, edges: _Edges, cycle: list[int]) -> None:
+    def _report_cycle(self, edges: _Edges, cycle: list[int]) -> None:
         kinds = [edges[a][b] for a, b in zip(cycle, cycle[1:] + cycle[:1], strict=True)]
         shown = [self.ops[node] for node in cycle if node < len(self.ops)]
         words = " ".join(kind for kind, _ in groupby(kinds)) if RT in kinds else " ".join(kinds)
@@ -313,7 +313,7 @@ class _Search:
 
     def __init__(self, operations: int, budget: int = SEARCH_BUDGET) -> None:
         self._operations = operations
-        self._left = budget
+        self._budget = budget
 
     def smallest(self, edges: _Edges, component: Sequence[int]) -> list[int]:
         """Return the nodes of the smallest cycle in a strongly connected component that the budget
@@ -322,17 +322,17 @@ class _Search:
         best: list[int] = []
         length = 0
         for root in sorted(node for node in inside if node < self._operations):
-            if best and (length <= 2 or self._left <= 0):
+            if best and (length <= 2 or self._budget <= 0):
                 break
-            cycle = self._through(root, edges, inside, length - 1 if best else len(inside))
+            cycle = self._cycle_through(root, edges, inside, length - 1 if best else len(inside))
             if cycle:
                 best, length = cycle, sum(node < self._operations for node in cycle)
         return best
 
-    def _through(self, root: int, edges: _Edges, inside: set[int], most: int) -> list[int]:
+    def _cycle_through(self, root: int, edges: _Edges, inside: set[int], most: int) -> list[int]:
         """Return a cycle through `root` with at most `most` operations, or [] if there is none."""
         cost: dict[int, int] = {root: 1}
-        came: dict[int, int] = {}
+        parent: dict[int, int] = {}
         queue = deque([root])
         done: set[int] = set()
         while queue:
@@ -343,15 +343,15 @@ class _Search:
             for successor in edges.get(node, ()):
                 if successor not in inside:
                     continue
-                self._left -= 1
+                self._budget -= 1
                 if successor == root:
                     cycle = [node]
                     while cycle[-1] != root:
-                        cycle.append(came[cycle[-1]])
+                        cycle.append(parent[cycle[-1]])
                     return cycle[::-1]
                 step = int(successor < self._operations)
                 reached = cost[node] + step
                 if reached <= most and reached < cost.get(successor, most + 1):
-                    cost[successor], came[successor] = reached, node
+                    cost[successor], parent[successor] = reached, node
                     (queue.append if step else queue.appendleft)(successor)
         return []

@@ -43,10 +43,10 @@ def lost_transfers(ops: Sequence[Op]) -> Iterator[Finding]:
     transfers = [op for op in ops if op.f == "transfer"]
     done = [op for op in transfers if op.outcome is Outcome.OK and op.result and op.revision]
     done.sort(key=lambda op: op.revision)
-    open_ = [op for op in transfers if op.outcome is Outcome.INFO]
+    unknown = [op for op in transfers if op.outcome is Outcome.INFO]
     reads.sort(key=lambda op: (op.revision, op.start))
     revisions = [op.revision for op in done]
-    until = [_until(op, done) for op in open_]
+    until = [_applicable_until(op, done) for op in unknown]
     choices: set[frozenset[int]] = {frozenset()}
     for before, read in pairwise(reads):
         between = done[
@@ -54,10 +54,10 @@ def lost_transfers(ops: Sequence[Op]) -> Iterator[Finding]:
         ]
         left = Counter(read.result)
         left.subtract(before.result)
-        left.subtract(_moved(between))
+        left.subtract(_balance_changes(between))
         possible = [
             n
-            for n, op in enumerate(open_)
+            for n, op in enumerate(unknown)
             if before.revision < min(read.revision, until[n]) and op.start < read.end
         ]
         if len(possible) > MAX_OPEN or len(choices) > MAX_CHOICES:
@@ -66,7 +66,7 @@ def lost_transfers(ops: Sequence[Op]) -> Iterator[Finding]:
             used | set(some)
             for used in choices
             for some in _subsets([n for n in possible if n not in used])
-            if _equal(left, _moved([open_[n] for n in some]))
+            if _equal(left, _balance_changes([unknown[n] for n in some]))
         }
         if not choices:
             text = f"from revision {before.revision} to {read.revision} balances changed by"
@@ -75,15 +75,15 @@ def lost_transfers(ops: Sequence[Op]) -> Iterator[Finding]:
             return
 
 
-def _until(op: Op, done: Sequence[Op]) -> int:
+def _applicable_until(op: Op, done: Sequence[Op]) -> int:
     """Return the revision from which a transfer of unknown outcome can no longer apply, because a
     later transfer has written one of its accounts."""
-    mine = set(op.value[:2])
-    later = (o.revision for o in done if o.start > op.end and mine & set(o.value[:2]))
+    accounts = set(op.value[:2])
+    later = (o.revision for o in done if o.start > op.end and accounts & set(o.value[:2]))
     return next(later, FOREVER)
 
 
-def _moved(transfers: Sequence[Op]) -> Counter[str]:
+def _balance_changes(transfers: Sequence[Op]) -> Counter[str]:
     change: Counter[str] = Counter()
     for op in transfers:
         source, target, amount = op.value

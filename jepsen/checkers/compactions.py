@@ -33,7 +33,7 @@ class Compactions:
         ordered = sorted(requests, key=lambda request: request.time)
         self._times = [request.time for request in ordered]
         self._highest = [0, *accumulate((r.revision for r in ordered), max)]
-        self._vague = [0, *accumulate((0 if r.exact else r.revision for r in ordered), max)]
+        self._inexact = [0, *accumulate((0 if r.exact else r.revision for r in ordered), max)]
         self._first = {r.revision: r.time for r in reversed(ordered)}
 
     def highest(self, time: int) -> int:
@@ -46,8 +46,8 @@ class Compactions:
 
     def possible(self, revision: int, time: int) -> bool:
         """Return whether a compaction at this revision may have been requested by `time`."""
-        vague = self._vague[bisect_right(self._times, time)]
-        return 0 < revision <= vague or self.requested(revision, time)
+        inexact = self._inexact[bisect_right(self._times, time)]
+        return 0 < revision <= inexact or self.requested(revision, time)
 
 
 def compactions(records: Sequence[Record]) -> list[Compaction]:

@@ -37,18 +37,18 @@ TERM_PROBES: Final = 2 * LATE_PROBES
 
 
 def check_expiry(ops: Iterable[Op]) -> Verdict:
-    judged = [op for op in ops if op.workload == EXPIRY and op.outcome is Outcome.OK]
+    checked_ops = [op for op in ops if op.workload == EXPIRY and op.outcome is Outcome.OK]
     probes: dict[str, list[Op]] = defaultdict(list)
-    for op in sorted(judged, key=lambda op: op.start):
+    for op in sorted(checked_ops, key=lambda op: op.start):
         if op.f == "probe":
             probes[op.key].append(op)
     if not probes:
-        return Verdict(EXPIRY, Validity.UNKNOWN, len(judged), note="no probe succeeded")
+        return Verdict(EXPIRY, Validity.UNKNOWN, len(checked_ops), note="no probe succeeded")
     findings = Findings()
-    for op in judged:
+    for op in checked_ops:
         if op.f == "abandon" and (finding := _check(op, probes[op.key])):
             findings.append(finding)
-    return findings.verdict(EXPIRY, len(judged))
+    return findings.verdict(EXPIRY, len(checked_ops))
 
 
 def _check(abandon: Op, probes: Sequence[Op]) -> Finding | None:

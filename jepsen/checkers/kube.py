@@ -30,7 +30,7 @@ from typing import Any, Final
 from jepsen.checkers import watch
 from jepsen.checkers.compactions import Compaction
 from jepsen.checkers.revisions import real_time
-from jepsen.checkers.watch import DELETE, PUT, Event, Known, Reference
+from jepsen.checkers.watch import DELETE, PUT, Event, KnownWrite, Reference
 from jepsen.history import Op, Outcome
 from jepsen.verdict import Finding, Findings, Verdict
 from kvstore.testing.recording.records import Validity
@@ -47,14 +47,16 @@ _Objects = dict[str, tuple[int, Any]]
 
 def check(ops: Iterable[Op], *, compactions: Sequence[Compaction] | None = None) -> Verdict:
     """Check workload ``kube``. For `compactions` see `watch.check`."""
-    judged = [op for op in ops if op.workload == CHECKER]
-    lists = [op for op in judged if op.f == "list" and op.outcome is Outcome.OK]
-    streams = [replace(op, f="watch") for op in judged if op.f == "watch_cache"]
+    checked_ops = [op for op in ops if op.workload == CHECKER]
+    lists = [op for op in checked_ops if op.f == "list" and op.outcome is Outcome.OK]
+    streams = [replace(op, f="watch") for op in checked_ops if op.f == "watch_cache"]
     if not lists or not streams:
-        return Verdict(CHECKER, Validity.UNKNOWN, len(judged), note="no cache listed and watched")
-    writers = [_as_write(op) for op in judged if op.f in WRITES]
+        return Verdict(
+            CHECKER, Validity.UNKNOWN, len(checked_ops), note="no cache listed and watched"
+        )
+    writers = [_as_write(op) for op in checked_ops if op.f in WRITES]
     findings = Findings()
-    done = [op for op in judged if op.f in WRITES and op.outcome is Outcome.OK]
+    done = [op for op in checked_ops if op.f in WRITES and op.outcome is Outcome.OK]
     refused = [op for op in done if not op.result[0]]
     reference = _collect([*writers, *streams], lists, refused, findings)
     watch.check_sources([*writers, *streams], findings, expires=_expires)
@@ -65,11 +67,11 @@ def check(ops: Iterable[Op], *, compactions: Sequence[Compaction] | None = None)
         _check_list(op, reference, findings)
     last = max((op for op in done if op.key.endswith(LAST)), key=_revision, default=None)
     _check_caches([*lists, *streams], reference, last, findings)
-    answered = [op for op in judged if op.f != "watch_cache" and op.outcome is Outcome.OK]
+    answered = [op for op in checked_ops if op.f != "watch_cache" and op.outcome is Outcome.OK]
     findings += real_time(answered, lambda op: op.f in WRITES and bool(op.result[0]))
     if not findings and streams and last is None:
-        return Verdict(CHECKER, Validity.UNKNOWN, len(judged), note="the last write failed")
-    return findings.verdict(CHECKER, len(judged))
+        return Verdict(CHECKER, Validity.UNKNOWN, len(checked_ops), note="the last write failed")
+    return findings.verdict(CHECKER, len(checked_ops))
 
 
 def _expires(key: str) -> bool:
@@ -101,11 +103,11 @@ def _collect(
     reference = watch.collect(ops, findings)
     for op in lists:
         for key, value, revision, version, created in op.result:
-            shown = Known(PUT, value, op, (version, created))
+            shown = KnownWrite(PUT, value, op, (version, created))
             reference.note(revision, key, shown, findings)
     for op in refused:
         if op.result[1]:
-            shown = Known(PUT, op.result[2], op)
+            shown = KnownWrite(PUT, op.result[2], op)
             reference.note(op.result[1], op.key, shown, findings)
     reference.sort()
     for key in list(reference.by_key):
@@ -132,20 +134,24 @@ def _check_guard(op: Op, reference: Reference, findings: Findings) -> None:
     succeeded = bool(op.result[0])
     at = op.revision - 1 if succeeded else op.revision
     modified, value, by = _at(op.key, at, reference)
-    told = guard_of(op) if succeeded else op.result[1]
+    reported = guard_of(op) if succeeded else op.result[1]
     others = [op] if by is None else [by, op]
-    unseen = told > modified and any(
+    unseen = reported > modified and any(
         kind == PUT for kind, _ in reference.open.get(op.key, ())
     )  # the guard may name a write of unknown outcome that no operation showed
-    if told != modified and not unseen and not (told == 0 and _may_be_gone(op.key, reference)):
+    if (
+        reported != modified
+        and not unseen
+        and not (reported == 0 and _may_be_gone(op.key, reference))
+    ):
         what = "was let through by the guard" if succeeded else "was told"
-        text = f"{op.key!r} at {at} has mod_revision {modified}, and {op.f} {what} {told}"
+        text = f"{op.key!r} at {at} has mod_revision {modified}, and {op.f} {what} {reported}"
         findings.append(Finding("guard ignored" if succeeded else "stale read", text, others))
-    elif not succeeded and told and op.result[2] != value:
+    elif not succeeded and reported and op.result[2] != value:
         text = f"{op.key!r} at {at} is {value!r}, and {op.f} was told {op.result[2]!r}"
         findings.append(Finding("stale read", text, others))
-    if not succeeded and told == guard_of(op):
-        findings.append(Finding("guard ignored", f"{op.f} found {told} and was refused", [op]))
+    if not succeeded and reported == guard_of(op):
+        findings.append(Finding("guard ignored", f"{op.f} found {reported} and was refused", [op]))
 
 
 def _check_list(op: Op, reference: Reference, findings: Findings) -> None:
@@ -177,9 +183,9 @@ def _compare(
             continue
         if found is None and _may_be_gone(key, reference):
             continue
-        there = f"{value!r} (written at {modified})" if modified else "absent"
+        expected = f"{value!r} (written at {modified})" if modified else "absent"
         shown = f"{found[1]!r} (written at {found[0]})" if found else "absent"
-        text = f"at revision {revision}, a {what} shows {key!r} as {shown}, but it was {there}"
+        text = f"at revision {revision}, a {what} shows {key!r} as {shown}, but it was {expected}"
         findings.append(Finding(f"wrong {what}", text, [op] if by is None else [by, op]))
 
 

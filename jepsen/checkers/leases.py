@@ -37,19 +37,19 @@ def check_leases(ops: Iterable[Op], workload: str = LEASE) -> Verdict:
     An acknowledged grant or renewal lasts at least its TTL from the moment it was sent, even if the
     leader changes. It may last longer.
     """
-    judged = [op for op in ops if op.workload == workload]
+    checked_ops = [op for op in ops if op.workload == workload]
     by_lease: dict[str, list[Op]] = defaultdict(list)
-    for op in judged:
+    for op in checked_ops:
         by_lease[op.key].append(op)
     findings = Findings()
-    looked = 0
+    reads = 0
     for lease in by_lease.values():
         lease.sort(key=lambda op: op.start)
-        looked += sum(op.f == "look" for op in lease)
+        reads += sum(op.f == "look" for op in lease)
         _check_lease(lease, findings)
-    if not looked:
-        return Verdict(workload, Validity.UNKNOWN, len(judged), note="nobody looked")
-    return findings.verdict(workload, len(judged))
+    if not reads:
+        return Verdict(workload, Validity.UNKNOWN, len(checked_ops), note="nobody looked")
+    return findings.verdict(workload, len(checked_ops))
 
 
 def _check_lease(ops: list[Op], findings: Findings) -> None:
@@ -104,11 +104,11 @@ def check_locks(ops: Iterable[Op]) -> Verdict:
     Ordered by revision, guarded writes must have create revisions that never decrease. A smaller
     one means that a write passed after its key was gone.
     """
-    judged = [op for op in ops if op.workload == LOCK]
+    checked_ops = [op for op in ops if op.workload == LOCK]
     findings = Findings()
     notes = []
     by_lock: dict[str, list[Op]] = defaultdict(list)
-    for op in judged:
+    for op in checked_ops:
         by_lock[op.key].append(op)
     writes = 0
     for name, lock in sorted(by_lock.items()):
@@ -128,8 +128,8 @@ def check_locks(ops: Iterable[Op]) -> Verdict:
         if overlapping:
             notes.append(f"{name}: {overlapping} times a client did not know yet that it was lost")
     if not writes:
-        return Verdict(LOCK, Validity.UNKNOWN, len(judged), note="no guarded write succeeded")
-    verdict = findings.verdict(LOCK, len(judged))
+        return Verdict(LOCK, Validity.UNKNOWN, len(checked_ops), note="no guarded write succeeded")
+    verdict = findings.verdict(LOCK, len(checked_ops))
     verdict.note = "; ".join(notes)
     return verdict
 

@@ -73,7 +73,7 @@ class _Call:
     """Whether it leads to UNSEEN if it takes effect."""
 
     @property
-    def looks(self) -> bool:
+    def is_read_only(self) -> bool:
         """Whether it changes nothing: a read or a failed compare."""
         return self.f == READ or (self.f == CAS and self.end != FOREVER and self.result is False)
 
@@ -134,7 +134,7 @@ def _calls(ops: Sequence[Op], initial: Any) -> list[_Call]:
             continue
         result = op.result
         if op.f == READ:
-            result = _freeze(_shown(op))
+            result = _freeze(_value_read(op))
         open_ = op.outcome is Outcome.INFO
         end = FOREVER if open_ else op.end
         value = tuple(map(_freeze, op.value)) if op.f == CAS else _freeze(op.value)
@@ -143,7 +143,7 @@ def _calls(ops: Sequence[Op], initial: Any) -> list[_Call]:
     return _settle(calls, initial)
 
 
-def _shown(op: Op) -> Any:
+def _value_read(op: Op) -> Any:
     """Return the value that a read shows."""
     return op.result[0] if isinstance(op.result, list) else op.result
 
@@ -167,7 +167,7 @@ def _settle(calls: list[_Call], initial: Any) -> list[_Call]:
     UNSEEN to UNSEEN and is left out.
     """
     writers = Counter(_written(call) for call in calls if call.f != READ)
-    refuted = {call.value[0] for call in calls if call.f == CAS and call.looks}
+    refuted = {call.value[0] for call in calls if call.f == CAS and call.is_read_only}
 
     def unique(value: Any) -> bool:
         return writers[value] == 1 and value != initial
@@ -221,7 +221,7 @@ class _Pending:
     """The running calls, by number, grouped as the search treats them."""
 
     calls: Sequence[_Call]
-    looking: set[int] = field(default_factory=set)
+    reading: set[int] = field(default_factory=set)
     writing: set[int] = field(default_factory=set)
     spares: defaultdict[Any, list[int]] = field(default_factory=lambda: defaultdict(list))
     """The spares in start order, by the value that they expect; UNSEEN for plain writes."""
@@ -231,22 +231,22 @@ class _Pending:
         if call.spare:
             self.spares[call.value[0] if call.f == CAS else UNSEEN].append(number)
         else:
-            (self.looking if call.looks else self.writing).add(number)
+            (self.reading if call.is_read_only else self.writing).add(number)
 
     def remove(self, number: int) -> None:
-        self.looking.discard(number)
+        self.reading.discard(number)
         self.writing.discard(number)
 
-    def looked(self, config: _Config) -> _Config:
+    def apply_reads(self, config: _Config) -> _Config:
         """Return the configuration after all matching read-only calls have taken effect."""
         found = [
             number
-            for number in self.looking
+            for number in self.reading
             if number not in config.closed and _step(self.calls[number], config.state)[1]
         ]
         return config._replace(closed=config.closed.union(found)) if found else config
 
-    def following(self, config: _Config) -> Iterator[_Config]:
+    def successors(self, config: _Config) -> Iterator[_Config]:
         """Yield the configurations after one more call has taken effect."""
         state, closed, open_ = config
         for number in self.writing:
@@ -270,7 +270,7 @@ class _Pending:
         state, closed, open_ = config
         if not self.spares or not any(
             self.calls[number].f == CAS and self.calls[number].value[0] == state
-            for number in self.looking - closed
+            for number in self.reading - closed
         ):
             return None
         fitting = chain(self.spares.get(state, ()), self.spares.get(UNSEEN, ()))
@@ -298,15 +298,15 @@ class _Search:
             if not is_end:
                 pending.add(number)
                 continue
-            configs = self._effect(pending, configs, number)
+            configs = self._linearize(pending, configs, number)
             if not configs:
                 return number
             pending.remove(number)
         return None
 
-    def _effect(self, pending: _Pending, configs: set[_Config], wanted: int) -> set[_Config]:
+    def _linearize(self, pending: _Pending, configs: set[_Config], wanted: int) -> set[_Config]:
         """Let pending calls take effect in every possible order until ``wanted`` has."""
-        looked: dict[tuple[Any, frozenset[int]], list[frozenset[int]]] = {}
+        visited: dict[tuple[Any, frozenset[int]], list[frozenset[int]]] = {}
         reached: set[_Config] = set()
         # Fewest open calls first: such configurations make others redundant.
         by_open: dict[int, list[_Config]] = defaultdict(list)
@@ -316,8 +316,8 @@ class _Search:
             level = min(by_open)
             stack = by_open.pop(level)
             while stack:
-                config = pending.looked(stack.pop())
-                others = looked.setdefault((config.state, config.closed), [])
+                config = pending.apply_reads(stack.pop())
+                others = visited.setdefault((config.state, config.closed), [])
                 if any(other <= config.open for other in others):
                     continue
                 others.append(config.open)
@@ -327,7 +327,7 @@ class _Search:
                 if wanted in config.closed:
                     reached.add(config._replace(closed=config.closed - {wanted}))
                     continue
-                for following in pending.following(config):
+                for following in pending.successors(config):
                     used = len(following.open)
                     (stack if used == level else by_open[used]).append(following)
         return reached
@@ -397,7 +397,7 @@ class _Shrinker:
             at = 0
             while at < len(kept) and self._left > 0:
                 gone, rest = kept[at : at + size], kept[:at] + kept[at + size :]
-                if not _missed(gone, rest, self._initial) and self.impossible(rest):
+                if not _removes_seen_write(gone, rest, self._initial) and self.impossible(rest):
                     kept = rest
                 else:
                     at += size
@@ -407,13 +407,13 @@ class _Shrinker:
         return kept
 
 
-def _missed(gone: Iterable[Op], rest: Iterable[Op], initial: Any) -> bool:
+def _removes_seen_write(gone: Iterable[Op], rest: Iterable[Op], initial: Any) -> bool:
     """Return whether `rest` saw a value that only `gone` wrote, a false contradiction."""
     written = {_freeze(_written(op)) for op in gone if op.f != READ}
     seen = set()
     for op in rest:
         if op.f != WRITE and op.outcome is Outcome.OK:
-            seen.add(_freeze(op.value[0] if op.f == CAS else _shown(op)))
+            seen.add(_freeze(op.value[0] if op.f == CAS else _value_read(op)))
         if op.f != READ:
             written.discard(_freeze(_written(op)))
     return bool(written & seen - {initial})

@@ -46,17 +46,17 @@ class Model:
         self._revision = revision
         self._before = before
 
-    def answer(self, request: Any) -> Any:
+    def execute(self, request: Any) -> Any:
         """Return the response, its headers left out."""
-        return _ANSWERS[type(request)](self, request)
+        return _HANDLERS[type(request)](self, request)
 
-    def taken(self, request: Any) -> Iterator[Any]:
+    def chosen_requests(self, request: Any) -> Iterator[Any]:
         """Yield the single requests in the branches that the compares choose."""
         if not isinstance(request, rpc_pb2.TxnRequest):
             yield request
             return
         for op in request.success if all(map(self._holds, request.compare)) else request.failure:
-            yield from self.taken(getattr(op, op.WhichOneof("request") or ""))
+            yield from self.chosen_requests(getattr(op, op.WhichOneof("request") or ""))
 
     def _txn(self, request: rpc_pb2.TxnRequest) -> rpc_pb2.TxnResponse:
         succeeded = all(map(self._holds, request.compare))
@@ -64,8 +64,8 @@ class Model:
         for op in request.success if succeeded else request.failure:
             kind = op.WhichOneof("request")
             assert kind is not None
-            answer = {kind.replace("request", "response"): self.answer(getattr(op, kind))}
-            responses.append(rpc_pb2.ResponseOp(**answer))
+            response = {kind.replace("request", "response"): self.execute(getattr(op, kind))}
+            responses.append(rpc_pb2.ResponseOp(**response))
         return rpc_pb2.TxnResponse(succeeded=succeeded, responses=responses)
 
     def _holds(self, compare: Compare) -> bool:
@@ -127,7 +127,7 @@ class Model:
         return rpc_pb2.DeleteRangeResponse(deleted=len(found), prev_kvs=shown)
 
 
-_ANSWERS: dict[type, Any] = {
+_HANDLERS: dict[type, Any] = {
     rpc_pb2.RangeRequest: Model._range,
     rpc_pb2.PutRequest: Model._put,
     rpc_pb2.DeleteRangeRequest: Model._delete,

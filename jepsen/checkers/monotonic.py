@@ -20,10 +20,10 @@ CHECKER: Final = "monotonic"
 
 def check(ops: Iterable[Op]) -> Verdict:
     """Check all operations whose response had a revision."""
-    judged = sorted((op for op in ops if op.revision > 0), key=lambda op: op.start)
+    checked_ops = sorted((op for op in ops if op.revision > 0), key=lambda op: op.start)
     findings = Findings()
     newest: dict[tuple[int, str], Op] = {}
-    for op in judged:
+    for op in checked_ops:
         before = newest.get((op.client, op.member))
         if before is None or (op.start > before.end and op.revision >= before.revision):
             newest[op.client, op.member] = op
@@ -32,7 +32,7 @@ def check(ops: Iterable[Op]) -> Verdict:
             findings.append(
                 Finding("revision went back", f"{text} {before.revision}", [before, op])
             )
-    findings += real_time(judged, lambda op: False)
-    if not judged:
+    findings += real_time(checked_ops, lambda op: False)
+    if not checked_ops:
         return Verdict(CHECKER, Validity.UNKNOWN, note="no answer had a revision")
-    return findings.verdict(CHECKER, len(judged))
+    return findings.verdict(CHECKER, len(checked_ops))

@@ -25,22 +25,22 @@ CHECKER: Final = "burst"
 
 def check(ops: Iterable[Op]) -> Verdict:
     """Check workload ``burst``. Without a successful read the verdict is unknown."""
-    judged = [op for op in ops if op.workload == CHECKER]
-    reads = [op for op in judged if op.f == "read" and op.outcome is Outcome.OK]
+    checked_ops = [op for op in ops if op.workload == CHECKER]
+    reads = [op for op in checked_ops if op.f == "read" and op.outcome is Outcome.OK]
     if not reads:
-        return Verdict(CHECKER, Validity.UNKNOWN, len(judged), note="no read succeeded")
+        return Verdict(CHECKER, Validity.UNKNOWN, len(checked_ops), note="no read succeeded")
     puts: dict[str, list[Op]] = defaultdict(list)
-    for op in judged:
+    for op in checked_ops:
         if op.f == "put" and op.outcome is not Outcome.FAIL:
             puts[op.key].append(op)
     findings = Findings()
     for key in sorted(puts.keys() | {key for read in reads for key in read.result}):
-        found = (finding for read in reads for finding in _look(key, puts.get(key, ()), read))
+        found = (finding for read in reads for finding in _check_key(key, puts.get(key, ()), read))
         findings += islice(found, 1)  # later reads would repeat the finding
-    return findings.verdict(CHECKER, len(judged))
+    return findings.verdict(CHECKER, len(checked_ops))
 
 
-def _look(key: str, puts: Sequence[Op], read: Op) -> Iterator[Finding]:
+def _check_key(key: str, puts: Sequence[Op], read: Op) -> Iterator[Finding]:
     version, revision = read.result.get(key, (0, 0))
     done: list[Op] = []
     others = 0

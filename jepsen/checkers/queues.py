@@ -84,7 +84,7 @@ class _Listing:
 
 
 @dataclass(frozen=True, slots=True)
-class _Answer:
+class _Response:
     """A response that names a holder. Revisions that are not known are 0."""
 
     op: Op
@@ -97,8 +97,8 @@ class _Answer:
 
     def finding(self, kind: str, text: str, evidence: Op) -> Finding:
         at = f" at revision {self.revision}" if self.revision else ""
-        said = f"{self.op.f.capitalize()} treated {self.key} as the holder{at}"
-        return Finding(kind, f"{said}, but {text}", [evidence, self.op])
+        claimed = f"{self.op.f.capitalize()} treated {self.key} as the holder{at}"
+        return Finding(kind, f"{claimed}, but {text}", [evidence, self.op])
 
 
 class _Listings:
@@ -139,107 +139,109 @@ class _Listings:
 def check_queue(workload: str, ops: Iterable[Op]) -> Verdict:
     """Check the workload `LOCK_SERVICE` or `ELECTION`."""
     # Include the responses of streams that later broke.
-    judged = [
+    checked_ops = [
         op
         for op in ops
         if op.workload == workload and (op.outcome is Outcome.OK or op.f == "observe")
     ]
-    listings = _Listings(judged)
-    answers = [answer for op in judged for answer in _answers(op, listings)]
+    listings = _Listings(checked_ops)
+    responses = [response for op in checked_ops for response in _responses(op, listings)]
     findings, tolerated = Findings(), 0
-    for answer in answers:
-        findings += _not_early(answer, listings)
-        findings += _not_stale(answer, listings)
-        findings += _matches_its_key(answer, listings)
-        lost = list(_had_its_turn(answer, listings))
-        if answer.op.f == "campaign" and not answer.op.value[1]:
+    for response in responses:
+        findings += _not_early(response, listings)
+        findings += _not_stale(response, listings)
+        findings += _matches_its_key(response, listings)
+        lost = list(_reached_the_head(response, listings))
+        if response.op.f == "campaign" and not response.op.value[1]:
             tolerated += len(lost)
         else:
             findings += lost
-    findings += _revisions_rise(answers)
-    findings += _streams_keep_up(judged)
-    for op in judged:
+    findings += _revisions_rise(responses)
+    findings += _streams_keep_up(checked_ops)
+    for op in checked_ops:
         findings += _observed_in_order(op)
         findings += _absence_is_true(op, listings)
 
-    compared = {answer.op.f for answer in answers if answer.key in listings.created}
+    compared = {response.op.f for response in responses if response.key in listings.created}
     needed = {"lock"} if workload == LOCK_SERVICE else {"campaign", "observe"}
     if not findings and not needed <= compared:
         note = f"no answer to {' or '.join(sorted(needed - compared))} could be checked"
-        return Verdict(workload, Validity.UNKNOWN, len(judged), note=note)
+        return Verdict(workload, Validity.UNKNOWN, len(checked_ops), note=note)
     note = f"{count(tolerated, 'candidate')} won without a key, as etcd allows" if tolerated else ""
-    return findings.verdict(workload, len(judged), note)
+    return findings.verdict(workload, len(checked_ops), note)
 
 
-def _answers(op: Op, listings: _Listings) -> Iterator[_Answer]:
+def _responses(op: Op, listings: _Listings) -> Iterator[_Response]:
     if not op.result:
         return
     if op.f in ("lock", "proclaim"):
-        yield _Answer(op, op.key, listings.created.get(op.key, 0), op.end, op.revision)
+        yield _Response(op, op.key, listings.created.get(op.key, 0), op.end, op.revision)
     elif op.f == "campaign":  # its header has the revision of the candidacy (CON-09)
-        yield _Answer(op, op.key, op.result, op.end)
+        yield _Response(op, op.key, op.result, op.end)
     elif op.f in ("leader", "observe"):
         for arrived, row in op.result if op.f == "observe" else [(op.end, op.result)]:
             entry = Entry(*row)
-            yield _Answer(op, entry.key, entry.create_revision, arrived, op.revision, entry)
+            yield _Response(op, entry.key, entry.create_revision, arrived, op.revision, entry)
 
 
-def _not_early(answer: _Answer, listings: _Listings) -> Iterator[Finding]:
+def _not_early(response: _Response, listings: _Listings) -> Iterator[Finding]:
     """Check that no older key is queued at the response's revision, or after its arrival."""
-    at_revision = next(listings.since(answer.revision), None) if answer.revision else None
-    for listing in (at_revision, listings.after(answer.arrived)):
-        if listing and (holder := listing.holder_before(answer.create_revision)):
+    at_revision = next(listings.since(response.revision), None) if response.revision else None
+    for listing in (at_revision, listings.after(response.arrived)):
+        if listing and (holder := listing.holder_before(response.create_revision)):
             text = f"{holder.key} still held at revision {listing.revision}"
-            yield answer.finding(TWO_HOLDERS, text, listing.op)
+            yield response.finding(TWO_HOLDERS, text, listing.op)
             return
 
 
-def _had_its_turn(answer: _Answer, listings: _Listings) -> Iterator[Finding]:
+def _reached_the_head(response: _Response, listings: _Listings) -> Iterator[Finding]:
     """Check that the holder did not leave the queue while an older key was still ahead."""
-    if not answer.create_revision:
+    if not response.create_revision:
         return
-    for listing in listings.since(answer.create_revision):
-        holder = listing.holder_before(answer.create_revision)
+    for listing in listings.since(response.create_revision):
+        holder = listing.holder_before(response.create_revision)
         if holder is None:
             return
-        if answer.key not in listing.entries:
+        if response.key not in listing.entries:
             text = f"it was gone at revision {listing.revision}, where {holder.key} still held"
-            yield answer.finding(LEASE_ENDED, text, listing.op)
+            yield response.finding(LEASE_ENDED, text, listing.op)
             return
 
 
-def _not_stale(answer: _Answer, listings: _Listings) -> Iterator[Finding]:
+def _not_stale(response: _Response, listings: _Listings) -> Iterator[Finding]:
     """Check that the holder was neither deleted nor rewritten before the call began."""
-    known = listings.before(answer.op.start)
-    if known is None or not 0 < answer.create_revision <= known.revision:
+    known = listings.before(response.op.start)
+    if known is None or not 0 < response.create_revision <= known.revision:
         return
-    listed = known.entries.get(answer.key)
+    listed = known.entries.get(response.key)
     if listed is None:
-        yield answer.finding(STALE_HOLDER, "it was gone before the call began", known.op)
-    elif answer.entry and answer.entry.mod_revision < listed.mod_revision:
-        text = f"its value was {listed.value!r} before the call began, not {answer.entry.value!r}"
-        yield answer.finding(STALE_HOLDER, text, known.op)
+        yield response.finding(STALE_HOLDER, "it was gone before the call began", known.op)
+    elif response.entry and response.entry.mod_revision < listed.mod_revision:
+        text = f"its value was {listed.value!r} before the call began, not {response.entry.value!r}"
+        yield response.finding(STALE_HOLDER, text, known.op)
 
 
-def _matches_its_key(answer: _Answer, listings: _Listings) -> Iterator[Finding]:
+def _matches_its_key(response: _Response, listings: _Listings) -> Iterator[Finding]:
     """Check that the holder exists at the response's revision, as the response describes it."""
-    listing = next(listings.since(answer.revision or answer.create_revision), None)
+    listing = next(listings.since(response.revision or response.create_revision), None)
     if listing is None:
         return
-    listed, exact = listing.entries.get(answer.key), listing.revision == answer.revision
+    listed, exact = listing.entries.get(response.key), listing.revision == response.revision
     if listed is None:
         if exact:
-            yield answer.finding(LEASE_ENDED, "it did not exist then", listing.op)
+            yield response.finding(LEASE_ENDED, "it did not exist then", listing.op)
         return
-    other_contents = exact and answer.entry not in (None, listed)
-    if other_contents or listed.create_revision != answer.create_revision:
+    other_contents = exact and response.entry not in (None, listed)
+    if other_contents or listed.create_revision != response.create_revision:
         text = f"described it wrongly: it was {list(listed)} at revision {listing.revision}"
-        yield answer.finding(WRONG_HOLDER, text, listing.op)
+        yield response.finding(WRONG_HOLDER, text, listing.op)
 
 
-def _revisions_rise(answers: Sequence[_Answer]) -> Iterator[Finding]:
+def _revisions_rise(responses: Sequence[_Response]) -> Iterator[Finding]:
     """Each holder of a lock gets a higher revision than the one before it (CON-06)."""
-    grants = [answer for answer in answers if answer.op.f == "lock" and answer.create_revision]
+    grants = [
+        response for response in responses if response.op.f == "lock" and response.create_revision
+    ]
     for earlier, later in pairwise(sorted(grants, key=attrgetter("create_revision"))):
         if later.revision <= earlier.revision:
             text = f"the holder before it had revision {earlier.revision}"

@@ -105,7 +105,7 @@ class Prefix:
             self.known = op.f in ("range", "stream", "grant")
             return None
         request = KINDS[op.f](**_from_json(op.value))
-        taken = [*Model(self, self.revision, 0).taken(request)]
+        taken = [*Model(self, self.revision, 0).chosen_requests(request)]
         due = [error for each in taken for error in self._refusals(each)]
         if op.outcome is Outcome.FAIL:
             if op.f == "stream" or any(getattr(each, "revision", 0) for each in taken):
@@ -136,7 +136,7 @@ class Prefix:
             self.leases.append(request.ID)
             self._known_until = min(self._known_until, op.start + request.TTL * NS_PER_S / 2)
             return None
-        revision, answer = op.result
+        revision, response = op.result
         local = op.value.get("serializable", False)
         model = Model(self, revision if local else self.revision, revision)
         if op.f == "revoke":
@@ -145,12 +145,12 @@ class Prefix:
             model.written = {key: None for key, kv in self.live.items() if kv.lease == request.ID}
             expected = {}
         else:
-            expected = to_json(model.answer(request))
+            expected = to_json(model.execute(request))
         if not local and revision < self.revision + bool(model.written):
             text = f"was answered at revision {revision}, after an answer at {self.revision}"
             return self._finding("stale answer", op, text)
-        if answer != expected:
-            return self._finding("wrong answer", op, _difference(answer, expected, "response"))
+        if response != expected:
+            return self._finding("wrong answer", op, _difference(response, expected, "response"))
         if not local:
             self.revision = revision
         if model.written:
@@ -179,16 +179,16 @@ def _difference(got: Any, expected: Any, path: str) -> str:
 
 def check_requests(ops: Iterable[Op]) -> Verdict:
     ordered = sorted(ops, key=lambda op: op.start)
-    judged = [op for op in ordered if op.workload == REQUESTS]
+    checked_ops = [op for op in ordered if op.workload == REQUESTS]
     prefixes: dict[str, Prefix] = defaultdict(Prefix)
     findings = Findings()
-    for op in judged:
+    for op in checked_ops:
         if prefixes[op.key].known and (finding := prefixes[op.key].take(op)):
             findings.append(finding)
     findings += _below_compactions(ordered)
-    if not findings and all(op.outcome is not Outcome.OK for op in judged):
+    if not findings and all(op.outcome is not Outcome.OK for op in checked_ops):
         return Verdict(REQUESTS, Validity.UNKNOWN, note="no request succeeded")
-    return findings.verdict(REQUESTS, len(judged))
+    return findings.verdict(REQUESTS, len(checked_ops))
 
 
 def _below_compactions(ops: Sequence[Op]) -> Iterator[Finding]:

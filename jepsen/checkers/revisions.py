@@ -43,17 +43,17 @@ class _Key:
 
 def check(ops: Iterable[Op], *, initial: Any = None) -> Verdict:
     """Check all registers together. See the module's docstring for the rules."""
-    judged = [op for op in ops if op.workload == "register"]
-    done = [op for op in judged if op.outcome is Outcome.OK]
+    checked_ops = [op for op in ops if op.workload == "register"]
+    done = [op for op in checked_ops if op.outcome is Outcome.OK]
     findings = Findings()
-    keys = _collect(judged, findings)
+    keys = _collect(checked_ops, findings)
     for op in done:
         if op.f == "read":
             _check_read(op, keys[op.key], initial, findings)
         elif op.f == "cas":
             _check_cas(op, keys[op.key], initial, findings)
     findings += real_time(done, _writes)
-    return findings.verdict(CHECKER, len(judged))
+    return findings.verdict(CHECKER, len(checked_ops))
 
 
 def _writes(op: Op) -> bool:
@@ -136,9 +136,9 @@ def _check_cas(op: Op, key: _Key, initial: Any, findings: Findings) -> None:
     # An unseen write of unknown outcome may have come between, and explain the result.
     if wanted in key.open_values if applied else key.open_values:
         return
-    said = "found" if applied else "did not find"
+    verb = "found" if applied else "did not find"
     text = (
-        f"a compare-and-set of {op.key!r} says it {said} {wanted!r} at revision {at}, where there"
+        f"a compare-and-set of {op.key!r} says it {verb} {wanted!r} at revision {at}, where there"
         f" was {found!r} (written at {written})"
     )
     findings.append(Finding("wrong compare", text, [op] if by is None else [by, op]))

@@ -28,12 +28,12 @@ def check_set(ops: Iterable[Op]) -> Verdict:
     is a key. All adds and reads must have one order that agrees with real time. Without a
     successful read the verdict is unknown.
     """
-    judged = [op for op in ops if op.workload == SET]
-    adds = {_hashable(op.value): op for op in judged if op.f == "add"}
-    reads = [op for op in judged if op.f == "read" and op.outcome is Outcome.OK]
+    checked_ops = [op for op in ops if op.workload == SET]
+    adds = {_hashable(op.value): op for op in checked_ops if op.f == "add"}
+    reads = [op for op in checked_ops if op.f == "read" and op.outcome is Outcome.OK]
     findings = Findings()
     if not reads:
-        return Verdict(SET, Validity.UNKNOWN, len(judged), note="no read succeeded")
+        return Verdict(SET, Validity.UNKNOWN, len(checked_ops), note="no read succeeded")
     certain = sorted(
         (op.end, element, op) for element, op in adds.items() if op.outcome is Outcome.OK
     )
@@ -69,7 +69,7 @@ def check_set(ops: Iterable[Op]) -> Verdict:
                 findings.append(Finding("failed write is there", text, [added, read]))
     if not findings:
         findings += _out_of_order(reads, adds)
-    return findings.verdict(SET, len(judged))
+    return findings.verdict(SET, len(checked_ops))
 
 
 def _out_of_order(reads: list[Op], adds: dict[Any, Op]) -> list[Finding]:
@@ -81,7 +81,7 @@ def _out_of_order(reads: list[Op], adds: dict[Any, Op]) -> list[Finding]:
     """
     found = {id(read): frozenset(map(_hashable, read.result)) for read in reads}
     chain = sorted(reads, key=lambda read: len(found[id(read)]))
-    places: list[tuple[int, Op]] = []
+    ranked: list[tuple[int, Op]] = []
     placed: set[Any] = set()
     level = 0
     for position, read in enumerate(chain):
@@ -92,32 +92,32 @@ def _out_of_order(reads: list[Op], adds: dict[Any, Op]) -> list[Finding]:
             return [Finding("reads in no order", text, [before, read])]
         if found[id(before)] != now:
             level = 2 * position
-        places += [(level, adds[element]) for element in now - placed]
-        places.append((level + 1, read))
+        ranked += [(level, adds[element]) for element in now - placed]
+        ranked.append((level + 1, read))
         placed |= now
     last = 2 * len(chain)
-    places += [
+    ranked += [
         (last, op)
         for element, op in adds.items()
         if element not in placed and op.outcome is Outcome.OK
     ]
-    return _against_time(places)
+    return _real_time_violations(ranked)
 
 
-def _against_time(places: list[tuple[int, Op]]) -> list[Finding]:
+def _real_time_violations(ranked: list[tuple[int, Op]]) -> list[Finding]:
     """Find operations that ended before another began, but come later in the order."""
     findings: list[Finding] = []
     ends = sorted(
-        (place for place in places if place[1].outcome is Outcome.OK), key=lambda p: p[1].end
+        (rank for rank in ranked if rank[1].outcome is Outcome.OK), key=lambda p: p[1].end
     )
     position = 0
     latest: tuple[int, Op] | None = None
-    for place, op in sorted(places, key=lambda p: p[1].start):
+    for rank, op in sorted(ranked, key=lambda p: p[1].start):
         while position < len(ends) and ends[position][1].end < op.start:
             if latest is None or ends[position][0] > latest[0]:
                 latest = ends[position]
             position += 1
-        if latest is not None and latest[0] > place:
+        if latest is not None and latest[0] > rank:
             text = f"{latest[1].f} {latest[1].value} ended before {op.f} {op.value} began, and"
             text += " the reads say that it came later"
             findings.append(Finding("against real time", text, [latest[1], op]))
@@ -131,10 +131,10 @@ def check_bank(ops: Iterable[Op], *, total: int | None = None) -> Verdict:
     Args:
         total: the expected sum; by default, the first read's sum.
     """
-    judged = [op for op in ops if op.workload == BANK]
-    reads = [op for op in judged if op.f == "read" and op.outcome is Outcome.OK]
+    checked_ops = [op for op in ops if op.workload == BANK]
+    reads = [op for op in checked_ops if op.f == "read" and op.outcome is Outcome.OK]
     if not reads:
-        return Verdict(BANK, Validity.UNKNOWN, len(judged), note="no read succeeded")
+        return Verdict(BANK, Validity.UNKNOWN, len(checked_ops), note="no read succeeded")
     reads.sort(key=lambda op: op.start)
     expected = sum(reads[0].result.values()) if total is None else total
     findings = Findings()
@@ -148,11 +148,11 @@ def check_bank(ops: Iterable[Op], *, total: int | None = None) -> Verdict:
             findings.append(Finding("guard ignored", f"below zero: {below}", [read]))
     if not findings:
         try:
-            findings += lost_transfers(judged)
+            findings += lost_transfers(checked_ops)
         except TooManyChoices:
             note = "too many transfers ended unknown to check that none is lost"
-            return Verdict(BANK, Validity.UNKNOWN, len(judged), note=note)
-    return findings.verdict(BANK, len(judged))
+            return Verdict(BANK, Validity.UNKNOWN, len(checked_ops), note=note)
+    return findings.verdict(BANK, len(checked_ops))
 
 
 def _hashable(value: Any) -> Any:

@@ -91,7 +91,7 @@ def details_of(op: Op) -> Details:
     return Details(**op.value[1]) if op.value[1:] else Details()
 
 
-class Known(NamedTuple):
+class KnownWrite(NamedTuple):
     """A write that an operation observed. ``version`` is None if only the writer saw it."""
 
     kind: str
@@ -105,13 +105,13 @@ class Known(NamedTuple):
 class Reference:
     """All known writes, by (revision, key)."""
 
-    known: dict[tuple[int, str], Known] = field(default_factory=dict)
+    known: dict[tuple[int, str], KnownWrite] = field(default_factory=dict)
     order: list[tuple[int, str]] = field(default_factory=list)
     by_key: dict[str, list[int]] = field(default_factory=lambda: defaultdict(list))
     open: dict[str, set[tuple[str, Any]]] = field(default_factory=lambda: defaultdict(set))
     """Key -> (kind, value) of the writes whose outcome and revision are unknown."""
 
-    def before(self, key: str, revision: int) -> tuple[int, Known] | None:
+    def before(self, key: str, revision: int) -> tuple[int, KnownWrite] | None:
         """Return the last known write of a key before a revision."""
         revisions = self.by_key.get(key, [])
         position = bisect_left(revisions, revision)
@@ -120,7 +120,7 @@ class Reference:
         at = revisions[position - 1]
         return at, self.known[at, key]
 
-    def note(self, revision: int, key: str, shown: Known, findings: Findings) -> None:
+    def note(self, revision: int, key: str, shown: KnownWrite, findings: Findings) -> None:
         """Add an observed write, and a finding if an earlier observation contradicts it."""
         known = self.known.setdefault((revision, key), shown)
         if known[:2] != shown[:2]:
@@ -148,15 +148,15 @@ def check(ops: Iterable[Op], *, compactions: Sequence[Compaction] | None = None)
         compactions: all that were requested. A previous value may be missing only if its compaction
             was requested before the response. None: missing previous values are not checked.
     """
-    judged = [op for op in ops if op.workload == "watch"]
-    watchers = [op for op in judged if op.f == "watch" and op.outcome is not Outcome.FAIL]
+    checked_ops = [op for op in ops if op.workload == "watch"]
+    watchers = [op for op in checked_ops if op.f == "watch" and op.outcome is not Outcome.FAIL]
     if not watchers:
-        return Verdict(CHECKER, Validity.UNKNOWN, len(judged), note="nobody watched")
+        return Verdict(CHECKER, Validity.UNKNOWN, len(checked_ops), note="nobody watched")
     findings = Findings()
-    reference = collect(judged, findings)
-    check_sources(judged, findings)
+    reference = collect(checked_ops, findings)
+    check_sources(checked_ops, findings)
     check_watchers(watchers, reference, findings, compactions=compactions)
-    return findings.verdict(CHECKER, len(judged))
+    return findings.verdict(CHECKER, len(checked_ops))
 
 
 def collect(ops: Iterable[Op], findings: Findings) -> Reference:
@@ -166,11 +166,11 @@ def collect(ops: Iterable[Op], findings: Findings) -> Reference:
         if op.f == "watch":
             for event in events_of(op):
                 value = event.value if event.kind == PUT else None
-                shown = Known(event.kind, value, op, (event.version, event.create_revision))
+                shown = KnownWrite(event.kind, value, op, (event.version, event.create_revision))
                 reference.note(event.revision, event.key, shown, findings)
         elif op.outcome is Outcome.OK and op.revision and op.result is not False:
             kind, value = write_of(op)
-            reference.note(op.revision, op.key, Known(kind, value, op), findings)
+            reference.note(op.revision, op.key, KnownWrite(kind, value, op), findings)
         elif op.outcome is Outcome.INFO:
             reference.open[op.key].add(write_of(op))
     reference.sort()
@@ -207,15 +207,15 @@ def check_sources(
             failed[write] = op
         else:
             possible.add(write)
-    told: set[tuple[str, str, Any]] = set()
+    reported: set[tuple[str, str, Any]] = set()
     for op in ops:
         for event in events_of(op) if op.f == "watch" else ():
             write = (event.key, event.kind, event.value if event.kind == PUT else None)
-            if write in possible or write in told:
+            if write in possible or write in reported:
                 continue
             if event.kind == DELETE and expires(event.key):
                 continue
-            told.add(write)
+            reported.add(write)
             if write in failed:
                 findings.append(Finding("failed write is there", f"{event}", [failed[write], op]))
             else:
@@ -295,27 +295,27 @@ class Watcher:
         for number, (header, events) in enumerate(op.result or ()):
             if not events:
                 if header < bookmark:
-                    self._find("progress went back", f"from {bookmark} to {header}")
+                    self._report("progress went back", f"from {bookmark} to {header}")
                 bookmark = max(bookmark, header)
                 last = max(last, header)
                 continue
             if events[0][0] == shown:
-                self._find("revision split", f"{shown} came in two responses")
+                self._report("revision split", f"{shown} came in two responses")
             for event in map(Event._make, events):
                 if not self._covers(event.key):
-                    self._find("event of another range", f"{event}")
+                    self._report("event of another range", f"{event}")
                 elif event.kind in details.filters:
-                    self._find("filter ignored", f"{event}")
+                    self._report("filter ignored", f"{event}")
                 elif event.revision <= floor:
-                    self._find("event before the start", f"{event}, from {floor + 1} on")
+                    self._report("event before the start", f"{event}, from {floor + 1} on")
                 elif (event.revision, event.key) in seen:
-                    self._find("duplicate event", f"{event}")
+                    self._report("duplicate event", f"{event}")
                 elif event.revision <= bookmark:
-                    self._find("event after progress", f"{event}, after progress {bookmark}")
+                    self._report("event after progress", f"{event}, after progress {bookmark}")
                 elif event.revision < last:
-                    self._find("events out of order", f"{event}, after revision {last}")
+                    self._report("events out of order", f"{event}, after revision {last}")
                 if event.revision > header:
-                    self._find("event from the future", f"{event}, in a response of {header}")
+                    self._report("event from the future", f"{event}, in a response of {header}")
                 seen.add((event.revision, event.key))
                 last, shown = max(last, event.revision), event.revision
                 self._check_event(event)
@@ -345,7 +345,7 @@ class Watcher:
             more = f" and {len(missing) - 1} more" if missing[1:] else ""
             text = f"a watcher reached revision {last} without seeing the change of"
             text += f" {missing[0][1]!r} at revision {missing[0][0]}{more}"
-            self._find(self._kind_of_loss(missing[0][0], missing[-1][0], seen), text, shown_by)
+            self._report(self._kind_of_loss(missing[0][0], missing[-1][0], seen), text, shown_by)
 
     def _kind_of_loss(self, first: int, last: int, seen: set[tuple[int, str]]) -> str:
         """Name the circumstances in which the events from `first` to `last` were lost."""
@@ -366,7 +366,7 @@ class Watcher:
         details = self._details
         if event.previous is not None:
             if not details.prev_kv:
-                self._find("prev_kv not asked for", f"{event} has a previous value")
+                self._report("prev_kv not asked for", f"{event} has a previous value")
         elif details.prev_kv and self._compactions and event.create_revision != event.revision:
             time = details.times[response] if details.times else self._op.end
             # etcd records the prev_kv option only after it has started the watch, and drops it at a
@@ -375,17 +375,17 @@ class Watcher:
             late = details.cancel_sent is not None and details.cancel_sent <= time
             promised = details.is_kvstore or not (early or late)
             if promised and self._compactions.highest(time) < event.revision:
-                self._find("prev_kv missing", f"{event} has no previous value, and is no create")
+                self._report("prev_kv missing", f"{event} has no previous value, and is no create")
 
     def _check_event(self, event: Event) -> None:
         """Check prev_kv and the revisions of an event (JEP-07, WCH-17, WCH-18)."""
         creates = event.create_revision == event.revision
         if event.kind == PUT and (event.version == 1) != creates:
-            self._find("wrong version", f"{event}")
+            self._report("wrong version", f"{event}")
         if event.kind == DELETE and (event.version or event.create_revision):
-            self._find("wrong version", f"{event}: a DELETE has version and create revision 0")
+            self._report("wrong version", f"{event}: a DELETE has version and create revision 0")
         if event.kind == PUT and creates and event.previous is not None:
-            self._find("wrong prev_kv", f"{event} is a create and has a previous value")
+            self._report("wrong prev_kv", f"{event} is a create and has a previous value")
         found = self._reference.before(event.key, event.revision)
         if found is None:
             return  # no earlier write is known, but there may have been one
@@ -393,22 +393,22 @@ class Watcher:
         existed = known.kind == PUT
         between = self._reference.open.get(event.key, ())
         unsure = (DELETE, None) in between if existed else any(kind == PUT for kind, _ in between)
-        told = event.previous
-        if told is not None and told != known.value and (PUT, told) not in between:
+        reported = event.previous
+        if reported is not None and reported != known.value and (PUT, reported) not in between:
             text = f"{event} has that previous value, at {before} it was {known[:2]}"
-            self._find("wrong prev_kv", text, known.by)
+            self._report("wrong prev_kv", text, known.by)
         if event.kind == DELETE and not existed and not unsure:
-            self._find("deletion of nothing", f"{event}, gone since {before}", known.by)
+            self._report("deletion of nothing", f"{event}, gone since {before}", known.by)
         if event.kind == PUT and creates == existed and not unsure:
             text = f"{event} is {'a' if creates else 'no'} create, at {before} it was {known.kind}"
-            self._find("wrong is_create", text, known.by)
+            self._report("wrong is_create", text, known.by)
         elif event.kind == PUT and existed and known.version and not between:
             expected = (known.version[0] + 1, known.version[1])
             if (event.version, event.create_revision) != expected:
                 text = f"{event}, after version and create revision {known.version} at {before}"
-                self._find("wrong version", text, known.by)
+                self._report("wrong version", text, known.by)
 
-    def _find(self, kind: str, text: str, *others: Op) -> None:
+    def _report(self, kind: str, text: str, *others: Op) -> None:
         if kind not in self._found:
             self._found.add(kind)
             self._findings.append(Finding(kind, text, [*others, self._op]))

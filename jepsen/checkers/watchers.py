@@ -25,11 +25,13 @@ CHECKER: Final = "watchers"
 
 
 def check(ops: Iterable[Op], *, compactions: Iterable[Compaction]) -> Verdict:
-    judged = [op for op in ops if op.workload == CHECKER]
-    watches = [op for op in judged if op.f == "watch"]
-    writes = [op for op in judged if op.f in ("put", "delete")]
+    checked_ops = [op for op in ops if op.workload == CHECKER]
+    watches = [op for op in checked_ops if op.f == "watch"]
+    writes = [op for op in checked_ops if op.f in ("put", "delete")]
     findings, requested = Findings(), Compactions(compactions)
-    findings += (Finding("response for no watch", o.result, [o]) for o in judged if o.f == "stray")
+    findings += (
+        Finding("response for no watch", o.result, [o]) for o in checked_ops if o.f == "stray"
+    )
     reference = watch.collect([*writes, *watches], findings)
     watch.check_sources([*writes, *watches], findings)
     for op in watches:
@@ -41,8 +43,8 @@ def check(ops: Iterable[Op], *, compactions: Iterable[Compaction]) -> Verdict:
             text = f"a watch from revision {op.value[0]} was created"
             findings.append(Finding("negative revision accepted", text, [op]))
     if not findings and not any(op.result for op in watches):
-        return Verdict(CHECKER, Validity.UNKNOWN, len(judged), note="no watch showed anything")
-    return findings.verdict(CHECKER, len(judged))
+        return Verdict(CHECKER, Validity.UNKNOWN, len(checked_ops), note="no watch showed anything")
+    return findings.verdict(CHECKER, len(checked_ops))
 
 
 def _check_end(op: Op, details: watch.Details, compactions: Compactions) -> Iterator[Finding]:

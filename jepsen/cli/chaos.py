@@ -17,7 +17,7 @@ from jepsen.chaos.invocation import REPORT, Invocation, UsageError
 from jepsen.chaos.runner import HISTORY, NotStarted
 from jepsen.chaos.server_command import TERMS, page, summary
 from jepsen.cli.arguments import parse, parser
-from jepsen.mutants.guard import Refused, require_source_checkout
+from jepsen.mutants.checkout import Refused, require_source_checkout
 from jepsen.mutants.launch import program
 from jepsen.mutants.registry import mutants
 from jepsen.programs import command as program_command

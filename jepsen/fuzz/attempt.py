@@ -15,11 +15,11 @@ from dataclasses import dataclass
 from types import FrameType
 from typing import Final
 
-MOST_SECONDS: Final = 1.0
+MAX_SECONDS: Final = 1.0
 """Processor time that one input may take. Normal ones take microseconds."""
-MOST_BYTES: Final = 16 << 20
+MAX_BYTES: Final = 16 << 20
 """Memory that any input may take; a decompressed message may have 2 MB."""
-MOST_BYTES_EACH: Final = 1000
+MAX_BYTES_PER_BYTE: Final = 1000
 """Additional memory allowed for each byte of the input."""
 
 
@@ -40,32 +40,32 @@ class Target:
         decode: decodes an input, and asserts what must hold for the result.
         seeds: returns valid inputs, from which fuzzing starts. They are the same each time.
         errors: what `decode` may raise.
-        most_bytes: length up to which inputs are tried.
+        max_bytes: length up to which inputs are tried.
     """
 
     name: str
     decode: Callable[[bytes], object]
     seeds: Callable[[], Sequence[bytes]]
     errors: tuple[type[Exception], ...] = ()
-    most_bytes: int = 2048
+    max_bytes: int = 2048
 
 
-def attempt(target: Target, data: bytes, seconds: float = MOST_SECONDS) -> None:
+def attempt(target: Target, data: bytes, seconds: float = MAX_SECONDS) -> None:
     """Decode an input. Any exception from this function is a failure.
 
     `tracemalloc` must be tracing, otherwise memory is not limited.
     """
     tracemalloc.reset_peak()
     before, _ = tracemalloc.get_traced_memory()
-    with _at_most(seconds), suppress(*target.errors):
+    with _cpu_limit(seconds), suppress(*target.errors):
         target.decode(data)
     _, peak = tracemalloc.get_traced_memory()
-    if peak - before > MOST_BYTES + MOST_BYTES_EACH * len(data):
+    if peak - before > MAX_BYTES + MAX_BYTES_PER_BYTE * len(data):
         raise TooLarge(f"{len(data)} bytes take {(peak - before) >> 20} MiB of memory")
 
 
 @contextmanager
-def _at_most(seconds: float) -> Iterator[None]:
+def _cpu_limit(seconds: float) -> Iterator[None]:
     """Raise `TooSlow` in the block once it has taken so much processor time."""
 
     def interrupt(number: int, frame: FrameType | None) -> None:

@@ -20,13 +20,13 @@ from typing import Final
 
 from jepsen.commands import end
 from jepsen.fuzz.attempt import Target
-from jepsen.fuzz.table import HOMES, TARGETS
+from jepsen.fuzz.table import MODULE_OF, TARGETS
 from jepsen.options import output_directory, whole
 from kvstore.cli.parser import Parser
 from kvstore.text.spelling import did_you_mean, meant
 
 FOUND: Final = Path("tests/fuzz/found")
-MOST_MEGABYTES: Final = 2048
+MAX_MEGABYTES: Final = 2048
 """Memory limit of a fuzzing process, for allocations that tracemalloc does not see."""
 _HANGS_S: Final = 30
 """Time after which libFuzzer ends an input that even a signal does not interrupt."""
@@ -43,32 +43,34 @@ class Result:
     Attributes:
         runs: inputs tried; 0 if the process ended early.
         covered: locations in the code that were reached.
-        find: the file with the input that fails, if there is one.
+        failing_input: the file with the input that fails, if there is one.
         text: the end of the process's output, if it failed.
     """
 
     runs: int
     covered: int
-    find: Path | None = None
+    failing_input: Path | None = None
     text: str = ""
 
 
 def parser() -> argparse.ArgumentParser:
-    made = Parser(
+    parser = Parser(
         prog="python -m jepsen fuzz",
         description="Look for inputs on which a decoder fails, takes too long or takes too much"
         " memory. Exit code: 0 if there is none, 1 if there is one.",
     )
-    made.add_argument("names", nargs="*", metavar="NAME", help=f"from: {', '.join(TARGETS)}")
-    made.add_argument("--seconds", type=whole(1), default=10, help="for each (default: 10)")
-    made.add_argument("--seed", type=whole(1), help="repeat a run (default: another one each time)")
-    made.add_argument(
+    parser.add_argument("names", nargs="*", metavar="NAME", help=f"from: {', '.join(TARGETS)}")
+    parser.add_argument("--seconds", type=whole(1), default=10, help="for each (default: 10)")
+    parser.add_argument(
+        "--seed", type=whole(1), help="repeat a run (default: another one each time)"
+    )
+    parser.add_argument(
         "--corpus", type=output_directory, help="keep useful inputs here for the next run"
     )
-    made.add_argument(
+    parser.add_argument(
         "--found", type=output_directory, default=FOUND, help=f"for finds (default: {FOUND})"
     )
-    return made
+    return parser
 
 
 def main(arguments: Sequence[str]) -> int:
@@ -90,7 +92,9 @@ def main(arguments: Sequence[str]) -> int:
         print(f"{name:16} {result.runs:9,} runs, {result.covered:6,} places", flush=True)
         if result.text:
             failed += 1
-            print(f"{result.text}\n{result.find or 'The process failed without an input.'}\n")
+            print(
+                f"{result.text}\n{result.failing_input or 'The process failed without an input.'}\n"
+            )
     print(f"{failed} of {len(options.names or TARGETS)} failed")
     return 1 if failed else 0
 
@@ -106,9 +110,9 @@ def fuzz(target: Target, corpus: Path, found: Path, flags: Sequence[str]) -> Res
     for seed in target.seeds():
         (corpus / _name_of(seed)).write_bytes(seed)
     with tempfile.TemporaryDirectory() as directory:
-        limits = [f"-timeout={_HANGS_S}", f"-rss_limit_mb={MOST_MEGABYTES}"]
+        limits = [f"-timeout={_HANGS_S}", f"-rss_limit_mb={MAX_MEGABYTES}"]
         output = [f"-artifact_prefix={directory}/", "-print_final_stats=1"]
-        command = [sys.executable, "-m", "jepsen.fuzz.process", HOMES[target.name], target.name]
+        command = [sys.executable, "-m", "jepsen.fuzz.process", MODULE_OF[target.name], target.name]
         process = subprocess.Popen(
             [*command, *limits, *output, *flags, str(corpus)],
             stdout=subprocess.PIPE,
@@ -119,12 +123,12 @@ def fuzz(target: Target, corpus: Path, found: Path, flags: Sequence[str]) -> Res
             text = process.communicate()[0].decode(errors="replace")
         finally:
             end(process)
-        finds = [path.read_bytes() for path in Path(directory).iterdir()]
+        failures = [path.read_bytes() for path in Path(directory).iterdir()]
     runs, covered = _RUNS.search(text), _COVERED.findall(text)
     return Result(
         int(runs[1]) if runs else 0,
         int(covered[-1]) if covered else 0,
-        _keep(found, finds[0]) if finds else None,
+        _keep(found, failures[0]) if failures else None,
         _reason(text) if process.returncode else "",
     )
 

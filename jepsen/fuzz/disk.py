@@ -133,7 +133,7 @@ def _database() -> bytes:
     return file.getvalue()
 
 
-def _sealed(content: bytes) -> bytes:
+def _with_checksums(content: bytes) -> bytes:
     """Return a database with right checksums on both meta pages."""
     changed = bytearray(content)
     for page in (0, MIN_PAGE_BYTES):
@@ -144,7 +144,7 @@ def _sealed(content: bytes) -> bytes:
 
 def _snapshot(data: bytes) -> None:
     """Load a damaged snapshot of etcd, and summarise it."""
-    database = Database(_sealed(damaged(_database(), data)))
+    database = Database(_with_checksums(damaged(_database(), data)))
     load(database, MemoryBackend())
     status(database)
 

@@ -33,12 +33,12 @@ def _connection(data: bytes) -> None:
     """Check that a connection behaves the same whether its bytes arrive whole or in pieces."""
     size, data = (data[0] or 1, data[1:]) if data else (1, b"")
     parts = [data[at : at + size] for at in range(0, len(data), size)]
-    heads = Heads(_look)
+    heads = Heads(_classify)
     whole, split = _serve(heads, [data]), _serve(heads, parts)
     assert whole == split, f"as a whole {whole}, in pieces {split}"
 
 
-def _look(head: Head) -> None:
+def _classify(head: Head) -> None:
     head.streamed = head.path == _STREAMED
 
 

@@ -76,7 +76,7 @@ def _handshake_seeds() -> list[bytes]:
     ]
 
 
-def _answer_seeds() -> list[bytes]:
+def _response_seeds() -> list[bytes]:
     return [
         handshake.encode_response(Verdict.ACCEPTED),
         handshake.encode_response(Verdict.REFUSED, "unknown cluster"),
@@ -98,7 +98,7 @@ def _chunk(data: bytes) -> None:
 TARGETS: Final = (
     Target("peer-frames", _frames, _frame_seeds),
     Target("peer-handshake", _handshake, _handshake_seeds, (CodecError,)),
-    Target("peer-answer", handshake.take_response, _answer_seeds, (CodecError,)),
+    Target("peer-answer", handshake.take_response, _response_seeds, (CodecError,)),
     Target(
         "entries",
         _entries,

@@ -15,23 +15,23 @@ from typing import Final
 
 import atheris
 
-from jepsen.fuzz.attempt import MOST_SECONDS, Target, attempt
+from jepsen.fuzz.attempt import MAX_SECONDS, Target, attempt
 
 SLOWDOWN: Final = 5
 """The factor by which coverage instrumentation slows the code down."""
 
 
-def main(home: str, name: str, *arguments: str) -> None:
-    """Fuzz the target `name` of the module `home` until libFuzzer ends the process."""
+def main(module: str, name: str, *arguments: str) -> None:
+    """Fuzz the target `name` of the module `module` until libFuzzer ends the process."""
     with atheris.instrument_imports(include=["kvstore"]):
-        targets: Sequence[Target] = importlib.import_module(home).TARGETS
+        targets: Sequence[Target] = importlib.import_module(module).TARGETS
     (target,) = (target for target in targets if target.name == name)
     tracemalloc.start()
     gc.freeze()
-    most_bytes = f"-max_len={target.most_bytes}"
+    max_bytes = f"-max_len={target.max_bytes}"
     atheris.Setup(
-        [sys.argv[0], most_bytes, *arguments],
-        lambda data: attempt(target, data, MOST_SECONDS * SLOWDOWN),
+        [sys.argv[0], max_bytes, *arguments],
+        lambda data: attempt(target, data, MAX_SECONDS * SLOWDOWN),
     )
     atheris.Fuzz()
 

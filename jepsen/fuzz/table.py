@@ -11,5 +11,7 @@ _MODULES: Final = (http2, requests, peers, disk, settings)
 TARGETS: Final[dict[str, Target]] = {
     target.name: target for module in _MODULES for target in module.TARGETS
 }
-HOMES: Final = {target.name: module.__name__ for module in _MODULES for target in module.TARGETS}
+MODULE_OF: Final = {
+    target.name: module.__name__ for module in _MODULES for target in module.TARGETS
+}
 """The module of each target. Fuzzing imports only that one, which saves seconds."""

@@ -1,9 +1,9 @@
 """The types that all hunts share, and the driver that runs a hunt.
 
-A hunt is a generator over a `Ground`. It yields once for each try: "" if it saw nothing, else a
-description of the bug. The driver counts the tries, stops at the first sighting, and closes the
-generator when the time is up. Clusters are context managers inside the generator, so they end with
-it. A hunt that this machine or server does not allow raises `NotPossible`.
+A hunt is a generator over a `ClusterFactory`. It yields once for each try: "" if it saw nothing,
+else a description of the bug. The driver counts the tries, stops at the first sighting, and closes
+the generator when the time is up. Clusters are context managers inside the generator, so they end
+with it. A hunt that this machine or server does not allow raises `NotPossible`.
 """
 
 from __future__ import annotations
@@ -93,7 +93,7 @@ class Server:
         return f"{self.kind} {self.version}"
 
 
-class Ground:
+class ClusterFactory:
     """Creates the clusters of one hunt."""
 
     def __init__(self, server: Server, directory: Path) -> None:
@@ -148,7 +148,7 @@ class Hunt:
 
     name: str
     broken: str
-    drive: Callable[[Ground], Tries]
+    drive: Callable[[ClusterFactory], Tries]
     budget_s: float = 60.0
     cheap: bool = False
 
@@ -175,9 +175,11 @@ def hunt(hunted: Hunt, server: Server, directory: Path | None = None) -> Result:
     began = time.monotonic()
     tries, seen = 0, ""
     with tempfile.TemporaryDirectory(prefix="hunt-", ignore_cleanup_errors=True) as scratch:
-        made = hunted.drive(Ground(server, _fresh(directory, hunted.name) or Path(scratch)))
+        attempts = hunted.drive(
+            ClusterFactory(server, _fresh(directory, hunted.name) or Path(scratch))
+        )
         try:
-            for seen in made:
+            for seen in attempts:
                 tries += 1
                 if seen or time.monotonic() - began > hunted.budget_s:
                     break
@@ -185,7 +187,7 @@ def hunt(hunted: Hunt, server: Server, directory: Path | None = None) -> Result:
         except NotPossible as why:
             outcome, seen = Outcome.NOT_POSSIBLE, str(why)
         finally:
-            made.close()
+            attempts.close()
     return Result(
         hunted.name, str(server), outcome, seen, tries, round(time.monotonic() - began, 1)
     )

@@ -23,25 +23,25 @@ from kvstore.cli.parser import Parser
 from kvstore.text.spelling import did_you_mean, meant
 
 _MODULES: Final = (watches, compactions, snapshots, leases, reads, permissions)
-HUNTS: Final[dict[str, Hunt]] = {made.name: made for module in _MODULES for made in module.HUNTS}
+HUNTS: Final[dict[str, Hunt]] = {each.name: each for module in _MODULES for each in module.HUNTS}
 RESULTS: Final = Path("jepsen/results/hunts.json")
 
 
 def parser() -> argparse.ArgumentParser:
-    made = Parser(
+    parser = Parser(
         prog="python -m jepsen hunts",
         description="Look for etcd's known bugs in a server. Exit code: 0 if kvstore has none of"
         " them (with --binary: always), 1 if it has one, 3 if one was not tried.",
     )
-    made.add_argument("--binary", help="server program to test (default: kvstore)")
-    made.add_argument("--only", default="", help=f"comma-separated, from: {', '.join(HUNTS)}")
-    made.add_argument("--cheap", action="store_true", help="only hunts that take a few seconds")
-    made.add_argument("--json", type=Path, help="add the results to this file")
-    made.add_argument(
+    parser.add_argument("--binary", help="server program to test (default: kvstore)")
+    parser.add_argument("--only", default="", help=f"comma-separated, from: {', '.join(HUNTS)}")
+    parser.add_argument("--cheap", action="store_true", help="only hunts that take a few seconds")
+    parser.add_argument("--json", type=Path, help="add the results to this file")
+    parser.add_argument(
         "--out", type=output_directory, help="keep the members' data and logs in this directory"
     )
-    made.add_argument("--table", action="store_true", help="only write the table of past results")
-    return made
+    parser.add_argument("--table", action="store_true", help="only write the table of past results")
+    return parser
 
 
 def main(arguments: Sequence[str]) -> int:
@@ -132,22 +132,22 @@ def remember(path: Path, results: Iterable[Result]) -> None:
 
 def table(results: Iterable[Result]) -> str:
     """Return the table as Markdown: one row for each hunt, one column for each server."""
-    by_place = {(result.hunt, result.server): result for result in results}
-    servers = sorted({server for _, server in by_place})
+    by_cell = {(result.hunt, result.server): result for result in results}
+    servers = sorted({server for _, server in by_cell})
     lines = [
-        f"{_counts(by_place.values(), servers)}.",
+        f"{_counts(by_cell.values(), servers)}.",
         "",
         "| Bug | Promise | " + " | ".join(servers) + " |",
         "|---|---|" + "---|" * len(servers),
     ]
-    for name, made in HUNTS.items():
-        cells = " | ".join(_cell(by_place.get((name, server))) for server in servers)
-        lines.append(f"| {name} | {made.broken} | {cells} |")
+    for name, each in HUNTS.items():
+        cells = " | ".join(_cell(by_cell.get((name, server))) for server in servers)
+        lines.append(f"| {name} | {each.broken} | {cells} |")
     lines += ["", "Evidence, and why some hunts are not possible:", ""]
     for name in HUNTS:
-        told = [by_place[name, server] for server in servers if (name, server) in by_place]
-        for text in dict.fromkeys(result.text for result in told if result.text):
-            where = ", ".join(result.server for result in told if result.text == text)
+        rows = [by_cell[name, server] for server in servers if (name, server) in by_cell]
+        for text in dict.fromkeys(result.text for result in rows if result.text):
+            where = ", ".join(result.server for result in rows if result.text == text)
             lines.append(f"- {name}, {where}: {_escaped(text)}")
     return "\n".join(lines) + "\n"
 

@@ -5,9 +5,9 @@ from __future__ import annotations
 import time
 from typing import Final
 
-from jepsen.hunts.base import Ground, Hunt, Tries
-from jepsen.hunts.book import Book
+from jepsen.hunts.base import ClusterFactory, Hunt, Tries
 from jepsen.hunts.processes import NotPossible, Processes, watch_call
+from jepsen.hunts.watch_log import WatchLog
 from jepsen.hunts.watches import put, read_until
 
 BATCH: Final = 33
@@ -26,11 +26,11 @@ def _kill_s(number: int) -> float:
     return FIRST_KILL_S + (LAST_KILL_S - FIRST_KILL_S) * (number * 7 % 20) / 20
 
 
-def killed_before_a_compaction_is_finished(ground: Ground) -> Tries:
+def killed_before_a_compaction_is_finished(factory: ClusterFactory) -> Tries:
     """Kill a member after a compaction removed its newest revisions, which are deletions, but
     before it recorded that the compaction finished. After the restart it must still know its
     revision."""
-    with ground.cluster(1, compaction_batch=BATCH) as cluster:
+    with factory.cluster(1, compaction_batch=BATCH) as cluster:
         cluster.start()
         client = cluster.client(0)
         kept = 1  # the key that `compacted` leaves
@@ -53,10 +53,10 @@ def compacted(cluster: Processes) -> None:
     cluster.client(0).compact(cluster.client(0).put(b"marker").header.revision, physical=True)
 
 
-def deletion_after_a_resumed_compaction(ground: Ground) -> Tries:
+def deletion_after_a_resumed_compaction(factory: ClusterFactory) -> Tries:
     """Compact at a deletion and kill the member between two steps. It resumes the compaction after
     the restart and must still show the deletion."""
-    with ground.cluster(1, compaction_batch=BATCH) as cluster:
+    with factory.cluster(1, compaction_batch=BATCH) as cluster:
         cluster.start()
         if _lost(cluster, kill_s=None):
             raise NotPossible("18089 loses that deletion without any kill")
@@ -65,19 +65,19 @@ def deletion_after_a_resumed_compaction(ground: Ground) -> Tries:
 
 
 def _lost(cluster: Processes, kill_s: float | None) -> str:
-    book, client = Book(), cluster.client(0)
-    put(book, client, b"watched/")
+    log, client = WatchLog(), cluster.client(0)
+    put(log, client, b"watched/")
     client.put_many([b"other"] * 2 * BATCH)
-    deleted = book.wrote("delete", b"watched/", client.delete(b"watched/").header.revision)
+    deleted = log.wrote("delete", b"watched/", client.delete(b"watched/").header.revision)
     client.compact(deleted, physical=kill_s is None)
     if kill_s is not None:
         time.sleep(kill_s)
         cluster.restart(0)
         cluster.restart(0)  # reload the state that the resumed compaction left on disk
-    written = put(book, client, b"watched/")
+    written = put(log, client, b"watched/")
     with watch_call(client) as call:
-        read_until(book, call, call.ask(b"watched/", deleted), b"watched/", deleted, written)
-    return book.judge()
+        read_until(log, call, call.ask(b"watched/", deleted), b"watched/", deleted, written)
+    return log.first_finding()
 
 
 HUNTS: Final = (

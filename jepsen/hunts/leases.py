@@ -14,7 +14,7 @@ from pathlib import Path
 from typing import Final
 
 from jepsen import strace
-from jepsen.hunts.base import Ground, Hunt, Tries
+from jepsen.hunts.base import ClusterFactory, Hunt, Tries
 from jepsen.hunts.processes import PATIENCE_S, NotPossible, Processes, until_answered
 from kvstore.testing.launch.processes import NotInTime, wait_until
 
@@ -45,9 +45,9 @@ def slow_syncs(pid: int, seconds: float) -> Iterator[None]:
     )
     try:
         assert tracer.stderr is not None
-        said = tracer.stderr.readline()
-        if "attached" not in said:
-            raise NotPossible(f"strace does not attach: {said.strip()}")
+        line = tracer.stderr.readline()
+        if "attached" not in line:
+            raise NotPossible(f"strace does not attach: {line.strip()}")
         yield
     finally:
         tracer.send_signal(signal.SIGTERM)
@@ -55,10 +55,10 @@ def slow_syncs(pid: int, seconds: float) -> Iterator[None]:
         tracer.communicate()
 
 
-def leader_that_stands_still_in_a_sync(ground: Ground) -> Tries:
+def leader_that_stands_still_in_a_sync(factory: ClusterFactory) -> Tries:
     """Stall a leader's sync for longer than a lease lasts, while clients renew the lease through
     the new leader. Decisions that the old leader took meanwhile must not end the lease."""
-    with ground.cluster(3, links=True) as cluster:
+    with factory.cluster(3, links=True) as cluster:
         cluster.start()
         for number in range(3):
             yield _stalled(cluster, b"held/%d" % number)

@@ -9,7 +9,7 @@ from typing import Any, Final
 import grpc
 
 from jepsen.client import Client
-from jepsen.hunts.base import Ground, Hunt, Tries
+from jepsen.hunts.base import ClusterFactory, Hunt, Tries
 from jepsen.hunts.processes import NotPossible
 from kvstore.pb import auth_pb2, rpc_pb2
 
@@ -48,9 +48,9 @@ def _once(request: Any) -> Iterator[Any]:
 
 
 @contextmanager
-def _guarded(ground: Ground) -> Iterator[tuple[Client, _User, _User]]:
+def _member_with_auth(factory: ClusterFactory) -> Iterator[tuple[Client, _User, _User]]:
     """Start a member with auth enabled; yield a client, root, and a user with few permissions."""
-    with ground.cluster(1) as cluster:
+    with factory.cluster(1) as cluster:
         cluster.start()
         client = cluster.client(0)
         client.put(SECRET_KEY, SECRET)
@@ -83,7 +83,7 @@ def _set_up() -> Iterator[tuple[str, Any]]:
     yield "AuthEnable", rpc_pb2.AuthEnableRequest()
 
 
-def _told(call: Callable[[], Any]) -> Any:
+def _unless_denied(call: Callable[[], Any]) -> Any:
     """Return the response, or None if permission was denied."""
     try:
         return call()
@@ -93,54 +93,54 @@ def _told(call: Callable[[], Any]) -> Any:
         return None
 
 
-def nested_transaction(ground: Ground) -> Tries:
+def nested_transaction(factory: ClusterFactory) -> Tries:
     """Read a key without permission, in a transaction inside a transaction."""
     read = rpc_pb2.RequestOp(request_range=rpc_pb2.RangeRequest(key=SECRET_KEY))
     inner = rpc_pb2.RequestOp(request_txn=rpc_pb2.TxnRequest(success=[read]))
-    with _guarded(ground) as (_, _, user):
-        if _told(lambda: user.txn(read)) is not None:
+    with _member_with_auth(factory) as (_, _, user):
+        if _unless_denied(lambda: user.txn(read)) is not None:
             raise AssertionError("a plain transaction reads it too")
-        answer = _told(lambda: user.txn(inner))
+        response = _unless_denied(lambda: user.txn(inner))
         yield (
             f"a transaction in a transaction told {SECRET_KEY.decode()!r} to a user who may not"
             " read it"
-            if answer is not None
+            if response is not None
             else ""
         )
 
 
-def previous_value_in_a_transaction(ground: Ground) -> Tries:
+def previous_value_in_a_transaction(factory: ClusterFactory) -> Tries:
     """Ask for the previous value of a write-only key, in a put inside a transaction."""
     put = rpc_pb2.PutRequest(key=WRITE_ONLY_KEY, value=b"letter", prev_kv=True)
-    with _guarded(ground) as (_, _, user):
-        answer = _told(lambda: user.txn(rpc_pb2.RequestOp(request_put=put)))
+    with _member_with_auth(factory) as (_, _, user):
+        response = _unless_denied(lambda: user.txn(rpc_pb2.RequestOp(request_put=put)))
         yield (
             "a put in a transaction told the previous value of a key that its user may only write"
-            if answer is not None
+            if response is not None
             else ""
         )
 
 
-def keys_of_a_lease(ground: Ground) -> Tries:
+def keys_of_a_lease(factory: ClusterFactory) -> Tries:
     """Ask for the keys of a lease without permission to read them."""
-    with _guarded(ground) as (_, root, user):
+    with _member_with_auth(factory) as (_, root, user):
         grant = rpc_pb2.LeaseGrantRequest(TTL=60)
         lease = root.call("Lease/LeaseGrant", grant).ID
         put = rpc_pb2.PutRequest(key=SECRET_KEY, value=SECRET, lease=lease)
         root.call("KV/Put", put)
         ask = rpc_pb2.LeaseTimeToLiveRequest(ID=lease, keys=True)
-        answer = _told(lambda: user.call("Lease/LeaseTimeToLive", ask))
+        response = _unless_denied(lambda: user.call("Lease/LeaseTimeToLive", ask))
         yield (
-            f"the keys of a lease, {list(answer.keys)}, were told to a user who may not read them"
-            if answer is not None
+            f"the keys of a lease, {list(response.keys)}, were told to a user who may not read them"
+            if response is not None
             else ""
         )
 
 
-def open_ended_watch(ground: Ground) -> Tries:
+def open_ended_watch(factory: ClusterFactory) -> Tries:
     """Watch from the only readable key to the end of all keys."""
     watched = rpc_pb2.WatchCreateRequest(key=OWN_KEY, range_end=b"\0", start_revision=1)
-    with _guarded(ground) as (_, _, user):
+    with _member_with_auth(factory) as (_, _, user):
         call = user.watch(watched)
         created = next(call)
         if created.canceled:

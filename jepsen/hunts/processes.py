@@ -64,8 +64,8 @@ class Processes(Cluster):
 
     def __exit__(self, kind: Any, error: BaseException | None, trace: Any) -> None:
         """Close quietly if a hunt is over or not possible: that is not a failure."""
-        quiet = isinstance(error, GeneratorExit | NotPossible)
-        super().__exit__(kind, None if quiet else error, trace)
+        is_expected = isinstance(error, GeneratorExit | NotPossible)
+        super().__exit__(kind, None if is_expected else error, trace)
 
     @contextmanager
     def cut_off_until_it_needs_a_snapshot(self, number: int, key: bytes) -> Iterator[int]:
@@ -97,8 +97,8 @@ class Processes(Cluster):
     def metric(self, number: int, name: str) -> float:
         """Return the sum of a metric's samples on one member."""
         url = f"http://{self.members[number].endpoint}/metrics"
-        with urllib.request.urlopen(url, timeout=PATIENCE_S) as answer:
-            lines = answer.read().decode().splitlines()
+        with urllib.request.urlopen(url, timeout=PATIENCE_S) as response:
+            lines = response.read().decode().splitlines()
         found = [line for line in lines if line.startswith((f"{name} ", f"{name}{{"))]
         return sum(float(line.rpartition(" ")[2]) for line in found)
 
@@ -106,8 +106,8 @@ class Processes(Cluster):
         """Wait until a member has applied a revision."""
 
         def arrived() -> bool:
-            answer = until_answered(lambda: self.client(number).get(b"-", serializable=True))
-            return bool(answer.header.revision >= revision)
+            response = until_answered(lambda: self.client(number).get(b"-", serializable=True))
+            return bool(response.header.revision >= revision)
 
         wait_until(arrived, PATIENCE_S, f"member {number} is at revision {revision}")
 
@@ -142,11 +142,11 @@ def refusal(call: Callable[[], Any]) -> tuple[grpc.StatusCode, str]:
 
     def attempt() -> tuple[grpc.StatusCode, str] | None:
         try:
-            answer = call()
+            response = call()
         except grpc.RpcError as error:
             lost = error.code() in (grpc.StatusCode.UNAVAILABLE, grpc.StatusCode.DEADLINE_EXCEEDED)
             return None if lost else (error.code(), error.details())
-        raise AssertionError(f"it was answered: {answer}")
+        raise AssertionError(f"it was answered: {response}")
 
     return wait_until(attempt, PATIENCE_S, "a refusal")
 
@@ -172,9 +172,9 @@ class WatchCall:
     def ask(self, prefix: bytes, start_revision: int = 0, **fields: Any) -> Any:
         """Create a watch of a prefix; return the response, which must be the next one."""
         self.create(prefix, start_revision, **fields)
-        answer = self.next()
-        assert answer.created, answer
-        return answer
+        response = self.next()
+        assert response.created, response
+        return response
 
     def ask_progress(self) -> None:
         progress = rpc_pb2.WatchProgressRequest()
@@ -206,8 +206,8 @@ def events_of(response: Any) -> list[tuple[str, int]]:
 @contextmanager
 def watch_call(client: Client) -> Iterator[WatchCall]:
     """Open a Watch call that ends with the context."""
-    made = WatchCall(client)
+    call = WatchCall(client)
     try:
-        yield made
+        yield call
     finally:
-        made.close()
+        call.close()

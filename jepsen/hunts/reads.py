@@ -10,7 +10,7 @@ from typing import Final
 import grpc
 
 from jepsen.client import Client
-from jepsen.hunts.base import Ground, Hunt, Tries
+from jepsen.hunts.base import ClusterFactory, Hunt, Tries
 from jepsen.hunts.processes import PATIENCE_S, Processes, until_answered
 from kvstore.testing.launch.processes import wait_until
 from kvstore.testing.net.links import Link
@@ -25,16 +25,16 @@ STALE_S: Final = 2.0
 """Time-out of the read that may be stale. A read that finds no quorum uses all of it."""
 SETTLE_S: Final = 0.1
 TRIES: Final = 15
-OLD, ASKING, OTHER = range(3)
+OLD, READER, OTHER = range(3)
 """The leader that gets paused, the member that reads, and the member that should lead next."""
-ELECTION_MS: Final = {OLD: 1500, ASKING: 1500, OTHER: 500}
+ELECTION_MS: Final = {OLD: 1500, READER: 1500, OTHER: 500}
 """`OTHER` times out first. Its link heals last, or it would depose the old leader too early."""
 
 
-def leader_paused_between_a_read_and_its_repetition(ground: Ground) -> Tries:
+def leader_paused_between_a_read_and_its_repetition(factory: ClusterFactory) -> Tries:
     """A follower's ReadIndex request reaches the old leader twice, the second time after a newer
     request. Then an old acknowledgement arrives, which must not confirm the newer request."""
-    with ground.cluster(3, links=True) as cluster:
+    with factory.cluster(3, links=True) as cluster:
         for number, timeout_ms in ELECTION_MS.items():
             cluster.own_flags[number] = (f"--election-timeout={timeout_ms}",)
         cluster.start()
@@ -45,22 +45,22 @@ def leader_paused_between_a_read_and_its_repetition(ground: Ground) -> Tries:
 
 
 def _try(cluster: Processes) -> str:
-    old, asking, other = OLD, ASKING, OTHER
+    old, reader, other = OLD, READER, OTHER
     links = cluster.links
     assert links is not None
     until_answered(lambda: _lead(cluster, old))
     cluster.wait_ready()
-    cluster.client(asking).put(KEY)
+    cluster.client(reader).put(KEY)
     direct = Client(cluster.members[old].endpoint)
     with contextlib.closing(direct), ThreadPoolExecutor(2) as pool:
         direct.get(KEY)
-        links.change([(old, asking)], _delay)
+        links.change([(old, reader)], _delay)
         links.change([(other, old)], _cut)
-        first = pool.submit(cluster.client(asking).get, KEY)
+        first = pool.submit(cluster.client(reader).get, KEY)
         time.sleep(PAUSE_AFTER_S)
         cluster.pause(old)
         try:
-            links.change([(asking, old), (old, asking), (old, other)], _cut)
+            links.change([(reader, old), (old, reader), (old, other)], _cut)
             with contextlib.suppress(grpc.RpcError):
                 first.result()
             wait_until(lambda: cluster.leader() != old, PATIENCE_S, "another leads")
@@ -69,14 +69,14 @@ def _try(cluster: Processes) -> str:
             cluster.resume(old)
         late = pool.submit(direct.get, KEY, timeout=STALE_S)
         time.sleep(SETTLE_S)  # the old leader gets the newer request
-        links.change([(asking, old)], Link.heal)
+        links.change([(reader, old)], Link.heal)
         time.sleep(SETTLE_S)
         links.change([(other, old)], Link.heal)
         try:
-            answer = late.result()
+            response = late.result()
         except grpc.RpcError:
             return ""
-    seen = answer.kvs[0].mod_revision
+    seen = response.kvs[0].mod_revision
     if seen >= written:
         return ""
     return (

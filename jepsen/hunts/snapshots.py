@@ -9,116 +9,116 @@ from typing import Final
 
 import grpc
 
-from jepsen.hunts.base import Ground, Hunt, Tries
-from jepsen.hunts.book import Book
+from jepsen.hunts.base import ClusterFactory, Hunt, Tries
 from jepsen.hunts.processes import PATIENCE_S, Processes, WatchCall, until_answered, watch_call
+from jepsen.hunts.watch_log import WatchLog
 from jepsen.hunts.watches import put, read_until
 from kvstore.testing.launch.processes import Member, MemberEnded, NotInTime, wait_until
 
 RECEIVED: Final = "etcd_network_snapshot_receive_success"
 WATCHED: Final = b"watched/"
-AWAY: Final = b"away/"
+UNWATCHED_KEY: Final = b"away/"
 """Key that is written while the member is cut off. Nobody watches it."""
-SEEN: Final = 20
+EVENTS: Final = 20
 FUTURE: Final = 20
 """How many revisions ahead of the last one a watch starts."""
 
 
 @contextlib.contextmanager
-def brought_back(cluster: Processes, away: int) -> Iterator[int]:
+def restored_by_snapshot(cluster: Processes, away: int) -> Iterator[int]:
     """Cut a member off until it needs a snapshot, and yield the last revision. Afterwards wait
     until the member has received the snapshot."""
     before = cluster.metric(away, RECEIVED)
-    with cluster.cut_off_until_it_needs_a_snapshot(away, AWAY) as last:
+    with cluster.cut_off_until_it_needs_a_snapshot(away, UNWATCHED_KEY) as last:
         yield last
     wait_until(
         lambda: cluster.metric(away, RECEIVED) > before, PATIENCE_S, "a snapshot is received"
     )
 
 
-def watch_that_was_in_step(ground: Ground) -> Tries:
+def watch_that_was_in_step(factory: ClusterFactory) -> Tries:
     """Cut off a member whose watch has already seen events. After the snapshot the watch must
     continue where it was."""
-    with ground.cluster(3, links=True) as cluster:
+    with factory.cluster(3, links=True) as cluster:
         cluster.start()
         for number in range(3):
-            book = Book()
+            log = WatchLog()
             away, other = cluster.followers()
             with watch_call(cluster.client(away)) as call:
                 prefix = WATCHED + b"%d" % number
                 created = call.ask(prefix)
                 start = created.header.revision + 1
-                for _ in range(SEEN):
-                    last = put(book, cluster.client(other), prefix)
-                read_until(book, call, created, prefix, start, last)
-                with brought_back(cluster, away):
+                for _ in range(EVENTS):
+                    last = put(log, cluster.client(other), prefix)
+                read_until(log, call, created, prefix, start, last)
+                with restored_by_snapshot(cluster, away):
                     pass
-                _go_on(book, cluster, other, call, prefix)
-            yield book.judge()
+                _write_and_read(log, cluster, other, call, prefix)
+            yield log.first_finding()
 
 
-def watch_for_a_future_revision(ground: Ground) -> Tries:
+def watch_for_a_future_revision(factory: ClusterFactory) -> Tries:
     """On a member that is cut off, create a watch for a revision after the snapshot that will bring
     it back. The watch must not show anything written before that revision."""
-    with ground.cluster(3, links=True) as cluster:
+    with factory.cluster(3, links=True) as cluster:
         cluster.start()
         for number in range(3):
-            book = Book()
+            log = WatchLog()
             away, other = cluster.followers()
             with watch_call(cluster.client(away)) as call:
                 prefix = WATCHED + b"%d" % number
-                with brought_back(cluster, away) as last:
+                with restored_by_snapshot(cluster, away) as last:
                     created = call.ask(prefix, last + FUTURE)
-                    book.watches(call, created.watch_id, prefix, last + FUTURE)
+                    log.watches(call, created.watch_id, prefix, last + FUTURE)
                 cluster.wait_revision(away, last)
-                _go_on(book, cluster, other, call, prefix, 2 * FUTURE)
-            yield book.judge()
+                _write_and_read(log, cluster, other, call, prefix, 2 * FUTURE)
+            yield log.first_finding()
 
 
-def _go_on(
-    book: Book,
+def _write_and_read(
+    log: WatchLog,
     cluster: Processes,
     through: int,
     call: WatchCall,
     prefix: bytes,
-    count: int = SEEN,
+    count: int = EVENTS,
 ) -> None:
     """Write, and read until the last write has arrived."""
     for _ in range(count):
         until_answered(lambda: cluster.client(through).get(b"-"))
-        last = put(book, cluster.client(through), prefix)
+        last = put(log, cluster.client(through), prefix)
     while True:
         response = call.next()
-        book.showed(call, response)
+        log.note_response(call, response)
         if any(event.kv.mod_revision >= last for event in response.events):
             return
 
 
-FILLING: Final = 10_000
+FILLER_KEYS: Final = 10_000
 """Enough keys to make installing a snapshot take a while."""
 
 
-def defragmented_while_a_snapshot_is_installed(ground: Ground) -> Tries:
+def defragmented_while_a_snapshot_is_installed(factory: ClusterFactory) -> Tries:
     """Defragment a member without pause while it installs a snapshot, then kill it. It must start
     again with the same data as the others."""
-    with ground.cluster(3, links=True) as cluster:
+    with factory.cluster(3, links=True) as cluster:
         cluster.start()
         for number in range(3):
             away, other = cluster.followers()
-            with cluster.cut_off_until_it_needs_a_snapshot(away, AWAY):
-                keys = [b"filling/%d/%d" % (number, key) for key in range(FILLING)]
+            with cluster.cut_off_until_it_needs_a_snapshot(away, UNWATCHED_KEY):
+                keys = [b"filling/%d/%d" % (number, key) for key in range(FILLER_KEYS)]
                 last = max(cluster.client(other).put_many(keys))
             while _revision(cluster, away) < last:  # one more defragment would hide the bug
                 with contextlib.suppress(grpc.RpcError):
                     cluster.client(away).defragment()
-            last = max(cluster.client(other).put_many([b"after"] * SEEN))
+            last = max(cluster.client(other).put_many([b"after"] * EVENTS))
             cluster.wait_revision(away, last)
             yield _seen_after_a_kill(cluster, away, last)
 
 
 def _revision(cluster: Processes, number: int) -> int:
-    answer = until_answered(lambda: cluster.client(number).get(b"-", serializable=True))
-    return int(answer.header.revision)
+    response = until_answered(lambda: cluster.client(number).get(b"-", serializable=True))
+    return int(response.header.revision)
 
 
 def _seen_after_a_kill(cluster: Processes, away: int, revision: int) -> str:
@@ -128,13 +128,13 @@ def _seen_after_a_kill(cluster: Processes, away: int, revision: int) -> str:
         cluster.restart(away)
         cluster.wait_revision(away, revision)
     except MemberEnded:
-        return f"{name} does not start again: {_last_words(member)}"
+        return f"{name} does not start again: {_fatal_message(member)}"
     except NotInTime:
         return f"{name} does not come to revision {revision} again"
     return "" if cluster.same_hash() else f"after the restart {name} has another hash"
 
 
-def _last_words(member: Member) -> str:
+def _fatal_message(member: Member) -> str:
     """Return why a member ended: the last fatal line in its log, without the stack."""
     found = re.findall(
         r'"level":"(?:panic|fatal)".*?"msg":(.*?),"stacktrace"',

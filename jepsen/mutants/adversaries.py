@@ -9,7 +9,7 @@ from __future__ import annotations
 from dataclasses import replace
 from functools import partial
 
-from jepsen.mutants.stage import PATIENCE_S, Fate, Missed, Stage, commits_own, raft
+from jepsen.mutants.stage import PATIENCE_S, Fate, Missed, Stage, has_committed_in_term, raft
 from kvstore.api.errors import CONTEXT_DEADLINE_EXCEEDED, RAFT_PROPOSAL_DROPPED, Status
 from kvstore.pb import rpc_pb2
 from kvstore.server.config.features import LEASE_CHECKPOINT
@@ -28,7 +28,7 @@ def _holds(node: Node, index: int, term: int) -> bool:
     return node.disk.holds(index, term, any_tag=True)
 
 
-def _left_alone(stage: Stage, leader: Node, most: int = 3) -> tuple[int, int]:
+def _isolate_and_write(stage: Stage, leader: Node, most: int = 3) -> tuple[int, int]:
     """Cut a leader off and let it write some entries; return their first index and its term."""
     first, term = raft(leader).last_index + 1, raft(leader).term
     stage.isolate(leader)
@@ -44,7 +44,7 @@ def figure_8(stage: Stage) -> None:
     crashes before the entry of its own term is durable. A rival of a term between the two, which
     has neither entry, is elected."""
     first, a, b = stage.roles()
-    _, term = _left_alone(stage, first)
+    _, term = _isolate_and_write(stage, first)
     stage.rule = lambda m: Fate.LOST if m.kind is MessageKind.APPEND else Fate.PASSES
     rival, third = stage.leader(a, b, term)
     between = raft(rival).term
@@ -89,7 +89,7 @@ def overtaken_write(stage: Stage) -> None:
     for _ in range(stage.random.randint(1, 3)):
         stage.put(old)
     successor, _ = stage.leader(a, b, term)
-    stage.until(lambda: commits_own(successor))
+    stage.until(lambda: has_committed_in_term(successor))
     stage.acknowledged(stage.put(successor))
     stage.connect(old, successor)
     stage.until(lambda: untagged(raft(old).log.term_at(index) or EntryTerm(0)) != term, 4.0)
@@ -123,7 +123,7 @@ def late_append(stage: Stage) -> None:
         lambda: {m.to for m in stage.kept} == {a.id, b.id} and _holds(old, index, term), 0.8
     )
     stage.isolate(old)
-    stage.rule = partial(_keep_secret, index)
+    stage.rule = partial(_hide_commit, index)
     successor, other = stage.leader(a, b, term)
     stage.until(lambda: raft(successor).commit_index >= index)
     if raft(other).commit_index >= index or raft(other).last_index != index:
@@ -140,7 +140,7 @@ def late_append(stage: Stage) -> None:
     stage.reached()
 
 
-def _keep_secret(index: int, m: Message) -> Fate:
+def _hide_commit(index: int, m: Message) -> Fate:
     """Hide from everyone that an entry is committed."""
     return Fate.LOST if m.kind in FROM_LEADER and m.commit >= index else Fate.PASSES
 
@@ -184,8 +184,8 @@ def late_answers(stage: Stage) -> None:
     term = raft(old).term
 
     def double(m: Message) -> Fate:
-        answers = m.kind is MessageKind.HEARTBEAT_RESPONSE and m.from_ == a.id
-        return Fate.TWICE if answers else Fate.PASSES
+        results = m.kind is MessageKind.HEARTBEAT_RESPONSE and m.from_ == a.id
+        return Fate.TWICE if results else Fate.PASSES
 
     stage.rule = double
     stage.run(1.5, 2.0)
@@ -281,7 +281,7 @@ def early_read(stage: Stage) -> None:
     leader's own first entry reaches nobody."""
     old, a, b = stage.roles()
     index, term = raft(old).last_index + 1, raft(old).term
-    stage.rule = partial(_keep_secret, index)
+    stage.rule = partial(_hide_commit, index)
     stage.acknowledged(stage.put(old))
     stage.isolate(old)
     stage.rule = lambda m: Fate.LOST if m.kind is MessageKind.APPEND else Fate.PASSES
@@ -297,7 +297,7 @@ def early_read(stage: Stage) -> None:
 def shorter_end(stage: Stage) -> None:
     """Replace the end of a member's log with a shorter one, then restart the member."""
     old, a, b = stage.roles()
-    index, term = _left_alone(stage, old, most=6)
+    index, term = _isolate_and_write(stage, old, most=6)
     last = raft(old).last_index
     successor, _ = stage.leader(a, b, term)
     stage.connect(old, successor)
@@ -314,7 +314,7 @@ def compactions_at_once(stage: Stage) -> None:
     """Let a member apply two compactions at once, which the others applied one after the other."""
     leader, away, _ = stage.roles()
     puts = [stage.put(leader, b"key %d" % (number % 5)) for number in range(60)]
-    stage.until(lambda: all(puts) and not stage.checks.converged())
+    stage.until(lambda: all(puts) and not stage.checks.divergence())
     stage.isolate(away)
     newest = leader.store.revision
     for revision in (newest - stage.random.randint(10, 20), newest - stage.random.randint(0, 8)):
@@ -348,28 +348,28 @@ def expiry_behind_a_pause(stage: Stage) -> None:
     wakes_at = old.process.paused_until
     successor, _ = stage.leader(a, b, term)
     stage.until(lambda: successor.lessor.is_primary)
-    answers: list[list[int] | Status] = []
+    results: list[list[int] | Status] = []
     stage.until(lambda: stage.loop.now > wakes_at - 0.5)
     asked = stage.loop.now
-    successor.lease_keeper.renew([lease], answers.append)
-    stage.until(lambda: bool(answers))
-    if not isinstance(answers[0], list) or answers[0][0] <= 0:
+    successor.lease_keeper.renew([lease], results.append)
+    stage.until(lambda: bool(results))
+    if not isinstance(results[0], list) or results[0][0] <= 0:
         raise Missed
-    stage.checks.lease_ends[lease] = asked + answers[0][0]
+    stage.checks.lease_ends[lease] = asked + results[0][0]
     stage.until(lambda: stage.loop.now > wakes_at - 0.02)
     news = [m for m in stage.kept if m.kind in FROM_LEADER and m.from_ == successor.id]
     if not news or not old.lessor.is_primary:
         raise Missed
     stage.rule = lambda m: Fate.PASSES
 
-    def turn() -> None:
+    def iteration() -> None:
         """Run one event-loop iteration in which both the timer and the socket are due."""
         old.member.tick(stage.loop.now)
         old.lease_keeper.tick()
         old.parts.driver.receive(news[-1])
 
     old.resume()
-    old.enter(turn)
+    old.enter(iteration)
     stage.run(0.3, 0.6)
     stage.reached()
 
@@ -414,15 +414,15 @@ def proposal_dies_with_its_leader(stage: Stage) -> None:
         return Fate.PASSES
 
     stage.rule = lose
-    answers = stage.put(asked)
+    results = stage.put(asked)
     stage.until(lambda: bool(lost), 0.5)
     stage.crash(leader)
     stage.leader(asked, other, term)
     if stage.loop.now > began + REQUEST_TIMEOUT_S - 0.2:  # too late for the request
         raise Missed
-    stage.until(lambda: bool(answers))
-    if not isinstance(answers[0], bytes):
-        raise Violation(f"no write through {asked.name} when its leader dies: {answers[0]}")
+    stage.until(lambda: bool(results))
+    if not isinstance(results[0], bytes):
+        raise Violation(f"no write through {asked.name} when its leader dies: {results[0]}")
     stage.reached()
 
 
@@ -433,12 +433,12 @@ def full_log_of_a_lone_leader(stage: Stage) -> None:
     config = raft(leader).config
     raft(leader).config = replace(config, max_uncommitted_bytes=1000)
     stage.isolate(leader)
-    answers = []
+    results = []
     for _ in range(30):
-        answers.append(stage.put(leader))
+        results.append(stage.put(leader))
         stage.run(0.0, 0.005)
     raft(leader).config = config
-    if [RAFT_PROPOSAL_DROPPED] not in answers:
+    if [RAFT_PROPOSAL_DROPPED] not in results:
         raise Missed
     stage.network.heal()
     stage.run(1.0, 3.0)
@@ -493,13 +493,13 @@ def forgotten_candidacy(stage: Stage) -> None:
     stage.reached()
 
 
-def _outvote(stage: Stage, old: Node, a: Node, b: Node) -> tuple[Node, Node]:
+def _diverge_logs(stage: Stage, old: Node, a: Node, b: Node) -> tuple[Node, Node]:
     """Leave a leader with a long unreplicated log suffix, and let the others commit a shorter one.
     Return its successor and the third member."""
     for _ in range(3):
-        _, term = _left_alone(stage, old)
+        _, term = _isolate_and_write(stage, old)
     successor, other = stage.leader(a, b, term)
-    stage.until(lambda: commits_own(successor))
+    stage.until(lambda: has_committed_in_term(successor))
     stage.until(lambda: raft(other).commit_index == raft(successor).commit_index)
     if raft(other).last_index >= raft(old).last_index:
         raise Missed
@@ -509,7 +509,7 @@ def _outvote(stage: Stage, old: Node, a: Node, b: Node) -> tuple[Node, Node]:
 def longer_log(stage: Stage) -> None:
     """Let a deposed leader campaign with the longest log, which lacks a committed entry."""
     old, a, b = stage.roles()
-    successor, other = _outvote(stage, old, a, b)
+    successor, other = _diverge_logs(stage, old, a, b)
     stage.isolate(successor)
     stage.connect(old, other)
     stage.leader(old, other, raft(successor).term)
@@ -519,10 +519,10 @@ def longer_log(stage: Stage) -> None:
 def stale_end(stage: Stage) -> None:
     """Bring a deposed leader back two leaders later, so that its first append conflicts."""
     old, a, b = stage.roles()
-    successor, other = _outvote(stage, old, a, b)
+    successor, other = _diverge_logs(stage, old, a, b)
     old.pause(PATIENCE_S)
     successor.member.transfer_leadership(other.id)
-    stage.until(lambda: commits_own(other), 1.0)
+    stage.until(lambda: has_committed_in_term(other), 1.0)
     stage.network.heal()
     old.resume()
     stage.until(lambda: raft(old).commit_index >= raft(other).term_start)
@@ -554,9 +554,9 @@ def put_that_never_leaves(stage: Stage) -> None:
     leader, asked, _ = stage.roles()
     stage.acknowledged(stage.put(asked))
     stage.network.cut(asked.id, leader.id)
-    answers = stage.put(asked)
-    stage.until(lambda: bool(answers))
-    if answers != [CONTEXT_DEADLINE_EXCEEDED]:
+    results = stage.put(asked)
+    stage.until(lambda: bool(results))
+    if results != [CONTEXT_DEADLINE_EXCEEDED]:
         raise Missed
     stage.connect(asked, leader)
     stage.run(0.5, 1.0)
@@ -581,14 +581,14 @@ def renewal_before_a_crash(stage: Stage) -> None:
     leader, follower, _ = stage.roles()
     lease, began = _grant(stage, leader, ttl_s=8)
     stage.until(lambda: stage.loop.now > began + 7.0, 8.0)
-    answers: list[list[int] | Status] = []
+    results: list[list[int] | Status] = []
     asked = stage.loop.now
-    leader.lease_keeper.renew([lease], answers.append)
-    stage.until(lambda: bool(answers))
+    leader.lease_keeper.renew([lease], results.append)
+    stage.until(lambda: bool(results))
     stage.crash(leader)
-    if not isinstance(answers[0], list):
+    if not isinstance(results[0], list):
         raise Missed
-    stage.checks.lease_ends[lease] = asked + answers[0][0]
+    stage.checks.lease_ends[lease] = asked + results[0][0]
     stage.until(lambda: not follower.lessor.exists(lease), 16.0)
     stage.reached()
 
@@ -599,17 +599,17 @@ def renewal_behind_an_expiry(stage: Stage) -> None:
     leader, _, _ = stage.roles()
     lease, began = _grant(stage, leader)
     keeper, expired = leader.lease_keeper, leader.lease_keeper.expired
-    answers: list[list[int] | Status] = []
+    results: list[list[int] | Status] = []
     stage.until(lambda: stage.loop.now > began + 1.8)
     stage.rule = lambda m: Fate.LOST if m.kind is MessageKind.APPEND else Fate.PASSES
     stage.until(lambda: keeper.expired > expired, 1.0)
     asked = stage.loop.now
-    keeper.renew([lease], answers.append)
-    stage.until(lambda: bool(answers))
-    if not isinstance(answers[0], list):
+    keeper.renew([lease], results.append)
+    stage.until(lambda: bool(results))
+    if not isinstance(results[0], list):
         raise Missed
-    if answers[0][0] > 0:
-        stage.checks.lease_ends[lease] = asked + answers[0][0]
+    if results[0][0] > 0:
+        stage.checks.lease_ends[lease] = asked + results[0][0]
     stage.rule = lambda m: Fate.PASSES
     stage.until(lambda: not leader.lessor.exists(lease))
     stage.reached()
@@ -628,7 +628,7 @@ def inherited_change(stage: Stage) -> None:
     old, a, b = stage.roles()
     for member_id in sorted(stage.checks.cluster.members.keys() - {old.id, a.id, b.id}):
         stage.acknowledged(stage.change(old, Kind.MEMBER_REMOVE, changes.encode_id(member_id)))
-    stage.until(lambda: not stage.checks.converged())
+    stage.until(lambda: not stage.checks.divergence())
     index, term = raft(old).last_index + 1, raft(old).term
     stage.rule = lambda m: Fate.LOST if m.to == old.id else Fate.PASSES
     _add(stage, old, learner=False)
@@ -636,12 +636,12 @@ def inherited_change(stage: Stage) -> None:
     stage.isolate(old)
     stage.rule = lambda m: Fate.LOST if m.kind is MessageKind.APPEND else Fate.PASSES
     successor, _ = stage.leader(a, b, term)
-    _, answers = _add(stage, successor, learner=False)
+    _, results = _add(stage, successor, learner=False)
     stage.run(0.02, 0.05)
     stage.rule = lambda m: Fate.PASSES
     stage.run(0.3, 0.5)
     stage.network.heal()
-    stage.acknowledged(answers)
+    stage.acknowledged(results)
     stage.reached()
 
 
@@ -664,8 +664,8 @@ def voter_with_a_learner(stage: Stage) -> None:
     """Cut one voter off together with a learner, and let it campaign while the others write."""
     leader, _, _ = stage.roles()
     if len(stage.nodes) == 3:
-        member_id, answers = _add(stage, leader, learner=True)
-        stage.acknowledged(answers)
+        member_id, results = _add(stage, leader, learner=True)
+        stage.acknowledged(results)
         stage.join(member_id)
         stage.until(lambda: stage.nodes[-1].published)
     *voters, learner = stage.nodes

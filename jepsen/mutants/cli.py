@@ -20,8 +20,8 @@ from pathlib import Path
 from typing import Final
 
 from jepsen import document
-from jepsen.mutants.find import SIM_BUDGET_S, Outcome, half_of, hunt
-from jepsen.mutants.guard import Refused, require_source_checkout
+from jepsen.mutants.checkout import Refused, require_source_checkout
+from jepsen.mutants.find import SIM_BUDGET_S, Outcome, hunt, method_of
 from jepsen.mutants.registry import TOPICS, Mutant, mutants
 from jepsen.options import whole
 
@@ -84,7 +84,7 @@ def main(arguments: Sequence[str]) -> int:
         mutant
         for mutant in (known.values() if options.share is None else share(known, options.share))
         if (not options.names or mutant.name in options.names)
-        and options.half in (None, half_of(mutant))
+        and options.half in (None, method_of(mutant))
         and options.topic in (None, mutant.topic)
     ]
     if not chosen:
@@ -101,27 +101,28 @@ def main(arguments: Sequence[str]) -> int:
 
 def share(known: dict[str, Mutant], number: int) -> list[Mutant]:
     """Return one share of the simulated mutants, whose results are deterministic."""
-    simulated = [known[name] for name in sorted(known) if half_of(known[name]) == "sim"]
+    simulated = [known[name] for name in sorted(known) if method_of(known[name]) == "sim"]
     return simulated[number % SHARES :: SHARES]
 
 
 def _hunt_all(chosen: Sequence[Mutant], jobs: int, how: Sequence[str], *, keep: bool) -> int:
-    remembering = threading.Lock()
+    saving = threading.Lock()
 
-    def look(mutant: Mutant) -> Outcome:
+    def run_one(mutant: Mutant) -> Outcome:
         found = _in_a_process(mutant, how)
         by = found.by or "NOT FOUND"
         odd = "" if found.expected else "  UNEXPECTED"
         print(f"{found.seconds:6.1f} s {found.tries:3}  {found.mutant}: {by}{odd}  {found.text}",
               flush=True)  # fmt: skip
         if keep:
-            with remembering:
-                _remember([found])  # at once, so that an interruption loses nothing
+            with saving:
+                _save([found])  # at once, so that an interruption loses nothing
         return found
 
     with ThreadPoolExecutor(jobs) as pool:
-        outcomes = list(pool.map(look, [m for m in chosen if half_of(m) == "sim"]))
-    outcomes += [look(m) for m in chosen if half_of(m) != "sim"]  # these need the whole machine
+        outcomes = list(pool.map(run_one, [m for m in chosen if method_of(m) == "sim"]))
+    # These need the whole machine.
+    outcomes += [run_one(m) for m in chosen if method_of(m) != "sim"]
     caught = [outcome for outcome in outcomes if outcome.by and outcome.expected]
     print(f"{len(caught)} of {len(outcomes)} found")
     if missed := [outcome.mutant for outcome in outcomes if outcome not in caught]:
@@ -130,7 +131,7 @@ def _hunt_all(chosen: Sequence[Mutant], jobs: int, how: Sequence[str], *, keep: 
 
 
 def _in_a_process(mutant: Mutant, how: Sequence[str]) -> Outcome:
-    half = half_of(mutant)
+    half = method_of(mutant)
     command = [sys.executable, "-m", "jepsen", "mutants", "--worker", *how, mutant.name]
     try:
         done = subprocess.run(
@@ -138,7 +139,7 @@ def _in_a_process(mutant: Mutant, how: Sequence[str]) -> Outcome:
         )
     except subprocess.TimeoutExpired:
         by = HANGS if half == "sim" else ""
-        return Outcome(mutant.name, half, by, 1, LIMITS_S[half], "", by in mutant.told_by)
+        return Outcome(mutant.name, half, by, 1, LIMITS_S[half], "", by in mutant.caught_by)
     if done.returncode in _INTERRUPTED:  # keep the mutant's previous result
         raise KeyboardInterrupt
     if done.returncode:
@@ -150,26 +151,28 @@ def _in_a_process(mutant: Mutant, how: Sequence[str]) -> Outcome:
 # The table.
 
 
-def _remember(outcomes: Sequence[Outcome]) -> None:
+def _save(outcomes: Sequence[Outcome]) -> None:
     """Add outcomes to the kept results. They replace earlier ones of the same mutants."""
-    past = {str(found["mutant"]): found for found in _past()}
+    past = {str(found["mutant"]): found for found in _saved_results()}
     past.update((outcome.mutant, asdict(outcome)) for outcome in outcomes)
     lines = ",\n".join(json.dumps(past[name], sort_keys=True) for name in sorted(past))
     RESULTS.write_text(f"[\n{lines}\n]\n")
 
 
-def _past() -> list[dict[str, object]]:
+def _saved_results() -> list[dict[str, object]]:
     return json.loads(RESULTS.read_text()) if RESULTS.exists() else []
 
 
 def recorded_seed(mutant: Mutant) -> int | None:
     """Return the seed that last found a mutant. It may no longer do so, if the code has changed."""
-    text = next((str(found["text"]) for found in _past() if found["mutant"] == mutant.name), "")
+    text = next(
+        (str(found["text"]) for found in _saved_results() if found["mutant"] == mutant.name), ""
+    )
     return int(seed[1]) if (seed := re.match(r"seed (\d+) ", text)) else None
 
 
 def write_table(known: dict[str, Mutant]) -> None:
-    past = {str(found["mutant"]): Outcome(**found) for found in _past()}  # type: ignore[arg-type]
+    past = {str(found["mutant"]): Outcome(**found) for found in _saved_results()}  # type: ignore[arg-type]
     document.write("mutants", table(known, past))
 
 
@@ -180,7 +183,7 @@ def table(known: dict[str, Mutant], past: dict[str, Outcome]) -> str:
         found = past.get(mutant.name)
         if found is None:
             by, cost = "not looked for", ""
-        elif found.by not in mutant.told_by:
+        elif found.by not in mutant.caught_by:
             by, cost = "**not found**", f"{_tries(found)}, {found.seconds:.0f} s"
         else:
             by = f"{found.half}: {found.by}" if found.half == "sim" else found.by

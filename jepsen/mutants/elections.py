@@ -5,8 +5,8 @@ from __future__ import annotations
 from dataclasses import replace
 from typing import Any
 
+from jepsen.mutants.redundant_checks import without_rollback_checks
 from jepsen.mutants.registry import Patches, Sim, aimed, mutant
-from jepsen.mutants.second_guards import without_rollback_guards
 from raft import Message, MessageKind, Raft, Role, election, quorum, untagged
 from raft import raft as dispatch
 from raft.log import Log
@@ -37,14 +37,14 @@ def votes_twice(patch: Patches) -> None:
 
 @mutant("no vote for a log that is behind", "Raft 5.4.1", "leader completeness", hunt=STORM)
 def votes_for_a_shorter_log(patch: Patches) -> None:
-    without_rollback_guards(patch)
+    without_rollback_checks(patch)
     patch.set(Log, "is_up_to_date", lambda self, index, term: True)
 
 
 @mutant("logs are compared by term before length", "Raft 5.4.1", "leader completeness",
         hunt=aimed("longer_log"))  # fmt: skip
 def compares_logs_by_length(patch: Patches) -> None:
-    without_rollback_guards(patch)
+    without_rollback_checks(patch)
     patch.set(Log, "is_up_to_date", lambda self, index, term: index >= self.last_index)
 
 

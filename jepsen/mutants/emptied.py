@@ -22,7 +22,7 @@ from pathlib import Path
 from pkgutil import resolve_name
 from typing import Any, Final, NamedTuple
 
-from jepsen.mutants.guard import Refused, require_source_checkout
+from jepsen.mutants.checkout import Refused, require_source_checkout
 from jepsen.options import whole
 
 LIMIT_S: Final = 300.0
@@ -143,13 +143,13 @@ def main(arguments: Sequence[str]) -> int:
     work = [(what, options.tests or tests_of(file)) for file in files for what in functions(file)
             if options.match in what.name]  # fmt: skip
 
-    def look(one: tuple[Emptied, list[str]]) -> bool:
+    def run_one(one: tuple[Emptied, list[str]]) -> bool:
         by = noticed(*one)
         print(f"{one[0]}: {by or 'NOT NOTICED'}", flush=True)
         return bool(by)
 
     with ThreadPoolExecutor(options.jobs) as pool:
-        found = sum(pool.map(look, work))
+        found = sum(pool.map(run_one, work))
     print(f"{found} of {len(work)} noticed")
     return 0 if found == len(work) else 1
 

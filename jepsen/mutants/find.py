@@ -1,6 +1,6 @@
 """Look for one mutant with the simulation, chaos or power cuts, within a budget.
 
-A mutant counts as found only if the finding fits (`Mutant.told_by`). A run that fails for another
+A mutant counts as found only if the finding fits (`Mutant.caught_by`). A run that fails for another
 reason proves nothing about the checker that should have noticed.
 """
 
@@ -100,7 +100,7 @@ class Outcome:
     """Calls of patched functions in the simulation; for real members, the functions called."""
 
 
-def half_of(mutant: Mutant) -> str:
+def method_of(mutant: Mutant) -> str:
     """Return the kind of test that must find the mutant: ``sim``, ``chaos`` or ``power``."""
     return type(mutant.hunt).__name__.lower()
 
@@ -148,10 +148,10 @@ def _hunt(mutant: Mutant, first_seed: int, budget_s: float, likely_seed: int | N
         found = _power(mutant, plan, first_seed)
     took = clock() - began
     by, tries, text, calls = found
-    expected = not by or by in mutant.told_by
+    expected = not by or by in mutant.caught_by
     if calls == 0:
         by, text, expected = "", f"{NEVER_CALLED}, so nothing is broken", False
-    return Outcome(mutant.name, half_of(mutant), by, tries, took, text, expected, calls)
+    return Outcome(mutant.name, method_of(mutant), by, tries, took, text, expected, calls)
 
 
 def invariant(text: str) -> str:
@@ -175,7 +175,7 @@ def _simulate(mutant: Mutant, plan: Sim, seeds: list[int], budget_s: float) -> F
             except Violation as violation:
                 text = str(violation).splitlines()[0]
                 other = (invariant(text), tries, text)
-                if other[0] in mutant.told_by:
+                if other[0] in mutant.caught_by:
                     break
         else:
             other = other if other[0] else ("", tries, "")
@@ -211,7 +211,7 @@ def _chaos(mutant: Mutant, plan: Chaos, first_seed: int) -> Found:
                 continue
             for finding in verdict.findings:
                 by = f"{verdict.checker}: {finding.kind}"
-                if by in mutant.told_by:
+                if by in mutant.caught_by:
                     return Found(by, attempt + 1, finding.text.splitlines()[0], called)
                 other = (by, attempt + 1, finding.text.splitlines()[0])
     return Found(*other, called)

@@ -6,8 +6,8 @@ import asyncio
 from dataclasses import replace
 from typing import Any, Final
 
+from jepsen.mutants.redundant_checks import without_rollback_checks
 from jepsen.mutants.registry import Patches, Sim, aimed, mutant
-from jepsen.mutants.second_guards import without_rollback_guards
 from kvstore.server.bootstrap import flags, identity_file, self_join
 from kvstore.server.bootstrap.join import Remote
 from kvstore.server.identity import admissions, introductions
@@ -61,7 +61,7 @@ def _without_half_votes(patch: Patches) -> None:
 @mutant("two foundings exchange nothing", "identity", APART, hunt=during("forced-cluster"))
 def histories_not_compared(patch: Patches) -> None:
     _overlook(patch, Relation.OTHER_CLUSTER_INCARNATION)
-    without_rollback_guards(patch)
+    without_rollback_checks(patch)
 
 
 @mutant("founders begin with the same data", "identity", APART, hunt=during("partial-restore"))
@@ -72,7 +72,7 @@ def seeds_not_compared(patch: Patches) -> None:
 @mutant("--force-new-cluster begins a history", "identity", APART, "liveness",
         hunt=during("forced-cluster"))  # fmt: skip
 def forced_cluster_keeps_its_history(patch: Patches) -> None:
-    without_rollback_guards(patch)
+    without_rollback_checks(patch)
 
     @patch.around(flags, "begin_cluster_incarnation")
     def begin(original: Any, state: Any) -> Any:
@@ -102,7 +102,7 @@ def claim_granted_when_proposed(patch: Patches) -> None:
 @mutant("a candidate counts the claims in its log", "identity", *FORK, "liveness",
         hunt=during("original-returns"))  # fmt: skip
 def candidate_counts_only_applied_claims(patch: Patches) -> None:
-    without_rollback_guards(patch)
+    without_rollback_checks(patch)
 
     def effective_incarnation(original: Any, view: View, member_id: int) -> Any:
         leads = view.raft.role is Role.LEADER

@@ -5,7 +5,7 @@ from __future__ import annotations
 import sys
 from collections.abc import Sequence
 
-from jepsen.mutants.guard import Refused, require_source_checkout
+from jepsen.mutants.checkout import Refused, require_source_checkout
 from jepsen.mutants.registry import mutants
 
 EXIT_REFUSED = 2

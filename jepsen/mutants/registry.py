@@ -185,7 +185,7 @@ class Mutant:
     Attributes:
         breaks: the promise that it breaks.
         item: the semantics item, scenario of tests/scenarios, or section of the Raft paper.
-        told_by: findings that count as a catch: names of invariants (`find.INVARIANTS`), or
+        caught_by: findings that count as a catch: names of invariants (`find.INVARIANTS`), or
             ``checker: kind of finding``. Other findings do not count.
         hunt: the plan for finding it.
     """
@@ -194,7 +194,7 @@ class Mutant:
     topic: str
     breaks: str
     item: str
-    told_by: tuple[str, ...]
+    caught_by: tuple[str, ...]
     hunt: Sim | Chaos | Power
     patch: Callable[[Patches], None]
 
@@ -217,7 +217,7 @@ _MUTANTS: Final[dict[str, Mutant]] = {}
 def mutant(
     breaks: str,
     item: str,
-    *told_by: str,
+    *caught_by: str,
     hunt: Sim | Chaos | Power | None = None,
 ) -> Callable[[Callable[[Patches], None]], Callable[[Patches], None]]:
     """Register the function as a mutant under its own name, with dashes."""
@@ -226,7 +226,7 @@ def mutant(
         name = patch.__name__.replace("_", "-")
         assert name not in _MUTANTS, name
         topic = patch.__module__.rpartition(".")[2]
-        _MUTANTS[name] = Mutant(name, topic, breaks, item, told_by, hunt or Sim(), patch)
+        _MUTANTS[name] = Mutant(name, topic, breaks, item, caught_by, hunt or Sim(), patch)
         return patch
 
     return register

@@ -68,9 +68,9 @@ class Stage:
         self.kept: list[Message] = []
         self._values = 0
         self._send = self.network.send
-        self.network.send = self._judge  # type: ignore[method-assign]
+        self.network.send = self._filter  # type: ignore[method-assign]
 
-    def _judge(self, messages: Sequence[Message]) -> None:
+    def _filter(self, messages: Sequence[Message]) -> None:
         for message in messages:
             fate = self.rule(message)
             if fate in (Fate.LATE, Fate.TWICE):
@@ -83,7 +83,7 @@ class Stage:
         checks whether that broke a promise."""
         for node in self.nodes:
             node.start()
-        while self.loop.now < until_s and self._calm():
+        while self.loop.now < until_s and self._stabilize():
             self.run(0.01, 0.2)
             try:
                 adversary(self)
@@ -99,15 +99,15 @@ class Stage:
             node.resume()
             self.start(node)
 
-    def _calm(self) -> bool:
+    def _stabilize(self) -> bool:
         """Undo all interference and wait for a leader that all members follow."""
         self._undo()
 
         def settled() -> bool:
             return (
                 all(node.up and node.published and node.cluster.version for node in self.nodes)
-                and any(commits_own(node) for node in self.nodes)
-                and not self.checks.converged()
+                and any(has_committed_in_term(node) for node in self.nodes)
+                and not self.checks.divergence()
             )
 
         return self.loop.run_until(self.loop.now + PATIENCE_S, settled)
@@ -131,7 +131,7 @@ class Stage:
 
     def roles(self) -> tuple[Node, Node, Node]:
         """Return the leader of three and the others in random order. Raises Missed."""
-        leader = next((node for node in self.nodes if commits_own(node)), None)
+        leader = next((node for node in self.nodes if has_committed_in_term(node)), None)
         if leader is None:
             raise Missed
         a, b = self.random.sample([node for node in self.nodes if node is not leader], 2)
@@ -187,45 +187,45 @@ class Stage:
 
     def propose(self, node: Node, kind: Kind, body: bytes) -> list[Result]:
         """Propose a write. The returned list receives the result."""
-        answers: list[Result] = []
+        results: list[Result] = []
         try:
-            node.member.propose(kind, body, answers.append)
+            node.member.propose(kind, body, results.append)
         except EtcdError as error:
-            answers.append(error.status)
-        return answers
+            results.append(error.status)
+        return results
 
     def change(self, node: Node, kind: Kind, body: bytes) -> list[Result]:
         """Propose a change of the members. The returned list receives the result."""
-        answers: list[Result] = []
-        node.member.propose_change(kind, body, answers.append)
-        return answers
+        results: list[Result] = []
+        node.member.propose_change(kind, body, results.append)
+        return results
 
     def put(self, node: Node, key: bytes = b"key", lease: int = 0) -> list[Result]:
         """Put a new value. The checks learn of its acknowledgement."""
         self._values += 1
         value, floor = b"staged %d" % self._values, self.checks.floor
-        answers: list[Result] = []
+        results: list[Result] = []
 
         def done(result: Result) -> None:
             if isinstance(result, bytes):
                 revision = rpc_pb2.PutResponse.FromString(result).header.revision
-                self.checks.told(revision, floor, wrote=True)
-                self.checks.wrote(revision, key, value)
+                self.checks.check_revision(revision, floor, wrote=True)
+                self.checks.check_write(revision, key, value)
             elif result in (RAFT_PROPOSAL_DROPPED, CONTEXT_DEADLINE_EXCEEDED):
-                self.checks.refuse(key, value, result.message)
-            answers.append(result)
+                self.checks.note_refused(key, value, result.message)
+            results.append(result)
 
         request = rpc_pb2.PutRequest(key=key, value=value, lease=lease)
         try:
             node.member.propose(Kind.PUT, request.SerializeToString(), done)
         except EtcdError as error:
-            answers.append(error.status)
-        return answers
+            results.append(error.status)
+        return results
 
-    def acknowledged(self, answers: list[Result]) -> None:
+    def acknowledged(self, results: list[Result]) -> None:
         """Wait for a successful result. Raises Missed."""
-        self.until(lambda: bool(answers))
-        if not isinstance(answers[0], bytes):
+        self.until(lambda: bool(results))
+        if not isinstance(results[0], bytes):
             raise Missed
 
     def read(self, node: Node) -> None:
@@ -234,7 +234,7 @@ class Stage:
 
         def done(error: Status | None) -> None:
             if error is None:
-                self.checks.told(node.store.revision, floor, wrote=False)
+                self.checks.check_revision(node.store.revision, floor, wrote=False)
 
         node.member.read_index(done)
 
@@ -243,7 +243,7 @@ def raft(node: Node) -> Raft:
     return node.member.raft
 
 
-def commits_own(node: Node) -> bool:
+def has_committed_in_term(node: Node) -> bool:
     """Return whether a member leads and has committed an entry of its term."""
     r = raft(node)
     return node.up and r.role is Role.LEADER and r.commit_index >= r.term_start

@@ -25,7 +25,7 @@ from kvstore.system.posix import fcntl
 
 SIZE_BYTES: Final = 256 * 1024 * 1024
 """Size of the sparse image file."""
-ROOM_BYTES: Final = 128 * 1024 * 1024
+CAPACITY_BYTES: Final = 128 * 1024 * 1024
 """Memory that the image may take."""
 
 _EXT4_IOC_SHUTDOWN: Final = 0x8004587D
@@ -110,22 +110,26 @@ class PowerDisk(Disk):
     """A disk whose power can be cut, and which can be starved."""
 
     def __init__(
-        self, directory: Path, name: str, room_bytes: int = ROOM_BYTES, size_bytes: int = SIZE_BYTES
+        self,
+        directory: Path,
+        name: str,
+        capacity_bytes: int = CAPACITY_BYTES,
+        size_bytes: int = SIZE_BYTES,
     ) -> None:
         """Create the image and mount it. Raises DiskError.
 
         Args:
-            room_bytes: memory the image may take in total. Blocks are never given back, and writes
-                fail once it is used up.
+            capacity_bytes: memory the image may take in total. Blocks are never given back, and
+                writes fail once it is used up.
         """
-        self._room = directory / f"{name}.room"
-        self._filler = self._room / "filler"
-        self._room.mkdir(parents=True)
-        _run("mount", "-t", "tmpfs", "-o", f"size={room_bytes}", "none", str(self._room))
+        self._tmpfs = directory / f"{name}.room"
+        self._filler = self._tmpfs / "filler"
+        self._tmpfs.mkdir(parents=True)
+        _run("mount", "-t", "tmpfs", "-o", f"size={capacity_bytes}", "none", str(self._tmpfs))
         try:
-            super().__init__(directory / name, self._room / "image", size_bytes)
+            super().__init__(directory / name, self._tmpfs / "image", size_bytes)
         except BaseException:
-            _run("umount", "--lazy", str(self._room))
+            _run("umount", "--lazy", str(self._tmpfs))
             raise
 
     def starve(self) -> None:
@@ -153,4 +157,4 @@ class PowerDisk(Disk):
         try:
             super().remove()
         finally:
-            _run("umount", "--lazy", str(self._room))
+            _run("umount", "--lazy", str(self._tmpfs))

@@ -28,10 +28,10 @@ WRITERS = 8
 VALUE_BYTES = 200
 KEYS = 500
 """Few keys, so that the backend's pages are rewritten often."""
-LEAST_WRITES = 20
+MIN_WRITES = 20
 """Minimum number of acknowledged writes before each cut."""
 RECOVERY_S = 60.0
-DYING_S = 0.5
+FAILING_S = 0.5
 """Longest time a disk fails before its power is cut."""
 
 
@@ -117,26 +117,26 @@ class _Cutter:
             try:
                 await self._one_cut(victims)
             except MemberEnded as error:
-                self._find(Kind.NOT_STARTED, f"after cut {number + 1}: {error}")
+                self._report(Kind.NOT_STARTED, f"after cut {number + 1}: {error}")
                 break
             except NotInTime as error:
-                self._find(Kind.NOT_RECOVERED, f"around cut {number + 1}: {error}")
+                self._report(Kind.NOT_RECOVERED, f"around cut {number + 1}: {error}")
                 break
             self.report.cuts += 1
             self.report.of_all += everybody
             try:
                 lost = await self._lost()
             except Failed as failure:
-                self._find(Kind.NOT_SERVED, f"after cut {number + 1}: {failure}")
+                self._report(Kind.NOT_SERVED, f"after cut {number + 1}: {failure}")
                 break
             if lost:
-                self._find(Kind.LOST, f"after cut {number + 1}: {lost[:5]}")
+                self._report(Kind.LOST, f"after cut {number + 1}: {lost[:5]}")
                 break
             names = " ".join(self.cluster.members[i].name for i in victims)
             self.say(f"cut {number + 1}: {names}; {self.report.acknowledged} acknowledged")
         return self.report
 
-    def _find(self, kind: Kind, text: str) -> None:
+    def _report(self, kind: Kind, text: str) -> None:
         self.report.verdict.validity = Validity.INVALID
         self.report.verdict.findings.append(Finding(kind.value, text))
 
@@ -149,7 +149,7 @@ class _Cutter:
             for i in range(WRITERS)
         ]
         try:
-            await self._acknowledged(before + LEAST_WRITES)
+            await self._acknowledged(before + MIN_WRITES)
         except NotInTime:
             stop.set()
             await asyncio.gather(*writers)
@@ -159,7 +159,7 @@ class _Cutter:
             # A member that acknowledges writes although its syncs fail will lose them.
             for number in victims:
                 self.disks[number].starve()
-            await asyncio.sleep(self.random.uniform(0.0, DYING_S))
+            await asyncio.sleep(self.random.uniform(0.0, FAILING_S))
         for number in victims:
             self.disks[number].cut()
         for number in victims:
@@ -187,11 +187,11 @@ class _Cutter:
             key = b"power/%04d" % self.random.randrange(KEYS)
             value = b"%d/" % self._count + b"x" * VALUE_BYTES
             try:
-                answer = await connection.call("put", key=key, value=value, timeout_s=2.0)
+                response = await connection.call("put", key=key, value=value, timeout_s=2.0)
             except Failed:
                 await asyncio.sleep(0.02)
                 continue
-            revision = answer.header.revision
+            revision = response.header.revision
             self.report.acknowledged += 1
             if revision > self.newest.get(key, (0, b""))[0]:
                 self.newest[key] = (revision, value)
@@ -202,13 +202,13 @@ class _Cutter:
         lost = []
         for member in self.cluster.members:
             connection = Connection(member.name, member.endpoint)
-            answer = await connection.call(
+            response = await connection.call(
                 "range", key=b"power/", range_end=b"power0", timeout_s=RECOVERY_S
             )
             await connection.close()
-            found = {kv.key: (kv.mod_revision, kv.value) for kv in answer.kvs}
+            found = {kv.key: (kv.mod_revision, kv.value) for kv in response.kvs}
             for key, (revision, value) in self.newest.items():
-                there = found.get(key, (0, b""))
-                if there[0] < revision or (there[0] == revision and there[1] != value):
+                stored = found.get(key, (0, b""))
+                if stored[0] < revision or (stored[0] == revision and stored[1] != value):
                     lost.append(f"{member.name}: {key.decode()} of revision {revision}")
         return lost

@@ -5,7 +5,7 @@ from __future__ import annotations
 import json
 from typing import Any, Final
 
-from jepsen.checkers.durability import LAST_LOOK
+from jepsen.checkers.durability import FINAL_READER
 from jepsen.history import Op, Outcome
 from jepsen.verdict import Finding
 from kvstore.testing.recording.records import NS_PER_S
@@ -40,11 +40,11 @@ def draw(finding: Finding) -> str:
 
 def _row(op: Op, axis: Timeline, *, wrong: bool) -> str:
     style = "wrong" if wrong else STYLES[op.outcome]
-    who = "final read" if op.client == LAST_LOOK else f"client {op.client}"
+    who = "final read" if op.client == FINAL_READER else f"client {op.client}"
     where = [f"{who} on {op.member}" if op.member else who, f"took {duration(op.end - op.start)}"]
     where += [f"revision {op.revision}"] if op.revision else []
-    mark = ' <span class="badge invalid">wrong answer</span>' if wrong else ""
-    label = f"{text(_request(op))} → <b>{text(_answer(op))}</b>{mark}"
+    badge = ' <span class="badge invalid">wrong answer</span>' if wrong else ""
+    label = f"{text(_request(op))} → <b>{text(_response(op))}</b>{badge}"
     bar = axis.bar(style, op.start, op.end, f"{op.start / NS_PER_S:.6f}-{op.end / NS_PER_S:.6f} s")
     return (
         f'<div class="op {style}"><div>{label}<small>{text(", ".join(where))}</small></div>'
@@ -61,7 +61,7 @@ def _request(op: Op) -> str:
     return " ".join(filter(None, (op.f, op.key or f"({op.workload})", value)))
 
 
-def _answer(op: Op) -> str:
+def _response(op: Op) -> str:
     if op.f in _WATCHES and op.result is not None:
         revisions = [event[0] for _, events in op.result for event in events]
         span = f" of revisions {min(revisions)} to {max(revisions)}" if revisions else ""

@@ -24,7 +24,7 @@ BARS: Final = 160
 PLOT_HEIGHT: Final = 90
 MAX_ERRORS: Final = 12
 """Groups of errors shown."""
-JUDGES: Final = {"register": ("linearizable", "revisions")}
+CHECKERS_OF: Final = {"register": ("linearizable", "revisions")}
 """Workload -> names of its checkers, where they differ from the workload's name."""
 
 
@@ -78,12 +78,14 @@ def _timeline(
     cut_short: bool,
 ) -> str:
     length = max([length_s([*ops, *samples]), *(fault.end / NS_PER_S for fault in faults)])
-    axis, cut = Timeline(0, round(length * NS_PER_S)), intervals(ops, length, BARS)
+    axis, buckets = Timeline(0, round(length * NS_PER_S)), intervals(ops, length, BARS)
     findings = [finding for group in groups for finding in group.findings if finding.ops]
-    marks = [axis.bar("wrong", f.ops[-1].end, f.ops[-1].end, headline.explain(f)) for f in findings]
+    markers = [
+        axis.bar("wrong", f.ops[-1].end, f.ops[-1].end, headline.explain(f)) for f in findings
+    ]
     title = f"Findings (the first {MAX_FINDINGS} of each kind)" if cut_short else "Findings"
-    lanes = [caption(title, {}), lane("wrong answers", "".join(marks))] if marks else []
-    lanes += [*_throughput(cut, length), *_latency(cut)]
+    lanes = [caption(title, {}), lane("wrong answers", "".join(markers))] if markers else []
+    lanes += [*_throughput(buckets, length), *_latency(buckets)]
     best = groups[0].findings[0].ops if groups else []
     healing = max((max(fault.start, fault.end) for fault in faults), default=None)
     return axis.draw(
@@ -96,36 +98,36 @@ def _timeline(
     )
 
 
-def _throughput(cut: Sequence[Interval], length: float) -> list[str]:
+def _throughput(buckets: Sequence[Interval], length: float) -> list[str]:
     counts = {
-        "ok": [interval.ok for interval in cut],
-        "failed": [interval.fail for interval in cut],
-        "unknown": [interval.info for interval in cut],
+        "ok": [interval.ok for interval in buckets],
+        "failed": [interval.fail for interval in buckets],
+        "unknown": [interval.info for interval in buckets],
     }
-    most = max(interval.ok + interval.fail + interval.info for interval in cut)
+    most = max(interval.ok + interval.fail + interval.info for interval in buckets)
     plot = svg.columns(counts, most, PLOT_HEIGHT, least=1.5)
-    marks = {f"{most * len(cut) / length:,.0f}": 6, "0": PLOT_HEIGHT - 6}
+    markers = {f"{most * len(buckets) / length:,.0f}": 6, "0": PLOT_HEIGHT - 6}
     title = "Operations per second"
     return [
         caption(title, {"ok": "succeeded", "failed": "failed", "unknown": "unknown outcome"}),
-        lane(scale(marks), svg.drawing(title, PLOT_HEIGHT, plot)),
+        lane(scale(markers), svg.drawing(title, PLOT_HEIGHT, plot)),
     ]
 
 
-def _latency(cut: Sequence[Interval]) -> list[str]:
+def _latency(buckets: Sequence[Interval]) -> list[str]:
     def y(seconds: float) -> float:
         """Place 0.1 ms to 10 s on a logarithmic scale."""
         return PLOT_HEIGHT * (1 - math.log10(min(max(seconds, 1e-4), 10))) / 5
 
-    marks = {"1 ms": y(1e-3), "10 ms": y(1e-2), "100 ms": y(0.1), "1 s": y(1)}
-    paths = [svg.lines("grid", ((0, 1, at) for at in marks.values()))]
+    markers = {"1 ms": y(1e-3), "10 ms": y(1e-2), "100 ms": y(0.1), "1 s": y(1)}
+    paths = [svg.lines("grid", ((0, 1, at) for at in markers.values()))]
     for style, share in (("faint", 0.99), ("plain", 0.5)):
-        values = enumerate(interval.quantile(share) for interval in cut)
-        points = (((n + 0.5) / len(cut), y(value)) for n, value in values if value is not None)
+        values = enumerate(interval.quantile(share) for interval in buckets)
+        points = (((n + 0.5) / len(buckets), y(value)) for n, value in values if value is not None)
         paths.append(svg.dots(style, points))
     return [
         caption("Latency", {"plain": "median", "faint": "99th percentile"}),
-        lane(scale(marks), svg.drawing("Latency", PLOT_HEIGHT, *paths)),
+        lane(scale(markers), svg.drawing("Latency", PLOT_HEIGHT, *paths)),
     ]
 
 
@@ -152,7 +154,7 @@ def _checks(verdicts: Sequence[Verdict]) -> str:
             text(v.checker),
             _badge(v.validity),
             f"{v.checked:,}" if v.checked else "-",
-            text(glossary.CHECKS.get(v.checker, "")) + f"<small>{text(v.told)}</small>",
+            text(glossary.CHECKS.get(v.checker, "")) + f"<small>{text(v.summary)}</small>",
         )
         for v in sorted(verdicts, key=lambda v: order.index(v.validity))
     ]
@@ -165,8 +167,8 @@ def _workloads(ops: Sequence[Op], verdicts: Sequence[Verdict]) -> str:
         own = [op for op in ops if op.workload == workload]
         outcomes = Counter(op.outcome for op in own)
         kinds = ", ".join(f"{n:,} {f}" for f, n in Counter(op.f for op in own).most_common())
-        judged = [v for v in verdicts if v.checker in JUDGES.get(workload, (workload,))]
-        badge = _badge(worst(judged)) if judged else ""
+        own_verdicts = [v for v in verdicts if v.checker in CHECKERS_OF.get(workload, (workload,))]
+        badge = _badge(worst(own_verdicts)) if own_verdicts else ""
         rows.append((text(workload), badge, *(f"{outcomes[o]:,}" for o in Outcome), text(kinds)))
     numbers = {"OK": "n", "Failed": "n", "Unknown": "n"}
     table = page.table({"Workload": "", "Verdict": "", **numbers, "Operations": "prose"}, rows)

@@ -34,21 +34,21 @@ def unary(
     timeout_s: float = 0.0,
 ) -> Exchange | ClientCall:
     """Begin a unary call."""
-    answers: list[bytes] = []
-    shown = node.observer.credentials(client)
+    responses: list[bytes] = []
+    credentials = node.observer.credentials(client)
 
     def ended(status: Status) -> None:
-        node.observer.heard(client, shown, status.message)
-        done(status, answers[0] if answers else b"")
+        node.observer.heard(client, credentials, status.message)
+        done(status, responses[0] if responses else b"")
 
     exchange = call_to(node)(
         loop,
         node,
         path,
         client,
-        metadata={**(metadata or {}), **shown},
+        metadata={**(metadata or {}), **credentials},
         timeout_s=timeout_s,
-        on_message=answers.append,
+        on_message=responses.append,
         on_end=ended,
     )
     exchange.send(request, last=True)

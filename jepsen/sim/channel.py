@@ -18,27 +18,27 @@ from typing import Any, Final, cast
 import grpc
 import grpc.aio
 
+from jepsen.sim.auth_oracle import AuthOracle, AuthRequest
 from jepsen.sim.calls import call_to, unary
 from jepsen.sim.checks import Checks
-from jepsen.sim.judge import Judge, KeepAlive, Watch
+from jepsen.sim.oracle import KeepAliveOracle, Oracle, WatchOracle
 from jepsen.sim.plan import Plan
-from jepsen.sim.rights import Claim, Rights
 from kvstore.api.errors import Code, Status
 from kvstore.testing.world.aio import SimEventLoop, fail, new_event_loop, succeed
 from kvstore.testing.world.loop import Loop, Process, Violation
 from kvstore.testing.world.node import Node
 from kvstore.testing.world.rpc import OK
 
-GIVE_UP_S: Final = 3.0
+TIMEOUT_S: Final = 3.0
 """The client's timeout. A member responds sooner, unless it is dead or paused."""
-DEADLINES: Final = 0.1
+DEADLINE_CHANCE: Final = 0.1
 """Share of the unary calls with a deadline that the server knows of."""
 _TIMED_OUT: Final = Status(Code.DEADLINE_EXCEEDED, "Deadline Exceeded")
 _HAS_LEADER: Final = {"hasleader": "true"}
 _CODES: Final = {code.value[0]: code for code in grpc.StatusCode}
-_STREAM_JUDGES: Final[dict[str, type[Watch | KeepAlive]]] = {
-    "Watch": Watch,
-    "LeaseKeepAlive": KeepAlive,
+_STREAM_ORACLES: Final[dict[str, type[WatchOracle | KeepAliveOracle]]] = {
+    "Watch": WatchOracle,
+    "LeaseKeepAlive": KeepAliveOracle,
 }
 """The oracle for each kind of stream. Other streams are left to their workload's checker."""
 
@@ -57,35 +57,35 @@ class World:
     nodes: Sequence[Node]
     checks: Checks
     aio: SimEventLoop = field(init=False)
-    judge: Judge = field(init=False)
+    oracle: Oracle = field(init=False)
     stopped: bool = False
     """Whether clients have stopped sending requests. Watchers continue."""
-    leisure: float = 1.0
+    pause_factor: float = 1.0
     """Multiplies the clients' pauses between requests."""
-    _hurry: asyncio.Event = field(default_factory=asyncio.Event)
+    _sped_up: asyncio.Event = field(default_factory=asyncio.Event)
 
     def __post_init__(self) -> None:
         self.aio = new_event_loop(self.loop, Process(), "clients")
-        self.judge = Judge(self.loop, self.checks)
+        self.oracle = Oracle(self.loop, self.checks)
 
     async def pause(self, seconds: float) -> None:
-        """Sleep for `seconds` times `leisure`, or until `hurry` is called."""
-        if self.leisure == 1.0:
+        """Sleep for `seconds` times `pause_factor`, or until `speed_up` is called."""
+        if self.pause_factor == 1.0:
             await asyncio.sleep(seconds)
             return
         with contextlib.suppress(TimeoutError):
-            async with asyncio.timeout(seconds * self.leisure):
-                await self._hurry.wait()
+            async with asyncio.timeout(seconds * self.pause_factor):
+                await self._sped_up.wait()
 
-    def relax(self, leisure: float) -> None:
+    def slow_down(self, pause_factor: float) -> None:
         """Lengthen the clients' pauses by a factor."""
-        self.leisure = leisure
-        self._hurry.clear()
+        self.pause_factor = pause_factor
+        self._sped_up.clear()
 
-    def hurry(self) -> None:
+    def speed_up(self) -> None:
         """Restore the usual request rate, and wake the sleeping clients."""
-        self.leisure = 1.0
-        self.aio.enter(self._hurry.set)
+        self.pause_factor = 1.0
+        self.aio.enter(self._sped_up.set)
 
 
 class Channel:
@@ -104,25 +104,29 @@ class Channel:
         world, client, node, random = self.world, self.client, self.node, self._random
 
         async def call(request: Any, timeout: float) -> Any:
-            answer: asyncio.Future[Any] = world.aio.create_future()
-            deadline_s = random.uniform(0.05, GIVE_UP_S) if random.random() < DEADLINES else 0.0
+            response: asyncio.Future[Any] = world.aio.create_future()
+            deadline_s = (
+                random.uniform(0.05, TIMEOUT_S) if random.random() < DEADLINE_CHANCE else 0.0
+            )
             metadata = _HAS_LEADER if random.random() < 0.5 else {}
-            asked = world.judge.ask(client, node, request, deadline=deadline_s > 0)
+            sent = world.oracle.note_request(client, node, request, deadline=deadline_s > 0)
             rights = world.checks.rights
-            claim = rights.ask(client, node, request) if rights is not None else None
+            auth_request = (
+                rights.note_request(client, node, request) if rights is not None else None
+            )
 
             def done(status: Status, body: bytes) -> None:
-                if answer.done():
+                if response.done():
                     return
                 world.loop.trace(f"{client} {status.message}")
-                if rights is not None and claim is not None:
-                    rights.judge(claim, "" if status == OK else status.message)
+                if rights is not None and auth_request is not None:
+                    rights.check_response(auth_request, "" if status == OK else status.message)
                 if status == OK:
-                    world.judge.answered(asked, response_deserializer(body))
-                    world.aio.deliver(partial(succeed, answer, response_deserializer(body)))
+                    world.oracle.check_response(sent, response_deserializer(body))
+                    world.aio.deliver(partial(succeed, response, response_deserializer(body)))
                 else:
-                    world.judge.refused(asked, status)
-                    world.aio.deliver(partial(fail, answer, _error(status)))
+                    world.oracle.check_error(sent, status)
+                    world.aio.deliver(partial(fail, response, _error(status)))
 
             exchange = unary(
                 world.loop,
@@ -134,9 +138,11 @@ class Channel:
                 metadata=metadata,
                 timeout_s=deadline_s,
             )
-            timer = world.aio.call_later(min(timeout, GIVE_UP_S), fail, answer, _error(_TIMED_OUT))
+            timer = world.aio.call_later(
+                min(timeout, TIMEOUT_S), fail, response, _error(_TIMED_OUT)
+            )
             try:
-                return await answer
+                return await response
             finally:
                 timer.cancel()
                 exchange.cancel()
@@ -185,38 +191,40 @@ class Call:
         self._name = path.rpartition("/")[2]
         self._serialize = serialize
         self._parse = parse
-        judge = _STREAM_JUDGES.get(self._name)
-        self._judged = judge(client, node, world.checks) if judge else None
+        oracle = _STREAM_ORACLES.get(self._name)
+        self._oracle = oracle(client, node, world.checks) if oracle else None
         self._messages: deque[Any] = deque()
         self._status: Status | None = None
         self._reader: asyncio.Future[None] | None = None
-        self._shown = node.observer.credentials(client)
-        self._claims: deque[Claim | None] = deque()
+        self._credentials = node.observer.credentials(client)
+        self._auth_requests: deque[AuthRequest | None] = deque()
         self._exchange = call_to(node)(
             world.loop,
             node,
             path,
             client,
             # Require a leader, or a stream would hang on a member that is unaware of its removal.
-            metadata={**(_HAS_LEADER if metadata is None else dict(metadata)), **self._shown},
-            on_message=self._take,
+            metadata={**(_HAS_LEADER if metadata is None else dict(metadata)), **self._credentials},
+            on_message=self._on_message,
             on_end=self._end,
         )
         self._exchange.read_slowly(self._wake)
         if timeout is not None:
-            world.aio.call_later(min(timeout, GIVE_UP_S), self._expire)
+            world.aio.call_later(min(timeout, TIMEOUT_S), self._expire)
 
     async def write(self, request: Any) -> None:
         """Raises asyncio.InvalidStateError when the call has ended."""
         if self._exchange.ended:
             raise asyncio.InvalidStateError
-        if self._judged:
-            self._judged.sent(request)
+        if self._oracle:
+            self._oracle.sent(request)
         rights = self._world.checks.rights
         if rights is not None and self._name == "Watch" and request.HasField("create_request"):
             create = request.create_request
             valid = create.start_revision >= 0  # a negative revision is refused for any user
-            self._claims.append(rights.ask(self._client, self._node, create) if valid else None)
+            self._auth_requests.append(
+                rights.note_request(self._client, self._node, create) if valid else None
+            )
         self._exchange.send(self._serialize(request))
 
     def send_only(self, request: Any) -> None:
@@ -247,21 +255,23 @@ class Call:
     def cancel(self) -> None:
         self._exchange.cancel()
 
-    def _take(self, message: bytes) -> None:
+    def _on_message(self, message: bytes) -> None:
         response = self._parse(message)
         refusal = getattr(response, "cancel_reason", "")
         if not refusal.startswith("rpc error"):
             refusal = ""
         try:
-            claim = self._claims.popleft() if self._claims and response.created else None
-            if claim is not None:
-                cast(Rights, self._world.checks.rights).judge(claim, refusal)
+            auth_request = (
+                self._auth_requests.popleft() if self._auth_requests and response.created else None
+            )
+            if auth_request is not None:
+                cast(AuthOracle, self._world.checks.rights).check_response(auth_request, refusal)
             if refusal:  # treat a refused watch like a failed call
                 self._exchange.cancel()
                 self._end(Status(Code.PERMISSION_DENIED, refusal))
                 return
-            if self._judged:
-                self._judged.took(response)
+            if self._oracle:
+                self._oracle.check_response(response)
         except Violation as violation:  # the client's code might swallow it
             self._world.loop.fail(violation)
         self._messages.append(response)
@@ -273,7 +283,7 @@ class Call:
 
     def _end(self, status: Status) -> None:
         self._node.observer.count(f"{self._name} ended: {status.message}")
-        self._node.observer.heard(self._client, self._shown, status.message)
+        self._node.observer.heard(self._client, self._credentials, status.message)
         self._status = status
         self._wake()
 

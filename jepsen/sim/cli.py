@@ -20,7 +20,7 @@ from itertools import islice, takewhile
 from jepsen import document
 from jepsen.options import above_zero, output_file, whole
 from jepsen.sim import ledger
-from jepsen.sim.clients import BY_NAME, SHARED
+from jepsen.sim.clients import OPT_IN_WORKLOADS, SHARED
 from jepsen.sim.days import simulation_of
 from jepsen.sim.faults import KINDS
 from jepsen.sim.mistakes.run import EPISODES, Mistakes
@@ -39,7 +39,7 @@ GC_OBJECTS = 2_000_000
 
 
 @dataclass(frozen=True, slots=True)
-class Ran:
+class RunResult:
     """The result of running a plan. ``failure`` is empty if no invariant was violated."""
 
     plan: Plan
@@ -50,95 +50,97 @@ class Ran:
 
 
 def parser() -> argparse.ArgumentParser:
-    made = argparse.ArgumentParser(
+    parser = argparse.ArgumentParser(
         prog="python -m jepsen sim",
         description="Run simulated clusters under faults, each from its seed, and check all"
         " promises. Exit code: 0 all kept, 1 not.",
     )
-    made.add_argument("--seeds", type=whole(1), default=100, help="how many (default 100)")
-    made.add_argument(
+    parser.add_argument("--seeds", type=whole(1), default=100, help="how many (default 100)")
+    parser.add_argument(
         "--budget",
         type=above_zero,
         default=math.inf,
         help="processor seconds after which no further seed begins",
     )
-    made.add_argument("--start", type=whole(0), default=0, help="the first one (default 0)")
-    made.add_argument(
+    parser.add_argument("--start", type=whole(0), default=0, help="the first one (default 0)")
+    parser.add_argument(
         "--jobs", type=whole(1), default=os.cpu_count() or 1, help="processes (default: the cores)"
     )
-    made.add_argument(
+    parser.add_argument(
         "--members", type=whole(0, 7), default=0, help="1 to 7; 0: drawn from the seed"
     )
-    made.add_argument("--clients", type=whole(-1), default=-1, help="how many; -1: drawn")
-    made.add_argument(
+    parser.add_argument("--clients", type=whole(-1), default=-1, help="how many; -1: drawn")
+    parser.add_argument(
         "--transactors",
         type=whole(-1, 2),
         default=-1,
         help="0 to 2 clients of many keys; -1: drawn",
     )
-    made.add_argument(
+    parser.add_argument(
         "--contenders",
         type=whole(-1, 8),
         default=-1,
         help="0 to 8 clients each of the Lock and Election services; -1: drawn unless --clients",
     )
-    made.add_argument("--watchers", type=whole(-1, 4), default=-1, help="0 to 4; -1: 4")
-    made.add_argument(
+    parser.add_argument("--watchers", type=whole(-1, 4), default=-1, help="0 to 4; -1: 4")
+    parser.add_argument(
         "--workload",
-        choices=sorted({*SHARED, *BY_NAME}),
+        choices=sorted({*SHARED, *OPT_IN_WORKLOADS}),
         default="",
         help="of `kvstore chaos`, for a third of the clients (default: drawn)",
     )
-    made.add_argument("--chaos", type=above_zero, default=CHAOS_S, help="virtual seconds of faults")
-    made.add_argument(
+    parser.add_argument(
+        "--chaos", type=above_zero, default=CHAOS_S, help="virtual seconds of faults"
+    )
+    parser.add_argument(
         "--days",
         type=above_zero,
         default=0.0,
         help="virtual days of each run: hours of calm between short times of faults",
     )
-    made.add_argument(
+    parser.add_argument(
         "--changes",
         action=argparse.BooleanOptionalAction,
         help="whether members come and go (default: drawn)",
     )
-    made.add_argument(
+    parser.add_argument(
         "--pre-vote",
         action=argparse.BooleanOptionalAction,
         help="whether candidates ask first (default: drawn)",
     )
-    made.add_argument(
+    parser.add_argument(
         "--plain", action="store_true", help="equal members, quick links, no bursts of large puts"
     )
-    made.add_argument(
+    parser.add_argument(
         "--mistakes",
         action="store_true",
         help="an operator's mistakes, through the real start and join code; --without and --skip"
         " then name episodes, and of the other settings of a run only --members counts",
     )
-    made.add_argument(
+    parser.add_argument(
         "--without",
         type=_kinds,
         default=frozenset(),
         help=f"{', '.join(KINDS)}; with --mistakes: {', '.join(EPISODES)}",
     )
-    made.add_argument("--skip", type=_numbers, default=frozenset(), help="faults, by number")
-    made.add_argument(
+    parser.add_argument("--skip", type=_numbers, default=frozenset(), help="faults, by number")
+    parser.add_argument(
         "--files",
         action=argparse.BooleanOptionalAction,
         help="logs and LMDB in real files (default: with every fourth seed)",
     )
-    made.add_argument(
+    parser.add_argument(
         "--identities",
         action=argparse.BooleanOptionalAction,
         help="members have identities, and tag terms from the start (default: nine seeds in ten)",
     )
-    made.add_argument("--ledger", type=output_file, help="add the simulated time to this file")
-    made.add_argument("--trace", action="store_true", help="print every event; implies one job")
-    made.add_argument("--hash", action="store_true", help="print the trace's digests alone")
-    made.add_argument(
+    parser.add_argument("--ledger", type=output_file, help="add the simulated time to this file")
+    parser.add_argument("--trace", action="store_true", help="print every event; implies one job")
+    parser.add_argument("--hash", action="store_true", help="print the trace's digests alone")
+    parser.add_argument(
         "--shrink", type=float, default=SHRINK_S, help="seconds for making a failing run smaller"
     )
-    return made
+    return parser
 
 
 def _kinds(text: str) -> frozenset[str]:
@@ -183,7 +185,7 @@ def _plans(options: argparse.Namespace) -> list[Plan]:
 def main(arguments: Sequence[str]) -> int:
     options = parser().parse_args(arguments)
     chosen = _plans(options)
-    with quiet():
+    with batch_mode():
         if options.trace or options.hash:
             return _show(chosen, trace=options.trace)
         return _run(chosen, options)
@@ -192,38 +194,38 @@ def main(arguments: Sequence[str]) -> int:
 def _run(chosen: Sequence[Plan], options: argparse.Namespace) -> int:
     started = time.monotonic()
     progress = _Progress(len(chosen), started)
-    ran: list[Ran] = []
-    in_budget = takewhile(lambda _: sum(one.seconds for one in ran) < options.budget, chosen)
+    ran: list[RunResult] = []
+    in_budget = takewhile(lambda _: sum(result.seconds for result in ran) < options.budget, chosen)
     try:
-        for one in run_all(in_budget, min(options.jobs, len(chosen))):
-            ran.append(one)
+        for result in run_all(in_budget, min(options.jobs, len(chosen))):
+            ran.append(result)
             progress.show(ran)
-            if one.failure:
+            if result.failure:
                 progress.clear()
-                print(f"seed {one.plan.seed} failed", flush=True)
+                print(f"seed {result.plan.seed} failed", flush=True)
     finally:  # record the finished seeds even after an interruption
         progress.clear()
         if options.ledger and ran:
             ledger.add(options.ledger, ledger.summed(ran))
             if document.DOCUMENT.exists():  # only in a source checkout
                 document.write("simulated", ledger.table(ledger.read(options.ledger)))
-    ran.sort(key=lambda one: one.plan.seed)
+    ran.sort(key=lambda result: result.plan.seed)
     print(summary(ran, time.monotonic() - started))
-    failed = [one for one in ran if one.failure]
+    failed = [result for result in ran if result.failure]
     if len(failed) > SHOWN_FAILURES:
         print(f"\nthe first {SHOWN_FAILURES} of them:")
-    for one in failed[:SHOWN_FAILURES]:
-        print(f"\n{one.failure}", flush=True)
+    for result in failed[:SHOWN_FAILURES]:
+        print(f"\n{result.failure}", flush=True)
         if options.shrink > 0:
-            print(_shrunk(one, options.shrink), flush=True)
+            print(_shrunk(result, options.shrink), flush=True)
     return 1 if failed else 0
 
 
 @contextlib.contextmanager
-def quiet() -> Iterator[None]:
+def batch_mode() -> Iterator[None]:
     """Disable logging, and collect garbage only between runs, while the context is open."""
     disabled, thresholds = logging.root.manager.disable, gc.get_threshold()
-    _quiet()
+    _enter_batch_mode()
     try:
         yield
     finally:
@@ -232,7 +234,7 @@ def quiet() -> Iterator[None]:
         gc.unfreeze()
 
 
-def _quiet() -> None:
+def _enter_batch_mode() -> None:
     logging.disable(logging.CRITICAL)
     gc.freeze()  # imported modules never become garbage
     # Collecting cycles within a run took a tenth of its time, and freed little.
@@ -260,7 +262,7 @@ def _show(chosen: Iterable[Plan], *, trace: bool) -> int:
     return 0
 
 
-def run_one(plan: Plan) -> Ran:
+def run_one(plan: Plan) -> RunResult:
     """Run a plan to its end or its failure."""
     started = time.process_time()
     simulation = _simulation(plan)
@@ -269,13 +271,13 @@ def run_one(plan: Plan) -> Ran:
         simulation.run()
     except Violation as violation:
         failure = str(violation)
-    ran = Ran(plan, simulation.outcome(), failure, time.process_time() - started)
+    ran = RunResult(plan, simulation.outcome(), failure, time.process_time() - started)
     del simulation
     gc.collect()
     return ran
 
 
-def run_all(chosen: Iterable[Plan], jobs: int) -> Iterator[Ran]:
+def run_all(chosen: Iterable[Plan], jobs: int) -> Iterator[RunResult]:
     """Run the plans in `jobs` processes, and yield each result as it finishes."""
     if jobs <= 1:
         yield from map(run_one, chosen)
@@ -283,9 +285,9 @@ def run_all(chosen: Iterable[Plan], jobs: int) -> Iterator[Ran]:
     # Spawn instead of forking, since this process may have threads.
     context = multiprocessing.get_context("spawn")
     waiting = iter(chosen)
-    with ProcessPoolExecutor(jobs, context, initializer=_quiet) as pool:
+    with ProcessPoolExecutor(jobs, context, initializer=_enter_batch_mode) as pool:
         # Submit only a few plans at a time, so that an interrupted run ends soon.
-        running: set[Future[Ran]] = {
+        running: set[Future[RunResult]] = {
             pool.submit(run_one, plan) for plan in islice(waiting, 2 * jobs)
         }
         while running:
@@ -303,10 +305,10 @@ class _Progress:
         self._started = started
         self._on = sys.stderr.isatty()
 
-    def show(self, ran: Sequence[Ran]) -> None:
+    def show(self, ran: Sequence[RunResult]) -> None:
         if not self._on:
             return
-        done, failed = len(ran), sum(bool(one.failure) for one in ran)
+        done, failed = len(ran), sum(bool(result.failure) for result in ran)
         full = BAR_WIDTH * done // self._total
         left = (time.monotonic() - self._started) * (self._total - done) / done
         bar = "█" * full + "░" * (BAR_WIDTH - full)
@@ -320,17 +322,17 @@ class _Progress:
             sys.stderr.flush()
 
 
-def summary(ran: Sequence[Ran], real_s: float) -> str:
+def summary(ran: Sequence[RunResult], real_s: float) -> str:
     """Return the event counts and totals of all runs as text."""
     counts: Counter[str] = Counter()
     seeds: Counter[str] = Counter()
-    for one in ran:
-        counts.update(one.outcome.counts)
-        seeds.update(one.outcome.counts.keys())
-    events = sum(one.outcome.events for one in ran)
-    virtual_s = sum(one.outcome.virtual_s for one in ran)
-    busy_s = sum(one.seconds for one in ran)
-    failed = [str(one.plan.seed) for one in ran if one.failure]
+    for result in ran:
+        counts.update(result.outcome.counts)
+        seeds.update(result.outcome.counts.keys())
+    events = sum(result.outcome.events for result in ran)
+    virtual_s = sum(result.outcome.virtual_s for result in ran)
+    busy_s = sum(result.seconds for result in ran)
+    failed = [str(result.plan.seed) for result in ran if result.failure]
     lines = [f"{'times':>9} {'seeds':>6}"]
     lines += [f"{counts[what]:9} {seeds[what]:6}  {what}" for what in sorted(counts)]
     lines += [
@@ -342,22 +344,22 @@ def summary(ran: Sequence[Ran], real_s: float) -> str:
     return "\n".join(lines)
 
 
-def _shrunk(one: Ran, seconds: float) -> str:
+def _shrunk(result: RunResult, seconds: float) -> str:
     """Shrink a failing run, and describe the result."""
 
     def fails(plan: Plan) -> Failed | None:
         return _failed(run_one(plan))
 
     started = time.monotonic()
-    failed = _failed(one)
+    failed = _failed(result)
     assert failed is not None
-    plan, failed = shrink(one.plan, failed, fails, lambda: time.monotonic() < started + seconds)
-    if plan == one.plan:
+    plan, failed = shrink(result.plan, failed, fails, lambda: time.monotonic() < started + seconds)
+    if plan == result.plan:
         return f"Seed {plan.seed} could not be made smaller in {seconds:.0f} s."
     return f"Seed {plan.seed} made smaller:\n{failed.text}"
 
 
-def _failed(one: Ran) -> Failed | None:
-    if not one.failure:
+def _failed(result: RunResult) -> Failed | None:
+    if not result.failure:
         return None
-    return Failed(one.failure, one.outcome.virtual_s, one.outcome.faults)
+    return Failed(result.failure, result.outcome.virtual_s, result.outcome.faults)

@@ -19,13 +19,13 @@ from kvstore.testing.world.node import Node
 
 KEYS: Final = tuple(b"key/%d" % number for number in range(6))
 FIRST_KEY, LAST_KEY = b"key/", b"key0"
-ASKS_PAUSED: Final = 0.2
+PAUSED_MEMBER_CHANCE: Final = 0.2
 """Chance that a client may pick a paused member. Its request may then run long after it gave up."""
 SHARED: Final = ("register", "register", "append", "set", "bank", "watch", "lease", "lock", "kube")
 """The real-process workloads that a seed draws from. The module `bursts` replaces ``burst``."""
-BY_NAME: Final = ("watchers", "requests", "keepalive", "metadata")
+OPT_IN_WORKLOADS: Final = ("watchers", "requests", "keepalive", "metadata")
 """Workloads that only ``--workload`` selects. Drawing them would change the runs of saved seeds."""
-TIMELESS: Final = ("register", "append", "set", "bank")
+LONG_RUN_WORKLOADS: Final = ("register", "append", "set", "bank")
 """The workloads that suit runs of days, since they have no timeouts of a few seconds."""
 CONTENDED: Final = ("lock-service", "election")
 """Workloads that run beside the drawn one, with extra clients so that a queue can form."""
@@ -35,7 +35,7 @@ NS: Final = 1_000_000_000
 class Client(ABC):
     """A client that runs one step at a time, each through a random serving member."""
 
-    lasts = False
+    keeps_running = False
     """Whether this client continues after `World.stopped` is set."""
 
     def __init__(self, world: World, name: str, think_s: float) -> None:
@@ -48,11 +48,11 @@ class Client(ABC):
         self._values = 0
         self._connections: dict[Node, Connection] = {}
 
-    async def live(self) -> None:
+    async def run(self) -> None:
         """Run steps until the clients are stopped."""
         while True:
             await self.world.pause(self.random.expovariate(1 / self.think_s))
-            if self.world.stopped and not self.lasts:
+            if self.world.stopped and not self.keeps_running:
                 return
             if (node := self.choose()) is not None:
                 with contextlib.suppress(Failed):
@@ -67,7 +67,8 @@ class Client(ABC):
         up = [
             node
             for node in self.world.nodes
-            if self.may_ask(node) and (not node.paused or self.random.random() < ASKS_PAUSED)
+            if self.may_ask(node)
+            and (not node.paused or self.random.random() < PAUSED_MEMBER_CHANCE)
         ]
         return self.random.choice(up) if up else None
 
@@ -94,7 +95,7 @@ class Client(ABC):
 class Watcher(Client):
     """A client with one watch, which it opens again elsewhere when its member dies."""
 
-    lasts = True
+    keeps_running = True
 
     def __init__(self, world: World, name: str, *, one_key: bool) -> None:
         super().__init__(world, name, 0.0)
@@ -135,7 +136,7 @@ class Watcher(Client):
                     await asyncio.sleep(random.expovariate(1 / self.think_s))
                     rested = loop.now
 
-    def missing(self) -> bool:
+    def is_behind(self) -> bool:
         """Return whether the reference history has events that this watcher has not seen."""
         stop = 1 + len(self.checks.revisions) + 1
         return any(
@@ -145,13 +146,13 @@ class Watcher(Client):
         )
 
 
-class Shared:
+class WorkloadRunner:
     """Runs one of the real-process workloads in the simulation, and checks its history."""
 
     def __init__(self, world: World, name: str = "") -> None:
         """`name` selects the workload. By default it is the plan's, or is drawn."""
         random = world.plan.stream(name or "shared workload")
-        names = TIMELESS if world.plan.days else SHARED
+        names = LONG_RUN_WORKLOADS if world.plan.days else SHARED
         self.name = name or world.plan.workload or random.choice(names)
         self.ready = self.ended = False
         self._world = world
@@ -160,14 +161,14 @@ class Shared:
         self._workload = WORKLOADS[self.name](self._recorder, random)
         self._connections: list[Connection] = []
 
-    def _meet_members(self) -> None:
+    def _connect_new_members(self) -> None:
         for node in self._world.nodes[len(self._connections) :]:
             channel = Channel(self._world, self.name, node, self._random)
             self._connections.append(Connection(node.name, channel))
 
     async def begin(self) -> None:
         """Prepare the workload, as soon as there is a leader."""
-        self._meet_members()
+        self._connect_new_members()
         while not self.ready:
             try:
                 await self._workload.begin(self._connections)
@@ -178,7 +179,7 @@ class Shared:
                 await self._world.pause(0.1)
 
     async def step(self, number: int, connection: Connection) -> None:
-        self._meet_members()
+        self._connect_new_members()
         if self.ready:
             await self._workload.step(number, connection)
 
@@ -208,7 +209,7 @@ class Shared:
 class Worker(Client):
     """One client of the shared workload."""
 
-    def __init__(self, world: World, number: int, think_s: float, shared: Shared) -> None:
+    def __init__(self, world: World, number: int, think_s: float, shared: WorkloadRunner) -> None:
         super().__init__(world, f"{shared.name}{number}", think_s)
         self._number = number
         self._shared = shared

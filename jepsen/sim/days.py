@@ -15,19 +15,19 @@ from jepsen.sim.requests import LONG_TTLS_S
 from jepsen.sim.simulator import Simulation
 from kvstore.testing.world.loop import Violation
 
-CALM_S: Final = (1800.0, 6 * 3600.0)
+FAULT_FREE_S: Final = (1800.0, 6 * 3600.0)
 """Shortest and longest time without faults."""
-LEISURE: Final = 1000.0
+PAUSE_FACTOR: Final = 1000.0
 """Multiplies the clients' pauses in fault-free periods, which makes them some minutes long."""
-REST_BYTES: Final = 50_000
+MAX_IDLE_BYTES: Final = 50_000
 """Most bytes that an idle member may hold in buffers."""
-REST_TASKS: Final = 60
+MAX_IDLE_TASKS: Final = 60
 """Most tasks that an idle member may have, apart from its open calls' tasks."""
-CALL_TASKS: Final = 5
+TASKS_PER_CALL: Final = 5
 """Most tasks that an open call may have."""
 
 
-class Days(Simulation):
+class LongRun(Simulation):
     """A run of `Plan.days`."""
 
     def __init__(self, plan: Plan) -> None:
@@ -41,11 +41,11 @@ class Days(Simulation):
         while True:
             self._run_for(self.plan.chaos_s)
             self._recover()
-            self.world.relax(LEISURE)
-            self._run_for(min(self._random.uniform(*CALM_S), max(end - self.loop.now, 0.0)))
+            self.world.slow_down(PAUSE_FACTOR)
+            self._run_for(min(self._random.uniform(*FAULT_FREE_S), max(end - self.loop.now, 0.0)))
             self.checks.count("calm time")
             self._find_leaks()
-            self.world.hurry()
+            self.world.speed_up()
             if self.loop.now >= end:
                 return
             self._resume_chaos()
@@ -53,12 +53,12 @@ class Days(Simulation):
     def _find_leaks(self) -> None:
         """Raise Violation if a member holds more buffers or tasks than an idle member needs."""
         for node in self.checks.members():
-            if (held := node.machine.buffered_bytes()) > REST_BYTES:
+            if (held := node.machine.buffered_bytes()) > MAX_IDLE_BYTES:
                 raise Violation(f"{node.name} holds {held} bytes in buffers after a calm time")
             tasks, calls = node.aio.open_tasks(), len(node.calls)
-            if tasks > REST_TASKS + CALL_TASKS * calls:
+            if tasks > MAX_IDLE_TASKS + TASKS_PER_CALL * calls:
                 raise Violation(f"{node.name} has {tasks} tasks for {calls} calls")
 
 
 def simulation_of(plan: Plan) -> Simulation:
-    return Days(plan) if plan.days else Simulation(plan)
+    return LongRun(plan) if plan.days else Simulation(plan)

@@ -21,13 +21,13 @@ MIN_REQUEST_BYTES = 4096
 """Smallest ``--max-request-bytes`` of a member: more than any request that must succeed."""
 LARGEST_VALUE = 1_572_000
 """A put with a value of this many bytes just fits the default ``--max-request-bytes``."""
-LARGE_VALUES = 0.1
+LARGE_VALUES_CHANCE = 0.1
 """Share of the runs with values up to `LARGEST_VALUE`."""
-HTTP2 = 0.2
+HTTP2_CHANCE = 0.2
 """Share of the runs whose clients speak HTTP/2."""
-USERS = 0.25
+AUTH_CHANCE = 0.25
 """Share of the runs in which clients need users and permissions."""
-CONTENDERS = 0.25
+CONTENDERS_CHANCE = 0.25
 """Share of the runs with clients of the Lock and Election services."""
 STEPS_S = (0.0003, 0.001, 0.002, 0.005)
 """CPU times for one step of long work. The least seldom fills a time slice; the most always
@@ -53,8 +53,8 @@ def draw_surroundings(plan: Plan) -> RandomConfig:
         drawn,
         step_s=processor.choice(STEPS_S),
         slice_keys=processor.randint(1, 3),
-        http2=plan.stream("http2").random() < HTTP2,
-        users=plan.stream("users").random() < USERS,
+        http2=plan.stream("http2").random() < HTTP2_CHANCE,
+        users=plan.stream("users").random() < AUTH_CHANCE,
     )
 
 
@@ -66,12 +66,12 @@ def draw_contenders(plan: Plan) -> int:
     if plan.days or plan.clients >= 0:
         return 0
     random = plan.stream("contenders")
-    return random.randint(2, 4) if random.random() < CONTENDERS else 0
+    return random.randint(2, 4) if random.random() < CONTENDERS_CHANCE else 0
 
 
 def _draw_ordinary(plan: Plan) -> RandomConfig:
     """Draw the configuration of an ordinary, short run."""
-    if plan.stream("large values").random() < LARGE_VALUES:
+    if plan.stream("large values").random() < LARGE_VALUES_CHANCE:
         return _draw_large(plan)
     choice, sizes = plan.stream("surroundings").choice, plan.stream("sizes").choice
     streams, message_bytes = choice((True, False)), choice((1, 200, 4096, 1 << 20))

@@ -17,11 +17,11 @@ from kvstore.pb import rpc_pb2
 from kvstore.testing.world.node import Node
 
 TTL_S: Final = 12
-RENEWED_S: Final = TTL_S / 3
+RENEW_EVERY_S: Final = TTL_S / 3
 """Time between two renewals of each lease."""
-GRANTS: Final = 20
+CONCURRENT_GRANTS: Final = 20
 """Most grants in flight at once."""
-LEAVES: Final = 0.1
+SWITCH_CHANCE: Final = 0.1
 """Chance that the client switches to another member after a round of renewals."""
 
 
@@ -30,7 +30,7 @@ class Holder(Client):
 
     def __init__(self, world: World, name: str, leases: int) -> None:
         super().__init__(world, name, 0.1)
-        self._most = leases
+        self._lease_count = leases
         self._leases: list[int] = []
 
     async def step(self, node: Node, connection: Connection) -> None:
@@ -41,9 +41,9 @@ class Holder(Client):
             while not self.world.stopped:
                 await self._grant(connection)
                 await self._renew(call)
-                if self.random.random() < LEAVES:
+                if self.random.random() < SWITCH_CHANCE:
                     return
-                await asyncio.sleep(RENEWED_S)
+                await asyncio.sleep(RENEW_EVERY_S)
         except grpc.RpcError as error:
             raise failed(error) from None
         except asyncio.InvalidStateError:
@@ -52,8 +52,8 @@ class Holder(Client):
             call.cancel()
 
     async def _grant(self, connection: Connection) -> None:
-        while missing := self._most - len(self._leases):
-            ids = [self.random.getrandbits(62) + 1 for _ in range(min(missing, GRANTS))]
+        while missing := self._lease_count - len(self._leases):
+            ids = [self.random.getrandbits(62) + 1 for _ in range(min(missing, CONCURRENT_GRANTS))]
             await asyncio.gather(*(connection.call("grant", ID=i, TTL=TTL_S) for i in ids))
             self._leases += ids
 
@@ -63,10 +63,10 @@ class Holder(Client):
             await call.write(rpc_pb2.LeaseKeepAliveRequest(ID=lease))
         alive = []
         for _ in self._leases:
-            answer = await call.read()
-            if answer is grpc.aio.EOF:
+            response = await call.read()
+            if response is grpc.aio.EOF:
                 raise Failed(Outcome.INFO, "the stream has ended")
-            if answer.TTL:
-                alive.append(answer.ID)
+            if response.TTL:
+                alive.append(response.ID)
         self._leases = alive
         self.checks.count("all leases of a stream renewed")

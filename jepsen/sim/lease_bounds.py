@@ -51,8 +51,8 @@ def check_lease_bounds(loop: Loop, checks: Checks) -> None:
         while loop.now < deadline:
             through.aio.deliver(lambda: _renew(through))
             loop.run_until(min(loop.now + ttl / 3, deadline))
-    stands = leader.up and leader.lessor.is_primary and through in checks.members()
-    if not stands or before != (len(checks.leaders), checks.voters_since):
+    still_leads = leader.up and leader.lessor.is_primary and through in checks.members()
+    if not still_leads or before != (len(checks.leaders), checks.voters_since):
         return
     if not _is_revoked(leader, ABANDONED):
         raise Violation(f"{leader.name} has not proposed to revoke an expired lease")

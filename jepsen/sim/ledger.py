@@ -15,7 +15,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
 if TYPE_CHECKING:
-    from jepsen.sim.cli import Ran
+    from jepsen.sim.cli import RunResult
 
 _KINDS: Final = {
     "faults": "Half a minute of faults",
@@ -44,7 +44,7 @@ class Line:
     """0 in the ledgers of earlier releases."""
 
 
-def summed(ran: Sequence[Ran]) -> Line:
+def summed(ran: Sequence[RunResult]) -> Line:
     """Return the ledger row for one or more runs of one command."""
     plan, sizes = ran[0].plan, {one.outcome.members for one in ran}
     return Line(

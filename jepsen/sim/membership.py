@@ -24,13 +24,13 @@ from kvstore.testing.world.node import Node
 
 MAX_VOTERS = 6
 MAX_LEARNERS = 1
-GIVE_UP_S = 6.0
+TIMEOUT_S = 6.0
 """The operator's own deadline for a change; the server has none (CLU-15)."""
-LOOK_S = 0.5
+POLL_S = 0.5
 """Interval for checking whether an added member is due to start."""
 START_DELAYS_S = (0.0, 0.0, 2.0, 8.0)
 """Possible delays from the request to add a member until its start."""
-AT_ONCE = 0.3
+EXTRA_STEP_CHANCE = 0.3
 """Chance that another step follows at once."""
 
 
@@ -56,16 +56,16 @@ class Operator:
         self.outages = Outages(loop, checks, plan.stream("outages"), slower)
         self._unstarted: dict[int, tuple[str, float]] = {}
         """Member id -> its name, and the time before which the operator does not start it."""
-        self._looks = False
+        self._is_polling = False
         self._changes = 0
-        self._open: set[int] = set()
+        self._pending: set[int] = set()
         """The numbers of the changes that await a response."""
 
     def start(self) -> None:
         """Start or resume making changes."""
-        self._later()
+        self._schedule_next()
 
-    def _later(self) -> None:
+    def _schedule_next(self) -> None:
         pause = self._random.expovariate(1 / self._mean_pause_s)
         self._loop.after(pause, "operator", self._act)
 
@@ -75,11 +75,11 @@ class Operator:
             self._unstarted[member_id] = name, 0.0 if self._random.random() < share else math.inf
         self._start_due()
 
-    def _look(self) -> None:
+    def _poll(self) -> None:
         self._start_due()
-        self._looks = bool(self._unstarted)
-        if self._looks:
-            self._loop.after(LOOK_S * self._slower, "operator looks", self._look)
+        self._is_polling = bool(self._unstarted)
+        if self._is_polling:
+            self._loop.after(POLL_S * self._slower, "operator looks", self._poll)
 
     def _start_due(self) -> None:
         """Start the due members whose addition has committed, even if its response was lost."""
@@ -93,11 +93,11 @@ class Operator:
     def _act(self) -> None:
         if self.stopped:
             return
-        self._later()
-        if self._open and self._random.random() < 0.5:
+        self._schedule_next()
+        if self._pending and self._random.random() < 0.5:
             return
         self._take_step()
-        while self._random.random() < AT_ONCE:
+        while self._random.random() < EXTRA_STEP_CHANCE:
             self._take_step()
 
     def _take_step(self) -> None:
@@ -124,39 +124,41 @@ class Operator:
         info = MemberInfo(self._random.getrandbits(63) + 1, "", (f"http://{name}",), (), learner)
         delay_s = self._random.choice(START_DELAYS_S) * self._slower
         self._unstarted[info.id] = name, self._loop.now + delay_s
-        if not self._looks:
-            self._looks = True
-            self._loop.after(LOOK_S * self._slower, "operator looks", self._look)
+        if not self._is_polling:
+            self._is_polling = True
+            self._loop.after(POLL_S * self._slower, "operator looks", self._poll)
 
-        def answered(body: bytes) -> None:
-            answer = rpc_pb2.MemberAddResponse.FromString(body)
-            if answer.member != info.to_pb() or answer.member not in answer.members:
-                raise Violation(f"the addition of {info} was answered {answer}")
-            self._must(info.id in self._checks.cluster.members or self._removed(info.id), name)
+        def on_success(body: bytes) -> None:
+            response = rpc_pb2.MemberAddResponse.FromString(body)
+            if response.member != info.to_pb() or response.member not in response.members:
+                raise Violation(f"the addition of {info} was answered {response}")
+            self._require(info.id in self._checks.cluster.members or self._removed(info.id), name)
 
         what = "learner added" if learner else "member added"
-        self._propose(Kind.MEMBER_ADD, changes.encode_add(info, MAX_LEARNERS), what, answered)
+        self._propose(Kind.MEMBER_ADD, changes.encode_add(info, MAX_LEARNERS), what, on_success)
 
     def _remove(self, member_id: int) -> None:
-        def answered(body: bytes) -> None:
+        def on_success(body: bytes) -> None:
             rpc_pb2.MemberRemoveResponse.FromString(body)
-            self._must(self._removed(member_id), f"removal of {member_id:x}")
+            self._require(self._removed(member_id), f"removal of {member_id:x}")
 
-        self._propose(Kind.MEMBER_REMOVE, changes.encode_id(member_id), "member removed", answered)
+        self._propose(
+            Kind.MEMBER_REMOVE, changes.encode_id(member_id), "member removed", on_success
+        )
 
     def _promote(self, member_id: int) -> None:
-        def answered(body: bytes) -> None:
+        def on_success(body: bytes) -> None:
             rpc_pb2.MemberPromoteResponse.FromString(body)
             voters = {info.id for info in self._checks.cluster.voters()}
-            self._must(member_id in voters or self._removed(member_id), "promotion")
+            self._require(member_id in voters or self._removed(member_id), "promotion")
 
         body = changes.encode_id(member_id)
-        self._propose(Kind.MEMBER_PROMOTE, body, "learner promoted", answered)
+        self._propose(Kind.MEMBER_PROMOTE, body, "learner promoted", on_success)
 
     def _update(self) -> None:
         """Update a member's URL. That is an ordinary entry, not a Raft configuration change."""
-        asked = self._asked()
-        if asked is None:
+        node = self._pick_member()
+        if node is None:
             return
         self._changes += 1
         member_id = self._random.choice(sorted(self._checks.cluster.members))
@@ -167,56 +169,56 @@ class Operator:
             counted("member updated" if isinstance(result, bytes) else result.message)
 
         try:
-            asked.propose(Kind.MEMBER_UPDATE, body, done)
+            node.propose(Kind.MEMBER_UPDATE, body, done)
         except EtcdError as error:
             counted(error.message)
 
     # Proposing.
 
-    def _asked(self) -> Node | None:
+    def _pick_member(self) -> Node | None:
         up = [node for node in self._checks.nodes if node.serves_all and not node.paused]
         return self._random.choice(up) if up else None
 
     def _propose(
-        self, kind: Kind, body: bytes, what: str, answered: Callable[[bytes], None]
+        self, kind: Kind, body: bytes, what: str, on_success: Callable[[bytes], None]
     ) -> None:
-        node, checks = self._asked(), self._checks
+        node, checks = self._pick_member(), self._checks
         if node is None:
             return
-        member, life = node.member, node.process.incarnation
+        member, incarnation = node.member, node.process.incarnation
         number = self._changes = self._changes + 1
-        self._open.add(number)
+        self._pending.add(number)
         self._loop.trace(f"operator asks {node.name}: {what} {body.decode()}")
 
         def done(result: Result) -> None:
-            if number not in self._open:
+            if number not in self._pending:
                 raise Violation(f"{what} was answered twice, or after its asker had gone")
-            self._open.discard(number)
+            self._pending.discard(number)
             checks.count(what if isinstance(result, bytes) else f"{what}: {result.message}")
             # Check in a later event: the checks learn of commits only after each event.
-            self._loop.after(0, f"operator is told: {what}", lambda: judge(result))
+            self._loop.after(0, f"operator is told: {what}", lambda: check(result))
 
-        def judge(result: Result) -> None:
+        def check(result: Result) -> None:
             if isinstance(result, bytes):
-                answered(result)
+                on_success(result)
             else:
                 self._refused(kind, body, result)
 
         def give_up() -> None:
-            if number in self._open:
+            if number in self._pending:
                 checks.count(f"{what}: no answer")
-                self._open.discard(number)
-                if node.process.incarnation == life:
+                self._pending.discard(number)
+                if node.process.incarnation == incarnation:
                     member.changes.forget(request_id)
 
         request_id = 0
         try:
             request_id = member.propose_change(kind, body, done)
         except EtcdError as error:
-            self._open.discard(number)
+            self._pending.discard(number)
             checks.count(f"{what}: {error.message}")
             return
-        self._loop.after(GIVE_UP_S, "operator gives up", give_up)
+        self._loop.after(TIMEOUT_S, "operator gives up", give_up)
 
     def _refused(self, kind: Kind, body: bytes, error: Status) -> None:
         """Check that a refused change was not applied, or was not needed."""
@@ -225,18 +227,18 @@ class Operator:
         cluster = self._checks.cluster
         if kind == Kind.MEMBER_ADD:
             info, _ = changes.decode_add(body)
-            self._must(info.id not in cluster.members and info.is_learner, f"{info} {error}")
+            self._require(info.id not in cluster.members and info.is_learner, f"{info} {error}")
             return
         member_id = changes.decode_id(body)
         if kind == Kind.MEMBER_REMOVE and error == MEMBER_NOT_ENOUGH_STARTED:
             return
         gone = member_id not in cluster.members
         voter = not gone and not cluster.members[member_id].is_learner
-        self._must(gone or (kind == Kind.MEMBER_PROMOTE and voter), f"{kind!r} {error}")
+        self._require(gone or (kind == Kind.MEMBER_PROMOTE and voter), f"{kind!r} {error}")
 
     def _removed(self, member_id: int) -> bool:
         return member_id in self._checks.cluster.removed
 
-    def _must(self, truth: bool, what: str) -> None:
-        if not truth:
+    def _require(self, condition: bool, what: str) -> None:
+        if not condition:
             raise Violation(f"the operator was told a lie: {what}: {self._checks.cluster.members}")

@@ -29,9 +29,9 @@ class Minority:
         running = [node.member for node in self._checks.nodes if node.up]
         if any(len(m.changes) or m.raft.pending_conf_index > m.applied_index for m in running):
             return False
-        return len(self._able()) >= self._quorum()
+        return len(self._ready_voters()) >= self._quorum()
 
-    def _able(self) -> list[Node]:
+    def _ready_voters(self) -> list[Node]:
         """Voters that serve and know the present configuration."""
         checks = self._checks
         voters = {info.id for info in checks.cluster.voters()}
@@ -45,7 +45,7 @@ class Minority:
     def strike(self) -> list[Node]:
         """Inject the fault into all members except a random quorum, and return that quorum."""
         checks = self._checks
-        quorum = self._random.sample(self._able(), self._quorum())
+        quorum = self._random.sample(self._ready_voters(), self._quorum())
         others = [node for node in checks.nodes if node not in quorum]
         checks.count(f"minority {self._kind}")
         self._loop.trace(f"{[node.name for node in others]} {self._kind}")

@@ -9,7 +9,7 @@ from jepsen.sim.checks import Checks
 from kvstore.testing.world.loop import Loop
 from kvstore.testing.world.node import Node
 
-LOOK_S: Final = 0.05
+POLL_S: Final = 0.05
 """Interval for checking the memory of each process."""
 DOWN_S: Final = 0.5
 """Mean time until a process that was killed for its memory starts again."""
@@ -39,7 +39,7 @@ class OomKiller:
         """Check the memory of all processes periodically, until `stopped` is set."""
         if self.stopped:
             return
-        self._loop.after(LOOK_S, "kernels look", self.start)
+        self._loop.after(POLL_S, "kernels look", self.start)
         for node in self._nodes:
             if node.up and node.machine.held_bytes() > self._most_bytes:
                 self._checks.count("killed: out of memory")

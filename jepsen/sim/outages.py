@@ -15,7 +15,7 @@ from kvstore.testing.world.loop import Loop
 from kvstore.testing.world.node import Node
 
 KINDS: Final = ("is dead", "is frozen", "has a hanging disk", "has a failing disk")
-LASTS_S: Final = (5.0, 20.0)
+DURATION_S: Final = (5.0, 20.0)
 """Range of an outage's duration. It is bounded, as a cluster without a quorum tests little."""
 FOREVER_S: Final = 1e9
 
@@ -41,7 +41,7 @@ class Outages:
         if running and 2 * (failed + 1) < len(checks.cluster.voters()):
             node = self._random.choice(running)
             self.fail(node, self._random.choice(KINDS))
-            seconds = self._random.uniform(*LASTS_S) * self._slower
+            seconds = self._random.uniform(*DURATION_S) * self._slower
             self._loop.after(seconds, f"{node.name} may be repaired", lambda: self._expire(node))
 
     def fail(self, node: Node, kind: str) -> None:
@@ -89,15 +89,21 @@ class Outages:
         found = None
         for node in (each for each in checks.members() if each.up):
             log, voters = node.member.raft.log, node.member.raft.conf_state.voters
-            ayes = [
+            supporters = [
                 each
                 for each in intact
                 if each.member.raft.log.is_up_to_date(log.last_index, log.last_term)
             ]
             running = [each for each in intact if each.up]
-            if node.id in voters and _is_quorum(ayes, voters) and _is_quorum(running, committed):
+            if (
+                node.id in voters
+                and _is_quorum(supporters, voters)
+                and _is_quorum(running, committed)
+            ):
                 found = node
-                halved = _is_quorum(ayes, voters, True) and _is_quorum(running, committed, True)
+                halved = _is_quorum(supporters, voters, True) and _is_quorum(
+                    running, committed, True
+                )
                 if halved or not identities:
                     return node
         checks.count("a quorum waits for a first start" if found else "no quorum runs")

@@ -40,21 +40,21 @@ def puts(request: Any) -> Iterator[rpc_pb2.PutRequest]:
             yield from puts(getattr(op, op.WhichOneof("request") or ""))
 
 
-def changes(response: Any) -> bool:
+def has_written(response: Any) -> bool:
     """Return whether the request changed the store, and so created the header's revision."""
     if isinstance(response, rpc_pb2.TxnResponse):
-        return any(map(changes, _parts(response)))
+        return any(map(has_written, _parts(response)))
     if isinstance(response, rpc_pb2.DeleteRangeResponse):
         return response.deleted > 0
     return isinstance(response, rpc_pb2.PutResponse)
 
 
-def strip(response: Any) -> None:
+def strip_headers(response: Any) -> None:
     """Remove the headers, whose revisions are checked separately (GEN-04)."""
     response.ClearField("header")
     if isinstance(response, rpc_pb2.TxnResponse):
         for part in _parts(response):
-            strip(part)
+            strip_headers(part)
 
 
 def _parts(response: rpc_pb2.TxnResponse) -> Iterator[Any]:

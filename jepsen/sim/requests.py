@@ -11,9 +11,9 @@ from collections.abc import Awaitable, Callable
 from typing import Final
 
 from jepsen.chaos.client import Connection, Failed
-from jepsen.sim.channel import GIVE_UP_S, Channel, World
+from jepsen.sim.auth_oracle import OPERATOR
+from jepsen.sim.channel import TIMEOUT_S, Channel, World
 from jepsen.sim.clients import FIRST_KEY, KEYS, LAST_KEY, Client
-from jepsen.sim.rights import OPERATOR
 from kvstore.pb import rpc_pb2
 from kvstore.pb.kv_pb2 import KeyValue
 from kvstore.testing.world.node import Node
@@ -24,7 +24,7 @@ LONG_TTLS_S: Final = (20, 600, 7200)
 NO_SUCH_LEASE: Final = 77
 """A lease id that is never granted. A put with it fails its whole transaction."""
 ALARM_S: Final = 0.1
-LOOK_S: Final = 0.3
+WATCH_S: Final = 0.3
 """How long a filtered watch lasts."""
 Compare = rpc_pb2.Compare
 _RESULTS: Final = Compare.EQUAL, Compare.GREATER, Compare.LESS, Compare.NOT_EQUAL
@@ -37,7 +37,7 @@ _NAMES: Final = {
 Step = Callable[[Node, Connection], Awaitable[object]]
 
 
-class Mixed(Client):
+class RandomClient(Client):
     """Sends random requests of all kinds. Its only state is its leases."""
 
     def __init__(self, world: World, name: str, think_s: float, *, many_keys: bool = False) -> None:
@@ -48,11 +48,11 @@ class Mixed(Client):
         # With rare compactions, a watcher can fall far behind and still catch up.
         compactions = world.plan.stream("compactions").choice((0.1, 2, 4))
         self._steps: dict[Step, float] = {
-            self._ask: 92, self._grant: 6, self._revoke: 2, self._renew: renewals,
+            self._send_kv_request: 92, self._grant: 6, self._revoke: 2, self._renew: renewals,
             self._compact: compactions, self._status: 2,
         }  # fmt: skip
         if many_keys:
-            self._steps = {self._ask: 18, self._watch: 1, self._alarm: 0.3}
+            self._steps = {self._send_kv_request: 18, self._watch: 1, self._alarm: 0.3}
         self._depth = 1 + many_keys
         self._leases: list[int] = []
 
@@ -88,7 +88,7 @@ class Mixed(Client):
 
     # Keys and values.
 
-    async def _ask(self, node: Node, connection: Connection) -> None:
+    async def _send_kv_request(self, node: Node, connection: Connection) -> None:
         op = self._op([*KEYS], self._depth)
         kind = op.WhichOneof("request")
         assert kind is not None
@@ -175,7 +175,7 @@ class Mixed(Client):
             filters=[self.random.choice((0, 1))],  # type: ignore[list-item]
         )
         with contextlib.suppress(TimeoutError):
-            async with asyncio.timeout(LOOK_S), contextlib.aclosing(connection.watch(create)) as s:
+            async with asyncio.timeout(WATCH_S), contextlib.aclosing(connection.watch(create)) as s:
                 async for _ in s:
                     pass
 
@@ -218,11 +218,11 @@ class Mixed(Client):
         try:
             await self._operator(node).send("alarm", request)
         except Failed:
-            pauses.append(GIVE_UP_S)  # the request may still apply, so disarm again later
+            pauses.append(TIMEOUT_S)  # the request may still apply, so disarm again later
         request.action = rpc_pb2.AlarmRequest.DEACTIVATE
         for pause_s in pauses:
             await asyncio.sleep(pause_s)
-            while not await self._disarms(request):
+            while not await self._try_disarm(request):
                 await asyncio.sleep(0.5)
 
     def _operator(self, node: Node) -> Connection:
@@ -231,7 +231,7 @@ class Mixed(Client):
             return self.connect(node)
         return Connection(node.name, Channel(self.world, OPERATOR, node, self.random))
 
-    async def _disarms(self, request: rpc_pb2.AlarmRequest) -> bool:
+    async def _try_disarm(self, request: rpc_pb2.AlarmRequest) -> bool:
         """Try to disarm the alarm through a random member; return whether that succeeded."""
         with contextlib.suppress(Failed):
             if (node := self.choose()) is not None:

@@ -13,9 +13,9 @@ from typing import Any, Final
 import grpc
 
 from jepsen.chaos.client import Connection
-from jepsen.sim.channel import GIVE_UP_S, Channel, World
+from jepsen.sim.auth_oracle import USERS, AuthOracle, change_key
+from jepsen.sim.channel import TIMEOUT_S, Channel, World
 from jepsen.sim.clients import FIRST_KEY, LAST_KEY, Client
-from jepsen.sim.rights import USERS, Rights, name_of
 from kvstore.api.errors import AUTH_FAILED
 from kvstore.api.rpcs import find_rpc
 from kvstore.client import Rpcs
@@ -26,7 +26,7 @@ from kvstore.testing.world.loop import Violation
 from kvstore.testing.world.node import Node
 
 THINK_S: Final = 0.1
-BEGINS_S: Final = 2.0
+SET_UP_DELAY_S: Final = 2.0
 """Mean time until users are set up."""
 PASSWORDS: Final = ("word", "pass")
 """Every user's password is one of these."""
@@ -52,32 +52,32 @@ Change = tuple[str, Any]
 class Administrator(Client):
     """Sets up users, changes them without end, and logs in whoever needs a token."""
 
-    lasts = True
+    keeps_running = True
 
-    def __init__(self, world: World, rights: Rights) -> None:
+    def __init__(self, world: World, rights: AuthOracle) -> None:
         super().__init__(world, "admin", THINK_S)
         self._rights = rights
-        self._begins_s = self.random.expovariate(1 / BEGINS_S)
-        self._left = self._set_up()
+        self._set_up_at = self.random.expovariate(1 / SET_UP_DELAY_S)
+        self._set_up_steps = self._set_up()
         self._passwords = dict.fromkeys((ROOT, *USERS), PASSWORDS[0])
         """User -> the password to try at the next login."""
 
     async def step(self, node: Node, connection: Connection) -> None:
         """Log in the clients that need a token, then make one change."""
         rights = self._rights
-        if rights.strangers and rights.enabled:
-            await asyncio.gather(*(self._log_in(node, client) for client in rights.strangers))
-        if self.world.stopped or self.world.loop.now < self._begins_s:
+        if rights.awaiting_login and rights.enabled:
+            await asyncio.gather(*(self._log_in(node, client) for client in rights.awaiting_login))
+        if self.world.stopped or self.world.loop.now < self._set_up_at:
             return
         with contextlib.suppress(grpc.RpcError):
-            while self._left:
-                await self._change(node, *self._left[0])
-                self._left.pop(0)
+            while self._set_up_steps:
+                await self._change(node, *self._set_up_steps[0])
+                self._set_up_steps.pop(0)
             await self._change(node, *self._draw())
 
     async def _call(self, node: Node, name: str, request: Any) -> Any:
         channel = Channel(self.world, self.name, node, self.random)
-        return await Rpcs(channel)[f"Auth/{name}"](request, timeout=GIVE_UP_S)
+        return await Rpcs(channel)[f"Auth/{name}"](request, timeout=TIMEOUT_S)
 
     async def _log_in(self, node: Node, client: str) -> None:
         """Get a token for a client. After a failure, the next step tries again."""
@@ -85,13 +85,13 @@ class Administrator(Client):
         password = self._passwords[user]
         request = rpc_pb2.AuthenticateRequest(name=user, password=password)
         try:
-            answer = await self._call(node, "Authenticate", request)
+            response = await self._call(node, "Authenticate", request)
         except grpc.RpcError as error:
             if error.details() == AUTH_FAILED.message:
                 self._passwords[user] = PASSWORDS[password == PASSWORDS[0]]
             return
-        rights.tokens[client] = answer.token
-        rights.strangers.pop(client, None)
+        rights.tokens[client] = response.token
+        rights.awaiting_login.pop(client, None)
         self.checks.count("users: login")
 
     async def _change(self, node: Node, name: str, request: Any) -> None:
@@ -104,7 +104,7 @@ class Administrator(Client):
                 raise
         else:
             try:
-                self._rights.acknowledged(since, name_of(find_rpc(f"Auth/{name}").path, request))
+                self._rights.acknowledged(since, change_key(find_rpc(f"Auth/{name}").path, request))
             except Violation as violation:  # raising would end only this task
                 self.world.loop.fail(violation)
 

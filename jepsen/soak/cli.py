@@ -1,7 +1,7 @@
 """``python -m jepsen soak --minutes N`` (``make soak MINUTES=N``): look for bugs for a while.
 
 Alternates between chaos on clusters of three and five, simulated seeds and, where possible, power
-cuts. Stops at the first turn that finds something.
+cuts. Stops at the first round that finds something.
 """
 
 from __future__ import annotations
@@ -19,7 +19,7 @@ from typing import Final
 from jepsen.chaos.faults import FAULTS
 from jepsen.options import above_zero
 from jepsen.power import disk
-from jepsen.soak.turns import Done, Ended, Turn, carry_out, turns
+from jepsen.soak.rounds import Ended, Round, RoundResult, rounds, run_round
 from kvstore.cli.parser import Parser
 
 CHAOS_S: Final = 90.0
@@ -28,19 +28,21 @@ UNITS: Final = {"chaos": "runs", "sim": "seeds", "power": "cuts"}
 
 
 def parser() -> argparse.ArgumentParser:
-    made = Parser(
+    parser = Parser(
         prog="python -m jepsen soak",
         description="Run chaos, simulation and power cuts in turn until time is up. Exit code:"
         " 0 nothing found, 1 a promise was broken (the command that repeats it is printed), 3 no"
-        " turn was judged valid, so nothing is known.",
+        " round was judged valid, so nothing is known.",
     )
-    made.add_argument("--minutes", type=above_zero, default=30, help="minutes to run (default: 30)")
-    made.add_argument("--seed", type=int, help="first seed (default: the current time)")
-    made.add_argument(
+    parser.add_argument(
+        "--minutes", type=above_zero, default=30, help="minutes to run (default: 30)"
+    )
+    parser.add_argument("--seed", type=int, help="first seed (default: the current time)")
+    parser.add_argument(
         "--chaos-seconds", type=above_zero, default=CHAOS_S, help="seconds of faults in a chaos run"
     )
-    made.add_argument("--out", type=Path, help="directory for reports and the summary")
-    return made
+    parser.add_argument("--out", type=Path, help="directory for reports and the summary")
+    return parser
 
 
 def main(arguments: Sequence[str]) -> int:
@@ -51,7 +53,7 @@ def main(arguments: Sequence[str]) -> int:
         directory.mkdir(parents=True, exist_ok=True)
         tempfile.TemporaryFile(dir=directory).close()  # it may exist and be read-only
         if any(path.is_dir() or path.name == "summary.txt" for path in directory.iterdir()):
-            # Turns overwrite and delete files, so use a new subdirectory.
+            # Rounds overwrite and delete files, so use a new subdirectory.
             directory = Path(tempfile.mkdtemp(prefix="soak-", dir=directory))
     except OSError as error:
         sys.stderr.write(f"--out: {error}\n")
@@ -60,7 +62,7 @@ def main(arguments: Sequence[str]) -> int:
     if why:
         say(f"left out: power cuts ({why})")
     say(f"seed {seed}, in {directory}")
-    plan = turns(seed, tuple(FAULTS), directory, options.chaos_seconds, power=not why)
+    plan = rounds(seed, tuple(FAULTS), directory, options.chaos_seconds, power=not why)
     return soak(plan, time.monotonic() + 60 * options.minutes, directory, say)
 
 
@@ -68,49 +70,52 @@ def say(line: str) -> None:
     print(line, flush=True)
 
 
-def soak(plan: Iterable[Turn], until: float, directory: Path, say: Callable[[str], None]) -> int:
-    """Run turns until `until` (monotonic time) or until one finds something. Returns the exit code.
+def soak(plan: Iterable[Round], until: float, directory: Path, say: Callable[[str], None]) -> int:
+    """Run rounds until `until` (monotonic time) or until one finds something. Returns the exit
+    code.
 
-    Rewrites ``<directory>/summary.txt`` after each turn.
+    Rewrites ``<directory>/summary.txt`` after each round.
     """
-    done: list[Done] = []
+    done: list[RoundResult] = []
     with contextlib.suppress(KeyboardInterrupt):
-        for turn in plan:
+        for round_ in plan:
             if time.monotonic() >= until:
                 break
-            done.append(carry_out(turn))
+            done.append(run_round(round_))
             say(line(done[-1]))
             (directory / "summary.txt").write_text(summary(done))
             if done[-1].ended in FAILURES:
                 break
     say("\n" + totals(done))
-    failed = [one for one in done if one.ended in FAILURES]
-    for one in failed:
-        say(f"\n{(one.turn.directory / 'output.txt').read_text(errors='replace')[-4000:]}")
-        say(f"repeat it: {one.turn.told}")
+    failed = [result for result in done if result.ended in FAILURES]
+    for result in failed:
+        say(f"\n{(result.round.directory / 'output.txt').read_text(errors='replace')[-4000:]}")
+        say(f"repeat it: {result.round.command_line}")
     if failed:
         return 1
-    return 0 if any(one.ended is Ended.VALID for one in done) else 3
+    return 0 if any(result.ended is Ended.VALID for result in done) else 3
 
 
-def line(one: Done) -> str:
-    return f"{one.ended:8} {one.seconds:6.0f} s  {one.turn.told}"
+def line(result: RoundResult) -> str:
+    return f"{result.ended:8} {result.seconds:6.0f} s  {result.round.command_line}"
 
 
-def summary(done: Sequence[Done]) -> str:
-    """Describe all turns, then the totals."""
-    lines = [f"{line(one)}\n{'':19}{one.said}" for one in done]
+def summary(done: Sequence[RoundResult]) -> str:
+    """Describe all rounds, then the totals."""
+    lines = [f"{line(result)}\n{'':19}{result.last_line}" for result in done]
     return "\n".join([*lines, "", totals(done), ""])
 
 
-def totals(done: Sequence[Done]) -> str:
-    """Count runs, seeds and power cuts, and how the turns ended."""
+def totals(done: Sequence[RoundResult]) -> str:
+    """Count runs, seeds and power cuts, and how the rounds ended."""
     lines = []
     for kind, unit in UNITS.items():
-        own = [one for one in done if one.turn.kind == kind]
-        ended = Counter(one.ended for one in own)
-        told = ", ".join(f"{n} {how}" for how, n in sorted(ended.items())) or "none"
-        lines.append(f"{kind}: {sum(one.turn.amount for one in own)} {unit}; turns: {told}")
-    seeds = [str(one.turn.seed) for one in done if one.turn.kind == "chaos"]
+        own = [result for result in done if result.round.kind == kind]
+        ended = Counter(result.ended for result in own)
+        counts = ", ".join(f"{n} {how}" for how, n in sorted(ended.items())) or "none"
+        lines.append(
+            f"{kind}: {sum(result.round.amount for result in own)} {unit}; rounds: {counts}"
+        )
+    seeds = [str(result.round.seed) for result in done if result.round.kind == "chaos"]
     lines.append(f"chaos seeds: {' '.join(dict.fromkeys(seeds)) or 'none'}")
     return "\n".join(lines)

@@ -57,7 +57,7 @@ class Append(Workload):
                 lists[key] = [*lists[key], element]
                 changed.add(key)
             result.append([f, key, element if f == "append" else lists[key]])
-        answer = await connection.call(
+        response = await connection.call(
             "txn",
             compare=[
                 rpc_pb2.Compare(
@@ -67,8 +67,8 @@ class Append(Workload):
             ],
             success=[_put(key, lists[key]) for key in sorted(changed)],
         )
-        op.revision = answer.header.revision
-        if not answer.succeeded:
+        op.revision = response.header.revision
+        if not response.succeeded:
             raise Failed(Outcome.FAIL, "another transaction came between")
         op.result = result
 

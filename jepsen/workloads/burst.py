@@ -70,16 +70,16 @@ class Burst(Workload):
 
     async def _put(self, client: int, connection: Connection, key: str, size: int) -> None:
         async def put(op: Op) -> None:
-            answer = await connection.call("put", key=key.encode(), value=bytes(size))
-            op.revision = answer.header.revision
+            response = await connection.call("put", key=key.encode(), value=bytes(size))
+            op.revision = response.header.revision
 
         await self.recorder.op(blank(client, self.name, "put", key, size, connection.name), put)
 
     async def _read(self, client: int, connection: Connection) -> None:
         async def read(op: Op) -> None:
-            answer = await connection.call("range", key=_START, range_end=_END, keys_only=True)
-            op.result = {kv.key.decode(): [kv.version, kv.mod_revision] for kv in answer.kvs}
-            op.revision = answer.header.revision
+            response = await connection.call("range", key=_START, range_end=_END, keys_only=True)
+            op.result = {kv.key.decode(): [kv.version, kv.mod_revision] for kv in response.kvs}
+            op.revision = response.header.revision
 
         await self.recorder.op(blank(client, self.name, "read", "", None, connection.name), read)
 

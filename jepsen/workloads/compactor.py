@@ -11,9 +11,9 @@ from jepsen.history import Op, Outcome
 from jepsen.workloads.base import Workload
 from kvstore.testing.recording.records import NS_PER_S
 
-FIRST_REST_S: Final = 5.0
+FIRST_PAUSE_S: Final = 5.0
 """Delay before the first compaction, so that a never-compacted store is tested too."""
-RESTS_S: Final = (3.0, 5.0, 12.0)
+PAUSES_S: Final = (3.0, 5.0, 12.0)
 PHASE: Final = (5, 15)
 """The fewest and the most compactions between two pauses."""
 RECENT: Final = 5
@@ -46,7 +46,7 @@ class Compactor:
         workload, random = self._workload, self._workload.random
         now_s = workload.recorder.now() / NS_PER_S
         if self._due_s is None:
-            self._due_s = now_s + FIRST_REST_S
+            self._due_s = now_s + FIRST_PAUSE_S
         if now_s < self._due_s or not workload.may_compact:
             return
         revision = random.choice([*self._recent["put"], *self._recent["delete"]])
@@ -55,7 +55,7 @@ class Compactor:
         if revision <= self.compacted:
             return
         self._left -= 1
-        self._due_s = now_s + (random.uniform(0.5, 1.5) if self._left else random.choice(RESTS_S))
+        self._due_s = now_s + (random.uniform(0.5, 1.5) if self._left else random.choice(PAUSES_S))
         self._left = self._left or random.randint(*PHASE)
 
         async def compact(op: Op) -> None:

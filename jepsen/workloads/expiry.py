@@ -62,9 +62,9 @@ async def _abandon(connection: Connection, op: Op) -> None:
 async def _probe(connection: Connection, op: Op) -> None:
     read = RequestOp(request_range=RangeRequest(key=_key(op)))
     write = RequestOp(request_put=PutRequest(key=b"expiry/probe"))
-    answer = await connection.call("txn", success=[read, write])
-    op.result = [bool(answer.responses[0].response_range.kvs), answer.header.raft_term]
-    op.revision = answer.header.revision
+    response = await connection.call("txn", success=[read, write])
+    op.result = [bool(response.responses[0].response_range.kvs), response.header.raft_term]
+    op.revision = response.header.revision
 
 
 def _key(op: Op) -> bytes:

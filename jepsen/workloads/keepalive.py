@@ -46,14 +46,14 @@ class KeepAlive(Workload):
 
     async def step(self, client: int, connection: Connection) -> None:
         """Replace one holder that has ended. Holders run in the background, at their own pace."""
-        for place in range(STEADY_HOLDERS + LATE_HOLDERS):
-            if last := self._holders.get(place):
+        for slot in range(STEADY_HOLDERS + LATE_HOLDERS):
+            if last := self._holders.get(slot):
                 if not last.done():
                     continue
                 last.result()  # re-raise the holder's exception, if any
             lease, ttl = self.random.getrandbits(62) + 1, self.random.choice(TTLS_S)
             holder = _Holder(self, client, connection, lease, ttl)
-            self._holders[place] = asyncio.create_task(holder.hold(late=place >= STEADY_HOLDERS))
+            self._holders[slot] = asyncio.create_task(holder.hold(late=slot >= STEADY_HOLDERS))
             self._tasks = list(self._holders.values())
             return
 
@@ -92,17 +92,17 @@ class _Holder:
                 self.member = workload.other_than(self.member)
                 await self._sleep(renewal.start, PATIENCE_S)
                 continue
-            await self._look_after(renewal, PAUSE_S)
+            await self._read_key_after(renewal, PAUSE_S)
             if renewal.result <= 0:
                 return
             if late:
-                await self._look_after(renewal, renewal.result - PAUSE_S)
+                await self._read_key_after(renewal, renewal.result - PAUSE_S)
                 late_s = random.uniform(0, random.choice(LATE_S))
                 await self._sleep(renewal.end, renewal.result + late_s)
 
-    async def _look_after(self, renewal: Op, seconds: float) -> None:
+    async def _read_key_after(self, renewal: Op, seconds: float) -> None:
         await self._sleep(renewal.start, seconds)
-        await self._record("look", self._look, self.workload.other_than(self.member))
+        await self._record("look", self._read_key, self.workload.other_than(self.member))
 
     async def _sleep(self, since: int, seconds: float) -> None:
         await asyncio.sleep(seconds - (self.workload.recorder.now() - since) / NS_PER_S)
@@ -128,6 +128,6 @@ class _Holder:
             await member.call("range", PATIENCE_S, key=self._key)
         op.result = await member.renew(self.lease, PATIENCE_S)
 
-    async def _look(self, member: Connection, op: Op) -> None:
-        answer = await member.call("range", PAUSE_S, key=self._key)
-        op.result, op.revision = bool(answer.kvs), answer.header.revision
+    async def _read_key(self, member: Connection, op: Op) -> None:
+        response = await member.call("range", PAUSE_S, key=self._key)
+        op.result, op.revision = bool(response.kvs), response.header.revision

@@ -20,7 +20,7 @@ from kvstore.pb import rpc_pb2
 PODS = "kube/pods/"
 EVENTS = kube.LEASED
 ALL = "kube/"
-CACHED = (PODS, EVENTS, PODS, ALL)
+CACHE_PREFIXES = (PODS, EVENTS, PODS, ALL)
 """The key prefix of each cache."""
 OBJECTS = 25
 """Enough objects to fill more than one page."""
@@ -29,11 +29,11 @@ EVENT_TTL_S = 5
 EVENTS_PER_LEASE = 20
 FEWEST_RESPONSES, MOST_RESPONSES = 10, 300
 """Range of the number of responses after which a cache resumes its watch on another member."""
-RESTART = 0.15
+RELIST_CHANCE = 0.15
 """Chance that a cache relists after its stream ends."""
-AWAY, AWAY_S = 0.2, 6.0
+PAUSE_CHANCE, MAX_PAUSE_S = 0.2, 6.0
 """Chance and longest duration of a pause after a stream ends, so that a compaction can overtake."""
-ASK_S = 0.5
+PROGRESS_EVERY_S = 0.5
 """Time between two requests for progress."""
 RETRY_S = 0.1
 FINISH_S = 60.0
@@ -103,7 +103,7 @@ class Kube(Workload):
     # Caches.
 
     async def begin(self, connections: Sequence[Connection]) -> None:
-        for number, prefix in enumerate(CACHED):
+        for number, prefix in enumerate(CACHE_PREFIXES):
             cache = _Cache(self, FIRST_CACHE + number, prefix, connections)
             self._tasks.append(asyncio.create_task(cache.follow()))
 
@@ -132,7 +132,7 @@ async def _write(op: Op, connection: Connection, lease: int = 0) -> None:
     """Send a guarded write as kube-apiserver does: a failed compare reads the object."""
     key = op.key.encode()
     compare = rpc_pb2.Compare(key=key, target=rpc_pb2.Compare.MOD, mod_revision=kube.guard_of(op))
-    look = rpc_pb2.RequestOp(request_range=rpc_pb2.RangeRequest(key=key))
+    read = rpc_pb2.RequestOp(request_range=rpc_pb2.RangeRequest(key=key))
     if op.f == "delete":
         delete = rpc_pb2.DeleteRangeRequest(key=key)
         change = rpc_pb2.RequestOp(request_delete_range=delete)
@@ -140,10 +140,10 @@ async def _write(op: Op, connection: Connection, lease: int = 0) -> None:
         value = op.value if op.f == "create" else op.value[1]
         put = rpc_pb2.PutRequest(key=key, value=value.encode(), lease=lease)
         change = rpc_pb2.RequestOp(request_put=put)
-    answer = await connection.call("txn", compare=[compare], success=[change], failure=[look])
-    op.revision, op.result = answer.header.revision, [bool(answer.succeeded)]
-    if not answer.succeeded:
-        kvs = answer.responses[0].response_range.kvs
+    response = await connection.call("txn", compare=[compare], success=[change], failure=[read])
+    op.revision, op.result = response.header.revision, [bool(response.succeeded)]
+    if not response.succeeded:
+        kvs = response.responses[0].response_range.kvs
         found = [kvs[0].mod_revision, kvs[0].value.decode()] if kvs else [0, None]
         op.result += found
 
@@ -169,18 +169,20 @@ class _Cache:
 
     async def follow(self) -> None:
         """List and watch, changing members after each stream, until the last write is seen."""
-        turn, random = self._client, self._workload.random
+        attempt, random = self._client, self._workload.random
         listed = False
         while not self._workload.finished(self._revision):
-            connection = self._connections[turn % len(self._connections)]
-            turn += 1
+            connection = self._connections[attempt % len(self._connections)]
+            attempt += 1
             if not listed:
                 listed = await self._list(connection)
             if listed:
                 listed = await self._watch(connection)
-            if random.random() < RESTART:
+            if random.random() < RELIST_CHANCE:
                 listed = False
-            await asyncio.sleep(random.uniform(0.0, AWAY_S) if random.random() < AWAY else RETRY_S)
+            await asyncio.sleep(
+                random.uniform(0.0, MAX_PAUSE_S) if random.random() < PAUSE_CHANCE else RETRY_S
+            )
 
     async def _list(self, connection: Connection) -> bool:
         op = blank(self._client, self._workload.name, "list", self._prefix, [PAGE], connection.name)
@@ -195,14 +197,14 @@ class _Cache:
         start, revision = self._prefix.encode(), 0
         objects: list[list[Any]] = []
         while True:
-            answer = await connection.call(
+            response = await connection.call(
                 "range", key=start, range_end=self._end, limit=PAGE, revision=revision
             )
-            revision = revision or answer.header.revision
-            objects += map(_object, answer.kvs)
-            if not answer.more or not answer.kvs:
+            revision = revision or response.header.revision
+            objects += map(_object, response.kvs)
+            if not response.more or not response.kvs:
                 break
-            start = answer.kvs[-1].key + b"\0"
+            start = response.kvs[-1].key + b"\0"
         op.result, op.revision = objects, revision
 
     async def _watch(self, connection: Connection) -> bool:
@@ -223,7 +225,7 @@ class _Cache:
         )
         left = self._workload.random.randint(FEWEST_RESPONSES, MOST_RESPONSES)
         try:
-            async for response in connection.watch(create, ask_s=ASK_S):
+            async for response in connection.watch(create, ask_s=PROGRESS_EVERY_S):
                 if response.canceled:
                     return not response.compact_revision
                 if response.created:

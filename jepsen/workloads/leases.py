@@ -40,13 +40,13 @@ class Lease(Workload):
             await asyncio.sleep(self.random.uniform(0.5, TTL_S * 1.5))
             f = "look"
         op = blank(client, self.name, f, str(lease), TTL_S, connection.name)
-        work = {"renew": self._renew, "look": self._look, "revoke": self._revoke}[f]
+        work = {"renew": self._renew, "look": self._read_key, "revoke": self._revoke}[f]
         await self.recorder.op(op, lambda o: work(o, connection))
         gone = (f == "look" and op.result is False) or (f == "renew" and op.result == 0)
         if gone or f == "revoke":
             if self.random.random() < 0.5:  # check that the lease stays gone
                 again = blank(client, self.name, "look", str(lease), None, connection.name)
-                await self.recorder.op(again, lambda o: self._look(o, connection))
+                await self.recorder.op(again, lambda o: self._read_key(o, connection))
             del self._held[client]
 
     async def _grant(self, client: int, connection: Connection) -> None:
@@ -54,8 +54,8 @@ class Lease(Workload):
         op = blank(client, self.name, "grant", str(lease), TTL_S, connection.name)
 
         async def grant(op: Op) -> None:
-            answer = await connection.call("grant", ID=lease, TTL=TTL_S)
-            op.result, op.revision = answer.TTL, answer.header.revision
+            response = await connection.call("grant", ID=lease, TTL=TTL_S)
+            op.result, op.revision = response.TTL, response.header.revision
             for key in (_key(lease), *_more_keys(lease)):
                 await connection.call("put", key=key, value=b"x", lease=lease)
 
@@ -66,13 +66,13 @@ class Lease(Workload):
     async def _renew(self, op: Op, connection: Connection) -> None:
         op.result = await connection.renew(int(op.key))
 
-    async def _look(self, op: Op, connection: Connection) -> None:
-        answer = await connection.call("range", key=_key(int(op.key)))
-        op.result, op.revision = bool(answer.kvs), answer.header.revision
+    async def _read_key(self, op: Op, connection: Connection) -> None:
+        response = await connection.call("range", key=_key(int(op.key)))
+        op.result, op.revision = bool(response.kvs), response.header.revision
 
     async def _revoke(self, op: Op, connection: Connection) -> None:
-        answer = await connection.call("revoke", ID=int(op.key))
-        op.revision = answer.header.revision
+        response = await connection.call("revoke", ID=int(op.key))
+        op.revision = response.header.revision
 
     def judge(self, ops: Sequence[Op]) -> list[Verdict]:
         return [check_leases(ops)]
@@ -134,12 +134,12 @@ class Lock(Workload):
         key = f"{op.key}/{granted.ID:x}".encode()
         put = rpc_pb2.PutRequest(key=key, lease=granted.ID)
         prefix = op.key.encode() + b"/"
-        answer = await connection.call(
+        response = await connection.call(
             "txn",
             compare=[rpc_pb2.Compare(key=key, target=rpc_pb2.Compare.CREATE, create_revision=0)],
             success=[rpc_pb2.RequestOp(request_put=put)],
         )
-        mine = answer.header.revision
+        mine = response.header.revision
         while True:
             owners = await connection.call(
                 "range",
@@ -164,14 +164,14 @@ class Lock(Workload):
             key=hold.key, target=rpc_pb2.Compare.CREATE, create_revision=hold.create_revision
         )
         put = rpc_pb2.PutRequest(key=b"guarded/" + hold.name.encode(), value=hold.key)
-        answer = await connection.call(
+        response = await connection.call(
             "txn", compare=[guard], success=[rpc_pb2.RequestOp(request_put=put)]
         )
-        op.result, op.revision = bool(answer.succeeded), answer.header.revision
+        op.result, op.revision = bool(response.succeeded), response.header.revision
 
     async def _release(self, op: Op, hold: _Hold, connection: Connection) -> None:
-        answer = await connection.call("revoke", ID=hold.lease)
-        op.revision = answer.header.revision
+        response = await connection.call("revoke", ID=hold.lease)
+        op.revision = response.header.revision
 
     def judge(self, ops: Sequence[Op]) -> list[Verdict]:
         return [check_locks(ops)]

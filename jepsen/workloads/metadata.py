@@ -18,11 +18,11 @@ from jepsen.workloads.base import Workload
 from jepsen.workloads.metadata_kinds import KINDS, LISTINGS, Item, Request, ttl_part
 from kvstore.api import errors
 
-ITEMS: Final = 30
+MAX_ITEMS: Final = 30
 """The most items that wait for their next write at once."""
-WRITES: Final = 0.25
+WRITE_SHARE: Final = 0.25
 """Share of the steps that write."""
-RESTS_S: Final = (0, 0, 0, 0, 1, 15)
+PAUSES_S: Final = (0, 0, 0, 0, 1, 15)
 """Pauses between an item's writes. Long pauses let the item span restarts and snapshots."""
 PATIENCE_S: Final = 2.0
 _LOCAL_IN_KVSTORE: Final = ("Lease/LeaseLeases",)
@@ -38,12 +38,12 @@ _BARRIER: Final = b"metadata-barrier"
 
 
 @dataclass(slots=True)
-class _Life:
+class _ItemPlan:
     """An item, and the writes that are still to come: f, path and request of each."""
 
     item: Item
     writes: list[tuple[str, str, Request]]
-    rest_s: int
+    pause_s: int
     due: int = 0
     """Time of the next write. It is 0 unless the creation was acknowledged."""
 
@@ -59,7 +59,7 @@ class Metadata(Workload):
         self._prefix = f"1{random.getrandbits(32):08x}"
         """Distinguishes this workload's names and lease ids from all others."""
         self._created = 0
-        self._waiting: list[_Life] = []
+        self._waiting: list[_ItemPlan] = []
         self._recent: deque[Item] = deque(maxlen=5)
         self._connections: Sequence[Connection] = ()
 
@@ -68,10 +68,10 @@ class Metadata(Workload):
 
     async def step(self, client: int, connection: Connection) -> None:
         calls, random = _Calls(self, client, connection), self.random
-        if random.random() < WRITES and (life := self._next_life()):
-            await self._advance(calls, life)
+        if random.random() < WRITE_SHARE and (plan := self._next_plan()):
+            await self._advance(calls, plan)
             return
-        resting = [life.item for life in self._waiting if life.due]
+        resting = [plan.item for plan in self._waiting if plan.due]
         items = self._recent if random.random() < 0.7 else resting
         if items and random.random() < 0.4:
             await calls.get(random.choice(items))
@@ -80,24 +80,24 @@ class Metadata(Workload):
             case "auth_status":
                 await calls.run("auth_status", "", ("Auth/AuthStatus", {}), _auth_revision)
             case "alarm":
-                await calls.run("alarm", "", ("alarm", {}), lambda answer: None)
+                await calls.run("alarm", "", ("alarm", {}), lambda response: None)
             case kind if kind in LISTINGS:
                 await calls.list_all(kind, self._prefix)
             case _:
                 await calls.list_members()
-                await self._elsewhere(calls).list_members()
+                await self._on_other_member(calls).list_members()
 
-    def _elsewhere(self, calls: _Calls) -> _Calls:
+    def _on_other_member(self, calls: _Calls) -> _Calls:
         """Draw another member that answers, if there is one."""
         others = [c for c in self._connections if c.name != calls.member.name and not c.silent]
         return replace(calls, member=self.random.choice(others or [calls.member]))
 
-    def _next_life(self) -> _Life | None:
+    def _next_plan(self) -> _ItemPlan | None:
         """Take an item whose next write is due, or else plan a new one."""
-        for position, life in enumerate(self._waiting):
-            if life.due <= self.recorder.now():
+        for position, plan in enumerate(self._waiting):
+            if plan.due <= self.recorder.now():
                 return self._waiting.pop(position)
-        if len(self._waiting) >= ITEMS:
+        if len(self._waiting) >= MAX_ITEMS:
             return None
         self._created += 1
         item = self.random.choice(KINDS)(f"{self._prefix}{self._created:07x}")
@@ -106,28 +106,28 @@ class Metadata(Workload):
         if self.random.random() < 0.5:
             writes.append(("delete", part, item.remove_part))
         writes.append(("delete", item.path, item.delete))
-        return _Life(item, writes, self.random.choice(RESTS_S))
+        return _ItemPlan(item, writes, self.random.choice(PAUSES_S))
 
-    async def _advance(self, calls: _Calls, life: _Life) -> None:
+    async def _advance(self, calls: _Calls, plan: _ItemPlan) -> None:
         """Do an item's next write. Only its deletion is ever repeated."""
-        item, (f, path, request) = life.item, life.writes[0]
+        item, (f, path, request) = plan.item, plan.writes[0]
         op = await calls.write(f, path, request, item.ttl if request is item.create else 0)
         if op.outcome is Outcome.OK:
             self._recent.append(item)
-            del life.writes[0]
-            life.due = op.end + life.rest_s * NS_PER_S
+            del plan.writes[0]
+            plan.due = op.end + plan.pause_s * NS_PER_S
         elif op.error.endswith(_NOT_FOUND):
             return
         else:
-            del life.writes[:-1]
-        if life.writes:
-            self._waiting.append(life)
+            del plan.writes[:-1]
+        if plan.writes:
+            self._waiting.append(plan)
         if op.outcome is Outcome.OK:
             await self._read_back(calls, item, listed=path == item.path)
 
     async def _read_back(self, writer: _Calls, item: Item, *, listed: bool) -> None:
         """Read at once through another member, which may not have applied the write yet."""
-        calls = self._elsewhere(writer)
+        calls = self._on_other_member(writer)
         if listed and self.random.random() < 0.7:
             await calls.list_all(item.path.partition("/")[0], self._prefix)
         else:
@@ -146,16 +146,16 @@ class _Calls:
     member: Connection
 
     async def write(self, f: str, path: str, request: Request, ttl: int) -> Op:
-        def created(answer: Any) -> list[str] | None:
+        def created(response: Any) -> list[str] | None:
             if f != "create":
                 return None
-            return [path, f"{path}/{ttl_part(answer.TTL)}"] if ttl else [path]
+            return [path, f"{path}/{ttl_part(response.TTL)}"] if ttl else [path]
 
         return await self.run(f, path, request, created, ttl)
 
     async def get(self, item: Item) -> None:
-        def shown(answer: Any) -> list[str]:
-            parts = item.parts(answer)
+        def shown(response: Any) -> list[str]:
+            parts = item.parts(response)
             return [] if parts is None else [item.path, *(f"{item.path}/{p}" for p in parts)]
 
         await self.read(item.path, item.get, shown)
@@ -163,8 +163,8 @@ class _Calls:
     async def list_all(self, kind: str, prefix: str) -> None:
         rpc, names = LISTINGS[kind]
 
-        def shown(answer: Any) -> list[str]:
-            return [f"{kind}/{name}" for name in names(answer) if name.startswith(prefix)]
+        def shown(response: Any) -> list[str]:
+            return [f"{kind}/{name}" for name in names(response) if name.startswith(prefix)]
 
         await self.read(kind, (rpc, {}), shown)
 
@@ -183,14 +183,14 @@ class _Calls:
 
         async def call(op: Op) -> None:
             try:
-                answer = await (self._call_caught_up if local else self._call)(rpc, **fields)
+                response = await (self._call_caught_up if local else self._call)(rpc, **fields)
             except Failed as failure:
                 if f != "read" or not str(failure).endswith(_NOT_FOUND):
                     raise
                 op.result = []
             else:
-                op.result = result(answer)
-                op.revision = 0 if f == "read" else answer.header.revision
+                op.result = result(response)
+                op.revision = 0 if f == "read" else response.header.revision
 
         op = blank(self.client, METADATA, f, key, value, self.member.name)
         return await self.workload.recorder.op(op, call)
@@ -202,21 +202,21 @@ class _Calls:
         """Make a local read fresh by writing first. Fails if a restart may have come between."""
         unique = b"%x" % self.workload.random.getrandbits(64)
         before = (await self._call("put", key=_BARRIER, value=unique)).header
-        answer = await self._call(rpc, **fields)
+        response = await self._call(rpc, **fields)
         after = (await self._call("range", key=_BARRIER)).header
-        if after.raft_term != before.raft_term or 0 < answer.header.revision < before.revision:
+        if after.raft_term != before.raft_term or 0 < response.header.revision < before.revision:
             raise Failed(Outcome.FAIL, "the leader changed or the member restarted during the read")
-        return answer
+        return response
 
 
-def _auth_revision(answer: Any) -> int:
-    return int(answer.authRevision)
+def _auth_revision(response: Any) -> int:
+    return int(response.authRevision)
 
 
-def _members(answer: Any) -> list[str]:
+def _members(response: Any) -> list[str]:
     """Each member is two items, so that neither its id nor a former role can come back."""
     return [
         f"{MEMBER}/{member.ID:x}{role}"
-        for member in answer.members
+        for member in response.members
         for role in ("", " as a learner" if member.isLearner else " as a voter")
     ]

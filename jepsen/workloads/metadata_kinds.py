@@ -58,7 +58,7 @@ def user(name: str) -> Item:
         remove_part=("Auth/UserRevokeRole", {"name": name, "role": "root"}),
         delete=("Auth/UserDelete", {"name": name}),
         get=("Auth/UserGet", {"name": name}),
-        parts=lambda answer: answer.roles,
+        parts=lambda response: response.roles,
     )
 
 
@@ -71,15 +71,15 @@ def role(name: str) -> Item:
         remove_part=("Auth/RoleRevokePermission", {"role": name, "key": b"permission"}),
         delete=("Auth/RoleDelete", {"role": name}),
         get=("Auth/RoleGet", {"role": name}),
-        parts=lambda answer: [_text(permission.key) for permission in answer.perm],
+        parts=lambda response: [_text(permission.key) for permission in response.perm],
     )
 
 
 KINDS: Final = (lease, user, role)
 LISTINGS: Final[dict[str, tuple[str, Callable[[Any], Iterable[str]]]]] = {
-    "lease": ("Lease/LeaseLeases", lambda answer: [f"{found.ID:x}" for found in answer.leases]),
-    "user": ("Auth/UserList", lambda answer: answer.users),
-    "role": ("Auth/RoleList", lambda answer: answer.roles),
+    "lease": ("Lease/LeaseLeases", lambda response: [f"{found.ID:x}" for found in response.leases]),
+    "user": ("Auth/UserList", lambda response: response.users),
+    "role": ("Auth/RoleList", lambda response: response.roles),
 }
 """For each kind, the RPC that lists it, and how to take the names from the answer."""
 

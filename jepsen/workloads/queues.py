@@ -226,12 +226,12 @@ class Election(_Contenders):
             observer.end_in(None)
         with contextlib.suppress(TimeoutError):
             for calls in islice(cycle(members.values()), 2):
-                await self._lead_before(calls, awaited)
+                await self._lead_until_observed(calls, awaited)
         for observer in observers:
             observer.end_in(0)
         await asyncio.gather(*self._tasks)
 
-    async def _lead_before(self, calls: _Calls, observers: Sequence[_Observer]) -> None:
+    async def _lead_until_observed(self, calls: _Calls, observers: Sequence[_Observer]) -> None:
         """Empty the queue, win and proclaim. Raises TimeoutError unless all observers follow."""
         await asyncio.gather(*map(calls.revoke, await calls.queue()))
         grant = await self._grant(calls, [LAST_TTL_S])
@@ -239,8 +239,10 @@ class Election(_Contenders):
         if won.result:
             async with asyncio.timeout(REPORT_S):
                 await asyncio.gather(*(observer.catch_up(won.result) for observer in observers))
-                said = await calls.proclaim(won, "last")
-                await asyncio.gather(*(observer.catch_up(said.revision) for observer in observers))
+                proclaimed = await calls.proclaim(won, "last")
+                await asyncio.gather(
+                    *(observer.catch_up(proclaimed.revision) for observer in observers)
+                )
         await calls.revoke(grant.key)
 
     async def _acquire(self, calls: _Calls, key: str) -> Op:

@@ -50,25 +50,25 @@ class Register(Workload):
             await self.recorder.op(op, lambda o: self._cas(o, connection))
 
     async def _read(self, op: Op, connection: Connection) -> None:
-        answer = await connection.call("range", key=op.key.encode())
-        op.revision = answer.header.revision
+        response = await connection.call("range", key=op.key.encode())
+        op.revision = response.header.revision
         op.result = [None, 0]
-        for kv in answer.kvs:
+        for kv in response.kvs:
             op.result = [_value(kv.value), kv.mod_revision]
 
     async def _write(self, op: Op, connection: Connection) -> None:
-        answer = await connection.call("put", key=op.key.encode(), value=b"%d" % op.value)
-        op.revision = answer.header.revision
+        response = await connection.call("put", key=op.key.encode(), value=b"%d" % op.value)
+        op.revision = response.header.revision
 
     async def _cas(self, op: Op, connection: Connection) -> None:
         expected, new = op.value
         key = op.key.encode()
-        answer = await connection.call(
+        response = await connection.call(
             "txn",
             compare=[_equals(key, expected)],
             success=[rpc_pb2.RequestOp(request_put=rpc_pb2.PutRequest(key=key, value=b"%d" % new))],
         )
-        op.result, op.revision = bool(answer.succeeded), answer.header.revision
+        op.result, op.revision = bool(response.succeeded), response.header.revision
 
     async def end(self, connections: Sequence[Connection]) -> None:
         keys = sorted({op.key for op in self.recorder.ops() if op.workload == self.name})

@@ -26,9 +26,9 @@ from kvstore.pb.rpc_pb2 import RangeRequest, RangeResponse
 
 CHANGES: Final = 25
 """The number of changes after which a prefix becomes read-only."""
-RESTING: Final = 5
+MAX_READ_ONLY: Final = 5
 """The most read-only prefixes. Beyond that, the oldest is cleared."""
-REREADS: Final = 0.1
+REREAD_SHARE: Final = 0.1
 """Share of the steps that read a read-only prefix."""
 LAST_CLIENT: Final = 1000
 """The first client number that `end` uses."""
@@ -43,16 +43,16 @@ class Requests(Workload):
     def __init__(self, recorder: Recorder, random: Random) -> None:
         super().__init__(recorder, random)
         self._active: list[Draws] = []
-        self._resting: list[Draws] = []
+        self._read_only: list[Draws] = []
         self._has_streams = True
 
     async def step(self, client: int, connection: Connection) -> None:
-        if len(self._resting) > RESTING:
-            draws = self._resting.pop(0)
+        if len(self._read_only) > MAX_READ_ONLY:
+            draws = self._read_only.pop(0)
             if await self._clear(client, connection, draws):
                 return
-        elif self._resting and self.random.random() < REREADS:
-            draws = self._resting.pop(self.random.randrange(len(self._resting)))
+        elif self._read_only and self.random.random() < REREAD_SHARE:
+            draws = self._read_only.pop(self.random.randrange(len(self._read_only)))
             await self._ask(client, connection, draws, draws.read())
         else:
             if not self._active:
@@ -60,8 +60,8 @@ class Requests(Workload):
             draws = self._active.pop()
             await self._ask(client, connection, draws, draws.request())
         if draws.state.known:
-            (self._resting if len(draws.state.changes) > CHANGES else self._active).append(draws)
-            self._resting.sort(key=lambda each: each.state.changes[-1])
+            (self._read_only if len(draws.state.changes) > CHANGES else self._active).append(draws)
+            self._read_only.sort(key=lambda each: each.state.changes[-1])
 
     async def end(self, connections: Sequence[Connection]) -> None:
         async def finish(client: int, draws: Draws) -> None:
@@ -71,7 +71,7 @@ class Requests(Workload):
             for connection in [*connections]:
                 await self._ask(client, connection, draws, ("range", draws.whole))
 
-        left, self._active, self._resting = self._active + self._resting, [], []
+        left, self._active, self._read_only = self._active + self._read_only, [], []
         await asyncio.gather(*(finish(*each) for each in enumerate(left, LAST_CLIENT)))
 
     def judge(self, ops: Sequence[Op]) -> list[Verdict]:

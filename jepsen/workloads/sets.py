@@ -37,15 +37,15 @@ class Set(Workload):
         await self.recorder.op(op, lambda o: self._add(o, connection))
 
     async def _add(self, op: Op, connection: Connection) -> None:
-        answer = await connection.call("put", key=_SET + b"%08d" % op.value, value=b"x")
-        op.revision = answer.header.revision
+        response = await connection.call("put", key=_SET + b"%08d" % op.value, value=b"x")
+        op.revision = response.header.revision
 
     async def _read(self, client: int, connection: Connection) -> None:
         async def read(op: Op) -> None:
-            answer = await connection.call("range", key=_SET, range_end=_SET_END, keys_only=True)
+            response = await connection.call("range", key=_SET, range_end=_SET_END, keys_only=True)
             # A broken server may answer with a key that nobody wrote, even an empty one.
-            op.result = [int(kv.key[len(_SET) :] or b"-1") for kv in answer.kvs]
-            op.revision = answer.header.revision
+            op.result = [int(kv.key[len(_SET) :] or b"-1") for kv in response.kvs]
+            op.revision = response.header.revision
 
         op = blank(client, self.name, "read", "", None, connection.name)
         await self.recorder.op(op, read)
@@ -78,17 +78,17 @@ class Bank(Workload):
         await self.recorder.op(op, lambda o: self._transfer(o, connection))
 
     async def _read(self, op: Op, connection: Connection) -> None:
-        answer = await connection.call("range", key=b"bank/", range_end=b"bank0")
-        op.result = {kv.key.decode(): int(kv.value or b"0") for kv in answer.kvs}
-        op.revision = answer.header.revision
+        response = await connection.call("range", key=b"bank/", range_end=b"bank0")
+        op.result = {kv.key.decode(): int(kv.value or b"0") for kv in response.kvs}
+        op.revision = response.header.revision
 
     async def _transfer(self, op: Op, connection: Connection) -> None:
         source, target, amount = op.value
         try:
-            answer = await connection.call("range", key=b"bank/", range_end=b"bank0")
+            response = await connection.call("range", key=b"bank/", range_end=b"bank0")
         except Failed as failure:
             raise Failed(Outcome.FAIL, str(failure)) from None  # nothing was written yet
-        accounts = {kv.key: kv for kv in answer.kvs}
+        accounts = {kv.key: kv for kv in response.kvs}
         keys = [_account(source), _account(target)]
         left, right = (int(accounts[key].value) for key in keys)
         if left < amount:
@@ -100,8 +100,8 @@ class Bank(Workload):
             for key in keys
         ]
         puts = [_put(source, left - amount), _put(target, right + amount)]
-        answer = await connection.call("txn", compare=guards, success=puts)
-        op.result, op.revision = bool(answer.succeeded), answer.header.revision
+        response = await connection.call("txn", compare=guards, success=puts)
+        op.result, op.revision = bool(response.succeeded), response.header.revision
 
     async def end(self, connections: Sequence[Connection]) -> None:
         for connection in connections:

@@ -58,8 +58,8 @@ class Writers(Workload):
 
     async def _put(self, op: Op, connection: Connection, timeout_s: float = TIMEOUT_S) -> None:
         value = self._bytes(op.value)
-        answer = await connection.call("put", timeout_s, key=op.key.encode(), value=value)
-        op.revision = answer.header.revision
+        response = await connection.call("put", timeout_s, key=op.key.encode(), value=value)
+        op.revision = response.header.revision
 
     async def _put_some(self, client: int, connection: Connection) -> Op:
         numbers = self.random.sample(range(KEYS), self.random.randint(2, KEYS))
@@ -81,8 +81,8 @@ class Writers(Workload):
                 )
                 for op in ops
             ]
-            answer = await connection.call("txn", success=puts)
-            first.revision = answer.header.revision
+            response = await connection.call("txn", success=puts)
+            first.revision = response.header.revision
 
         first = ops[0]
         try:
@@ -94,9 +94,9 @@ class Writers(Workload):
             self.recorder.records += ops[1:]
 
     async def _delete(self, op: Op, connection: Connection) -> None:
-        answer = await connection.call("delete", key=op.key.encode())
-        op.revision = answer.header.revision
-        op.result = bool(answer.deleted)
+        response = await connection.call("delete", key=op.key.encode())
+        op.revision = response.header.revision
+        op.result = bool(response.deleted)
 
 
 class Watch(Writers):
@@ -111,11 +111,11 @@ class Watch(Writers):
 
     async def _follow(self, number: int, connections: Sequence[Connection]) -> None:
         """Watch from revision 1. When a stream breaks, resume on the next member."""
-        next_revision, turn = 1, number
+        next_revision, attempt = 1, number
         finished = False
         while not finished:
-            connection = connections[turn % len(connections)]
-            turn += 1
+            connection = connections[attempt % len(connections)]
+            attempt += 1
             client = 1000 + number
             op = blank(client, self.name, "watch", PREFIX, [next_revision], connection.name)
             op.value.append({"is_kvstore": self.is_kvstore, "times": []})

@@ -175,7 +175,7 @@ class Watchers(Writers):
         """Keep two watches open on every member: one from now, and one from the far future."""
         readers: dict[tuple[Connection, int], asyncio.Task[None]] = {}
         while not self._ending.is_set():
-            readers = {place: task for place, task in readers.items() if not task.done()}
+            readers = {slot: task for slot, task in readers.items() if not task.done()}
             for connection in connections:
                 for start in (0, FAR_FUTURE):
                     if (connection, start) not in readers:

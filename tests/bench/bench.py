@@ -24,7 +24,7 @@ from pathlib import Path
 from kvstore.pb.rpc_pb2 import LeaseGrantRequest
 from tests.bench import etcd_loads, tls, workloads
 from tests.bench.page import page
-from tests.bench.servers import BUILD, etcd_version, in_turn, machine, programs
+from tests.bench.servers import BUILD, alternating, etcd_version, machine, programs
 from tests.bench.workloads import COST, P99, BenchFailed, Figure
 from tests.harness.cluster import Cluster
 
@@ -173,7 +173,7 @@ def main(arguments: Sequence[str] | None = None) -> int:
     count = 1 if options.quick else options.rounds or ROUNDS
     try:
         for turn in range(count):
-            for name in in_turn(list(servers), turn):
+            for name in alternating(list(servers), turn):
                 print(f"round {turn + 1} of {count}: {name}", file=sys.stderr, flush=True)
                 figures = run_one(name, servers[name], options)
                 rounds[name].append(figures)

@@ -34,7 +34,7 @@ from kvstore.pb import rpc_pb2
 from tests.bench import profiles
 from tests.bench.frames import message, run_load
 from tests.bench.options import add_members, add_selection, positive
-from tests.bench.servers import BUILD, etcd_version, fresh_cluster, in_turn, machine, programs
+from tests.bench.servers import BUILD, alternating, etcd_version, fresh_cluster, machine, programs
 from tests.bench.workloads import KEYS, VALUE, BenchFailed, Meter, fill
 from tests.harness.client import AsyncClient, prefix_end, put_op
 from tests.harness.cluster import Cluster
@@ -348,7 +348,7 @@ def main(arguments: Sequence[str] | None = None) -> int:
     if not samples:
         return 2
     for turn, name in itertools.product(range(options.rounds), samples):
-        for server in in_turn(list(servers), turn):
+        for server in alternating(list(servers), turn):
             profile = profiles.path(name) if options.profile and server == "kvstore" else None
             program = (*servers[server], *flags)
             try:

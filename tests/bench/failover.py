@@ -134,7 +134,7 @@ def measure_put(cluster: Cluster, results: Results) -> str:
     return "etcdctl put succeeded" if results.puts[-1] else "etcdctl put failed"
 
 
-def take_turns(
+def kill_alternately(
     clusters: dict[str, Cluster],
     results: dict[str, Results],
     count: int,
@@ -191,8 +191,8 @@ def main(arguments: Sequence[str] | None = None) -> int:
         for cluster in clusters.values():
             cluster.start()
         results = {name: Results() for name in clusters}
-        take_turns(clusters, results, options.puts, measure_put)
-        take_turns(clusters, results, options.kills, measure_outage)
+        kill_alternately(clusters, results, options.puts, measure_put)
+        kill_alternately(clusters, results, options.kills, measure_outage)
     about = machine()
     if "etcd" in programs:
         about["etcd"] = etcd_version(programs["etcd"])

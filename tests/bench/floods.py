@@ -178,7 +178,7 @@ def flooded(endpoint: str, name: str) -> Iterator[None]:
         process.join()
 
 
-def quiet_client(endpoint: str, seconds: float) -> tuple[float, float]:
+def light_client(endpoint: str, seconds: float) -> tuple[float, float]:
     """Get a key again and again. Return the median and the 99th percentile, milliseconds."""
 
     async def load() -> Load:
@@ -205,8 +205,8 @@ def measure(program: Sequence[str], folder: Path, seconds: float) -> dict[str, t
             write_keys(cluster)
             endpoint = cluster.endpoints[cluster.followers()[0]]
             with flooded(endpoint, name):
-                quiet_client(endpoint, SETTLED_S)
-                found[name] = quiet_client(endpoint, seconds)
+                light_client(endpoint, SETTLED_S)
+                found[name] = light_client(endpoint, seconds)
             print(f"  {name}: {found[name]}", file=sys.stderr, flush=True)
     shutil.rmtree(folder)
     return found

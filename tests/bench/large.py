@@ -40,7 +40,7 @@ DISK_SHARE = 0.6
 """How full the disks are before the first step."""
 STEP_S = 600.0
 """Time allowed for one step, seconds."""
-LOOK_S = 0.2
+SAMPLE_EVERY_S = 0.2
 """Interval for sampling the members' memory, seconds."""
 PREFIX = b"large/"
 
@@ -150,7 +150,7 @@ class LargeCluster:
         self, endpoints: Sequence[str], step: Callable[[], None]
     ) -> tuple[float, Writer]:
         clients = [AsyncClient(endpoint) for endpoint in endpoints]
-        looking = asyncio.create_task(self._look_at_memory())
+        looking = asyncio.create_task(self._sample_memory())
         try:
             async with Writer(clients) as writer:
                 await writer.steady(time.monotonic())
@@ -164,13 +164,13 @@ class LargeCluster:
             for client in clients:
                 await client.close()
 
-    async def _look_at_memory(self) -> None:
+    async def _sample_memory(self) -> None:
         while True:
             for member in self.cluster.members:
                 if member.process is not None and member.running:
                     used = private_bytes(member.process.pid)
                     self.most_private_bytes = max(self.most_private_bytes, used)
-            await asyncio.sleep(LOOK_S)
+            await asyncio.sleep(SAMPLE_EVERY_S)
 
 
 def measure(large: LargeCluster, keys: int) -> Iterator[Figure]:
@@ -197,8 +197,8 @@ def measure(large: LargeCluster, keys: int) -> Iterator[Figure]:
 
 def count(client: Client) -> int:
     """Return how many keys a member has."""
-    answer: Any = client.get(PREFIX, range_end=prefix_end(PREFIX), count_only=True, timeout=60.0)
-    return int(answer.count)
+    response: Any = client.get(PREFIX, range_end=prefix_end(PREFIX), count_only=True, timeout=60.0)
+    return int(response.count)
 
 
 def run_one(

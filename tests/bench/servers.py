@@ -54,7 +54,7 @@ def etcd_version(program: Sequence[str]) -> str:
     return done.stdout.splitlines()[0].rpartition(" ")[2]
 
 
-def in_turn(servers: Sequence[str], turn: int) -> Sequence[str]:
+def alternating(servers: Sequence[str], turn: int) -> Sequence[str]:
     """Reverse the order in every other round, so that a drift of the machine hits both alike."""
     return servers[::-1] if turn % 2 else servers
 

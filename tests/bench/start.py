@@ -16,7 +16,7 @@ import tempfile
 from pathlib import Path
 
 from tests.bench.options import positive
-from tests.bench.servers import in_turn, machine
+from tests.bench.servers import alternating, machine
 from tests.harness.cluster import Cluster
 
 
@@ -53,7 +53,7 @@ def main() -> None:
         for package in ("kvstore", "raft"):
             compileall.compile_dir(tree / package, quiet=1)
     for turn in range(options.rounds):
-        for tree in in_turn(trees, turn):
+        for tree in alternating(trees, turn):
             samples[tree].append(measure(tree))
     print(f"{machine()}\n\n| Tree | start | ratio | get | ratio |\n|:--|--:|--:|--:|--:|")
     for tree, own in samples.items():

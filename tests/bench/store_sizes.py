@@ -34,9 +34,9 @@ MAX_GET_S = 0.1
 REPEAT_S = 3.0
 MOST_REPEATS = 9
 """A short step that changes nothing is repeated for so long, or so often. Its median counts."""
-QUIET_S = 0.2
-QUIET_SHARE = 0.05
-QUIET_TRIES = 100
+IDLE_S = 0.2
+IDLE_SHARE = 0.05
+IDLE_TRIES = 100
 """A step is over once the members have used less than this share of a core for so long."""
 
 
@@ -61,13 +61,13 @@ def processor_s(cluster: Cluster) -> dict[int, float]:
     return found
 
 
-def _when_quiet(cluster: Cluster) -> dict[int, float]:
+def _when_idle(cluster: Cluster) -> dict[int, float]:
     """Wait for the work that a step leaves behind. Return the processor times at its end."""
     before = processor_s(cluster)
-    for _ in range(QUIET_TRIES):
-        time.sleep(QUIET_S)
+    for _ in range(IDLE_TRIES):
+        time.sleep(IDLE_S)
         after = processor_s(cluster)
-        if sum(after.values()) - sum(before.values()) < QUIET_S * QUIET_SHARE * len(after):
+        if sum(after.values()) - sum(before.values()) < IDLE_S * IDLE_SHARE * len(after):
             break
         before = after
     return before
@@ -78,7 +78,7 @@ def _once(step: Step, store: Store) -> Cost:
     with observe(cluster, vitals) if vitals else contextlib.nullcontext():
         before, begin = processor_s(cluster), time.perf_counter()
         step.run(store)
-        seconds, after = time.perf_counter() - begin, _when_quiet(cluster)
+        seconds, after = time.perf_counter() - begin, _when_idle(cluster)
     return Cost(seconds, sum(now - before.get(pid, 0) for pid, now in after.items()), vitals)
 
 

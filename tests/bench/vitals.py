@@ -71,8 +71,8 @@ def highest_grown(before: dict[float, float], after: dict[float, float]) -> floa
 def _scrape(cluster: Cluster) -> list[dict[float, float]]:
     found = []
     for endpoint in cluster.endpoints:
-        with urllib.request.urlopen(f"http://{endpoint}/metrics", timeout=PATIENCE_S) as answer:
-            found.append(buckets(answer.read().decode()))
+        with urllib.request.urlopen(f"http://{endpoint}/metrics", timeout=PATIENCE_S) as response:
+            found.append(buckets(response.read().decode()))
     return found
 
 
@@ -109,12 +109,12 @@ def _renew(client: Client, lease: int, parent: Connection) -> float:
 
 
 def _lease_survived(client: Client, lease: int) -> bool:
-    def answer() -> tuple[bool] | None:
+    def response() -> tuple[bool] | None:
         with contextlib.suppress(grpc.RpcError, StopIteration):
             return (client.keep_alive_once(lease).TTL > 0 and client.get(LEASED_KEY).count == 1,)
         return None
 
-    return wait_until(answer, PATIENCE_S, "a renewal is answered")[0]
+    return wait_until(response, PATIENCE_S, "a renewal is answered")[0]
 
 
 def _bystander(endpoints: Sequence[str], follower: int, parent: Connection) -> None:

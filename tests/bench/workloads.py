@@ -88,8 +88,8 @@ class Meter:
                 continue
             fields = Path(f"/proc/{member.process.pid}/stat").read_text().rpartition(")")[2].split()
             seconds += (int(fields[11]) + int(fields[12])) / os.sysconf("SC_CLK_TCK")
-            with urllib.request.urlopen(f"http://{member.endpoint}/metrics") as answer:
-                calls += sum(map(float, _HANDLED.findall(answer.read())))
+            with urllib.request.urlopen(f"http://{member.endpoint}/metrics") as response:
+                calls += sum(map(float, _HANDLED.findall(response.read())))
         return seconds, calls
 
     def cost(self, name: str, calls: float = 0.0) -> Figure:
@@ -481,20 +481,22 @@ def restart(cluster: Cluster, keys: int) -> Iterator[Figure]:
     cluster.stop(follower)
     begin = time.perf_counter()
     cluster.launch(follower)
-    count = _first_answer(cluster, follower, begin + RESTART_DEADLINE_SECONDS)
+    count = _first_response(cluster, follower, begin + RESTART_DEADLINE_SECONDS)
     seconds = time.perf_counter() - begin
     if count != keys:
         raise BenchFailed(f"{count} of {keys} keys after the restart")
     yield Figure(f"restart with {keys:,} keys", seconds, "s", "lower")
 
 
-def _first_answer(cluster: Cluster, member: int, deadline: float) -> int:
+def _first_response(cluster: Cluster, member: int, deadline: float) -> int:
     prefix = b"bench/restart/"
     while time.perf_counter() < deadline:
         client = Client(cluster.endpoints[member])  # fresh: no reconnection back-off
         try:
-            answer = client.get(prefix, range_end=prefix_end(prefix), count_only=True, timeout=5.0)
-            return int(answer.count)
+            response = client.get(
+                prefix, range_end=prefix_end(prefix), count_only=True, timeout=5.0
+            )
+            return int(response.count)
         except grpc.RpcError:
             time.sleep(0.01)
         finally:

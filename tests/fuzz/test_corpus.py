@@ -11,7 +11,7 @@ from pathlib import Path
 
 import pytest
 
-from jepsen.fuzz.attempt import MOST_BYTES, Target, TooLarge, TooSlow, attempt
+from jepsen.fuzz.attempt import MAX_BYTES, Target, TooLarge, TooSlow, attempt
 from jepsen.fuzz.inputs import joined, pieces
 from jepsen.fuzz.table import TARGETS
 from tests.jepsen.commands import jepsen_here
@@ -59,7 +59,7 @@ def test_an_endless_loop_is_a_find() -> None:
 
 
 def test_too_much_memory_is_a_find() -> None:
-    target = Target("a", lambda data: bytes(MOST_BYTES + 1), list)
+    target = Target("a", lambda data: bytes(MAX_BYTES + 1), list)
     with pytest.raises(TooLarge):
         attempt(target, b"")
 

@@ -39,8 +39,8 @@ class Client(Calls, client.Client):
 
     def raw_unary(self, method: str, body: bytes, timeout: float = DEFAULT_TIMEOUT) -> bytes:
         """Call any method path with any bytes as the message."""
-        answer: bytes = self.channel.unary_unary(method)(body, timeout=timeout)
-        return answer
+        response: bytes = self.channel.unary_unary(method)(body, timeout=timeout)
+        return response
 
 
 def put_op(key: bytes, value: bytes) -> Any:
@@ -96,11 +96,11 @@ async def write_until(
                 return
             key = f"{prefix}{index}-{number}-{count:06}".encode()
             try:
-                answer = await clients[index].put(key, key, timeout=3.0)
+                response = await clients[index].put(key, key, timeout=3.0)
             except grpc.RpcError:
                 await asyncio.sleep(0.02)  # a dead member refuses at once: do not spin
                 continue
-            acknowledged[key] = (answer.header.revision, index)
+            acknowledged[key] = (response.header.revision, index)
             await asyncio.sleep(pause_s)
 
     await asyncio.gather(

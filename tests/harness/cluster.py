@@ -22,7 +22,7 @@ from kvstore.testing.launch.processes import PROGRAM, START_S, wait_until
 from tests.harness.client import Client
 from tests.harness.etcdctl import EtcdctlStream, distro_binary, run_etcdctl
 
-WRITES_BETWEEN_LOOKS = 50
+WRITES_PER_CHECK = 50
 _LOG_LIMITS = re.compile(r"--snapshot-(?:count|catchup-entries)=(\d+)")
 _KEPT_FROM = re.compile(r'"kept_from":(\d+)')
 
@@ -104,11 +104,11 @@ class Cluster(testing.Cluster):
             Right after one at this revision a member answers with its remembered hash, and one
             that was restarted since without it: these two need not agree (MNT-21, MNT-23).
             """
-            answers = [client.hash_kv(target) for client in clients]
-            compacted = {answer.compact_revision for answer in answers}
+            responses = [client.hash_kv(target) for client in clients]
+            compacted = {response.compact_revision for response in responses}
             if len(compacted) > 1 and not (target in compacted and len(compacted) == 2):
                 return None
-            return {(answer.hash, answer.compact_revision) for answer in answers}
+            return {(response.hash, response.compact_revision) for response in responses}
 
         wait_until(arrived, timeout_s, f"all members reach revision {target}")
         hashes = wait_until(comparable, timeout_s, "all members have applied the last compaction")
@@ -133,7 +133,7 @@ class Cluster(testing.Cluster):
         def begins_later() -> bool:
             # Once there are enough entries, a single write makes the leader try to compact.
             lacking = enough - self.client(number).status().raftIndex
-            for _ in range(WRITES_BETWEEN_LOOKS if lacking > 0 else 1):
+            for _ in range(WRITES_PER_CHECK if lacking > 0 else 1):
                 self.client(number).put(b"filler", b"")
             log = self.members[number].log_path.read_text(errors="replace")
             return max(map(int, _KEPT_FROM.findall(log)), default=0) > index

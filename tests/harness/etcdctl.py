@@ -66,10 +66,10 @@ class EtcdctlStream:
         )
         self._queue: queue.Queue[str | None] = queue.Queue()
         assert self.process.stdout is not None
-        self._reader = threading.Thread(target=self._pump, args=(self.process.stdout,))
+        self._reader = threading.Thread(target=self._read_lines, args=(self.process.stdout,))
         self._reader.start()
 
-    def _pump(self, stdout: IO[str]) -> None:
+    def _read_lines(self, stdout: IO[str]) -> None:
         for line in stdout:
             self._queue.put(line.rstrip("\n"))
         self._queue.put(None)

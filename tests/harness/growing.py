@@ -124,8 +124,8 @@ def rejected(call: Callable[[], object]) -> tuple[grpc.StatusCode, str]:
         try:
             call()
         except grpc.RpcError as error:
-            answer = (error.code(), error.details())
-            return None if answer[1] == UNHEALTHY else answer
+            response = (error.code(), error.details())
+            return None if response[1] == UNHEALTHY else response
         raise AssertionError("the call succeeded")
 
     return wait_until(failure, STEP_SECONDS, "a refusal", poll_s=0.1)

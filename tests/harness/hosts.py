@@ -117,8 +117,8 @@ class Host:
 
     def peer_header(self, name: str) -> str:
         """Return a header of ``/members`` on the peer port."""
-        with urllib.request.urlopen(f"{self.peer_url}/members", timeout=WAIT_S) as answer:
-            return str(answer.headers[name] or "")
+        with urllib.request.urlopen(f"{self.peer_url}/members", timeout=WAIT_S) as response:
+            return str(response.headers[name] or "")
 
     def history(self) -> int:
         return int(self.peer_header(CLUSTER_INCARNATION_HEADER) or "0", 16)

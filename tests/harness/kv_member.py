@@ -75,8 +75,8 @@ class KvMember:
     ) -> rpc_pb2.DeleteRangeResponse:
         request = rpc_pb2.DeleteRangeRequest(key=key, range_end=range_end, prev_kv=prev_kv)
         check_delete_range(request)
-        answer = apply_delete_range(self.store, self.lessor, request)
-        return _response(rpc_pb2.DeleteRangeResponse, answer)
+        response = apply_delete_range(self.store, self.lessor, request)
+        return _response(rpc_pb2.DeleteRangeResponse, response)
 
     def range(self, key: bytes, range_end: bytes = b"", **fields: int) -> rpc_pb2.RangeResponse:
         return self.ask(rpc_pb2.RangeRequest(key=key, range_end=range_end, **fields))
@@ -105,8 +105,8 @@ class KvMember:
             steps = read_only_response_steps(self.store, request)
         else:
             steps = txn_steps(self.store, self.lessor, request, answered=True)
-        answer = run_to_end(steps)
-        return _response(rpc_pb2.TxnResponse, answer)
+        response = run_to_end(steps)
+        return _response(rpc_pb2.TxnResponse, response)
 
     def grant(self, lease: int) -> None:
         self.lessor.grant(lease, 60, 0.0)

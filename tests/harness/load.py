@@ -62,9 +62,9 @@ class Load:
 
 def stored(cluster: Cluster, i: int, prefix: str = LOAD_PREFIX) -> dict[bytes, int]:
     """Key → mod_revision of everything under `prefix`, by a linearizable read on member `i`."""
-    answer = cluster.client(i).prefix(prefix.encode(), timeout=60.0)
-    assert all(kv.value == kv.key for kv in answer.kvs)
-    return {kv.key: kv.mod_revision for kv in answer.kvs}
+    response = cluster.client(i).prefix(prefix.encode(), timeout=60.0)
+    assert all(kv.value == kv.key for kv in response.kvs)
+    return {kv.key: kv.mod_revision for kv in response.kvs}
 
 
 def assert_nothing_lost(cluster: Cluster, acknowledged: Acknowledged) -> None:

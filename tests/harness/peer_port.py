@@ -22,11 +22,11 @@ WAIT_S = 20.0
 
 def read_answer(sock: socket.socket) -> HandshakeResponse:
     received = b""
-    while (answer := take_response(received)) is None:
+    while (response := take_response(received)) is None:
         chunk = sock.recv(4096)
         assert chunk, f"the connection ended after {received!r}"
         received += chunk
-    return answer
+    return response
 
 
 def shake_hands(cluster: Cluster, number: int, as_number: int) -> tuple[socket.socket, bytes]:
@@ -40,9 +40,11 @@ def shake_hands(cluster: Cluster, number: int, as_number: int) -> tuple[socket.s
 
 def identify(cluster: Cluster) -> tuple[int, list[int]]:
     """Return the ids of the cluster and of its members."""
-    with urllib.request.urlopen(f"{cluster.members[0].peer_url}/members") as answer:
-        ids = {member["name"]: member["id"] for member in json.load(answer)}
-        return int(answer.headers["X-Etcd-Cluster-Id"], 16), [ids[m.name] for m in cluster.members]
+    with urllib.request.urlopen(f"{cluster.members[0].peer_url}/members") as response:
+        ids = {member["name"]: member["id"] for member in json.load(response)}
+        return int(response.headers["X-Etcd-Cluster-Id"], 16), [
+            ids[m.name] for m in cluster.members
+        ]
 
 
 def connect_as(cluster: Cluster, number: int, as_number: int) -> tuple[socket.socket, int, int]:

@@ -88,8 +88,8 @@ def parse(text: str) -> Scrape:
 
 def scrape(endpoint: str) -> Scrape:
     """Scrape ``host:port``."""
-    with urllib.request.urlopen(f"http://{endpoint}/metrics", timeout=30) as answer:
-        return parse(answer.read().decode())
+    with urllib.request.urlopen(f"http://{endpoint}/metrics", timeout=30) as response:
+        return parse(response.read().decode())
 
 
 def increase(before: Scrape, after: Scrape, name: str, /, **labels: str) -> float:

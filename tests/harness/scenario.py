@@ -65,15 +65,15 @@ class Scenario:
 
     def put(self, node: Node, key: bytes = b"k") -> list[Result]:
         """Propose a put; the list gets its answer."""
-        answers: list[Result] = []
+        responses: list[Result] = []
         body = rpc_pb2.PutRequest(key=key, value=key).SerializeToString()
-        node.member.propose(Kind.PUT, body, answers.append)
-        return answers
+        node.member.propose(Kind.PUT, body, responses.append)
+        return responses
 
     def read(self, node: Node) -> list[Status | None]:
-        answers: list[Status | None] = []
-        node.member.read_index(answers.append)
-        return answers
+        responses: list[Status | None] = []
+        node.member.read_index(responses.append)
+        return responses
 
 
 @pytest.fixture(autouse=True)

@@ -19,11 +19,11 @@ LONG_S = 600
 
 
 def grant(scenario: Scenario, lease_id: int, ttl: int = LONG_S) -> None:
-    answers: list[Result] = []
+    responses: list[Result] = []
     body = rpc_pb2.LeaseGrantRequest(ID=lease_id, TTL=ttl).SerializeToString()
-    scenario.leader.member.propose(Kind.LEASE_GRANT, body, answers.append)
-    scenario.until(lambda: bool(answers))
-    assert isinstance(answers[0], bytes)
+    scenario.leader.member.propose(Kind.LEASE_GRANT, body, responses.append)
+    scenario.until(lambda: bool(responses))
+    assert isinstance(responses[0], bytes)
 
 
 def revoke(scenario: Scenario, lease_id: int) -> None:
@@ -34,16 +34,16 @@ def revoke(scenario: Scenario, lease_id: int) -> None:
 
 def renew(node: Node, lease_id: int) -> list[int | Status]:
     """Ask for a renewal, and again while the leader says so; the list gets its answer."""
-    answers: list[int | Status] = []
+    responses: list[int | Status] = []
 
     def done(result: list[int] | Status) -> None:
         if result == [RENEW_EXPIRED]:
             node.lease_keeper.renew([lease_id], done)
         else:
-            answers.extend(result if isinstance(result, list) else [result])
+            responses.extend(result if isinstance(result, list) else [result])
 
     node.lease_keeper.renew([lease_id], done)
-    return answers
+    return responses
 
 
 PATH = "/etcdserverpb.Lease/LeaseKeepAlive"
@@ -76,10 +76,10 @@ class KeepAlive:
 
 def grant_many(scenario: Scenario, count: int, ttl: int) -> range:
     """Grant leases in one go; their ids."""
-    answers: list[object] = []
+    responses: list[object] = []
     ids = range(1, count + 1)
     for lease in ids:
         body = rpc_pb2.LeaseGrantRequest(ID=lease, TTL=ttl).SerializeToString()
-        scenario.leader.member.propose(Kind.LEASE_GRANT, body, answers.append)
-    scenario.until(lambda: len(answers) == count)
+        scenario.leader.member.propose(Kind.LEASE_GRANT, body, responses.append)
+    scenario.until(lambda: len(responses) == count)
     return ids

@@ -23,37 +23,37 @@ TAKE_BYTES = 1 << 20
 
 def ask(scenario: Scenario, node: Node, kind: Kind, request: Message) -> Result:
     """Propose through a member and wait for the answer."""
-    answers: list[Result] = []
-    node.member.propose(kind, request.SerializeToString(), answers.append)
-    scenario.until(lambda: bool(answers))
-    return answers[0]
+    responses: list[Result] = []
+    node.member.propose(kind, request.SerializeToString(), responses.append)
+    scenario.until(lambda: bool(responses))
+    return responses[0]
 
 
 def put(scenario: Scenario, node: Node, key: bytes, lease: int = 0) -> int:
     """Put a unique value, as the simulation's checks require, and return the revision."""
     value = b"%d" % scenario.simulation.loop.events
-    answer = ask(scenario, node, Kind.PUT, rpc_pb2.PutRequest(key=key, value=value, lease=lease))
-    assert isinstance(answer, bytes), answer
+    response = ask(scenario, node, Kind.PUT, rpc_pb2.PutRequest(key=key, value=value, lease=lease))
+    assert isinstance(response, bytes), response
     return node.store.revision
 
 
 def delete(scenario: Scenario, node: Node, key: bytes) -> int:
     """Delete, and return the revision."""
-    answer = ask(scenario, node, Kind.DELETE_RANGE, rpc_pb2.DeleteRangeRequest(key=key))
-    assert isinstance(answer, bytes), answer
+    response = ask(scenario, node, Kind.DELETE_RANGE, rpc_pb2.DeleteRangeRequest(key=key))
+    assert isinstance(response, bytes), response
     return node.store.revision
 
 
 def compact(scenario: Scenario, node: Node, revision: int) -> None:
     """Compact the history before `revision`."""
-    answer = ask(scenario, node, Kind.COMPACT, rpc_pb2.CompactionRequest(revision=revision))
-    assert isinstance(answer, bytes), answer
+    response = ask(scenario, node, Kind.COMPACT, rpc_pb2.CompactionRequest(revision=revision))
+    assert isinstance(response, bytes), response
 
 
 def grant(scenario: Scenario, node: Node, lease: int, ttl: int) -> None:
     """Grant a lease of `ttl` seconds."""
-    answer = ask(scenario, node, Kind.LEASE_GRANT, rpc_pb2.LeaseGrantRequest(ID=lease, TTL=ttl))
-    assert isinstance(answer, bytes), answer
+    response = ask(scenario, node, Kind.LEASE_GRANT, rpc_pb2.LeaseGrantRequest(ID=lease, TTL=ttl))
+    assert isinstance(response, bytes), response
 
 
 def revoke(scenario: Scenario, node: Node, lease: int) -> Result:
@@ -63,9 +63,9 @@ def revoke(scenario: Scenario, node: Node, lease: int) -> Result:
 
 def renewal(scenario: Scenario, node: Node, lease: int) -> int | Status:
     """Ask a member to renew a lease, and wait for the answer."""
-    answers = begin_renewal(node, lease)
-    scenario.until(lambda: bool(answers))
-    return answers[0]
+    responses = begin_renewal(node, lease)
+    scenario.until(lambda: bool(responses))
+    return responses[0]
 
 
 def guarded_put(
@@ -76,22 +76,22 @@ def guarded_put(
         key=guard, target=rpc_pb2.Compare.CREATE, create_revision=create_revision
     )
     operation = rpc_pb2.RequestOp(request_put=rpc_pb2.PutRequest(key=key, value=value))
-    answer = ask(
+    response = ask(
         scenario, node, Kind.TXN, rpc_pb2.TxnRequest(compare=[compare], success=[operation])
     )
-    assert isinstance(answer, bytes), answer
-    return bool(rpc_pb2.TxnResponse.FromString(answer).succeeded)
+    assert isinstance(response, bytes), response
+    return bool(rpc_pb2.TxnResponse.FromString(response).succeeded)
 
 
 def call(scenario: Scenario, node: Node, path: str, request: Message) -> list[tuple[Status, bytes]]:
     """Begin a unary call; the list gets its status and response."""
-    answers: list[tuple[Status, bytes]] = []
+    responses: list[tuple[Status, bytes]] = []
 
     def done(status: Status, response: bytes) -> None:
-        answers.append((status, response))
+        responses.append((status, response))
 
     unary(scenario.simulation.loop, node, path, "client", request.SerializeToString(), done)
-    return answers
+    return responses
 
 
 def leader_of(scenario: Scenario, among: Sequence[Node]) -> Node:

@@ -22,16 +22,16 @@ def change(scenario: Scenario, rpc: str, **fields: Any) -> None:
 
 
 def carry_out(scenario: Scenario, body: bytes) -> Result:
-    answers: list[Result] = []
+    responses: list[Result] = []
     scenario.until(lambda: any(n.up and n.cluster.level >= USERS_LEVEL for n in scenario.nodes))
     leader = next(n for n in scenario.nodes if n.up and n.member.is_leader)
-    leader.enter(lambda: leader.propose(Kind.AUTH, body, answers.append))
-    scenario.until(lambda: bool(answers))
-    return answers[0]
+    leader.enter(lambda: leader.propose(Kind.AUTH, body, responses.append))
+    scenario.until(lambda: bool(responses))
+    return responses[0]
 
 
 def log_in(scenario: Scenario, user: str) -> str:
     revision = scenario.leader.member.applier.users.store.revision
-    answer = carry_out(scenario, encode_login(user, revision, "l" * 16))
-    assert isinstance(answer, bytes)
-    return rpc_pb2.AuthenticateResponse.FromString(answer).token
+    response = carry_out(scenario, encode_login(user, revision, "l" * 16))
+    assert isinstance(response, bytes)
+    return rpc_pb2.AuthenticateResponse.FromString(response).token

@@ -68,8 +68,8 @@ def view(client: Client, revision: int) -> View:
     first = hashed.compact_revision
     ranges = []
     for at in range(first, revision + 1):
-        answer = client.get(b"\0" if at == revision else AFTER_BULK, range_end=b"\0", revision=at)
-        ranges.append(b"".join(kv.SerializeToString() for kv in answer.kvs))
+        response = client.get(b"\0" if at == revision else AFTER_BULK, range_end=b"\0", revision=at)
+        ranges.append(b"".join(kv.SerializeToString() for kv in response.kvs))
     leases = {}
     for status in client.call("Lease/LeaseLeases", rpc_pb2.LeaseLeasesRequest()).leases:
         found = client.time_to_live(status.ID, keys=True)

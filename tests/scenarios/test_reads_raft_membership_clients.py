@@ -11,7 +11,7 @@ import pytest
 
 from jepsen.chaos.client import Connection, Failed
 from jepsen.history import Outcome
-from jepsen.hunts.base import Ground, Server
+from jepsen.hunts.base import ClusterFactory, Server
 from jepsen.hunts.processes import PATIENCE_S, Processes, until_answered
 from jepsen.hunts.reads import leader_paused_between_a_read_and_its_repetition
 from kvstore.api.errors import Status
@@ -126,7 +126,7 @@ def test_scenario_20418_a_real_leader_paused_between_a_read_and_its_repetition(
     tmp_path: Path,
 ) -> None:
     """Scenario 35 (20418, PR 21399): as it is found in etcd 3.4.23."""
-    tries = leader_paused_between_a_read_and_its_repetition(Ground(Server(), tmp_path))
+    tries = leader_paused_between_a_read_and_its_repetition(ClusterFactory(Server(), tmp_path))
     with contextlib.closing(tries):
         assert next(tries) == ""
 

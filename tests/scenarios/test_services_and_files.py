@@ -91,8 +91,8 @@ def crash_and_agree(scenario: Scenario, victim: Node) -> None:
     victim.start()
     scenario_requests.put(scenario, scenario_requests.leader_of(scenario, scenario.nodes), b"after")
     scenario.until(lambda: all(node.published for node in scenario.nodes))
-    scenario.until(lambda: not scenario.simulation.checks.converged())
-    scenario.simulation.checks.final()
+    scenario.until(lambda: not scenario.simulation.checks.divergence())
+    scenario.simulation.checks.check_final_state()
 
 
 def test_scenario_13766_a_member_killed_while_it_commits_has_data_and_index_as_one() -> None:

@@ -26,7 +26,7 @@ def run(request, monkeypatch):
         others, later = frozenset(EPISODES), frozenset({2, 3})
         monkeypatch.setitem(EPISODES, "own", episode)
         plan = Plan(request.param, members=members, without=others, skip=later, mistakes=True)
-        with cli.quiet():
+        with cli.batch_mode():
             assert Mistakes(plan).run().counts["episode: own"]
 
     return run
@@ -44,7 +44,7 @@ async def show_a_copy(site, original, witness):
     """Let only one member meet a copy of another. Return the copy."""
     await asyncio.sleep(1.0)  # until the original's database has its start
     copy = site.new_host(original.command.name)
-    copy.mount(site.copy(original.directory))
+    copy.mount(site.clone(original.directory))
     site.isolate([witness, copy])
     copy.start()
     await asyncio.sleep(NOTICED_S)

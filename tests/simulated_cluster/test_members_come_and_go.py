@@ -6,8 +6,8 @@ from collections.abc import Callable
 
 import pytest
 
-from jepsen.sim.calm import Calm
-from jepsen.sim.membership import LOOK_S
+from jepsen.sim.fault_free import FaultFreeCheck
+from jepsen.sim.membership import POLL_S
 from jepsen.sim.plan import Plan
 from jepsen.sim.simulator import Simulation
 from kvstore.server.members import changes
@@ -92,7 +92,7 @@ class Growing(Simulation):
         added = MemberInfo(2, "", ("http://x1",), (), is_learner=False)
         body = changes.encode_add(added, max_learners=1)
         self.nodes[0].member.propose_change(Kind.MEMBER_ADD, body, lambda result: None)
-        self.loop.after(LOOK_S, "x1 starts", lambda: self._join("x1", added.id).start())
+        self.loop.after(POLL_S, "x1 starts", lambda: self._join("x1", added.id).start())
 
 
 def test_the_leader_is_stopped_only_when_an_added_voter_can_take_over(
@@ -102,6 +102,6 @@ def test_the_leader_is_stopped_only_when_an_added_voter_can_take_over(
     growing = Growing()
     request.addfinalizer(growing.close)
     growing.add_voter()
-    Calm(growing.loop, growing.checks, growing.burster, slower=1.0).examine()
+    FaultFreeCheck(growing.loop, growing.checks, growing.burster, slower=1.0).examine()
     _, added = growing.nodes
     assert added.member.is_leader

@@ -22,7 +22,7 @@ def run(seed: int, only: str = "") -> Counter[str]:
     if only:
         without = frozenset(EPISODES) - {only}
         plan = Plan(seed, members=3, without=without, skip=frozenset({2, 3}), mistakes=True)
-    with cli.quiet():
+    with cli.batch_mode():
         ran = cli.run_one(plan)
     assert not ran.failure, ran.failure
     return Counter(ran.outcome.counts)

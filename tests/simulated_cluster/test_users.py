@@ -7,9 +7,9 @@ from typing import Any
 
 import pytest
 
+from jepsen.sim.auth_oracle import needs
 from jepsen.sim.calls import unary
 from jepsen.sim.plan import Plan
-from jepsen.sim.rights import needs
 from jepsen.sim.simulator import Simulation
 from kvstore.api.errors import PERMISSION_DENIED, REQUEST_TOO_MANY_REQUESTS, EtcdError, Status
 from kvstore.pb import rpc_pb2

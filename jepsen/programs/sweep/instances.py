@@ -19,7 +19,7 @@ STALE_CACHE: Final = "silence-watch"
 CRASH: Final = "kill-copy"
 AIMED_FAULTS: Final = (ERROR, LOST_RESPONSE, STALE_CACHE, CRASH)
 """The faults that can be aimed at one write."""
-NUMBER_PLACEHOLDER: Final = "NNN"
+PLACEHOLDER: Final = "NNN"
 """Placeholder for an instance's number, so that instances can be compared."""
 WORD: Final = re.compile(r"[^\W_]+")
 MAX_ORDINAL: Final = 8
@@ -93,7 +93,7 @@ class Instance:
         fault: the fault that it got, aimed or timed.
         fault_stage: the stage that it entered during a timed fault.
         is_bystander: it was idle during its fault, or during all timed faults.
-        state: its objects, with `NUMBER_PLACEHOLDER` for its number. `previous_state` is from the
+        state: its objects, with `PLACEHOLDER` for its number. `previous_state` is from the
             previous stage.
         stage_writes: the successful writes of each stage, with whole names and without ordinals.
         has_matched: its state has equalled the baseline at some time in this stage.
@@ -133,8 +133,8 @@ class Instance:
         return [each for each in writes if each.ordinal <= MAX_ORDINAL]
 
     def with_number(self, text: str) -> str:
-        """Replace the placeholder `NUMBER_PLACEHOLDER` in a text with this instance's number."""
-        return text.replace(NUMBER_PLACEHOLDER, f"{self.number:03}")
+        """Replace `PLACEHOLDER` in a text with this instance's number."""
+        return text.replace(PLACEHOLDER, f"{self.number:03}")
 
 
 class Instances:
@@ -177,12 +177,10 @@ class Instances:
         return self._original.search(name) is not None
 
     def mask_number(self, text: str, instance: Instance) -> str:
-        """Replace an instance's number in a text with the placeholder `NUMBER_PLACEHOLDER`."""
+        """Replace an instance's number in a text with `PLACEHOLDER`."""
         if (digits := f"{instance.number:03}") not in text:
             return text
-        return self._mention.sub(
-            lambda m: m[1] + NUMBER_PLACEHOLDER if m[2] == digits else m[0], text
-        )
+        return self._mention.sub(lambda m: m[1] + PLACEHOLDER if m[2] == digits else m[0], text)
 
     def mask_name(self, name: str, instance: Instance) -> str:
         """Return an object's name without an instance's number, a uid or a time."""

@@ -13,7 +13,7 @@ from dataclasses import replace
 from typing import Final
 
 from jepsen.programs.compare.state import Entry, Path, State
-from jepsen.programs.sweep.instances import NUMBER_PLACEHOLDER, Instance, Instances
+from jepsen.programs.sweep.instances import PLACEHOLDER, Instance, Instances
 
 SHARED: Final = "entry in a shared object"
 """The `Entry.kind` of a shared object's field that mentions an instance."""
@@ -87,7 +87,7 @@ class Parts:
             if not (mentions := in_path or instances.mentioned(" ".join(values))):
                 remainder[path] = values
             for instance, times in mentions.items():
-                name = f"{instance.sample.manifest.name}-{NUMBER_PLACEHOLDER}"
+                name = f"{instance.sample.manifest.name}-{PLACEHOLDER}"
                 # Omit a Secret's values: an entry of kind SHARED would not be hidden in messages.
                 has_own_value = in_path and not entry.is_secret
                 piece = replace(

@@ -15,7 +15,7 @@ from jepsen.programs.sweep.instances import (
     CRASH,
     ERROR,
     LOST_RESPONSE,
-    NUMBER_PLACEHOLDER,
+    PLACEHOLDER,
     STALE_CACHE,
     Cell,
     Instance,
@@ -167,7 +167,7 @@ def coverage(cells: Mapping[Cell, Result]) -> Coverage:
         cells, key=lambda c: (samples.index(c.sample), c.stage, AIMED_FAULTS.index(c.fault))
     ):
         manifest = cell.sample.manifest
-        name = f"{manifest.namespace}/{manifest.name}-{NUMBER_PLACEHOLDER}".lstrip("/")
+        name = f"{manifest.namespace}/{manifest.name}-{PLACEHOLDER}".lstrip("/")
         rows = stages[f"{manifest.kind} {name} is {cell.sample.stages[cell.stage].words}"]
         is_ambiguous = cell.fault in rows[row := str(cell.write)]
         rows[row + f" ({cell.write.resource})" * is_ambiguous][cell.fault] = cells[cell]

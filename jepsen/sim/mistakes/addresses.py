@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 
 from jepsen.sim.mistakes import advice, upkeep
-from jepsen.sim.mistakes.episodes import ACT_S, grow_to
+from jepsen.sim.mistakes.episodes import MISTAKE_S, grow_to
 from jepsen.sim.mistakes.host import Host
 from jepsen.sim.mistakes.site import Site, initial_cluster, set_flags
 from kvstore.testing.world.loop import Violation
@@ -65,11 +65,11 @@ async def cloned_majority(site: Site) -> None:
     originals = site.random.sample(site.members, len(site.members) // 2 + 1)
     clones = [site.new_host(host.command.name) for host in originals]
     for clone, original in zip(clones, originals, strict=True):
-        clone.mount(site.copy(original.directory))
+        clone.mount(site.clone(original.directory))
     site.isolate(originals)
     for clone in clones:
         clone.start()
-    await site.until(lambda: any(clone.serves for clone in clones), 3 * ACT_S)
+    await site.until(lambda: any(clone.serves for clone in clones), 3 * MISTAKE_S)
     for clone in clones:
         if clone.serves:
             raise Violation(f"the clone {clone.name} serves beside its original")

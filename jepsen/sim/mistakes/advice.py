@@ -11,7 +11,7 @@ from jepsen.sim.mistakes.host import Host
 from jepsen.sim.mistakes.site import PATIENCE_S, Site, initial_cluster, set_flags
 from kvstore.testing.world.loop import Violation
 
-READING_S: Final = 12.0
+ADVICE_WAIT_S: Final = 12.0
 """Time after a repair step in which the members must serve, or log why they do not."""
 STEPS_FOR_A_MEMBER: Final = 2
 
@@ -33,8 +33,8 @@ async def follow(site: Site) -> None:
             break
         idle = [host for host in site.members if not _works(host)]
         if not await _take_any_step(site, site.shuffled(idle)):
-            said = " ".join(f"{host.name} says: {host.advice or 'nothing'}." for host in idle)
-            raise Violation(f"wrong advice: none names a step. {said}")
+            messages = " ".join(f"{host.name} says: {host.advice or 'nothing'}." for host in idle)
+            raise Violation(f"wrong advice: none names a step. {messages}")
     await site.settle()
 
 
@@ -47,8 +47,8 @@ async def _all_serve(site: Site) -> bool:
     for _ in range(2):
         for host in site.members:
             host.start()
-        await asyncio.sleep(READING_S / 4)  # until a leader without a quorum has stepped down
-        await site.until(lambda: all(map(_works, site.members)), READING_S * 3 / 4)
+        await asyncio.sleep(ADVICE_WAIT_S / 4)  # until a leader without a quorum has stepped down
+        await site.until(lambda: all(map(_works, site.members)), ADVICE_WAIT_S * 3 / 4)
         if all(host.runs for host in site.members):
             break
     return all(map(_works, site.members))
@@ -115,14 +115,14 @@ async def _force(site: Site, adviser: Host) -> None:
     chosen = max(ends, key=lambda host: tuple(map(int, ends[host].groups())))
     if "data you want to keep" in adviser.advice:
         chosen = site.random.choice(list(ends))
-    others, before = [host for host in site.members if host is not chosen], chosen.directory.history
+    others, before = [host for host in site.members if host is not chosen], chosen.directory.cluster
     for host in site.members:
         host.kill()
     site.members = [chosen]
     set_flags(chosen, force_new_cluster=True, join=None)
     chosen.start()
     await site.until(lambda: chosen.up or not chosen.runs, PATIENCE_S)
-    chosen.directory.history.acknowledged += before.acknowledged
+    chosen.directory.cluster.acknowledged += before.acknowledged
     await site.settle()
     set_flags(chosen, force_new_cluster=False)
     await upkeep.correct_urls(site, chosen)
@@ -139,7 +139,7 @@ async def _join(site: Site, host: Host) -> None:
         return host.serves and not host.parts.member.raft.is_learner
 
     host.start()
-    await site.until(lambda: votes() or not host.runs, READING_S)
+    await site.until(lambda: votes() or not host.runs, ADVICE_WAIT_S)
     if learner := _ABANDONED.search(host.advice):
         site.truth.count("advice: remove a learner")
         await upkeep.remove_id(site, int(learner[1], 16))

@@ -5,10 +5,10 @@ from __future__ import annotations
 import asyncio
 
 from jepsen.sim.mistakes import upkeep
-from jepsen.sim.mistakes.episodes import ACT_S, begin_anew, grow_to
+from jepsen.sim.mistakes.episodes import MISTAKE_S, grow_to, plan_new_cluster
 from jepsen.sim.mistakes.host import Host
 from jepsen.sim.mistakes.site import Site, initial_cluster, set_flags
-from jepsen.sim.mistakes.truth import History
+from jepsen.sim.mistakes.truth import ClusterIncarnation
 from kvstore.server.sockets import PEER_TIMEOUT_S
 from kvstore.testing.world.loop import Violation
 
@@ -18,7 +18,7 @@ async def _expect_refusal(site: Site, host: Host) -> None:
     host.kill()
     await asyncio.sleep(PEER_TIMEOUT_S + 1.0)  # until the others have noticed, and redial
     host.start()
-    await site.until(lambda: host.serves or not host.runs, ACT_S)
+    await site.until(lambda: host.serves or not host.runs, MISTAKE_S)
     if host.serves:
         raise Violation(f"{host.name} serves alone, although its cluster is within reach")
     host.kill()
@@ -33,7 +33,7 @@ async def _found_beside_newcomers(site: Site, host: Host) -> None:
     for each in newcomers:
         set_flags(each, initial_cluster=initial_cluster([host, *newcomers]))
         each.start()
-    await asyncio.sleep(site.random.uniform(0.0, ACT_S))
+    await asyncio.sleep(site.random.uniform(0.0, MISTAKE_S))
     await upkeep.found(site)
     for each in newcomers:
         each.kill()
@@ -41,19 +41,19 @@ async def _found_beside_newcomers(site: Site, host: Host) -> None:
 
 async def first_member_alone(site: Site) -> None:
     """The founder of a grown cluster starts on an empty disk, or on a clone from before it grew."""
-    begin_anew(site, 1)
+    plan_new_cluster(site, 1)
     [host] = site.members
     await _found_beside_newcomers(site, host)
     host.kill()
-    copy, right = site.copy(host.directory), host.directory
-    copy.history = History("a copy that has gone its own way", right.history.committed)
+    clone, right = site.clone(host.directory), host.directory
+    clone.cluster = ClusterIncarnation("a copy that has gone its own way", right.cluster.committed)
     await site.settle()
     await grow_to(site, 3)
     await site.settle()
     await asyncio.sleep(1.0)  # until all databases have stored the directory incarnations
     way = site.random.choice(("empty", "copy", "overtaking copy", "copy elsewhere"))
     wrong = site.new_host(host.command.name) if way == "copy elsewhere" else host
-    wrong.mount(site.truth.new_directory() if way == "empty" else copy)
+    wrong.mount(site.truth.new_directory() if way == "empty" else clone)
     if way == "copy elsewhere":
         set_flags(wrong, join=site.join_flag(wrong))
     if way == "overtaking copy":  # while it is isolated, it may serve alone

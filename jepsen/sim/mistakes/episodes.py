@@ -17,12 +17,12 @@ from kvstore.server.identity.processes import HEAD_START_S
 from kvstore.server.node.request import Kind
 from raft import Message
 
-ACT_S: Final = 6.0
+MISTAKE_S: Final = 6.0
 """Time for which a mistake stays in effect."""
-NOWHERE: Final = "http://nowhere.invalid:2380"
+UNREACHABLE_URL: Final = "http://nowhere.invalid:2380"
 
 
-def _some(site: Site) -> list[Host]:
+def _random_members(site: Site) -> list[Host]:
     return site.random.sample(site.members, site.random.randint(1, len(site.members)))
 
 
@@ -35,7 +35,7 @@ async def grow_to(site: Site, size: int) -> None:
         await upkeep.join(site)
 
 
-def begin_anew(site: Site, size: int) -> None:
+def plan_new_cluster(site: Site, size: int) -> None:
     for old in site.members:
         old.kill()
     upkeep.plan_founding(site, [site.new_host() for _ in range(size)])
@@ -48,9 +48,9 @@ async def _start_on(site: Site, wrong: dict[Host, Directory]) -> dict[Host, Dire
         site.isolate(list(wrong))
     for host in wrong:
         await site.start_with_kills(host)
-    await asyncio.sleep(site.random.uniform(0.0, ACT_S))
+    await asyncio.sleep(site.random.uniform(0.0, MISTAKE_S))
     site.hosts.links.heal()
-    await site.disturb(ACT_S / 2)
+    await site.disturb(MISTAKE_S / 2)
     return right
 
 
@@ -73,8 +73,8 @@ async def _leave_behind(site: Site, *hosts: Host, behind: Sequence[Host]) -> Non
     """Kill `hosts` after writes that `behind` lacks. Perhaps kill all members but `behind`."""
     site.isolate(behind)
     directory = hosts[0].directory
-    count = len(directory.history.acknowledged)
-    await site.until(lambda: len(directory.history.acknowledged) > count + 2, ACT_S)
+    count = len(directory.cluster.acknowledged)
+    await site.until(lambda: len(directory.cluster.acknowledged) > count + 2, MISTAKE_S)
     for host in hosts:
         host.kill()
     if site.chance():
@@ -85,7 +85,7 @@ async def _leave_behind(site: Site, *hosts: Host, behind: Sequence[Host]) -> Non
 
 async def empty_disks(site: Site) -> None:
     """Some members start without their disks, with their usual commands."""
-    wrong = {host: site.truth.new_directory() for host in _some(site)}
+    wrong = {host: site.truth.new_directory() for host in _random_members(site)}
     await _mount_again(site, await _start_on(site, wrong))
 
 
@@ -102,27 +102,27 @@ async def lost_disk(site: Site) -> None:
         initial_cluster=initial_cluster(site.members),
     )
     await site.start_with_kills(host)
-    await site.disturb(ACT_S / 2)
+    await site.disturb(MISTAKE_S / 2)
     await site.settle()
     set_flags(host, join=site.join_flag(host))
 
 
 async def early_empty_disks(site: Site) -> None:
     """Founders restart on empty disks before all other founders know of their first start."""
-    begin_anew(site, max(len(site.members), site.random.choice((3, 3, 6))))
+    plan_new_cluster(site, max(len(site.members), site.random.choice((3, 3, 6))))
     hosts = _followers(site)
     behind = _followers(site, *hosts)
     for host in site.members:
         host.start()
-    await site.until(lambda: all(each.speaker.heard for each in behind), ACT_S)
+    await site.until(lambda: all(each.server_run.senders for each in behind), MISTAKE_S)
     await _leave_behind(site, *hosts, behind=behind)
-    if not hosts[0].directory.history.acknowledged:
+    if not hosts[0].directory.cluster.acknowledged:
         hosts = []  # together with the unstarted founders, they could found a second cluster
     right = {host: host.mount(site.truth.new_directory()) for host in hosts}
     for host in hosts:
         host.start()
-    await asyncio.sleep(ACT_S)
-    await site.disturb(ACT_S / 2)
+    await asyncio.sleep(MISTAKE_S)
+    await site.disturb(MISTAKE_S / 2)
     await site.settle(spares={host: host.mount(right[host]) for host in hosts})
 
 
@@ -133,21 +133,21 @@ async def command_twice(site: Site) -> None:
     twin.command = host.command
     for each in site.shuffled((host, twin)):
         await site.start_with_kills(each)
-        await asyncio.sleep(site.random.choice((0.0, 0.05, 1.0, ACT_S)))
-    await site.disturb(ACT_S, host, twin)
+        await asyncio.sleep(site.random.choice((0.0, 0.05, 1.0, MISTAKE_S)))
+    await site.disturb(MISTAKE_S, host, twin)
     twin.kill()
     await upkeep.admit(site, host, twin)
 
 
 async def founder_twice(site: Site) -> None:
     """The command of a founder of a new cluster runs on a second host as well."""
-    begin_anew(site, site.random.randint(2, 5))
+    plan_new_cluster(site, site.random.randint(2, 5))
     host, twin = site.random.choice(site.members), site.new_host()
     twin.command = host.command
     for each in site.shuffled((*site.members, twin)):
         await site.start_with_kills(each)
-        await asyncio.sleep(site.random.choice((0.0, 0.0, 0.05, ACT_S)))
-    await asyncio.sleep(ACT_S)
+        await asyncio.sleep(site.random.choice((0.0, 0.0, 0.05, MISTAKE_S)))
+    await asyncio.sleep(MISTAKE_S)
     await site.settle(spares={host: twin.mount(site.truth.new_directory())})
 
 
@@ -158,7 +158,7 @@ async def failed_join(site: Site) -> None:
     for _ in range(site.random.randint(1, 2)):
         host.on_message = lambda message: host.later("has a full disk", host.kill)
         host.start()
-        await site.until(lambda: not host.runs, 5 * ACT_S)
+        await site.until(lambda: not host.runs, 5 * MISTAKE_S)
         host.mount(site.truth.new_directory())
     host.on_message = lambda message: None
     await upkeep.admit(site, host)
@@ -168,20 +168,20 @@ async def _try_learner(site: Site, host: Host) -> None:
     """Start a learner that must not be promoted."""
     await upkeep.announce(site, host, site.random.choice(("join", "learner")))
     await site.start_with_kills(host)
-    await site.until(lambda: host.serves or host.refusal, 2 * ACT_S)
+    await site.until(lambda: host.serves or host.refusal, 2 * MISTAKE_S)
     for _ in range(2):
-        await site.disturb(ACT_S / 4, host)
+        await site.disturb(MISTAKE_S / 4, host)
         await upkeep.promote(site, host)
 
 
 async def wrong_url(site: Site) -> None:
     """A new member advertises a URL at which nobody listens."""
     host = await upkeep.newcomer(site)
-    set_flags(host, initial_advertise_peer_urls=(NOWHERE,))
+    set_flags(host, initial_advertise_peer_urls=(UNREACHABLE_URL,))
     await _try_learner(site, host)
     await site.settle()
     host.start()
-    await site.until(lambda: host.serves, 5 * ACT_S)
+    await site.until(lambda: host.serves, 5 * MISTAKE_S)
     host.kill()
     set_flags(host, initial_advertise_peer_urls=(host.url,))
     if host.command.join is None:
@@ -215,7 +215,7 @@ async def wrong_endpoint(site: Site) -> None:
         join = other.join_flag(host, replaces=directory is not right or site.chance())
         set_flags(host, join=join, initial_cluster=initial_cluster(site.members))
         await site.start_with_kills(host)
-        await site.until(lambda: not host.runs, ACT_S)
+        await site.until(lambda: not host.runs, MISTAKE_S)
     for each in other.members:
         each.kill()
     host.command = command
@@ -228,7 +228,7 @@ async def living_name(site: Site) -> None:
     living = site.random.choice(site.members)
     host = site.new_host(living.command.name)
     set_flags(host, join=site.join_flag(host, replaces=True))
-    await asyncio.sleep(ACT_S)
+    await asyncio.sleep(MISTAKE_S)
     if site.chance():
         site.hosts.cut(host, living)
     await site.start_with_kills(host)
@@ -238,36 +238,36 @@ async def living_name(site: Site) -> None:
     await site.settle()
 
 
-async def _stale_copy(site: Site) -> tuple[Host, Directory]:
+async def _stale_clone(site: Site) -> tuple[Host, Directory]:
     """Return a member, and a clone of its directory that lacks a write."""
     await grow_to(site, 2)  # only another member can recognise a clone
     host = site.random.choice(site.members)
     await asyncio.sleep(1.0)  # until its database has stored its last start
-    copy = site.copy(host.directory)
+    clone = site.clone(host.directory)
     await site.settle()
-    return host, copy
+    return host, clone
 
 
 async def copy_elsewhere(site: Site) -> None:
     """A stale clone starts under other URLs. It may take the member id if the original is down."""
-    host, copy = await _stale_copy(site)
+    host, clone = await _stale_clone(site)
     twin = site.new_host(host.command.name)
-    twin.mount(copy)
+    twin.mount(clone)
     await site.start_with_kills(twin)
     await asyncio.sleep(site.random.uniform(0.0, 2 * HEAD_START_S))
     if site.chance():
         await _leave_behind(site, host, behind=_followers(site, host))
-        await asyncio.sleep(ACT_S / 2)
-    await site.disturb(ACT_S, twin)
+        await asyncio.sleep(MISTAKE_S / 2)
+    await site.disturb(MISTAKE_S, twin)
     await site.settle(spares={host: twin.mount(site.truth.new_directory())})
 
 
 async def original_returns(site: Site) -> None:
     """A clone takes the member id, and the original returns to members that do not know that."""
     await grow_to(site, 3)
-    host, copy = await _stale_copy(site)
+    host, clone = await _stale_clone(site)
     twin = site.new_host(host.command.name)
-    twin.mount(copy)
+    twin.mount(clone)
     behind = _followers(site, host)
 
     def deafen(member: Host, message: Message) -> None:
@@ -283,14 +283,14 @@ async def original_returns(site: Site) -> None:
     for other in _others(site, host, *behind):
         site.hosts.cut(host, other)
     twin.start()
-    await site.until(lambda: twin.serves, 3 * ACT_S)
+    await site.until(lambda: twin.serves, 3 * MISTAKE_S)
     for each in behind:
         each.on_message = lambda message: None
     site.isolate([host, *behind])
     host.start()
-    await asyncio.sleep(ACT_S)
+    await asyncio.sleep(MISTAKE_S)
     site.hosts.links.heal()
-    await site.disturb(ACT_S / 2, twin)
+    await site.disturb(MISTAKE_S / 2, twin)
     await site.settle(spares={host: twin.mount(site.truth.new_directory())})
 
 
@@ -299,24 +299,24 @@ async def copy_beside(site: Site) -> None:
 
     There are no faults: if the original were away, nothing could tell the two apart.
     """
-    host, copy = await _stale_copy(site)
+    host, clone = await _stale_clone(site)
     twin = site.new_host()
     twin.command = host.command
-    twin.mount(copy)
+    twin.mount(clone)
     await site.start_with_kills(twin)
-    await site.until(lambda: not twin.runs, site.random.choice((1, 3)) * ACT_S)
+    await site.until(lambda: not twin.runs, site.random.choice((1, 3)) * MISTAKE_S)
     twin.kill()
     await site.settle()
 
 
 async def rollback(site: Site) -> None:
     """A member starts on a clone of its directory from before its last restart."""
-    host, copy = await _stale_copy(site)
+    host, clone = await _stale_clone(site)
     host.kill()
     await site.settle()
     await asyncio.sleep(1.0)  # until all databases have stored that start
     await _leave_behind(site, host, behind=_followers(site, host))
-    await _mount_again(site, await _start_on(site, {host: copy}))
+    await _mount_again(site, await _start_on(site, {host: clone}))
 
 
 async def partial_restore(site: Site) -> None:
@@ -326,7 +326,7 @@ async def partial_restore(site: Site) -> None:
     await site.settle()
     snapshot, commands = site.snapshot(), {host: host.command for host in site.members}
     upkeep.plan_founding(site, site.members)
-    some = site.members if site.chance() else _some(site)
+    some = site.members if site.chance() else _random_members(site)
     wrong = {host: site.restored(host, snapshot) for host in some}
     if len(some) == len(site.members):
         odd = site.random.choice(some)
@@ -343,7 +343,7 @@ async def forced_cluster(site: Site) -> None:
     host = site.random.choice(site.members)
     # The forced member's directory will predate the newest member.
     if len(site.members) < upkeep.MAX_MEMBERS and site.chance():
-        stale = site.copy(host.directory)
+        stale = site.clone(host.directory)
         await upkeep.join(site)
         host.mount(stale)
     old = _others(site, host)
@@ -353,7 +353,7 @@ async def forced_cluster(site: Site) -> None:
     await site.start_with_kills(host)
     await site.settle([host])
     set_flags(host, force_new_cluster=False)
-    await site.disturb(ACT_S)
+    await site.disturb(MISTAKE_S)
     await site.settle([host])
     for each in old:
         set_flags(each, join=None)  # with --join, they would refuse to start

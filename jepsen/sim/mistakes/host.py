@@ -16,10 +16,10 @@ from jepsen.sim.mistakes.network import Hosts
 from jepsen.sim.mistakes.start import Start, fetch_members
 from jepsen.sim.mistakes.truth import (
     EMPTY,
+    ClusterIncarnation,
     Directory,
-    History,
-    Speaker,
-    Truth,
+    GroundTruth,
+    ServerRun,
     check_applied,
     check_revision,
 )
@@ -62,10 +62,10 @@ class Host:
     outside: _Outside
     parts: Parts
     server: Server
-    sender: Speaker
+    sender: ServerRun
     """The peer process that sent the bytes being read."""
 
-    def __init__(self, loop: Loop, hosts: Hosts, truth: Truth, cluster: str) -> None:
+    def __init__(self, loop: Loop, hosts: Hosts, truth: GroundTruth, cluster: str) -> None:
         self.id = len(hosts.all) + 1
         self.name = f"h{self.id}"
         self.url = f"http://{self.name}.invalid:2380"
@@ -73,7 +73,7 @@ class Host:
         self.cluster = cluster
         self.command = Config()
         self.directory = truth.new_directory()
-        self.speaker = Speaker(self.name, self.directory)
+        self.server_run = ServerRun(self.name, self.directory)
         self.loop = loop
         self.hosts = hosts
         self.network = hosts.links
@@ -100,15 +100,15 @@ class Host:
         return self.up and self.server.serving
 
     @property
-    def leader(self) -> Speaker | None:
+    def leader(self) -> ServerRun | None:
         """The process that this host's member believes to be the leader."""
         raft = self.parts.member.raft if self.up else None
         if raft is None or not raft.leader:
             return None
         return (
-            self.speaker
+            self.server_run
             if raft.leader == raft.id
-            else self.speaker.heard.get(raft.leader, [None])[-1]
+            else self.server_run.senders.get(raft.leader, [None])[-1]
         )
 
     @property
@@ -136,7 +136,7 @@ class Host:
         if self.runs:
             return
         self.config = replace(self.command, data_dir=str(self.directory.path))
-        self.speaker = Speaker(self.name, self.directory)
+        self.server_run = ServerRun(self.name, self.directory)
         self.refusal = self.start_warning = ""
         self.aio = new_event_loop(self.loop, self.process, self.name)
         self._start = Start(self, kill_at)
@@ -181,10 +181,12 @@ class Host:
             if other and other.cluster != self.cluster and other.serves:
                 raise Violation(f"{self.name} starts although --join answers for another cluster")
         if self.config.force_new_cluster:
-            directory.history = History(f"what {self.name} was forced with", state.applied.index)
-            directory.has_spoken = False
-        elif directory.history.origin is None and state.applied.index == FIRST_INDEX:
-            directory.history.origin = EMPTY
+            directory.cluster = ClusterIncarnation(
+                f"what {self.name} was forced with", state.applied.index
+            )
+            directory.has_sent = False
+        elif directory.cluster.origin is None and state.applied.index == FIRST_INDEX:
+            directory.cluster.origin = EMPTY
         self.outside = _Outside(self, wal)
         self.parts = Parts(self.config, state, self.outside)
         self.server = Server(self.parts)
@@ -208,7 +210,7 @@ class Host:
 
     def _observe(self, parts: Parts) -> None:
         """Show the checks what the member receives, applies and refuses."""
-        truth, speaker, machine = self.observer, self.speaker, parts.member.machine
+        truth, server_run, machine = self.observer, self.server_run, parts.member.machine
         handler, publish, applied = (
             parts.transport.handler,
             parts.store.on_events,
@@ -220,13 +222,13 @@ class Host:
         self.directory.is_provisional = lambda: identities.own.provisional
 
         def receive(message: Message) -> None:
-            truth.received(speaker, self.sender, message)
+            truth.received(server_run, self.sender, message)
             self.on_message(message)
             handler.receive(message)
 
         def on_events(first: int, changes: Changes) -> None:
             for revision, events in enumerate(changes, first):
-                check_revision(speaker, revision, [key for _, key, *_ in events])
+                check_revision(server_run, revision, [key for _, key, *_ in events])
             publish(first, changes)
 
         def on_applied() -> None:
@@ -234,7 +236,7 @@ class Host:
             nonlocal checked
             for index in range(checked + 1, parts.member.applied_index + 1):
                 if term := parts.member.raft.log.term_at(index):
-                    check_applied(speaker, index, term)
+                    check_applied(server_run, index, term)
             checked = parts.member.applied_index
             self._applied()
 
@@ -254,24 +256,24 @@ class Host:
     def _check_stop(self) -> None:
         """Check that a serving member is stopped only by a peer that has a leader."""
         for host in self.hosts.all:
-            if host.speaker is self.sender and host.leader is None:
+            if host.server_run is self.sender and host.leader is None:
                 stop = f"{host.name} has no quorum, and stops {self.name}, which serves"
                 self.loop.fail(Violation(stop))
 
     def _applied(self) -> None:
         """If this member is the first to apply this index, check promotions and alarms."""
-        member, history = self.parts.member, self.directory.history
-        if member.applied_index <= max(history.committed, FIRST_INDEX) or history.has_branches:
+        member, cluster = self.parts.member, self.directory.cluster
+        if member.applied_index <= max(cluster.committed, FIRST_INDEX) or cluster.may_fork:
             return
         members = self.parts.core.cluster.members
         for info in members.values():
-            if info.id in history.learners and not info.is_learner and info.id in history.holders:
-                self._check_promotion(history.holders[info.id], info.peer_urls)
+            if info.id in cluster.learners and not info.is_learner and info.id in cluster.holders:
+                self._check_promotion(cluster.holders[info.id], info.peer_urls)
             if self.parts.applier.alarms.has(info.id, rpc_pb2.NOSPACE):
                 raise Violation(f"{info.name} has raised NOSPACE in a cluster that has room")
-        history.committed = member.applied_index
-        history.voters = [info.id for info in members.values() if not info.is_learner]
-        history.learners = members.keys() - history.voters
+        cluster.committed = member.applied_index
+        cluster.voters = [info.id for info in members.values() if not info.is_learner]
+        cluster.learners = members.keys() - cluster.voters
 
     def _check_promotion(self, directory: Directory, urls: tuple[str, ...]) -> None:
         self.observer.count("learner promoted")

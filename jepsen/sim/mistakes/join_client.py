@@ -88,7 +88,7 @@ def _check_change(host: Host, target: Host, removed: int) -> None:
         if (
             old.serves
             and old.parts.member.raft.id == removed
-            and old.directory.history is target.directory.history
+            and old.directory.cluster is target.directory.cluster
             and host.loop.now > max(old.disturbed_until, target.disturbed_until) + CONTACT_S
         ):
             raise Violation(f"{host.name} removes {old.name}, which is in contact with its cluster")

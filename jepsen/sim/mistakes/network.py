@@ -65,13 +65,13 @@ class Hosts(Streams):
             transport, download = await self.dial(host, url, _Download)
             try:
                 transport.write(f"GET {path} HTTP/1.1\r\n\r\n".encode())
-                answer = io.BytesIO(await download.whole)
+                response = io.BytesIO(await download.whole)
             finally:
                 transport.abort()
-        if b" 200 " not in answer.readline():
+        if b" 200 " not in response.readline():
             raise OSError("no page")
-        headers = http.client.parse_headers(answer)
-        return answer.read(), headers
+        headers = http.client.parse_headers(response)
+        return response.read(), headers
 
     def _listens(self, node: Node, url: str) -> bool:
         return node.up
@@ -80,15 +80,15 @@ class Hosts(Streams):
         self, node: Node, ours: asyncio.Protocol | None, peer: Node, theirs: asyncio.Protocol
     ) -> End:
         end = super().join(node, ours, peer, theirs)
-        _name_sender(end)
-        _name_sender(end.other)
+        _track_sender(end)
+        _track_sender(end.other)
         return end
 
 
-def _name_sender(end: End) -> None:
+def _track_sender(end: End) -> None:
     """Let a host know which process has sent the bytes that it reads."""
     host, read = cast("Host", end.node), end.read
-    sender = cast("Host", end.other.node).speaker
+    sender = cast("Host", end.other.node).server_run
 
     def named(data: bytes) -> None:
         host.sender = sender
@@ -112,13 +112,13 @@ class _Download(asyncio.Protocol):
 async def call(client: str, host: Host, method: str, request: Any) -> bytes:
     """Call a unary method such as ``KV/Put`` at a host. Raises EtcdError, TimeoutError."""
     aio: Any = asyncio.get_running_loop()
-    answer: asyncio.Future[bytes] = aio.create_future()
+    response: asyncio.Future[bytes] = aio.create_future()
     exchange = Exchange(
         *(host.loop, cast(Node, host), f"/etcdserverpb.{method}", client),
         timeout_s=CALL_S,
-        on_message=lambda message: aio.deliver(lambda: succeed(answer, message)),
-        on_end=lambda status: aio.deliver(lambda: fail(answer, EtcdError(status))),
+        on_message=lambda message: aio.deliver(lambda: succeed(response, message)),
+        on_end=lambda status: aio.deliver(lambda: fail(response, EtcdError(status))),
     )
     exchange.send(request.SerializeToString(), last=True)
     async with asyncio.timeout(CALL_S):
-        return await answer
+        return await response

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Final
 
-from jepsen.sim.mistakes.truth import Truth
+from jepsen.sim.mistakes.truth import GroundTruth
 
 REFUSALS: Final = {
     "another history": "its data is of",
@@ -26,7 +26,7 @@ REFUSALS: Final = {
 }
 
 
-def count(truth: Truth, text: str) -> None:
+def count(truth: GroundTruth, text: str) -> None:
     for name, words in REFUSALS.items():
         if words in text:
             truth.count(f"refused: {name}")

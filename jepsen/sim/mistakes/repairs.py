@@ -6,7 +6,7 @@ import asyncio
 from functools import partial
 
 from jepsen.sim.mistakes import upkeep
-from jepsen.sim.mistakes.episodes import ACT_S, grow_to
+from jepsen.sim.mistakes.episodes import MISTAKE_S, grow_to
 from jepsen.sim.mistakes.host import Host
 from jepsen.sim.mistakes.site import Site, initial_cluster, set_flags
 from kvstore.pb import rpc_pb2
@@ -39,15 +39,15 @@ async def second_newcomer(site: Site) -> None:
 
     site.isolate(ahead)
     host.start()
-    await site.until(lambda: _is_admitted(host) or not host.runs, ACT_S)
+    await site.until(lambda: _is_admitted(host) or not host.runs, MISTAKE_S)
     site.hosts.links.heal()
     site.isolate([*ahead, host])
-    await asyncio.sleep(site.random.uniform(0.0, ACT_S))
+    await asyncio.sleep(site.random.uniform(0.0, MISTAKE_S))
     if site.chance():
         host.kill()
     twin.start()
-    await asyncio.sleep(2 * ACT_S)
-    await site.disturb(ACT_S / 2, host, twin)
+    await asyncio.sleep(2 * MISTAKE_S)
+    await site.disturb(MISTAKE_S / 2, host, twin)
 
     site.members.remove(leaving)
     for each in (leaving, host, twin, *site.members):

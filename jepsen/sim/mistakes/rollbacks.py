@@ -6,86 +6,86 @@ import asyncio
 from typing import Final
 
 from jepsen.sim.mistakes import advice, upkeep
-from jepsen.sim.mistakes.episodes import ACT_S, begin_anew, grow_to
+from jepsen.sim.mistakes.episodes import MISTAKE_S, grow_to, plan_new_cluster
 from jepsen.sim.mistakes.host import Host
 from jepsen.sim.mistakes.site import Site
 from jepsen.sim.mistakes.truth import Directory
 from kvstore.pb import rpc_pb2
 
-COPY_EVERY_S: Final = 0.5
+CLONE_EVERY_S: Final = 0.5
 """Mean time between two rounds of cloning directories."""
 
-Copies = dict[Host, list[Directory]]
+Clones = dict[Host, list[Directory]]
 
 
 async def any_rollback(site: Site) -> None:
     """Every write that is acknowledged after the rollback must survive the repair."""
     await grow_to(site, 3 if site.chance(0.8) else 2)
-    copies = await _live_and_copy(site)
+    clones = await _run_and_clone(site)
     size = len(site.members)
     # A bare majority is the most likely to fork the log, and leaves most members on the old fork.
     count = size // 2 + 1 if site.chance() else site.random.randint(1, size)
     back = site.random.sample(site.members, count)
-    history = site.members[0].directory.history
-    history.roll_back()
+    cluster = site.members[0].directory.cluster
+    cluster.roll_back()
     for host in site.members:
         if host in back:
-            host.mount(_any_age(site, copies[host] or [host.directory]))
+            host.mount(_draw_clone(site, clones[host] or [host.directory]))
         else:
-            _leave(site, host)
+            _disturb_intact(site, host)
     order = site.shuffled(site.members)
     if site.chance(0.7):  # start the intact members too late to replicate their entries
         order.sort(key=lambda host: host not in back)
     for host in order:
         if host not in back and site.chance(0.8):
-            await asyncio.sleep(site.random.uniform(0.0, ACT_S))
+            await asyncio.sleep(site.random.uniform(0.0, MISTAKE_S))
         host.start()
         await asyncio.sleep(site.random.choice((0.0, 0.0, 0.1, 4.0)))
-    await site.disturb(ACT_S)
+    await site.disturb(MISTAKE_S)
     await advice.follow(site)
-    history.end_branches(site.members)
+    cluster.end_forks(site.members)
 
 
-def _any_age(site: Site, copies: list[Directory]) -> Directory:
+def _draw_clone(site: Site, clones: list[Directory]) -> Directory:
     """Draw a clone, with a bias towards the oldest, which most likely predates a restart."""
-    return copies[0] if site.chance(0.3) else site.random.choice(copies)
+    return clones[0] if site.chance(0.3) else site.random.choice(clones)
 
 
-def _leave(site: Site, host: Host) -> None:
+def _disturb_intact(site: Site, host: Host) -> None:
     """Kill, pause or isolate a member that is not rolled back, or leave it running."""
     fate = site.random.choice(("runs", "killed", "killed", "killed", "paused", "cut off"))
     if fate == "killed":
         host.kill()
     elif fate == "paused":
-        host.process.paused_until = site.loop.now + site.random.uniform(1.0, ACT_S)
+        host.process.paused_until = site.loop.now + site.random.uniform(1.0, MISTAKE_S)
     elif fate == "cut off":
         site.isolate([host])
 
 
-async def _live_and_copy(site: Site) -> Copies:
+async def _run_and_clone(site: Site) -> Clones:
     """Clone the directories during restarts and elections, perhaps from the founding on."""
     founds = site.chance(0.2)
     if founds:
-        begin_anew(site, len(site.members))
-    copies: Copies = {host: [] for host in site.members}
+        plan_new_cluster(site, len(site.members))
+    clones: Clones = {host: [] for host in site.members}
 
-    async def keep_copying() -> None:
+    async def keep_cloning() -> None:
         while True:
             # Clones that are made together differ by a few entries only.
-            for host in site.shuffled(site.members)[: site.random.randint(1, len(copies))]:
-                if host.directory.has_spoken:
-                    copies[host].append(site.copy(host.directory))
+            for host in site.shuffled(site.members)[: site.random.randint(1, len(clones))]:
+                if host.directory.has_sent:
+                    clones[host].append(site.clone(host.directory))
                 await asyncio.sleep(site.random.choice((0.0, 0.0, 0.05)))
-            await asyncio.sleep(site.random.expovariate(1 / COPY_EVERY_S))
+            await asyncio.sleep(site.random.expovariate(1 / CLONE_EVERY_S))
 
-    copying = asyncio.ensure_future(keep_copying())
+    cloning = asyncio.ensure_future(keep_cloning())
     await (upkeep.found(site) if founds else asyncio.sleep(1.0))
     for _ in range(site.random.randint(1, 3)):
-        events = (_change_leader, _restart_in_turn, _disturb) * 2
+        events = (_change_leader, _rolling_restart, _disturb) * 2
         await site.random.choice((*events, _replace_one))(site)
         await asyncio.sleep(site.random.uniform(0.0, 2.0))
-    copying.cancel()
-    return copies
+    cloning.cancel()
+    return clones
 
 
 async def _change_leader(site: Site) -> None:
@@ -98,7 +98,7 @@ async def _change_leader(site: Site) -> None:
             )
 
 
-async def _restart_in_turn(site: Site) -> None:
+async def _rolling_restart(site: Site) -> None:
     for host in site.shuffled(site.members)[: site.random.randint(1, len(site.members))]:
         host.kill()
         await site.settle()
@@ -112,5 +112,5 @@ async def _replace_one(site: Site) -> None:
 
 
 async def _disturb(site: Site) -> None:
-    await site.disturb(ACT_S / 2)
+    await site.disturb(MISTAKE_S / 2)
     await site.settle()

@@ -12,7 +12,7 @@ from jepsen.sim.mistakes import addresses, alone, episodes, repairs, rollbacks, 
 from jepsen.sim.mistakes.network import Hosts
 from jepsen.sim.mistakes.site import Site
 from jepsen.sim.mistakes.start import simulated_starts
-from jepsen.sim.mistakes.truth import Truth
+from jepsen.sim.mistakes.truth import GroundTruth
 from jepsen.sim.plan import Plan
 from jepsen.sim.simulator import Outcome, failure
 from kvstore.system.files import memory_directory
@@ -52,7 +52,7 @@ class Mistakes:
         self.plan = plan
         self.loop = Loop(plan.seed)
         self._folder = TemporaryDirectory(prefix="sim-", dir=memory_directory())
-        self._truth = Truth(Path(self._folder.name))
+        self._truth = GroundTruth(Path(self._folder.name))
         self._hosts = Hosts(self.loop)
         self._site = Site(self.loop, self._hosts, self._truth, "first", plan.stream("founding"))
         self._aio = new_event_loop(self.loop, Process(), "operator")
@@ -63,7 +63,7 @@ class Mistakes:
         with self._folder, simulated_starts(self.plan.stream("tokens")):
             try:
                 for number in range(CLIENTS):
-                    self._spawn(self._site.be_client(self.plan.stream(f"client {number}")))
+                    self._spawn(self._site.run_client(self.plan.stream(f"client {number}")))
                 if not self.loop.run_until(LONGEST_S, self._spawn(self._operate()).done):
                     raise Violation("not settled: the operator still waits")
             except Exception as error:
@@ -75,13 +75,13 @@ class Mistakes:
         return self.outcome()
 
     def outcome(self) -> Outcome:
-        histories = [directory.history for directory in self._truth.directories]
+        clusters = [directory.cluster for directory in self._truth.directories]
         return Outcome(
             self.plan.seed,
             len(self._hosts.all),
             self.loop.events,
             self.loop.now,
-            max((max(history.revisions, default=1) for history in histories), default=1),
+            max((max(cluster.revisions, default=1) for cluster in clusters), default=1),
             0,
             dict(sorted(self._truth.counts.items())),
             self.loop.trace_hash(),

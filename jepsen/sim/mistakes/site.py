@@ -14,7 +14,13 @@ from typing import Any, Final
 from jepsen.sim.mistakes import refusals
 from jepsen.sim.mistakes.host import Host
 from jepsen.sim.mistakes.network import Hosts, call
-from jepsen.sim.mistakes.truth import Directory, History, Truth, check_read, check_together
+from jepsen.sim.mistakes.truth import (
+    ClusterIncarnation,
+    Directory,
+    GroundTruth,
+    check_followers_agree,
+    check_read,
+)
 from kvstore.api.errors import EtcdError
 from kvstore.pb import rpc_pb2
 from kvstore.server.bootstrap.restore import Restore, restore_member
@@ -38,7 +44,9 @@ class Site:
         random: the random stream of the current episode.
     """
 
-    def __init__(self, loop: Loop, hosts: Hosts, truth: Truth, name: str, random: Random) -> None:
+    def __init__(
+        self, loop: Loop, hosts: Hosts, truth: GroundTruth, name: str, random: Random
+    ) -> None:
         self.loop = loop
         self.hosts = hosts
         self.truth = truth
@@ -84,19 +92,21 @@ class Site:
 
     # Disks.
 
-    def copy(self, directory: Directory) -> Directory:
+    def clone(self, directory: Directory) -> Directory:
         """Return a clone of a directory as a crash would leave it."""
-        made = self.truth.new_directory(directory.history)
+        made = self.truth.new_directory(directory.cluster)
         made.last_index = directory.last_index
         shutil.copytree(directory.path, made.path, ignore=shutil.ignore_patterns("*-lock"))
         return made
 
     def snapshot(self) -> Path:
-        return self.copy(self.random.choice(self.members).directory).path / "member/snap/db"
+        return self.clone(self.random.choice(self.members).directory).path / "member/snap/db"
 
     def restored(self, host: Host, snapshot: Path) -> Directory:
         """Return a directory as ``kvstore snapshot restore`` makes it for a host."""
-        made = self.truth.new_directory(History(f"the snapshot of {snapshot.parents[2].name}"))
+        made = self.truth.new_directory(
+            ClusterIncarnation(f"the snapshot of {snapshot.parents[2].name}")
+        )
         config = replace(host.command, data_dir=str(made.path))
         restore_member(config, Restore(str(snapshot), check_digest=False))
         return made
@@ -125,32 +135,34 @@ class Site:
         raise Violation(f"not settled: {method} does not succeed")
 
     async def write(self, host: Host, value: bytes = b"") -> bool:
-        directory, before = host.directory, host.directory.history
+        directory, before = host.directory, host.directory.cluster
         since_rollback = before.acknowledged
         self.truth.count("write")
         key = b"k%d" % self.truth.counts["write"]
-        answer = await self.ask(host, "KV/Put", rpc_pb2.PutRequest(key=key, value=value))
+        response = await self.ask(host, "KV/Put", rpc_pb2.PutRequest(key=key, value=value))
         rolled_back = before.acknowledged is not since_rollback
-        if answer and not rolled_back:
+        if response and not rolled_back:
             self.truth.count("write acknowledged")
-            directory.history.acknowledged.append(key)
-        return bool(answer)
+            directory.cluster.acknowledged.append(key)
+        return bool(response)
 
     async def read(self, host: Host) -> bool:
-        speaker, before = host.speaker, list(host.directory.history.acknowledged)
-        leader, history = host.leader, host.directory.history
-        since_rollback = history.acknowledged
+        server_run, before = host.server_run, list(host.directory.cluster.acknowledged)
+        leader, cluster = host.leader, host.directory.cluster
+        since_rollback = cluster.acknowledged
         request = rpc_pb2.RangeRequest(key=b"k", range_end=b"l", keys_only=True)
-        answer = await self.ask(host, "KV/Range", request)
-        if answer and host.speaker is speaker and history.acknowledged is since_rollback:
+        response = await self.ask(host, "KV/Range", request)
+        if response and host.server_run is server_run and cluster.acknowledged is since_rollback:
             self.truth.count("read checked")
-            found = rpc_pb2.RangeResponse.FromString(answer).kvs
+            found = rpc_pb2.RangeResponse.FromString(response).kvs
             if leader is not None and leader is host.leader:
-                check_together(host.name, leader, [(each.mod_revision, each.key) for each in found])
+                check_followers_agree(
+                    host.name, leader, [(each.mod_revision, each.key) for each in found]
+                )
             check_read(host.name, before, [each.key for each in found])
-        return bool(answer)
+        return bool(response)
 
-    async def be_client(self, random: Random) -> None:
+    async def run_client(self, random: Random) -> None:
         """Keep writing and reading through random serving hosts, of any cluster."""
         while True:
             await asyncio.sleep(random.expovariate(1 / THINK_S))
@@ -226,7 +238,7 @@ class Site:
         for host in hosts:
             if not await self.write(host) or not await self.read(host):
                 return f"no write or read through {host.name}"
-        if any(host.directory.history is not hosts[0].directory.history for host in hosts):
+        if any(host.directory.cluster is not hosts[0].directory.cluster for host in hosts):
             return "the members have several histories"
         return ""
 

@@ -68,7 +68,7 @@ class Start(threading.Thread):
     def run(self) -> None:
         host = self.host
         try:
-            self._wait_for_turn()
+            self._wait_for_resume()
             state, wal = datadir.open_state(host.config)
             self._next = partial(host.begin, flags.apply_flags(host.config, state, wal), wal)
         except _Killed:
@@ -105,13 +105,13 @@ class Start(threading.Thread):
         self._steps_left -= 1
         self._next = kill if self._steps_left == 0 else begin
         self._waits.release()
-        self._wait_for_turn()
+        self._wait_for_resume()
         return tasks[0].result()
 
     def sleep(self, seconds: float) -> None:
         self.wait(lambda: asyncio.sleep(seconds))
 
-    def _wait_for_turn(self) -> None:
+    def _wait_for_resume(self) -> None:
         self._runs.acquire()
         if self._killed:
             raise _Killed

@@ -23,7 +23,7 @@ EMPTY: Final = "no data"
 
 
 @dataclass(slots=True, eq=False)
-class History:
+class ClusterIncarnation:
     """The shared state of the directories that have replicated one log."""
 
     origin: str | None = None
@@ -40,16 +40,16 @@ class History:
     revisions: dict[int, list[bytes]] = field(default_factory=dict)
     """The keys that each revision has written."""
     acknowledged: list[bytes] = field(default_factory=list)
-    has_branches: bool = False
+    may_fork: bool = False
     """Set after a rollback. Members on separate forks may then apply different entries."""
 
     def roll_back(self) -> None:
         """Allow forks, and stop expecting the past and in-flight writes to survive."""
-        self.has_branches, self.acknowledged = True, []
+        self.may_fork, self.acknowledged = True, []
 
-    def end_branches(self, members: Iterable[Host]) -> None:
+    def end_forks(self, members: Iterable[Host]) -> None:
         """Continue with the fork on which all these members serve."""
-        self.has_branches, self.committed = False, min(self.committed, 1)
+        self.may_fork, self.committed = False, min(self.committed, 1)
         self.terms.clear()
         self.revisions.clear()
         self.holders = {host.parts.member.raft.id: host.directory for host in members}
@@ -60,10 +60,10 @@ class Directory:
     """A data directory, mounted or not."""
 
     path: Path
-    history: History
+    cluster: ClusterIncarnation
     last_index: int = 0
     """The last index of its durable log."""
-    has_spoken: bool = False
+    has_sent: bool = False
     """Whether a member has received a Raft message from it while it was not provisional."""
     is_provisional: Callable[[], bool] = lambda: False
     """Whether its process reports that its vote counts only half. It has then not taken over the
@@ -71,18 +71,18 @@ class Directory:
 
 
 @dataclass(frozen=True, slots=True, eq=False)
-class Speaker:
+class ServerRun:
     """One run of a server process, as a sender of Raft messages."""
 
     name: str
     directory: Directory
-    heard: dict[int, list[Speaker]] = field(default_factory=dict)
+    senders: dict[int, list[ServerRun]] = field(default_factory=dict)
     """Member id -> the processes from which this one has had Raft messages, oldest first."""
-    led: dict[int, bytes] = field(default_factory=dict)
+    keys_read: dict[int, bytes] = field(default_factory=dict)
     """Revision -> its key, as read from members that had this process as their leader."""
 
 
-class Truth:
+class GroundTruth:
     """All directories of a run."""
 
     def __init__(self, folder: Path) -> None:
@@ -93,16 +93,18 @@ class Truth:
     def count(self, what: str) -> None:
         self.counts[what] += 1
 
-    def new_directory(self, history: History | None = None) -> Directory:
+    def new_directory(self, cluster: ClusterIncarnation | None = None) -> Directory:
         """Return a directory that does not exist yet."""
-        made = Directory(self._folder / f"d{len(self.directories)}", history or History())
+        made = Directory(
+            self._folder / f"d{len(self.directories)}", cluster or ClusterIncarnation()
+        )
         self.directories.append(made)
         return made
 
-    def received(self, receiver: Speaker, sender: Speaker, message: Message) -> None:
+    def received(self, receiver: ServerRun, sender: ServerRun, message: Message) -> None:
         """Check a Raft message before its receiver gets it."""
-        self._unite(receiver, sender)
-        heard = receiver.heard.setdefault(message.from_, [])
+        self._merge_clusters(receiver, sender)
+        heard = receiver.senders.setdefault(message.from_, [])
         if sender not in heard:
             heard.append(sender)
         elif sender is not heard[-1]:
@@ -110,12 +112,12 @@ class Truth:
                 f"{sender.name} and {heard[-1].name} speak for one member at once, to"
                 f" {receiver.name}"
             )
-        if not sender.directory.has_spoken and not sender.directory.is_provisional():
-            sender.directory.has_spoken = True
+        if not sender.directory.has_sent and not sender.directory.is_provisional():
+            sender.directory.has_sent = True
             _take_over(sender, message.from_)
 
-    def _unite(self, receiver: Speaker, sender: Speaker) -> None:
-        kept, ended = receiver.directory.history, sender.directory.history
+    def _merge_clusters(self, receiver: ServerRun, sender: ServerRun) -> None:
+        kept, ended = receiver.directory.cluster, sender.directory.cluster
         if kept is ended:
             return
         origins = {kept.origin, ended.origin} - {None}
@@ -129,53 +131,53 @@ class Truth:
         kept.origin = next(iter(origins), None)
         kept.holders = ended.holders | kept.holders
         for directory in self.directories:
-            if directory.history is ended:
-                directory.history = kept
+            if directory.cluster is ended:
+                directory.cluster = kept
 
 
-def _take_over(speaker: Speaker, member_id: int) -> None:
+def _take_over(run: ServerRun, member_id: int) -> None:
     """Give a member id to a directory. Every quorum must still hold all committed entries."""
-    history = speaker.directory.history
-    before = history.holders.get(member_id)
-    history.holders[member_id] = speaker.directory
-    if before is None or member_id not in history.voters or history.has_branches:
+    cluster = run.directory.cluster
+    before = cluster.holders.get(member_id)
+    cluster.holders[member_id] = run.directory
+    if before is None or member_id not in cluster.voters or cluster.may_fork:
         return
-    index = min(before.last_index, history.committed)
-    holders = [history.holders.get(voter) for voter in history.voters]
+    index = min(before.last_index, cluster.committed)
+    holders = [cluster.holders.get(voter) for voter in cluster.voters]
     lacking = sum(each is None or each.last_index < index for each in holders)
-    if speaker.directory.last_index < index and lacking > len(holders) // 2:
+    if run.directory.last_index < index and lacking > len(holders) // 2:
         raise Violation(
-            f"{speaker.name} takes over a member id, and now a quorum lacks committed entry {index}"
+            f"{run.name} takes over a member id, and now a quorum lacks committed entry {index}"
         )
 
 
-def check_applied(speaker: Speaker, index: int, term: EntryTerm) -> None:
+def check_applied(run: ServerRun, index: int, term: EntryTerm) -> None:
     """Check that all members of a cluster incarnation apply the same entry at an index."""
-    if speaker.directory.history.has_branches:
+    if run.directory.cluster.may_fork:
         return
-    first = speaker.directory.history.terms.setdefault(index, term)
+    first = run.directory.cluster.terms.setdefault(index, term)
     if first != term:
         raise Violation(
-            f"state machine safety: {speaker.name} applies term {term} at index {index}, and"
+            f"state machine safety: {run.name} applies term {term} at index {index}, and"
             f" another member term {first}"
         )
 
 
-def check_revision(speaker: Speaker, revision: int, keys: list[bytes]) -> None:
+def check_revision(run: ServerRun, revision: int, keys: list[bytes]) -> None:
     """Check that all members of a cluster incarnation write the same keys at a revision."""
-    if speaker.directory.history.has_branches:
+    if run.directory.cluster.may_fork:
         return
-    first = speaker.directory.history.revisions.setdefault(revision, keys)
+    first = run.directory.cluster.revisions.setdefault(revision, keys)
     if first != keys:
         raise Violation(
-            f"{speaker.name} has other events at revision {revision}: {keys} instead of {first}"
+            f"{run.name} has other events at revision {revision}: {keys} instead of {first}"
         )
 
 
-def check_together(name: str, leader: Speaker, found: Iterable[tuple[int, bytes]]) -> None:
+def check_followers_agree(name: str, leader: ServerRun, found: Iterable[tuple[int, bytes]]) -> None:
     """Members that serve under one leader have the same key at each revision."""
     for revision, key in found:
-        if (first := leader.led.setdefault(revision, key)) != key:
+        if (first := leader.keys_read.setdefault(revision, key)) != key:
             raise Violation(
                 f"members that serve together differ: {name} has {key!r} at revision {revision},"
                 f" and another follower of {leader.name} has {first!r}"

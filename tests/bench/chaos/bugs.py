@@ -22,7 +22,7 @@ HIDDEN_TOPICS = {"users", "identity", "rollbacks"}
 """These need a login, or an operator's mistake."""
 NEEDS_POWER_CUT = r"not-synced|before-(it-is|they-are)-durable"
 ONLY_SIMULATED = "snapshot-without-its-leases"
-CHANGES_NO_ANSWER = {
+CHANGES_NO_RESPONSE = {
     "a leader that lives stays",
     "an iteration keeps its budget",
     "physical compaction",
@@ -47,5 +47,5 @@ def revealable_mutants():
         if mutant.topic not in HIDDEN_TOPICS
         and not re.search(NEEDS_POWER_CUT, name)
         and name != ONLY_SIMULATED
-        and mutant.told_by[0] not in CHANGES_NO_ANSWER
+        and mutant.caught_by[0] not in CHANGES_NO_RESPONSE
     ]

@@ -44,7 +44,7 @@ def row(outcomes: Outcomes) -> str:
     return ROWS[tuple(server for server, outcome in outcomes.items() if outcome.recovered)]
 
 
-def needs_a_look(outcomes: Outcomes) -> bool:
+def is_suspicious(outcomes: Outcomes) -> bool:
     """Return whether kvstore has failed, or is down where that may be a failure."""
     ours = outcomes.get("kvstore")
     if ours is None:
@@ -170,7 +170,7 @@ def main(arguments: Sequence[str] | None = None) -> int:
     print(f"Seeds {seeds[0]} to {seeds[-1]}{etcd}. Steps and logs are in {folder}.", flush=True)
     judged = run_all(seeds, servers, folder, options.jobs)
     for procedure, outcomes in judged.items():
-        if needs_a_look(outcomes):
+        if is_suspicious(outcomes):
             print(f"\n{details(procedure, outcomes)}")
             print(f"  repeat: {repeat_command(procedure.seed, options)}")
             print(f"  logs: {folder / str(procedure.seed)}")

@@ -87,12 +87,12 @@ class Fleet:
 
     def survey(self) -> dict[int, MemberList]:
         """Look for the leader, and return the lists of the members that answer."""
-        answers = {i: listed for i in sorted(self.active) if (listed := self.read_list(i))}
-        self.lists |= answers
-        leaders = (i for i in answers if probes.claims_to_lead(self.cluster, i))
+        responses = {i: listed for i in sorted(self.active) if (listed := self.read_list(i))}
+        self.lists |= responses
+        leaders = (i for i in responses if probes.claims_to_lead(self.cluster, i))
         self.leader = next(leaders, self.leader)
-        self.latest = answers.get(self.leader) or next(iter(answers.values()), self.latest)
-        return answers
+        self.latest = responses.get(self.leader) or next(iter(responses.values()), self.latest)
+        return responses
 
     def read_list(self, number: int) -> MemberList | None:
         """Ask at the peer port, which answers without a quorum, unlike a client port at a start."""

@@ -55,10 +55,10 @@ def find_quorum(
 
     # Nobody updates the list of a removed member.
     current = [listed for i, listed in lists.items() if i not in removed] or list(lists.values())
-    answers = {has_majority(listed, halved=set()) for listed in current}
-    if len(answers) > 1:
+    responses = {has_majority(listed, halved=set()) for listed in current}
+    if len(responses) > 1:
         return Quorum.DISPUTED
-    if True not in answers:
+    if True not in responses:
         return Quorum.ABSENT
     needs_first_start = not all(has_majority(listed, halved=new) for listed in current)
     return Quorum.FIRST_START if needs_first_start else Quorum.PRESENT

@@ -110,8 +110,8 @@ def _missing_keys(fleet: Fleet) -> set[str] | None:
     for number in sorted(fleet.running):
         if fleet.put(number, "end"):
             with contextlib.suppress(grpc.RpcError):
-                answer = fleet.cluster.client(number).get(b"\0", range_end=b"\0", timeout=ASK_S)
-                found.append({pair.key.decode() for pair in answer.kvs})
+                response = fleet.cluster.client(number).get(b"\0", range_end=b"\0", timeout=ASK_S)
+                found.append({pair.key.decode() for pair in response.kvs})
     return fleet.acknowledged - set.intersection(*found) if found else None
 
 

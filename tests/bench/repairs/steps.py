@@ -73,19 +73,19 @@ def _change(fleet: Fleet, action: Action, target: int, via: int) -> str:
     try:
         if action is Action.REMOVE:
             fleet.removals.setdefault(target, False)
-            answer = client.member_remove(fleet.ids[target], ASK_S)
+            response = client.member_remove(fleet.ids[target], ASK_S)
             fleet.removals[target] = True
         elif action is Action.PROMOTE:
             request = rpc_pb2.MemberPromoteRequest(ID=fleet.ids[target])
-            answer = client.call("Cluster/MemberPromote", request, ASK_S)
+            response = client.call("Cluster/MemberPromote", request, ASK_S)
         else:
             url = fleet.cluster.members[target].peer_url
-            answer = client.member_add(url, learner=action is Action.ADD_LEARNER, timeout=ASK_S)
+            response = client.member_add(url, learner=action is Action.ADD_LEARNER, timeout=ASK_S)
     except grpc.RpcError as error:
         text = error.details()
         reason = text.removeprefix("etcdserver: ") if "etcdserver" in text else error.code().name
         return f"m{target} via m{via}: {reason}"
-    listed = fleet.note_list((m.ID, m.peerURLs[0], m.isLearner) for m in answer.members)
+    listed = fleet.note_list((m.ID, m.peerURLs[0], m.isLearner) for m in response.members)
     fleet.latest = listed or fleet.latest
     return f"m{target} via m{via}: ok"
 

@@ -8,13 +8,23 @@ from typing import Any
 import grpc
 import pytest
 
-from jepsen.hunts.base import ETCD, KVSTORE, Ground, Hunt, Outcome, Result, Server, Tries, hunt
-from jepsen.hunts.book import Book
+from jepsen.hunts.base import (
+    ETCD,
+    KVSTORE,
+    ClusterFactory,
+    Hunt,
+    Outcome,
+    Result,
+    Server,
+    Tries,
+    hunt,
+)
 from jepsen.hunts.cli import HUNTS, main, read, remember, table
+from jepsen.hunts.watch_log import WatchLog
 from kvstore.pb import rpc_pb2
 from tests.clients.install import ETCD_34
 
-CHEAP = [made for made in HUNTS.values() if made.cheap]
+CHEAP = [each for each in HUNTS.values() if each.cheap]
 no_etcd_34 = pytest.mark.skipif(
     not ETCD_34.exists(), reason="there is no etcd 3.4 from Debian (make tools installs it)"
 )
@@ -53,8 +63,8 @@ def test_bugs_of_etcd_3_4_are_found_and_told_in_words(name: str, tmp_path: Path)
 def test_a_server_gets_the_flag_names_of_its_release(
     kind: str, version: str, flag: str, tmp_path: Path
 ) -> None:
-    ground = Ground(Server(kind=kind, version=version), tmp_path)
-    with ground.cluster(1, compaction_batch=7) as cluster:
+    factory = ClusterFactory(Server(kind=kind, version=version), tmp_path)
+    with factory.cluster(1, compaction_batch=7) as cluster:
         assert flag in cluster.command(0)
 
 
@@ -93,7 +103,7 @@ def test_what_is_no_etcd_is_refused(tmp_path: Path, capsys: pytest.CaptureFixtur
 
 @pytest.mark.long
 def test_a_hunt_without_a_try_is_not_called_not_seen(tmp_path: Path) -> None:
-    def nothing(ground: Ground) -> Tries:
+    def nothing(factory: ClusterFactory) -> Tries:
         yield from ()
 
     result = hunt(Hunt("0", "nothing", nothing), Server(), tmp_path)
@@ -112,9 +122,9 @@ def test_a_watch_that_is_canceled_is_seen_unless_a_compaction_overtook_it() -> N
         (False, told, "compact revision 7"),
         (False, other, "no room"),
     ):
-        book = Book(overtaken=overtaken)
-        book.watches(call, 0, b"a", 1)
-        book.showed(call, response)
-        assert seen in book.judge()
-        assert bool(book.judge()) == bool(seen)
+        log = WatchLog(overtaken=overtaken)
+        log.watches(call, 0, b"a", 1)
+        log.note_response(call, response)
+        assert seen in log.first_finding()
+        assert bool(log.first_finding()) == bool(seen)
     channel.close()

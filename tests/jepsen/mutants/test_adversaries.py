@@ -36,7 +36,7 @@ def test_the_broken_server_is_found_whatever_the_first_seed(mutant: Mutant) -> N
     """Within a third of the budget, and by the right words."""
     for first_seed in (0, 1000, 2000):
         outcome = hunt(mutant, first_seed=first_seed, budget_s=20.0)
-        assert outcome.by in mutant.told_by, outcome
+        assert outcome.by in mutant.caught_by, outcome
 
 
 def test_every_adversary_hunts_a_mutant() -> None:

@@ -11,15 +11,15 @@ from pathlib import Path
 
 import pytest
 
-from jepsen.mutants import guard
+from jepsen.mutants import checkout
 from jepsen.mutants.cli import RESULTS, SHARES, main, recorded_seed, share, table
 from jepsen.mutants.find import (
     INVARIANTS,
     MEMBER_FAILS,
     NEVER_CALLED,
     Outcome,
-    half_of,
     hunt,
+    method_of,
 )
 from jepsen.mutants.launch import FIRST_CALL
 from jepsen.mutants.registry import Mutant, Patches, Sim, mutants
@@ -109,23 +109,23 @@ def test_the_last_hunts_saw_every_patch_at_work() -> None:
 
 
 def test_there_are_enough_mutants_and_each_says_what_it_breaks() -> None:
-    halves = [half_of(mutant) for mutant in ALL.values()]
+    halves = [method_of(mutant) for mutant in ALL.values()]
     assert len(halves) >= 100
     assert {"sim", "chaos", "power"} == set(halves)
     invariants = {name for name, _ in INVARIANTS} | {MEMBER_FAILS}
     for mutant in ALL.values():
         assert mutant.breaks, mutant.name
         assert mutant.item, mutant.name
-        assert mutant.told_by, mutant.name
+        assert mutant.caught_by, mutant.name
         if isinstance(mutant.hunt, Sim):
-            assert set(mutant.told_by) <= invariants, mutant.name
+            assert set(mutant.caught_by) <= invariants, mutant.name
         else:
-            assert all(": " in told for told in mutant.told_by), mutant.name
+            assert all(": " in told for told in mutant.caught_by), mutant.name
 
 
-def test_power_cuts_can_say_what_mutants_are_told_by() -> None:
+def test_power_cuts_can_say_what_mutants_are_caught_by() -> None:
     said = {f"power: {kind.value}" for kind in Kind}
-    told = {by for mutant in ALL.values() for by in mutant.told_by if by.startswith("power: ")}
+    told = {by for mutant in ALL.values() for by in mutant.caught_by if by.startswith("power: ")}
     assert told
     assert told <= said
 
@@ -135,12 +135,12 @@ def test_power_cuts_can_say_what_mutants_are_told_by() -> None:
 def test_the_simulation_finds_what_is_broken(name: str) -> None:
     """By the right words: a run that fails for another reason proves nothing."""
     outcome = hunt(ALL[name], budget_s=30.0, likely_seed=recorded_seed(ALL[name]))
-    assert outcome.by in ALL[name].told_by, outcome
+    assert outcome.by in ALL[name].caught_by, outcome
 
 
 def test_successive_shares_contain_every_simulated_mutant_once() -> None:
     shared = [mutant.name for number in range(1000, 1000 + SHARES) for mutant in share(ALL, number)]
-    assert sorted(shared) == sorted(name for name in ALL if half_of(ALL[name]) == "sim")
+    assert sorted(shared) == sorted(name for name in ALL if method_of(ALL[name]) == "sim")
 
 
 def test_a_share_says_how_to_repeat_it_and_what_it_missed(capsys, monkeypatch) -> None:
@@ -227,13 +227,13 @@ def test_an_installed_release_refuses_to_be_broken(tmp_path: Path) -> None:
         assert "from a source checkout only" in done.stderr
 
 
-def test_a_source_checkout_is_told_by_its_files(tmp_path: Path) -> None:
-    guard.require_source_checkout()
-    with pytest.raises(guard.Refused):
-        guard.require_source_checkout(tmp_path)
+def test_a_source_checkout_is_recognised_by_its_files(tmp_path: Path) -> None:
+    checkout.require_source_checkout()
+    with pytest.raises(checkout.Refused):
+        checkout.require_source_checkout(tmp_path)
     (tmp_path / "pyproject.toml").touch()
     (tmp_path / "tests").mkdir()
-    guard.require_source_checkout(tmp_path)
+    checkout.require_source_checkout(tmp_path)
 
 
 @pytest.mark.long

@@ -80,7 +80,7 @@ def test_an_invalid_run_has_found_any_mutant_and_a_valid_one_none() -> None:
     for mutant in mutants().values():
         outcome = mutant_outcome(verdicts, mutant)
         assert outcome.startswith("found by linearizable"), mutant.name
-        usual = "linearizable: not linearizable" in mutant.told_by
+        usual = "linearizable: not linearizable" in mutant.caught_by
         assert ("but not" in outcome) == (isinstance(mutant.hunt, Chaos) and not usual)
         assert mutant_outcome(VALID, mutant).startswith("NOT found")
 

@@ -8,7 +8,7 @@ import pytest
 from jepsen.checkers.queues import FELL_SILENT
 from jepsen.sim.clients import Worker
 from jepsen.sim.faults import KINDS
-from jepsen.sim.judge import KeepAlive
+from jepsen.sim.oracle import KeepAliveOracle
 from jepsen.sim.plan import Plan
 from jepsen.sim.simulator import Simulation, run
 from kvstore.pb import rpc_pb2
@@ -120,7 +120,7 @@ def test_holders_notice_a_renewal_of_a_lease_that_is_being_revoked(monkeypatch):
     monkeypatch.setattr(Lessor, "checkpoints_due", lambda self, now: [])  # they delay renewals
     monkeypatch.setattr(Lease, "revoking", False)
     monkeypatch.setattr(Lessor, "renew", lambda self, i, now, waited_s: renew(self, i, now, 60.0))
-    monkeypatch.setattr(KeepAlive, "took", lambda self, response: None)
+    monkeypatch.setattr(KeepAliveOracle, "check_response", lambda self, response: None)
     expect("lease ended early", workload="keepalive", clients=2)
 
 

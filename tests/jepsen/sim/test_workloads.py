@@ -56,6 +56,6 @@ def test_checkers_of_a_workload_end_a_run_by_themselves(monkeypatch: pytest.Monk
     monkeypatch.setattr(Member, "read_index", read_at_once)
     # The periodic hash check needs the read index too, and would raise a false alarm.
     monkeypatch.setattr(CorruptionChecker, "_blame", lambda self, *found: None)
-    monkeypatch.setattr(Checks, "told", lambda self, revision, floor, wrote: None)
+    monkeypatch.setattr(Checks, "check_revision", lambda self, revision, floor, wrote: None)
     with pytest.raises(Violation, match=r"checker (linearizable|revisions)"):
         simulate(0, "register", clients=8)

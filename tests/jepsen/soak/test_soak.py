@@ -12,13 +12,13 @@ import pytest
 
 from jepsen.chaos.faults import FAULTS
 from jepsen.soak.cli import soak
-from jepsen.soak.turns import CUTS, MOST_CUTS, SIZES, Ended, Turn, carry_out, turns
+from jepsen.soak.rounds import CUTS, MAX_CUTS, SIZES, Ended, Round, rounds, run_round
 from kvstore.testing.launch.processes import wait_until
 
 
-def turn(directory: Path, seed: int, program: str) -> Turn:
+def round_(directory: Path, seed: int, program: str) -> Round:
     command = (sys.executable, "-c", program)
-    return Turn("chaos", seed, command, directory / str(seed), 5.0)
+    return Round("chaos", seed, command, directory / str(seed), 5.0)
 
 
 def never() -> float:
@@ -28,41 +28,41 @@ def never() -> float:
 @pytest.mark.long
 def test_it_ends_at_the_first_finding_and_says_how_to_repeat_it(tmp_path: Path) -> None:
     plan = [
-        turn(tmp_path, 1, "print('fine')"),
-        turn(tmp_path, 2, "raise SystemExit(3)"),
-        turn(tmp_path, 3, "print('lost write'); raise SystemExit(1)"),
-        turn(tmp_path, 4, "print('never reached')"),
+        round_(tmp_path, 1, "print('fine')"),
+        round_(tmp_path, 2, "raise SystemExit(3)"),
+        round_(tmp_path, 3, "print('lost write'); raise SystemExit(1)"),
+        round_(tmp_path, 4, "print('never reached')"),
     ]
-    said: list[str] = []
-    assert soak(plan, never(), tmp_path, said.append) == 1
-    text = "\n".join(said)
-    assert f"repeat it: {plan[2].told}" in text
+    last_line: list[str] = []
+    assert soak(plan, never(), tmp_path, last_line.append) == 1
+    text = "\n".join(last_line)
+    assert f"repeat it: {plan[2].command_line}" in text
     assert "lost write" in text
     assert not plan[3].directory.exists()
     assert "1 invalid, 1 unknown, 1 valid" in (tmp_path / "summary.txt").read_text()
 
 
 @pytest.mark.long
-def test_only_a_turn_that_was_judged_valid_says_that_nothing_was_found(tmp_path: Path) -> None:
-    unknown = turn(tmp_path, 1, "raise SystemExit(3)")
-    valid = turn(tmp_path, 2, "print('fine')")
+def test_only_a_round_that_was_judged_valid_says_that_nothing_was_found(tmp_path: Path) -> None:
+    unknown = round_(tmp_path, 1, "raise SystemExit(3)")
+    valid = round_(tmp_path, 2, "print('fine')")
     assert soak([unknown], never(), tmp_path, lambda line: None) == 3
     assert soak([unknown, valid], never(), tmp_path, lambda line: None) == 0
 
 
 @pytest.mark.long
-def test_a_turn_that_crashes_is_a_finding(tmp_path: Path) -> None:
-    assert carry_out(turn(tmp_path, 1, "raise OSError")).ended is Ended.BROKEN
-    assert carry_out(turn(tmp_path, 2, "import os; os.abort()")).ended is Ended.BROKEN
-    assert soak([turn(tmp_path, 3, "{}[0]")], never(), tmp_path, lambda line: None) == 1
+def test_a_round_that_crashes_is_a_finding(tmp_path: Path) -> None:
+    assert run_round(round_(tmp_path, 1, "raise OSError")).ended is Ended.BROKEN
+    assert run_round(round_(tmp_path, 2, "import os; os.abort()")).ended is Ended.BROKEN
+    assert soak([round_(tmp_path, 3, "{}[0]")], never(), tmp_path, lambda line: None) == 1
 
 
 @pytest.mark.long
-def test_a_turn_leaves_no_process_behind(tmp_path: Path) -> None:
+def test_a_round_leaves_no_process_behind(tmp_path: Path) -> None:
     """Members of a run that crashed would disturb all that come later."""
     start = "import subprocess; print(subprocess.Popen(['sleep', '1000']).pid)"
-    done = carry_out(turn(tmp_path, 1, f"{start}; raise SystemExit(1)"))
-    pid = int((done.turn.directory / "output.txt").read_text().split()[-1])
+    done = run_round(round_(tmp_path, 1, f"{start}; raise SystemExit(1)"))
+    pid = int((done.round.directory / "output.txt").read_text().split()[-1])
     wait_until(lambda: ended(pid), 30, "the process that it started is gone")
 
 
@@ -75,30 +75,30 @@ def ended(pid: int) -> bool:
 
 @pytest.mark.long
 def test_it_ends_when_time_is_up(tmp_path: Path) -> None:
-    plan = turns(1, ("kill",), tmp_path, 1.0, power=False)
+    plan = rounds(1, ("kill",), tmp_path, 1.0, power=False)
     assert soak(plan, time.monotonic(), tmp_path, lambda line: None) == 3
     assert list(tmp_path.iterdir()) == []
 
 
-def test_turns_alternate_sizes_mixes_and_kinds_and_never_a_seed(tmp_path: Path) -> None:
+def test_rounds_alternate_sizes_mixes_and_kinds_and_never_a_seed(tmp_path: Path) -> None:
     faults = tuple(FAULTS)
-    made = list(islice(turns(5, faults, tmp_path, 60.0, power=True), 500))
-    assert made == list(islice(turns(5, faults, tmp_path, 60.0, power=True), 500))
-    chaos = [one for one in made if one.kind == "chaos"]
-    assert {f"--size={size}" for size in SIZES} == {one.command[5] for one in chaos}
-    mixes = [one.command[-1].removeprefix("--faults=").split(",") for one in chaos]
+    made = list(islice(rounds(5, faults, tmp_path, 60.0, power=True), 500))
+    assert made == list(islice(rounds(5, faults, tmp_path, 60.0, power=True), 500))
+    chaos = [result for result in made if result.kind == "chaos"]
+    assert {f"--size={size}" for size in SIZES} == {result.command[5] for result in chaos}
+    mixes = [result.command[-1].removeprefix("--faults=").split(",") for result in chaos]
     assert {len(mix) == len(faults) for mix in mixes} == {True, False}
     assert {fault for mix in mixes for fault in mix} == set(faults)
-    assert sum(one.amount for one in made if one.kind == "power") == MOST_CUTS
-    assert MOST_CUTS % CUTS == 0
-    assert len({one.told for one in made}) == len(made)
-    assert not [t for t in islice(turns(5, faults, tmp_path, 60.0, power=False), 50)
+    assert sum(result.amount for result in made if result.kind == "power") == MAX_CUTS
+    assert MAX_CUTS % CUTS == 0
+    assert len({result.command_line for result in made}) == len(made)
+    assert not [t for t in islice(rounds(5, faults, tmp_path, 60.0, power=False), 50)
                 if t.kind == "power"]  # fmt: skip
 
 
 @pytest.mark.long
 def test_a_short_soak_run_writes_a_report_and_a_summary(tmp_path: Path) -> None:
-    """The real thing, with one short turn. This seed's first fault leaves the cluster serving, so
+    """The real thing, with one short round. This seed's first fault leaves the cluster serving, so
     even a busy machine completes the operations that a verdict needs."""
     words = ["soak", "--seed=6", "--minutes=0.01", "--chaos-seconds=20", f"--out={tmp_path}"]
     done = subprocess.run(

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 
-from jepsen.sim.bursts import CALM_BURST, Burster
+from jepsen.sim.bursts import FINAL_BURST_PUTS, Burster
 from jepsen.sim.checks import Checks
 from jepsen.sim.lease_bounds import check_lease_bounds
 from kvstore.api.errors import NO_SPACE, USER_EMPTY
@@ -14,15 +14,15 @@ from kvstore.testing.world.node import REQUEST_TIMEOUT_S
 READY_S = 20.0
 """Time until all members serve and are connected: some have just started or need a snapshot, and
 stalled connections have to be given up before they are dialed again."""
-ANSWERED_S = 2 * REQUEST_TIMEOUT_S
+RESPONSE_S = 2 * REQUEST_TIMEOUT_S
 """Time allowed for all puts of a burst to get a response."""
-BURSTS = 5
+MAX_BURSTS = 5
 """Most attempts at a burst. An attempt that an election or a snapshot disturbs is repeated."""
 STOPPED_S = 10.0
 """Time for a graceful stop: leadership transfer, `RECONNECT_S`, `DRAIN_S` and the last writes."""
 
 
-class Calm:
+class FaultFreeCheck:
     """Examines a cluster whose faults and clients have ended."""
 
     def __init__(self, loop: Loop, checks: Checks, burster: Burster, slower: float) -> None:
@@ -35,15 +35,15 @@ class Calm:
     def examine(self) -> None:
         """Raise Violation unless all members serve, each one answers all puts of a burst, leases
         end on time under load, and the leader gives leadership away before it stops."""
-        self._within(READY_S, self._missing)
-        for _ in range(BURSTS):
+        self._within(READY_S, self._why_unready)
+        for _ in range(MAX_BURSTS):
             if self._puts_succeed():
                 break
         else:
-            raise Violation(f"{BURSTS} bursts of puts in a row are disturbed without a fault")
+            raise Violation(f"{MAX_BURSTS} bursts of puts in a row are disturbed without a fault")
         check_lease_bounds(self._loop, self._checks)
         # A pending membership change may have added a voter, which must start before it can lead.
-        self._within(READY_S, self._absent)
+        self._within(READY_S, self._why_absent)
         members = self._checks.members()
         leader = next((node for node in members if node.member.is_leader), None)
         if leader is not None and len(leader.member.raft.conf_state.voters) > 1:
@@ -54,14 +54,14 @@ class Calm:
             if not leader.gone:  # a pending membership change may have removed it
                 leader.start()
 
-    def _missing(self) -> str:
+    def _why_unready(self) -> str:
         """Return why a member cannot serve normally yet; "" if all members can."""
-        if absent := self._absent():
+        if absent := self._why_absent():
             return absent
         alarmed = (n.name for n in self._checks.members() if n.member.applier.alarms.active())
         return next((f"{name} has an alarm" for name in alarmed), "")
 
-    def _absent(self) -> str:
+    def _why_absent(self) -> str:
         """Return which member is not serving or not connected yet; "" if there is none."""
         checks, members = self._checks, self._checks.members()
         if checks.cluster.members.keys() - {node.id for node in checks.nodes}:
@@ -87,8 +87,8 @@ class Calm:
         backlog = max(each.raft.log.commit_index - each.applied_index for each in members)
         for node in self._checks.members():
             if node.serves_all:
-                self._burster.put_in_calm(node)
-        if self._loop.run_until(self._loop.now + ANSWERED_S * self._slower, lambda: not unanswered):
+                self._burster.send_final_burst(node)
+        if self._loop.run_until(self._loop.now + RESPONSE_S * self._slower, lambda: not unanswered):
             return True
         removed = {node.name for node in self._checks.nodes if node.gone}
         if all(error.partition(":")[0] in removed for error in unanswered.values()):
@@ -97,7 +97,7 @@ class Calm:
             return True  # the burst itself has filled the quota
         if any(USER_EMPTY.message in error for error in unanswered.values()):
             return False  # the member did not know yet that authentication was enabled
-        if self._disturbances() == before and backlog <= CALM_BURST:
+        if self._disturbances() == before and backlog <= FINAL_BURST_PUTS:
             raise Violation(f"puts fail without a fault: {sorted(set(unanswered.values()))}")
         return False
 
@@ -107,7 +107,7 @@ class Calm:
             counts[what] for what in counts if what.startswith("snapshot installed")
         )
 
-    def _within(self, seconds: float, missing: Callable[[], str]) -> None:
+    def _within(self, seconds: float, problem: Callable[[], str]) -> None:
         seconds *= self._slower
-        if not self._loop.run_until(self._loop.now + seconds, lambda: not missing()):
-            raise Violation(f"{missing()}, {seconds:g} s after all faults")
+        if not self._loop.run_until(self._loop.now + seconds, lambda: not problem()):
+            raise Violation(f"{problem()}, {seconds:g} s after all faults")

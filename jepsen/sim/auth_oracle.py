@@ -33,33 +33,33 @@ if TYPE_CHECKING:
     from kvstore.testing.world.node import Node
 
 USERS: Final = ("u0", "u1", "u2")
-"""The users whose permissions change. All clients but `Mixed` ones log in as root."""
+"""The users whose permissions change. All clients but `RandomClient` ones log in as root."""
 OPERATOR: Final = "operator"
 """The root client that changes alarms, moves leaders and defragments."""
-_BY_LOG: Final = (rpc_pb2.PutRequest, rpc_pb2.DeleteRangeRequest, rpc_pb2.TxnRequest)
+_WRITE_REQUESTS: Final = (rpc_pb2.PutRequest, rpc_pb2.DeleteRangeRequest, rpc_pb2.TxnRequest)
 _ROOT_ONLY: Final = rpc_pb2.HashKVRequest, rpc_pb2.CompactionRequest, rpc_pb2.AlarmRequest
-_CLIENTS: Final = frozenset((Kind.PUT, Kind.DELETE_RANGE, Kind.TXN, Kind.LEASE_REVOKE))
+_CLIENT_WRITE_KINDS: Final = frozenset((Kind.PUT, Kind.DELETE_RANGE, Kind.TXN, Kind.LEASE_REVOKE))
 """Kinds of entries that clients ask for, and that write keys."""
 _REQUESTS: Final = {rpc.path: rpc.request for rpc in rpcs_of("Auth")}
 
 
-class State(NamedTuple):
+class AuthState(NamedTuple):
     """Users and permissions after one log entry."""
 
     at: int
     """Index of the entry."""
     change: tuple[str, bytes]
-    """What the entry did; see `name_of`."""
+    """What the entry did; see `change_key`."""
     enabled: bool
     revision: int
     records: tuple[tuple[bytes, bytes], ...]
     """All records of the table AUTH."""
     grants: Mapping[str, Grants]
-    ended: Mapping[str, int]
+    tokens_revoked_at: Mapping[str, int]
     """User -> index of the entry that invalidated the user's earlier tokens."""
 
 
-def name_of(path: str, request: Any) -> tuple[str, bytes]:
+def change_key(path: str, request: Any) -> tuple[str, bytes]:
     """Return a key that identifies an auth change, ignoring passwords and their hashes."""
     kept = type(request).FromString(request.SerializeToString())
     for field in ("password", "hashedPassword"):
@@ -69,7 +69,7 @@ def name_of(path: str, request: Any) -> tuple[str, bytes]:
 
 
 @dataclass(slots=True)
-class Claim:
+class AuthRequest:
     """A request, and the user who sent it."""
 
     client: str
@@ -80,18 +80,18 @@ class Claim:
     """Position of the oldest auth state that the server may use for this request."""
 
 
-class Rights:
+class AuthOracle:
     """The reference sequence of auth states, and the clients' tokens.
 
     Attributes:
         tokens: client -> its token.
-        strangers: clients that need a token; `users.Administrator` gets them one.
+        awaiting_login: clients that need a token; `users.Administrator` gets them one.
     """
 
     def __init__(self, checks: Checks) -> None:
         self.tokens: dict[str, str] = {}
-        self.strangers: dict[str, None] = {}
-        self.states = [State(0, ("", b""), False, 1, (), {}, {})]
+        self.awaiting_login: dict[str, None] = {}
+        self.states = [AuthState(0, ("", b""), False, 1, (), {}, {})]
         self._checks = checks
         self._indexes = [0]
         self._known = 0
@@ -114,7 +114,7 @@ class Rights:
         if body[0] == LOGIN:
             return
         path = path_of(body)
-        change = name_of(path, _REQUESTS[path].FromString(body[1:]))
+        change = change_key(path, _REQUESTS[path].FromString(body[1:]))
         state = self._state(node, index, change)
         if index > self._indexes[-1]:
             self.states.append(state)
@@ -123,17 +123,22 @@ class Rights:
         else:
             self.compare(node, index)
 
-    def _state(self, node: Node, index: int, change: tuple[str, bytes]) -> State:
-        store, ended = node.member.applier.users.store, dict(self.states[-1].ended)
+    def _state(self, node: Node, index: int, change: tuple[str, bytes]) -> AuthState:
+        store, tokens_revoked_at = (
+            node.member.applier.users.store,
+            dict(self.states[-1].tokens_revoked_at),
+        )
         name = change[0].rpartition("/")[2]
         if name == "AuthDisable":
-            ended = dict.fromkeys((ROOT, *USERS), index)
+            tokens_revoked_at = dict.fromkeys((ROOT, *USERS), index)
         elif name in ("UserDelete", "UserChangePassword"):
             request: Any = _REQUESTS[change[0]].FromString(change[1])
-            ended[request.name] = index
+            tokens_revoked_at[request.name] = index
         records = tuple(node.backend.scan(AUTH, b"", None))
         grants = {name: store.permissions.of(name) for name in store.user_list()}
-        return State(index, change, store.enabled, store.revision, records, grants, ended)
+        return AuthState(
+            index, change, store.enabled, store.revision, records, grants, tokens_revoked_at
+        )
 
     def compare(self, node: Node, index: int) -> None:
         """Raise Violation unless a member's auth state equals the reference at this index."""
@@ -145,7 +150,7 @@ class Rights:
     def _position(self, index: int) -> int:
         return bisect_right(self._indexes, index) - 1
 
-    def wrote(self, node: Node, revision: int, events: Sequence[Event]) -> None:
+    def check_write(self, node: Node, revision: int, events: Sequence[Event]) -> None:
         """Check that the author of a new revision had permission at that log index."""
         index = node.writing
         state = self.states[self._position(index - 1)]
@@ -154,11 +159,11 @@ class Rights:
         [(_, _, data)] = node.member.raft.log.slice(index, index + 1, 1 << 40)
         keys = [event[1] for event in events]
         if data[0] != Kind.AS_USER:
-            if data[0] in _CLIENTS:
+            if data[0] in _CLIENT_WRITE_KINDS:
                 raise Violation(f"nobody has asked for {keys}, but it was written at {revision}")
             return
         identity, data = decode_as(data)
-        if data[0] not in _CLIENTS or not identity.user:
+        if data[0] not in _CLIENT_WRITE_KINDS or not identity.user:
             return
         grants = state.grants.get(identity.user, NOBODY)
         if grants.root and data[0] == Kind.LEASE_REVOKE:
@@ -186,13 +191,13 @@ class Rights:
 
     # Checking requests and responses.
 
-    def ask(self, client: str, node: Node, request: Any) -> Claim:
+    def note_request(self, client: str, node: Node, request: Any) -> AuthRequest:
         """Note a request before it is sent."""
         known = self._known
         if node.up and not _is_linearizable(request):
             known = min(known, self._position(node.member.applied_index))
         token = self.tokens.get(client, "")
-        return Claim(client, self.user_of(client), token, request, known)
+        return AuthRequest(client, self.user_of(client), token, request, known)
 
     def acknowledged(self, since: int, change: tuple[str, bytes]) -> None:
         """Record an acknowledged change. `since` is the number of states when it was sent."""
@@ -207,43 +212,51 @@ class Rights:
         if client in self.tokens:
             return {"token": self.tokens[client]}
         if self.enabled:
-            self.strangers[client] = None
+            self.awaiting_login[client] = None
         return {}
 
     def heard(self, client: str, shown: Mapping[str, str], text: str) -> None:
         """Let a client log in again if its token is not valid any more."""
         if text.endswith(INVALID_AUTH_TOKEN.message) and self.credentials(client) == shown:
             self.tokens.pop(client, None)
-            self.strangers[client] = None
+            self.awaiting_login[client] = None
 
-    def judge(self, claim: Claim, refusal: str) -> None:
+    def check_response(self, auth_request: AuthRequest, refusal: str) -> None:
         """Raise Violation unless some possible auth state explains the success or the denial.
 
         `refusal` is the error, or "" for a success.
         """
-        who, request = f"{claim.client}, user {claim.user},", claim.request
+        who, request = f"{auth_request.client}, user {auth_request.user},", auth_request.request
         if not refusal:
-            if not any(self._allows(state, claim) for state in self.states[claim.known :]):
+            if not any(
+                self._allows(state, auth_request) for state in self.states[auth_request.known :]
+            ):
                 raise Violation(f"{who} was answered without the right to ask: {request}")
             self._checks.count("users: answered" if self.enabled else "users: off")
         elif refusal.endswith(PERMISSION_DENIED.message):
-            states = self.states[claim.known :]
-            if not _has_lease(request) and all(self._allows(state, claim) for state in states):
+            states = self.states[auth_request.known :]
+            if not _has_lease(request) and all(
+                self._allows(state, auth_request) for state in states
+            ):
                 raise Violation(f"{who} was answered {refusal!r} and may ask: {request}")
             self._checks.count("users: denied")
 
-    def _allows(self, state: State, claim: Claim) -> bool:
-        if not state.enabled or isinstance(claim.request, rpc_pb2.AuthenticateRequest):
+    def _allows(self, state: AuthState, auth_request: AuthRequest) -> bool:
+        if not state.enabled or isinstance(auth_request.request, rpc_pb2.AuthenticateRequest):
             return True
-        grants = state.grants.get(claim.user)
-        granted = int(claim.token.rpartition(".")[2] or 0)
-        if grants is None or not granted or granted < state.ended.get(claim.user, 0):
+        grants = state.grants.get(auth_request.user)
+        granted = int(auth_request.token.rpartition(".")[2] or 0)
+        if (
+            grants is None
+            or not granted
+            or granted < state.tokens_revoked_at.get(auth_request.user, 0)
+        ):
             return False
-        if grants.root or isinstance(claim.request, _ROOT_ONLY):
+        if grants.root or isinstance(auth_request.request, _ROOT_ONLY):
             return grants.root
         return all(
             (grants.write if writes else grants.read).covers(key, end)
-            for writes, key, end in needs(claim.request)
+            for writes, key, end in needs(auth_request.request)
         )
 
 
@@ -252,7 +265,7 @@ def _is_linearizable(request: Any) -> bool:
     watches use the member's local state, which may be stale (AUT-19)."""
     if isinstance(request, rpc_pb2.RangeRequest):
         return not request.serializable
-    return isinstance(request, _BY_LOG)
+    return isinstance(request, _WRITE_REQUESTS)
 
 
 def _has_lease(request: Any) -> bool:

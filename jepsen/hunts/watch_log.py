@@ -9,11 +9,11 @@ from jepsen.checkers import watch
 from jepsen.history import Op, Outcome
 from jepsen.hunts.processes import WatchCall
 
-MAX_WORDS = 300
+MAX_TEXT_LENGTH = 300
 """Maximum length of a finding's text, in characters: values may be long."""
 
 
-class Book:
+class WatchLog:
     """Writes and watches of one try. Times are left out: the watch checker does not need them."""
 
     def __init__(self, *, overtaken: bool = False) -> None:
@@ -45,7 +45,7 @@ class Book:
         op = Op(client, "watch", "watch", key, [start_revision], 0, 0, outcome, shown)
         self._ops.append(op)
 
-    def showed(self, call: WatchCall, response: Any) -> None:
+    def note_response(self, call: WatchCall, response: Any) -> None:
         """Record a response. Progress for a whole stream counts for each of its watches."""
         if response.canceled and not (self._overtaken and response.compact_revision):
             self._canceled = self._canceled or (
@@ -59,7 +59,7 @@ class Book:
             if owner == id(call) and response.watch_id in (watch_id, -1):
                 shown.append([response.header.revision, events])
 
-    def judge(self) -> str:
+    def first_finding(self) -> str:
         """Return the first finding, or "" if there is none."""
         verdict = watch.check(self._ops)
         if not verdict.findings:
@@ -67,7 +67,7 @@ class Book:
         words = f"{verdict.findings[0].kind}: {verdict.findings[0].text}"
         count = max(verdict.found, len(verdict.findings))
         more = f" (and {count - 1} more)" if count > 1 else ""
-        return f"{words[:MAX_WORDS]}{more}"
+        return f"{words[:MAX_TEXT_LENGTH]}{more}"
 
 
 def _event(event: Any) -> list[Any]:

@@ -8,7 +8,7 @@ from kvstore.server.identity.values import Relation
 from raft import election, rollbacks
 
 
-def without_rollback_guards(patch: Patches) -> None:
+def without_rollback_checks(patch: Patches) -> None:
     """Let members with different committed entries work together."""
     patch.set(ForkDetector, "compare", lambda self, view, peer, theirs: Relation.SAME_LOG)
     patch.set(rollbacks, "contradicts", lambda r, m: False)

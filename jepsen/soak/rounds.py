@@ -1,8 +1,8 @@
-"""The turns of a soak run. Each is a command of this project with its own seed.
+"""The rounds of a soak run. Each is a command of this project with its own seed.
 
-Each turn runs as a separate process, started by the command that is printed when it fails. So that
-command repeats the turn, nothing carries over to the next one, and a turn that crashes or hangs
-counts as a finding. The trade-off: a second to start Python for each turn.
+Each round runs as a separate process, started by the command that is printed when it fails. So that
+command repeats the round, nothing carries over to the next one, and a round that crashes or hangs
+counts as a finding. The trade-off: a second to start Python for each round.
 """
 
 from __future__ import annotations
@@ -29,16 +29,16 @@ MOST_FAULTS: Final = 6
 others more often."""
 SIM_SEEDS: Final = 100
 CUTS: Final = 20
-"""Power cuts in each turn."""
-MOST_CUTS: Final = 1000
-"""Power cuts in a soak run. After that, power turns are skipped."""
+"""Power cuts in each round."""
+MAX_CUTS: Final = 1000
+"""Power cuts in a soak run. After that, power rounds are skipped."""
 SLACK_S: Final = 900.0
-"""Time a turn may take beyond its expected length before it counts as hanging."""
+"""Time a round may take beyond its expected length before it counts as hanging."""
 _PYTHON: Final = (sys.executable, "-m", "jepsen")
 
 
 class Ended(StrEnum):
-    """How a turn ended. BROKEN: it crashed or hung."""
+    """How a round ended. BROKEN: it crashed or hung."""
 
     VALID = "valid"
     INVALID = "invalid"
@@ -50,8 +50,8 @@ _CODES: Final = {0: Ended.VALID, 1: Ended.INVALID, 3: Ended.UNKNOWN}
 
 
 @dataclass(frozen=True, slots=True)
-class Turn:
-    """One turn of a soak run. ``command`` repeats it, and names no output directory."""
+class Round:
+    """One round of a soak run. ``command`` repeats it, and names no output directory."""
 
     kind: str
     seed: int
@@ -59,34 +59,34 @@ class Turn:
     directory: Path
     seconds: float
     """Approximate duration."""
-    where: tuple[str, ...] = ()
+    output_flags: tuple[str, ...] = ()
     """Extra arguments that set the output directory."""
     amount: int = 1
     """Number of runs, seeds or power cuts."""
 
     @property
-    def told(self) -> str:
+    def command_line(self) -> str:
         return shlex.join(("python", *self.command[1:]))
 
 
 @dataclass(frozen=True, slots=True)
-class Done:
-    """A finished turn, with the last line that it printed."""
+class RoundResult:
+    """A finished round, with the last line that it printed."""
 
-    turn: Turn
+    round: Round
     ended: Ended
     seconds: float
-    said: str
+    last_line: str
 
 
-def turns(
+def rounds(
     seed: int, faults: Sequence[str], directory: Path, chaos_s: float, *, power: bool
-) -> Iterator[Turn]:
-    """Yield turns forever: chaos on each cluster size, simulated seeds, power cuts, and again.
+) -> Iterator[Round]:
+    """Yield rounds forever: chaos on each cluster size, simulated seeds, power cuts, and again.
 
     Args:
-        seed: seed of the whole run; the turns' seeds count up from it.
-        faults: kinds of faults for chaos. Every other turn uses all of them, the others a few.
+        seed: seed of the whole run; the rounds' seeds count up from it.
+        faults: kinds of faults for chaos. Every other round uses all of them, the others a few.
         chaos_s: seconds of faults in each chaos run.
         power: whether power cuts are possible here.
     """
@@ -99,15 +99,15 @@ def turns(
             yield _chaos(own, size, next(mixes), directory, chaos_s)
         first = own * SIM_SEEDS
         words = ("sim", f"--seeds={SIM_SEEDS}", f"--start={first}")
-        yield Turn(
+        yield Round(
             "sim", first, (*_PYTHON, *words), directory / f"sim-{first}", 60.0, (), SIM_SEEDS
         )
-        if power and cuts < MOST_CUTS:
+        if power and cuts < MAX_CUTS:
             cuts += CUTS
             members = f"--size={random.choice(SIZES)}"
             cutting = ("power", f"--cuts={CUTS}", f"--seed={own}", members)
             folder = directory / f"power-{own}"
-            yield Turn("power", own, (*_PYTHON, *cutting), folder, 120.0, (), CUTS)
+            yield Round("power", own, (*_PYTHON, *cutting), folder, 120.0, (), CUTS)
 
 
 def _mixes(random: Random, faults: Sequence[str]) -> Iterator[tuple[str, ...]]:
@@ -117,43 +117,43 @@ def _mixes(random: Random, faults: Sequence[str]) -> Iterator[tuple[str, ...]]:
         yield tuple(random.sample(list(faults), some))
 
 
-def _chaos(seed: int, size: int, faults: Sequence[str], directory: Path, seconds: float) -> Turn:
+def _chaos(seed: int, size: int, faults: Sequence[str], directory: Path, seconds: float) -> Round:
     folder = directory / f"chaos-{seed}-{size}"
     words = ("chaos", f"--seed={seed}", f"--size={size}", f"--seconds={seconds:g}")
     mix = f"--faults={','.join(faults)}"
-    return Turn("chaos", seed, (*_PYTHON, *words, mix), folder, seconds, (f"--out={folder}",))
+    return Round("chaos", seed, (*_PYTHON, *words, mix), folder, seconds, (f"--out={folder}",))
 
 
-def carry_out(turn: Turn) -> Done:
-    """Run a turn. Its output goes to ``<directory>/output.txt``."""
-    turn.directory.mkdir(parents=True, exist_ok=True)
-    output = turn.directory / "output.txt"
+def run_round(round_: Round) -> RoundResult:
+    """Run a round. Its output goes to ``<directory>/output.txt``."""
+    round_.directory.mkdir(parents=True, exist_ok=True)
+    output = round_.directory / "output.txt"
     began = time.monotonic()
     with output.open("wb") as file:
         process = subprocess.Popen(
-            [*turn.command, *turn.where],
+            [*round_.command, *round_.output_flags],
             stdout=file,
             stderr=subprocess.STDOUT,
             process_group=0,  # so that its members can be killed with it
         )
         code = None
         try:
-            code = process.wait(turn.seconds + SLACK_S)
+            code = process.wait(round_.seconds + SLACK_S)
         except subprocess.TimeoutExpired:
             pass
         finally:
             end(process)
     lines = output.read_text(errors="replace").split("\n")
-    said = next((line for line in reversed(lines) if line.strip()), "")
+    last_line = next((line for line in reversed(lines) if line.strip()), "")
     ended = Ended.BROKEN if code is None else _CODES.get(code, Ended.BROKEN)
     if ended is Ended.INVALID and any(text.startswith("Traceback") for text in lines):
         ended = Ended.BROKEN  # Python also exits with 1 after an uncaught exception
     if ended is Ended.VALID:
-        _forget(turn.directory)
-    return Done(turn, ended, time.monotonic() - began, said)
+        _delete_data(round_.directory)
+    return RoundResult(round_, ended, time.monotonic() - began, last_line)
 
 
-def _forget(directory: Path) -> None:
+def _delete_data(directory: Path) -> None:
     """Delete the data of a valid run, or a long soak run would fill the disk."""
     shutil.rmtree(directory / "members", ignore_errors=True)
     (directory / "history.jsonl").unlink(missing_ok=True)

@@ -12,7 +12,7 @@ from dataclasses import dataclass
 from typing import Any, Final
 
 from jepsen.sim.checks import Checks
-from jepsen.sim.reference import Reference, changes, puts, strip
+from jepsen.sim.reference import Reference, has_written, puts, strip_headers
 from kvstore.api.errors import (
     AUTH_OLD_REVISION,
     COMPACTED,
@@ -36,7 +36,7 @@ from kvstore.testing.world.node import Node
 from kvstore.testing.world.rpc import REFUSED
 
 # NO_SPACE is absent: a member can return it for a write that it has applied (MNT-16).
-_CERTAIN: Final = frozenset(
+_DEFINITE_FAILURES: Final = frozenset(
     (
         REFUSED,
         RAFT_PROPOSAL_DROPPED.message,
@@ -55,7 +55,7 @@ _CERTAIN: Final = frozenset(
 
 
 @dataclass(slots=True)
-class Asked:
+class SentRequest:
     """A unary request, and what was known when it began."""
 
     client: str
@@ -64,32 +64,34 @@ class Asked:
     deadline: bool
     """Whether the request told the server a deadline."""
     began: float
-    life: int
+    incarnation: int
     floor: int
     """The newest revision that any client had seen."""
     compacted: int
     """The member's compact revision."""
 
 
-class Judge:
+class Oracle:
     """Checks the unary responses of all members."""
 
     def __init__(self, loop: Loop, checks: Checks) -> None:
         self._loop = loop
         self._checks = checks
 
-    def ask(self, client: str, node: Node, request: Any, *, deadline: bool = False) -> Asked:
+    def note_request(
+        self, client: str, node: Node, request: Any, *, deadline: bool = False
+    ) -> SentRequest:
         """Note a unary request before it is sent."""
-        checks, life = self._checks, node.process.incarnation
+        checks, incarnation = self._checks, node.process.incarnation
         if isinstance(request, rpc_pb2.LeaseRevokeRequest):
             checks.lease_ends[request.ID] = 0.0
         compacted = node.store.compact_revision if node.up else 0
         now, floor = self._loop.now, checks.floor
-        return Asked(client, node, request, deadline, now, life, floor, compacted)
+        return SentRequest(client, node, request, deadline, now, incarnation, floor, compacted)
 
-    def answered(self, asked: Asked, response: Any) -> None:
+    def check_response(self, sent: SentRequest, response: Any) -> None:
         """Check a response, and strip it of its headers. Raises Violation."""
-        checks, request = self._checks, asked.request
+        checks, request = self._checks, sent.request
         match request:
             case (
                 rpc_pb2.RangeRequest()
@@ -97,20 +99,20 @@ class Judge:
                 | rpc_pb2.DeleteRangeRequest()
                 | rpc_pb2.TxnRequest()
             ):
-                self._compare(asked, response)
+                self._compare(sent, response)
                 return
             case rpc_pb2.LeaseGrantRequest(TTL=ttl, ID=lease):
-                ttl = max(ttl, asked.node.min_ttl_s)
+                ttl = max(ttl, sent.node.min_ttl_s)
                 if (lease or response.ID) != response.ID or ttl != response.TTL:
                     raise Violation(f"a grant was answered {response}, not {request}")
-                checks.lease_ends[response.ID] = asked.began + ttl
+                checks.lease_ends[response.ID] = sent.began + ttl
             case rpc_pb2.LeaseRevokeRequest(ID=lease):
                 kept = checks.range_at(b"", b"\xff", response.header.revision)
                 if left := [kv.key for kv in kept if kv.lease == lease]:
                     raise Violation(f"{left} outlived the revocation of lease {lease}")
             case rpc_pb2.CompactionRequest(revision=revision, physical=True):
-                node = asked.node
-                alive = node.up and node.process.incarnation == asked.life
+                node = sent.node
+                alive = node.up and node.process.incarnation == sent.incarnation
                 if alive and node.store.finished_compact_revision < revision:
                     raise Violation(f"{node.name} has not removed revisions below {revision} yet")
                 checks.count("physical compaction")
@@ -118,27 +120,27 @@ class Judge:
                 pass
             case _:
                 return
-        checks.told(response.header.revision, asked.floor, wrote=False)
+        checks.check_revision(response.header.revision, sent.floor, wrote=False)
         checks.count(_name(request))
 
-    def _compare(self, asked: Asked, response: Any) -> None:
+    def _compare(self, sent: SentRequest, response: Any) -> None:
         """Compare a KV response, and the events of a write, with the model's."""
-        checks, request, revision = self._checks, asked.request, response.header.revision
-        reads, wrote = isinstance(request, rpc_pb2.RangeRequest), changes(response)
+        checks, request, revision = self._checks, sent.request, response.header.revision
+        reads, wrote = isinstance(request, rpc_pb2.RangeRequest), has_written(response)
         if not reads or not request.serializable:
-            checks.told(revision, asked.floor, wrote=wrote)
-        if reads and 0 < request.revision < asked.compacted:
+            checks.check_revision(revision, sent.floor, wrote=wrote)
+        if reads and 0 < request.revision < sent.compacted:
             raise Violation(
-                f"a read was answered below the compaction at {asked.compacted}: {request}"
+                f"a read was answered below the compaction at {sent.compacted}: {request}"
             )
         reference = Reference(checks, revision - wrote)
-        expected = reference.answer(request)
-        strip(response)
+        expected = reference.execute(request)
+        strip_headers(response)
         if response != expected:
             if getattr(response, "succeeded", 0) != getattr(expected, "succeeded", 0):
                 raise Violation(f"compare of {request.compare} at {revision} is told to be wrong")
             raise Violation(
-                f"{asked.client} was answered {response} to {request} at {revision}, instead of"
+                f"{sent.client} was answered {response} to {request} at {revision}, instead of"
                 f" {expected}"
             )
         if wrote:
@@ -146,63 +148,63 @@ class Judge:
         for put in puts(request):
             now = reference.written.get(put.key)
             if now is None or now.value != put.value:
-                checks.refuse(put.key, put.value, "compare failed")
+                checks.note_refused(put.key, put.value, "compare failed")
         name = _name(request)
         if isinstance(request, rpc_pb2.TxnRequest):
             name += " succeeded" if response.succeeded else " failed"
         checks.count(name)
 
-    def refused(self, asked: Asked, status: Status) -> None:
+    def check_error(self, sent: SentRequest, status: Status) -> None:
         """Check an error. Raises Violation."""
-        checks, request, text = self._checks, asked.request, status.message
+        checks, request, text = self._checks, sent.request, status.message
         checks.count(text)
         # The server's own timeout means "not applied". A client's deadline leaves that open.
         late = status.code == Code.DEADLINE_EXCEEDED
         written = [*puts(request)]
-        if text in _CERTAIN or (late and not asked.deadline):
+        if text in _DEFINITE_FAILURES or (late and not sent.deadline):
             for put in written:
-                checks.refuse(put.key, put.value, text)
+                checks.note_refused(put.key, put.value, text)
         if written and text == LEASE_NOT_FOUND.message:
             ends = min(checks.lease_ends.get(put.lease, 0.0) for put in written if put.lease)
-            if self._loop.now < ends - asked.node.min_ttl_s:
+            if self._loop.now < ends - sent.node.min_ttl_s:
                 raise Violation(f"a lease was granted and is not there: {request}")
         match request:
             case rpc_pb2.RangeRequest(revision=revision):
                 wrong = text == COMPACTED.message and revision >= checks.compacted
             case rpc_pb2.CompactionRequest(revision=revision):
-                wrong = text == FUTURE_REV.message and revision <= asked.floor
+                wrong = text == FUTURE_REV.message and revision <= sent.floor
             case _:
                 return
         if wrong:
-            raise Violation(f"{asked.client} was answered {text} to {request}")
+            raise Violation(f"{sent.client} was answered {text} to {request}")
 
 
 def _name(request: Any) -> str:
     return type(request).__name__.removesuffix("Request")
 
 
-class KeepAlive:
+class KeepAliveOracle:
     """Checks that a keep-alive stream answers every renewal, in order (LSE-05)."""
 
     def __init__(self, client: str, node: Node, checks: Checks) -> None:
         self._node = node
         self._checks = checks
-        self._asked: deque[tuple[int, float]] = deque()
+        self._pending: deque[tuple[int, float]] = deque()
         """(lease, time) of the renewals without an answer."""
 
     def sent(self, request: rpc_pb2.LeaseKeepAliveRequest) -> None:
-        self._asked.append((request.ID, self._node.loop.now))
+        self._pending.append((request.ID, self._node.loop.now))
         if self._node.up and self._node.lessor.is_checkpointed(request.ID):
             self._checks.count("renewal of a checkpointed lease")
         if self._node.up and not self._node.member.is_leader:
             self._checks.count("renewal through a follower")
 
-    def took(self, response: rpc_pb2.LeaseKeepAliveResponse) -> None:
+    def check_response(self, response: rpc_pb2.LeaseKeepAliveResponse) -> None:
         """Check the TTL. Raises Violation."""
         lease, ends = response.ID, self._checks.lease_ends
-        asked, since = self._asked.popleft()
-        if asked != lease:
-            raise Violation(f"the renewal of lease {asked} was answered with lease {lease}")
+        sent, since = self._pending.popleft()
+        if sent != lease:
+            raise Violation(f"the renewal of lease {sent} was answered with lease {lease}")
         if response.TTL > 0:
             self._checks.count("renewal")
             # The renewal happened after it was sent, so the lease lasts at least a TTL from then.
@@ -211,45 +213,47 @@ class KeepAlive:
             raise Violation(f"lease {lease} was granted and is not there")
 
 
-class Watch:
+class WatchOracle:
     """Checks a watch stream, by passing each response to the oracle of its watch."""
 
     def __init__(self, client: str, node: Node, checks: Checks) -> None:
         self._client = client
         self._node = node
         self._checks = checks
-        self._asked: deque[rpc_pb2.WatchCreateRequest] = deque()
-        self._live: dict[int, _OneWatch] = {}
+        self._pending: deque[rpc_pb2.WatchCreateRequest] = deque()
+        self._live: dict[int, _SingleWatchOracle] = {}
         self._cancelled: set[int] = set()
 
     def sent(self, request: rpc_pb2.WatchRequest) -> None:
         if request.HasField("create_request"):
-            self._asked.append(request.create_request)
+            self._pending.append(request.create_request)
         elif request.HasField("cancel_request"):
             self._cancelled.add(request.cancel_request.watch_id)
 
-    def took(self, response: rpc_pb2.WatchResponse) -> None:
+    def check_response(self, response: rpc_pb2.WatchResponse) -> None:
         """Compare a response with the history. Raises Violation."""
         watch_id = response.watch_id
-        if response.created and self._asked:
-            create = self._asked.popleft()
+        if response.created and self._pending:
+            create = self._pending.popleft()
             if response.canceled and create.start_revision < 0:
                 return
-            self._live[watch_id] = _OneWatch(self._client, self._node, self._checks, create)
+            self._live[watch_id] = _SingleWatchOracle(
+                self._client, self._node, self._checks, create
+            )
         if response.canceled and not response.compact_revision and watch_id in self._cancelled:
             self._cancelled.remove(watch_id)
         elif watch_id in self._live:
-            self._live[watch_id].took(response)
+            self._live[watch_id].check_response(response)
         elif watch_id == -1:  # This is progress for the whole stream.
             for watch in self._live.values():
-                watch.took(response)
+                watch.check_response(response)
         else:
             raise Violation(f"the watch of {self._client} is not open, and got {response}")
         if response.canceled:
             self._live.pop(watch_id, None)
 
 
-class _OneWatch:
+class _SingleWatchOracle:
     """Checks one watch: no event may be missing, repeated or out of order.
 
     Only compacted events may be missing, and then the watch must be cancelled.
@@ -258,7 +262,7 @@ class _OneWatch:
     def __init__(
         self, client: str, node: Node, checks: Checks, create: rpc_pb2.WatchCreateRequest
     ) -> None:
-        self._who = f"the watch of {client}"
+        self._label = f"the watch of {client}"
         self._node = node
         self._checks = checks
         self._last_event = 0
@@ -266,12 +270,12 @@ class _OneWatch:
         self._end = create.range_end or create.key + b"\0"
         self._next = create.start_revision
 
-    def took(self, response: rpc_pb2.WatchResponse) -> None:
+    def check_response(self, response: rpc_pb2.WatchResponse) -> None:
         """Compare a response with the history. Raises Violation."""
         checks, revision = self._checks, response.header.revision
         if response.canceled:
             if not self._next < response.compact_revision <= checks.compacted:
-                raise Violation(f"{self._who} at {self._next} was cancelled: {response}")
+                raise Violation(f"{self._label} at {self._next} was cancelled: {response}")
             checks.count("watch overtaken by compaction")
         elif response.created:
             self._next = self._next or revision + 1
@@ -282,7 +286,7 @@ class _OneWatch:
             checks.count("filtered watch" if self._create.filters else "watch response")
         else:  # all events up to this revision have been sent
             if revision < self._last_event:
-                raise Violation(f"{self._who} got progress {revision} after {self._last_event}")
+                raise Violation(f"{self._label} got progress {revision} after {self._last_event}")
             self._compare(revision, ())
             self._next = max(self._next, revision + 1)
             checks.count("watch progress")
@@ -298,18 +302,18 @@ class _OneWatch:
         found = [(event.type, event.kv.key, event.kv.mod_revision) for event in events]
         if found != expected:
             raise Violation(
-                f"{self._who} on {self._node.name} waits for {self._next} and got {found},"
+                f"{self._label} on {self._node.name} waits for {self._next} and got {found},"
                 f" instead of {expected}"
             )
         for event in events:
-            self._look(event)
+            self._check_values(event)
 
-    def _look(self, event: Event) -> None:
+    def _check_values(self, event: Event) -> None:
         """Compare an event's value and previous value with the reference history."""
         checks, key, revision = self._checks, event.kv.key, event.kv.mod_revision
         if event.type == Event.PUT and event.kv != checks.value_at(key, revision):
-            raise Violation(f"{self._who} got {event}")
+            raise Violation(f"{self._label} got {event}")
         before = checks.value_at(key, revision - 1) if self._create.prev_kv else None
         shown = event.prev_kv if event.HasField("prev_kv") else None
         if shown != before and (shown or revision - 1 >= checks.compacted):
-            raise Violation(f"{self._who} got {event}, and before it was {before}")
+            raise Violation(f"{self._label} got {event}, and before it was {before}")
