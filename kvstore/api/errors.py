@@ -114,7 +114,7 @@ INVALID_AUTH_TOKEN = _etcd(Code.UNAUTHENTICATED, "invalid auth token")
 INVALID_AUTH_MGMT = _etcd(_INVALID, "invalid auth management")
 AUTH_OLD_REVISION = _etcd(_INVALID, "revision of auth store is old")
 AUTH_NAME_TOO_LONG = _etcd(_INVALID, "the name of a user or role has more than 501 bytes")
-"""Our own: etcd stores longer names."""
+"""Not an etcd error: etcd accepts longer names."""
 NO_LEADER = _etcd(_UNAVAILABLE, "no leader")
 NOT_LEADER = _etcd(_FAILED, "not leader")
 LEADER_CHANGED = _etcd(_UNAVAILABLE, "leader changed")
@@ -130,7 +130,7 @@ TIMEOUT_DUE_TO_CONNECTION_LOST = _etcd(
 OUTCOME_UNKNOWN = _etcd(
     _UNAVAILABLE, "request may have been applied: a snapshot replaced the log that would tell"
 )
-"""Our own: etcd answers such a request with TIMEOUT, after its time-out."""
+"""Not an etcd error: etcd lets such a request fail with TIMEOUT."""
 UNHEALTHY = _etcd(_UNAVAILABLE, "unhealthy cluster")
 CORRUPT = _etcd(Code.DATA_LOSS, "corrupt cluster")
 NOT_SUPPORTED_FOR_LEARNER = _etcd(_FAILED, "rpc not supported for learner")

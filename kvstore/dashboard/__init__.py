@@ -1,6 +1,6 @@
 """The dashboard: a web server that speaks only etcd's client API, and the page in ``static/``.
 
 The page posts JSON to ``/api/NAME``. Keys and values travel as strings in which bytes that are not
-UTF-8 are lone surrogates, as in `kvstore.client`. No answer grows with the store: long work
+UTF-8 are lone surrogates, as in `kvstore.client`. No response grows with the store: long work
 returns a cursor.
 """

@@ -127,7 +127,7 @@ class Dashboard:
         return asdict(usage) | {"command": command, "free_command": FREE_SPACE}
 
     def _advise(self, problem: Problem) -> Problem:
-        """Flags that would help ``kvstore status`` must be given to this program instead."""
+        """Make advice on the flags of ``kvstore status`` name ``kvstore ui`` instead."""
         if problem.kind == "login" or problem.command == WAIT_LONGER:
             return replace(problem, command=problem.command.replace(CHECK_AGAIN, "kvstore ui"))
         return problem

@@ -1,4 +1,4 @@
-"""The checked fields of a request from the page, and the errors that it gets."""
+"""Validates the fields of a request from the page."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ _MAX_NUMBER: Final = 2**63 - 2
 
 
 class Refused(Exception):
-    """The request cannot be served. `details` join the text in the answer."""
+    """The request cannot be served. `details` become further fields of the JSON error."""
 
     def __init__(self, status: int, text: str, **details: object) -> None:
         super().__init__(text)
@@ -55,7 +55,7 @@ class Arguments:
 
 
 def text(data: bytes) -> str:
-    """Return bytes for the page."""
+    """Decode bytes for the page. Invalid UTF-8 becomes lone surrogates."""
     return decode(data, "")
 
 

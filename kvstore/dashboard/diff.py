@@ -13,7 +13,7 @@ MAX_LINES: Final = 2000
 
 
 async def diff(arguments: Arguments) -> Json:
-    """Return lines as [mark, text], and whether they are all."""
+    """Return the diff's lines as [marker, text], and whether the diff is complete."""
     lines = line_diff(text(arguments.data("old")), text(arguments.data("new")))
     first = await asyncio.to_thread(list, islice(lines, MAX_LINES + 1))
     return {"lines": first[:MAX_LINES], "complete": len(first) <= MAX_LINES}

@@ -10,7 +10,7 @@ from kvstore.dashboard.store import Store
 
 
 async def put(store: Store, arguments: Arguments) -> Json:
-    """Write a key that is still at `expected` (0: missing). It keeps its lease."""
+    """Write a key, keeping its lease, if its mod revision is still `expected` (0: missing)."""
     key, value = arguments.key(), arguments.data("value", required=True)
     expected = arguments.number("expected", required=True)
     revision = await _write_if_unchanged(
@@ -27,7 +27,7 @@ async def put_command(arguments: Arguments) -> Json:
 
 
 async def delete(store: Store, arguments: Arguments) -> Json:
-    """Delete a key that is still at `expected`."""
+    """Delete a key if its mod revision is still `expected`."""
     key, expected = arguments.key(), arguments.number("expected", required=True)
     revision = await _write_if_unchanged(store, key, expected, Delete(key))
     return {"revision": revision} | await delete_command(arguments)

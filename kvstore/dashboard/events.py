@@ -1,4 +1,4 @@
-"""Live events for one page, a few times a second. Of a burst, it gets the newest and a count."""
+"""Sends live events to a page a few times a second. A burst is cut to its newest and a count."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ from kvstore.text.kube.objects import decode
 BATCH_EVENTS: Final = 25
 BATCH_S: Final = 0.25
 OLD_VALUE_S: Final = 5.0
-"""After this wait, a changed Kubernetes object is shown by its name, without the fields."""
+"""Timeout for reading a Kubernetes object's old value. After it, only the name is shown."""
 
 
 class Batch:
@@ -60,7 +60,7 @@ async def _row(store: Store, kv: kv_pb2.KeyValue) -> Json:
 
 
 async def live(store: Store, arguments: Arguments) -> AsyncGenerator[Json, None]:
-    """Yield the changes under a prefix from now on. Empty messages show a closed page."""
+    """Yield batches of changes under a prefix. Sending even empty ones detects a closed page."""
     prefix, batch = arguments.data("prefix"), Batch()
     watch = store.new_watch(progress_notify=True, **with_range(prefix, True, {}))
     checked(await watch.open())

@@ -24,7 +24,7 @@ _HEALABLE: Final = ("quorum", "unknown", "down", "not-serving", "link")
 
 @dataclass(frozen=True, slots=True)
 class Faults:
-    """The way to a running ``kvstore local``."""
+    """The interface for injecting faults into a running ``kvstore local``."""
 
     send: Callable[[str, list[object]], tuple[str, str]]
     """Blocks until a fault is injected. Returns the output and the error."""
@@ -33,7 +33,7 @@ class Faults:
 
 
 class Experiments:
-    """What all open pages share."""
+    """The fault injection, probe and timeline that all open pages share."""
 
     def __init__(self, faults: Faults, settings: Settings, monitor: ClusterMonitor) -> None:
         self._faults, self._settings, self._monitor = faults, settings, monitor
@@ -66,7 +66,7 @@ class Experiments:
         if name not in OFFERED:
             raise Refused(400, f"The field name must be one of {', '.join(OFFERED)}.")
         targets = [] if name == "heal" else [text(arguments.key("member"))]
-        await self.state(arguments)  # the leader before the fault
+        await self.state(arguments)  # records the leader's term before the fault
         self._measure(reset=True)
         kind, what = ("fault", f"{name} {targets[0]}") if targets else ("heal", "all faults")
         entry = self._record(kind, what)
@@ -80,7 +80,6 @@ class Experiments:
         return {"output": output.strip(), "command": " ".join([self._faults.command, *words])}
 
     async def switch_probe(self, arguments: Arguments) -> Json:
-        """Start or stop the probe."""
         if not arguments.flag("on"):
             await self.close()
             return {

@@ -50,7 +50,7 @@ async def versions(store: Store, arguments: Arguments) -> Json:
                 break
             at, value, row = deletions.pop(), b"", {"version": 0}
         values.append(value)
-        # A value that outlived the compaction can be read only from the boundary on.
+        # A value from before the compaction is readable only from the compact revision on.
         rows.append(row | {"revision": at, "read_at": max(at, view.oldest)})
         at -= 1
     await asyncio.to_thread(_add_previews, key, rows, values)

@@ -106,7 +106,7 @@ def _listing(view: View, rows: list[Json], cursor: bytes | None) -> Json:
 
 
 async def read(store: Store, arguments: Arguments) -> Json:
-    """Return one key, or null, and the revision that a write must find in order to succeed."""
+    """Return one key, or null, and its current mod revision for a conditional write."""
     key = arguments.key()
     view = await store.view(key, arguments.number("revision"))
     kvs = now = (await view.get(key)).kvs

@@ -27,7 +27,7 @@ MANY_KEYS_S: Final = 30.0
 
 
 class Leases:
-    """The page of leases."""
+    """Serves the dashboard's page of leases."""
 
     def __init__(self, store: Store) -> None:
         self._store = store
@@ -66,7 +66,7 @@ class Leases:
         return {"command": _lease_command("revoke", id_)}
 
     async def _find(self, wanted: str) -> list[int]:
-        """Return the ids that contain a text. Without the right to list them, it must be an id."""
+        """Return the lease ids that contain a text. A user who may not list must give a full id."""
         try:
             response = await self._store.call("Lease/LeaseLeases", rpc_pb2.LeaseLeasesRequest())
         except PermissionDenied:
@@ -83,7 +83,7 @@ class Leases:
         async with self._fetching:
             try:
                 response = await self._store.call("Lease/LeaseTimeToLive", request)
-            except PermissionDenied:  # for one of its keys
+            except PermissionDenied:  # the user may not read one of the lease's keys
                 request.keys, keys = False, {"count": None, "keys": [], "locks": []}
                 response = await self._store.call("Lease/LeaseTimeToLive", request)
         if not response.grantedTTL:

@@ -24,17 +24,17 @@ TIMEOUT_S: Final = 1.0
 """After this time the probe tries another member. It is part of the gap that a pause causes."""
 CHECK_S: Final = 0.5
 MAX_S: Final = 1800.0
-"""A forgotten probe switches itself off."""
+"""Time after which a forgotten probe switches itself off."""
 WINDOW_S: Final = 60.0
 """The time that the page's chart covers."""
 CLEAN_UP_S: Final = 2.0
 
 
 class Probe:
-    """One run, which starts at once.
+    """One run of the write probe, which starts on construction.
 
     Attributes:
-        lost: None before the first check.
+        lost: number of acknowledged keys that are missing; None before the first check.
     """
 
     def __init__(self, settings: Settings) -> None:

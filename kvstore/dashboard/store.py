@@ -1,4 +1,4 @@
-"""The dashboard's client: reads at one revision, which go on without a quorum."""
+"""The dashboard's client: reads at one revision, and serializably if there is no quorum."""
 
 from __future__ import annotations
 
@@ -37,7 +37,7 @@ class View:
 
 
 class Store(AsyncClient):
-    """A client with what the pages need beyond the public methods."""
+    """A client with the extra methods that the dashboard's pages need."""
 
     def __init__(self, settings: Settings, has_quorum: Callable[[], bool]) -> None:
         super().__init__(
@@ -72,7 +72,7 @@ class Store(AsyncClient):
         return view
 
     async def _find_oldest(self, key: bytes, newest: int, stale: bool) -> int:
-        """Bisect with reads: only a watch names the boundary, and it would replay the history."""
+        """Find the compact revision by bisection. A watch would report it, but replays history."""
 
         async def readable(revision: int) -> bool:
             try:

@@ -1,4 +1,4 @@
-"""A monotonic clock that goes on while the machine sleeps, which `time.monotonic` does not."""
+"""A monotonic clock that also counts the machine's sleep, which `time.monotonic` does not."""
 
 from __future__ import annotations
 

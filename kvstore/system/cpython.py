@@ -13,7 +13,7 @@ from typing import Any, Final, cast
 
 Function = Callable[..., Any]
 Wrap = Callable[[Function], Function]
-"""Is given a copy of a function, and returns its replacement."""
+"""Takes a copy of the original function, and returns its replacement."""
 
 _VARARGS_AND_KEYWORDS: Final = 3
 _WORD: Final = ctypes.sizeof(ctypes.c_void_p)
@@ -61,7 +61,7 @@ def _fields_of(builtin: Any) -> _Builtin:
 
 @contextmanager
 def replaced_builtin(builtin: Any, wrap: Wrap) -> Iterator[None]:
-    """Let it run ``PyObject_Call(self, args, kwargs)``, with the replacement as its `self`."""
+    """Redirect a builtin to ``PyObject_Call(self, args, kwargs)``; `self` is the replacement."""
     fields, pointer = _fields_of(builtin), ctypes.c_void_p
     new_function = _api("PyCFunction_NewEx", ctypes.py_object, pointer, pointer, pointer)
     replacement = wrap(new_function(fields.definition, fields.self, fields.module))
@@ -69,9 +69,9 @@ def replaced_builtin(builtin: Any, wrap: Wrap) -> Iterator[None]:
     call = ctypes.cast(ctypes.pythonapi.PyObject_Call, pointer)
     definition = _Definition(old.name, call, _VARARGS_AND_KEYWORDS, old.doc)
     before = fields.definition, fields.self, fields.vectorcall
-    _api("Py_IncRef", None, ctypes.py_object)(replacement)  # the garbage collector counts on it
+    _api("Py_IncRef", None, ctypes.py_object)(replacement)  # the builtin owns its `self`
     after = ctypes.addressof(definition), id(replacement), None
-    fields.definition, fields.self, fields.vectorcall = after  # no thread can come in between
+    fields.definition, fields.self, fields.vectorcall = after  # atomic under the GIL
     try:
         yield
     finally:
@@ -95,7 +95,7 @@ def replaced_attribute(owner: type, name: str, value: object) -> Iterator[None]:
 
 @contextmanager
 def mutable(kind: type) -> Iterator[None]:
-    """Allow assignments to a class in C. Only an assignment changes how attributes are found."""
+    """Allow assignments to a C class. Only a real assignment updates its type slots."""
     count = cast(Any, type).__basicsize__ // ctypes.sizeof(ctypes.c_ulong)
     fields = (ctypes.c_ulong * count).from_address(id(kind))
     position, before = list(fields).index(kind.__flags__), kind.__flags__ & _IMMUTABLE
@@ -122,7 +122,7 @@ def attribute_setters(kind: type) -> tuple[Function, Function]:
 
 def skip_finalizers(objects: Iterable[object]) -> None:
     """Let objects be freed without their finalizers. A free-threaded Python still calls them."""
-    if not sysconfig.get_config_var("Py_GIL_DISABLED"):  # which has another header
+    if not sysconfig.get_config_var("Py_GIL_DISABLED"):  # free-threading has another header
         for each in filter(gc.is_tracked, objects):
             ctypes.c_size_t.from_address(id(each) - _WORD).value |= _FINALIZED
             assert gc.is_finalized(each)

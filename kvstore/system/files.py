@@ -16,7 +16,7 @@ from kvstore.system import WINDOWS
 from kvstore.system.posix import fcntl
 
 _UNSUPPORTED: Final = frozenset((errno.ENOTSUP, errno.EOPNOTSUPP, errno.EINVAL, errno.ENOTTY))
-"""How file systems refuse an operation that they lack. On macOS the first two differ."""
+"""The errors for operations that a file system lacks. On macOS the first two differ."""
 
 # From macOS's <sys/fcntl.h>; Python does not export them.
 _F_PREALLOCATE, _F_ALLOCATEALL, _F_PEOFPOSMODE = 42, 4, 3
@@ -153,7 +153,7 @@ def memory_directory() -> str | None:
 
 @contextmanager
 def _if_supported() -> Iterator[None]:
-    """Ignore a refusal, but not a failure: a second sync may succeed although data was lost."""
+    """Ignore only "unsupported". After a real failure, a second sync could hide lost data."""
     try:
         yield
     except OSError as error:

@@ -21,7 +21,7 @@ LIBC: Final = ctypes.CDLL("msvcrt" if sys.platform == "win32" else None, use_err
 
 
 def set_malloc_thresholds(trim_bytes: int, mmap_bytes: int) -> bool:
-    """Set them as in mallopt(3). Returns False unless the library is glibc."""
+    """Set malloc's thresholds as in mallopt(3). Returns False unless the library is glibc."""
     return hasattr(LIBC, "mallopt") and bool(
         LIBC.mallopt(_M_TRIM_THRESHOLD, trim_bytes) and LIBC.mallopt(_M_MMAP_THRESHOLD, mmap_bytes)
     )

@@ -9,7 +9,7 @@ _CONNECT_S: Final = 1.0
 
 
 def require_free(host: str, port: int) -> None:
-    """Raise OSError if a server could not listen there, or would take another's connections."""
+    """Raise OSError if a server could not bind the port, or would shadow another listener."""
     try:
         _bind(host, port, reuse=False)
     except OSError:

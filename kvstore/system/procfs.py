@@ -1,4 +1,4 @@
-"""What Linux's /proc tells about processes. Without it, every answer is empty or negative."""
+"""Reads facts about processes from Linux's /proc. Without it, all results are empty or False."""
 
 from __future__ import annotations
 
@@ -39,7 +39,6 @@ def mounted() -> bool:
 
 
 def usage() -> Usage | None:
-    """Return what this process uses."""
     fields = _stat("self")
     if not fields:
         return None
@@ -66,7 +65,7 @@ def network_bytes() -> tuple[int, int]:
 
 
 def may_try_io_uring() -> bool:
-    """Return whether it is safe to ask for a ring.
+    """Return whether it is safe to try setting up an io_uring.
 
     A seccomp filter may kill the process for the attempt. Processors other than x86-64 need memory
     barriers to read the ring, and Python has none.
@@ -94,7 +93,7 @@ def lists_sockets() -> bool:
 
 
 def socket_owners(pids: Iterable[int]) -> dict[tuple[str, int], int]:
-    """Map the local addresses of IPv4 TCP sockets to those of `pids` that own them.
+    """Map the local address of each IPv4 TCP socket to its owner among `pids`.
 
     A process also owns the sockets of its descendants, because it may be a wrapper script.
     """

@@ -1,4 +1,4 @@
-"""The signals on which a long-running command stops in order."""
+"""The signals on which a long-running command stops gracefully."""
 
 from __future__ import annotations
 

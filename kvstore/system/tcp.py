@@ -31,7 +31,7 @@ def set_user_timeout(sock: socket.socket, seconds: float) -> None:
 
 
 def limit_unsent(sock: socket.socket, size: int) -> None:
-    """Let only about `size` bytes wait in the kernel that it has not begun to send."""
+    """Limit the unsent data in the kernel's socket buffer to about `size` bytes."""
     _set(sock, socket.IPPROTO_TCP, "TCP_NOTSENT_LOWAT", size)
 
 

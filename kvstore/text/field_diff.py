@@ -10,14 +10,14 @@ from typing import Any, Final, NamedTuple
 from kvstore.text.line_diff import changed_blocks
 
 ABSENT: Final = object()
-"""The other side of a field that was added or removed."""
+"""Stands for the old value of an added field, or the new value of a removed field."""
 
 Path = tuple[str | int, ...]
 
 
 @dataclass(frozen=True, slots=True)
 class Verbatim:
-    """A value that is written as `text`. Two are equal only if what they conceal is equal too."""
+    """A placeholder that is printed as `text`. Equality also compares the concealed value."""
 
     text: str
     concealed: object = field(default=None, repr=False)

@@ -9,7 +9,7 @@ from typing import Final, Literal, NamedTuple
 
 CONTEXT_LINES: Final = 2
 CONTEXT_CHARACTERS: Final = 40
-"""Kept on both sides of the change in a long line."""
+"""Characters kept on both sides of the change in a long line."""
 MAX_LINE_CHARACTERS: Final = 2000
 MAX_COMPARED: Final = 10_000
 """Most items, of both sides, between the first and the last change that are matched one by one.

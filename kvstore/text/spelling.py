@@ -6,7 +6,7 @@ from collections.abc import Iterable
 from typing import Final
 
 _SHORT_NAME: Final = 4
-"""Up to this length, one wrong letter costs more similarity than longer names may lose."""
+"""Names up to this length get a lower similarity cutoff, since one typo weighs more in them."""
 _MIN_PREFIX: Final = 3
 
 

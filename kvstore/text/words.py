@@ -1,4 +1,4 @@
-"""Turn numbers and foreign text into words for the page and the terminal."""
+"""Format numbers and untrusted text for reports and the terminal."""
 
 from __future__ import annotations
 

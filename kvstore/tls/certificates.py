@@ -1,4 +1,4 @@
-"""Make certificates: an authority of one's own, what it signs, and the one of ``--auto-tls``.
+"""Create certificates: a private CA, its leaf certificates, and those for ``--auto-tls``.
 
 Everything is written so that a power cut leaves either a whole pair of files or none that is used:
 the key first, then the certificate, each under a temporary name until it is durable. The trade-off:
@@ -27,9 +27,9 @@ from kvstore.tls.settings import OWN_CERTIFICATE
 
 AUTHORITY_YEARS: Final = 10
 EXPIRES_SOON: Final = timedelta(days=30)
-"""Time before its end from which a certificate should be renewed."""
+"""Time before its expiry from which a certificate should be renewed."""
 CLOCK_SKEW: Final = timedelta(hours=1)
-"""How long ago a new certificate becomes valid, for machines whose clocks are behind."""
+"""How far a new certificate is backdated, for machines whose clocks are behind."""
 YEAR: Final = timedelta(days=365)
 
 SERVER_USAGE: Final = (ExtendedKeyUsageOID.SERVER_AUTH,)
@@ -55,7 +55,7 @@ class Authority:
     """A certificate authority that signs with a P-256 key."""
 
     def __init__(self, pair: Pair) -> None:
-        """Use an existing authority. Raises ValueError if the two do not belong together."""
+        """Use an existing CA. Raises ValueError if its key and certificate do not match."""
         self.pair = pair
         self._certificate = _load(pair.certificate)
         key = serialization.load_pem_private_key(pair.key, None)
@@ -96,7 +96,7 @@ class Authority:
         """Make a certificate, which never outlives the authority.
 
         Args:
-            common_name: of a client: its user name, with ``--client-cert-auth``. May be empty.
+            common_name: a client's user name with ``--client-cert-auth``. May be empty.
             hosts: names and IP addresses at which the owner is reached.
             usages: `CLIENT_USAGE`, `SERVER_USAGE` or `PEER_USAGE`.
 
@@ -144,10 +144,10 @@ def own_certificate(directory: Path, hosts: Sequence[str], years: int) -> tuple[
 
 
 def expires_soon(pem: bytes, now: datetime) -> bool:
-    """Return whether the first certificate of a PEM file ends within `EXPIRES_SOON`, or has ended.
+    """Return whether the first certificate of a PEM file has less than `EXPIRES_SOON` left.
 
     Args:
-        now: with a time zone.
+        now: a timezone-aware time.
 
     Raises:
         ValueError: there is no certificate in it.
@@ -156,7 +156,7 @@ def expires_soon(pem: bytes, now: datetime) -> bool:
 
 
 def valid_until(pem: bytes) -> datetime:
-    """Return when the first certificate of a PEM file ends. Raises ValueError."""
+    """Return when the first certificate of a PEM file expires. Raises ValueError."""
     return _load(pem).not_valid_after_utc
 
 
@@ -197,7 +197,7 @@ def _builder(
     years: int,
     latest: datetime | None = None,
 ) -> x509.CertificateBuilder:
-    """Return what all certificates have in common. `latest`: the end of the issuer's."""
+    """Return a builder with the fields common to all certificates. `latest` caps the expiry."""
     end = now + years * YEAR
     return (
         x509.CertificateBuilder()

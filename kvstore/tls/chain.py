@@ -1,7 +1,7 @@
 """Verify a certificate chain by etcd's rules, which are those of Go's ``crypto/x509``.
 
-Every chain comes here, and OpenSSL must accept it too: see `tls.trust`. A client usually connects
-many times, so the results that do not depend on the time are cached.
+Every chain is verified here, and OpenSSL must accept it too: see `tls.trust`. A client usually
+connects many times, so the results that do not depend on the time are cached.
 """
 
 from __future__ import annotations
@@ -63,7 +63,7 @@ def verify_chain(
         usage: `der.CLIENT_AUTH` or `der.SERVER_AUTH`.
 
     Raises:
-        Refused: there is none.
+        Refused: there is no valid chain.
     """
     problem = reasons.UNKNOWN_AUTHORITY
     for chain in _paths(presented, anchors):
@@ -106,7 +106,7 @@ def _is_same(one: Certificate, other: Certificate) -> bool:
 def issuers_of(
     certificate: Certificate, presented: Sequence[Certificate], anchors: Anchors
 ) -> list[Certificate]:
-    """Return the distinct certificates that have the name of its issuer."""
+    """Return the distinct certificates whose subject is the issuer of `certificate`."""
     known = (*anchors.get(certificate.issuer, ()), *presented[1:])
     return list({each.der: each for each in known if each.subject == certificate.issuer}.values())
 
@@ -195,7 +195,7 @@ def _check_issuer(issuer: Certificate, below: Sequence[Certificate], *, anchor: 
 
 
 def left_to_openssl(chain: Sequence[Certificate]) -> str:
-    """Return why OpenSSL must see all of a valid chain, as a refusal; empty if it need not."""
+    """Return the error to report if OpenSSL must verify this whole chain itself, or else ""."""
     if any(map(names.has_other_forms, chain[1:])):
         return reasons.UNCHECKED_CONSTRAINT
     keys = map(_key, chain)

@@ -1,9 +1,9 @@
-"""OpenSSL's settings for the next handshake, made of the files as they are now.
+"""Builds the SSL contexts for handshakes, and reloads them when their files change.
 
-Certificates are renewed while a server runs. Each handshake looks whether a file has changed, which
-takes a few microseconds, and established connections keep what they have. A file that cannot be
+Certificates are renewed while a server runs. Each handshake checks whether a file has changed,
+which takes a few microseconds, and established connections are unaffected. A file that cannot be
 read then is most likely half written: the last good state stays in use, and the next handshake
-looks again. Only at start is that an error.
+tries again. Only at start is that an error.
 """
 
 from __future__ import annotations
@@ -62,7 +62,7 @@ class Verifying:
     end in a dot.
 
     Attributes:
-        problem: what to report if OpenSSL refuses the certificate; it may blame a harmless field.
+        problem: the error to report instead of OpenSSL's, which may blame a harmless field.
     """
 
     problem = ""
@@ -87,10 +87,10 @@ class Verifying:
 
 
 class Session(Verifying, ssl.SSLObject):
-    """One end of a connection.
+    """One end of a TLS connection.
 
     Attributes:
-        asked_for: the name that the client has called; empty for an IP address.
+        asked_for: the server name that the client has sent (SNI); empty for an IP address.
     """
 
     asked_for: str = ""
@@ -101,7 +101,7 @@ class _Socket(Verifying, ssl.SSLSocket):
 
 
 def peer_chain(session: ssl.SSLObject) -> list[bytes]:
-    """Return the certificates (DER) that the other end has shown: its own, then its authorities."""
+    """Return the certificates (DER) that the other end has presented, the leaf first."""
     own = session.getpeercert(binary_form=True)
     if own is None:
         return []
@@ -110,7 +110,7 @@ def peer_chain(session: ssl.SSLObject) -> list[bytes]:
     else:
         inner: Any = session._sslobj  # type: ignore[attr-defined]  # made public in Python 3.13
         chain = [each.public_bytes(_DER) for each in inner.get_unverified_chain() or ()]
-    return [own, *chain[1:]]  # OpenSSL may forget the chain, but never the first one
+    return [own, *chain[1:]]  # OpenSSL may forget the chain, but never the leaf
 
 
 def with_own_certificate(
@@ -139,7 +139,7 @@ def with_own_certificate(
 
 
 class ServerTls:
-    """How to accept connections."""
+    """The TLS context and the certificate checks for incoming connections."""
 
     def __init__(self, settings: TlsSettings, alpn: Sequence[str] = ()) -> None:
         """Read all files.
@@ -163,13 +163,13 @@ class ServerTls:
         return self._context.get()
 
     def check(self, presented: Sequence[bytes], address: str | None) -> None:
-        """Decide about a client after the handshake.
+        """Check a client's certificate after the handshake.
 
         A member's certificate must also be valid for the address it calls from. If that takes a
         look-up, it is left to the caller: see `verify.names_to_look_up`.
 
         Args:
-            presented: the client's certificate, and those of its authorities (`peer_chain`).
+            presented: the client's certificate chain, from `peer_chain`.
             address: the client's IP address; None to skip the comparison.
 
         Raises:
@@ -202,8 +202,8 @@ class ServerTls:
         _load_pair(context, settings, "cert_file", "key_file")
         context.sslobject_class = Session
         context.sni_callback = _note_name
-        # Clients of etcd do not resume sessions. Tickets cost time, and a session that comes back
-        # with one of TLS 1.2 has forgotten the client's chain. Python cannot turn off session IDs.
+        # Clients of etcd do not resume sessions. Tickets cost time, and a session resumed from a
+        # TLS 1.2 ticket lacks the client's chain. Python cannot turn off session IDs.
         context.num_tickets = 0
         context.options |= ssl.OP_NO_TICKET | ssl.OP_NO_RENEGOTIATION
         if self._alpn:
@@ -226,7 +226,7 @@ def _revocations(settings: TlsSettings) -> _Reloading[frozenset[int]]:
 
 
 class ClientTls:
-    """How to call another member, or this server's own port."""
+    """The TLS context for connections to another member, or to this server's own port."""
 
     def __init__(self, settings: TlsSettings) -> None:
         """Read all files. Raises TlsError if one is missing or cannot be used."""
@@ -257,13 +257,13 @@ class ClientTls:
         context.options |= ssl.OP_NO_RENEGOTIATION
         if getattr(settings, self._pair[0]):
             _load_pair(context, settings, *self._pair)
-        if settings.auto:  # each has made its own certificate, which nobody has signed
+        if settings.auto:  # every member has a self-signed certificate
             context.verify_mode = ssl.CERT_NONE
         return context
 
 
 class _Reloading(Generic[_Loaded]):
-    """What is made of some files, made anew when they have changed."""
+    """A value loaded from files, and reloaded when they change."""
 
     def __init__(self, files: Sequence[str], make: Callable[[], _Loaded]) -> None:
         self._files = tuple(filter(None, files))
@@ -313,7 +313,7 @@ def _set_versions_and_ciphers(context: ssl.SSLContext, settings: TlsSettings) ->
     if unknown:
         raise TlsError(f'--cipher-suites: unexpected TLS cipher suite "{unknown[0]}"')
     older = [CIPHERS[name] for name in settings.cipher_suites if CIPHERS[name]]
-    if not older:  # all are of TLS 1.3
+    if not older:  # only TLS 1.3 suites are listed
         context.minimum_version = ssl.TLSVersion.TLSv1_3
         return
     try:
@@ -342,13 +342,17 @@ def _load_pair(context: ssl.SSLContext, settings: TlsSettings, cert: str, key: s
         ) from None
 
 
+def _none_revoked() -> frozenset[int]:
+    return frozenset()
+
+
 def _trusting(
     blank: Callable[[], Context],
     settings: TlsSettings,
     cert_file: str,
-    revoked: Callable[[], frozenset[int]] = frozenset,
+    revoked: Callable[[], frozenset[int]] = _none_revoked,
 ) -> ssl.SSLContext:
-    """Return a context that trusts the given authorities, or else those of the machine."""
+    """Return a context that trusts the configured CAs, or else the system's."""
     context = blank()
     if settings.trusted_ca_file:
         try:

@@ -120,7 +120,7 @@ class Certificate:
     Attributes:
         signed: the part that `signature` covers.
         algorithm: the signature's object identifier and parameters, encoded.
-        issuer, subject, public_key: encoded.
+        issuer, subject, public_key: DER-encoded.
         extensions: object identifier -> encoded value.
         critical: identifiers of the critical extensions.
     """

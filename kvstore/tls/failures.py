@@ -1,4 +1,4 @@
-"""The error of a refused certificate, and failed handshakes in etcd's words."""
+"""The error for a refused certificate, and etcd's messages for failed handshakes."""
 
 from __future__ import annotations
 

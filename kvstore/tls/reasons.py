@@ -1,4 +1,4 @@
-"""Why a handshake fails: etcd's words, which tools look for, then the remedy if it is not plain."""
+"""Messages for failed handshakes: etcd's text, which tools match, then a remedy if needed."""
 
 from __future__ import annotations
 
@@ -57,7 +57,7 @@ VERIFY_CODES: Final[Mapping[int, str]] = {
     **dict.fromkeys((66, 67), SHORT_KEY),
     68: WEAK_SIGNATURE,
 }
-"""By OpenSSL's code for a refused certificate (X509_V_ERR_...)."""
+"""Messages by OpenSSL's code for a refused certificate (X509_V_ERR_...)."""
 
 FAILURES: Final[Mapping[str, str]] = {
     "CA_KEY_TOO_SMALL": SHORT_KEY,
@@ -81,4 +81,4 @@ FAILURES: Final[Mapping[str, str]] = {
     "UNSUPPORTED_PROTOCOL": "tls: client offered only unsupported versions",
     "WRONG_VERSION_NUMBER": "tls: first record does not look like a TLS handshake",
 }
-"""By OpenSSL's name for an error."""
+"""Messages by OpenSSL's name for an error."""

@@ -1,4 +1,4 @@
-"""What etcd's flags say about TLS, for the client port or for the connections between members."""
+"""The TLS settings from etcd's flags, for the client port or for connections between members."""
 
 from __future__ import annotations
 
@@ -18,10 +18,10 @@ class TlsSettings:
     cert_file: str = ""
     key_file: str = ""
     client_cert_file: str = ""
-    """What this member shows when it calls others; by default `cert_file`."""
+    """The certificate that this member presents when it dials; by default `cert_file`."""
     client_key_file: str = ""
     client_cert_auth: bool = False
-    """Take the common name of a client's certificate for its user."""
+    """Use the common name of a client's certificate as its user name."""
     trusted_ca_file: str = ""
     """Clients must show a certificate of this authority, even without `client_cert_auth`."""
     crl_file: str = ""
@@ -57,7 +57,7 @@ class TlsSettings:
 
     @property
     def auto_directory(self) -> tuple[str, str]:
-        """Where in the data directory the certificate of `auto` lies, as in etcd."""
+        """The subdirectory of the data directory for the certificate of `auto`, as in etcd."""
         return "fixtures", "peer" if self.peer else "client"
 
     def flag(self, field: str) -> str:
@@ -97,4 +97,4 @@ CIPHERS: Final[Mapping[str, str]] = {
     "TLS_RSA_WITH_3DES_EDE_CBC_SHA": "DES-CBC3-SHA",
     "TLS_RSA_WITH_RC4_128_SHA": "RC4-SHA",
 }
-"""Go's names of cipher suites, and OpenSSL's."""
+"""Go's name of each cipher suite -> OpenSSL's name."""

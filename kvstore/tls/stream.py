@@ -26,7 +26,7 @@ class SecureTransport(asyncio.Transport):
     """An encrypted connection that looks like a plain one.
 
     Attributes:
-        protocol: receives what is decrypted.
+        protocol: receives the decrypted data.
         error: the alert or bad record that ended the connection.
     """
 
@@ -49,9 +49,9 @@ class SecureTransport(asyncio.Transport):
         """Whether the sending side is closed."""
 
     def received(self, data: bytes | memoryview) -> None:
-        """Decrypt what has come, and pass it on in one piece."""
+        """Decrypt received data, and pass it to the protocol in one piece."""
         if self._ended:
-            return  # nobody reads on; see `write_eof`
+            return  # input is discarded after `write_eof`
         incoming, session = self._incoming, self._session
         incoming.write(data)
         pieces = []
@@ -70,7 +70,7 @@ class SecureTransport(asyncio.Transport):
             self.error, self._ended = error.with_traceback(None), True
             self._raw.abort()
             return
-        if self._outgoing.pending:  # an answer to a change of keys
+        if self._outgoing.pending:  # the response to a key update
             self.flush()
         if pieces:
             self.protocol.data_received(pieces[0] if len(pieces) == 1 else b"".join(pieces))
@@ -78,7 +78,7 @@ class SecureTransport(asyncio.Transport):
             self.close()
 
     def lost(self, error: Exception | None) -> None:
-        """Tell the protocol that the connection has ended, and let go of it."""
+        """Tell the protocol that the connection has ended, and drop the reference to it."""
         protocol, self.protocol = self.protocol, asyncio.Protocol()
         protocol.connection_lost(self.error or error)
 
@@ -100,7 +100,7 @@ class SecureTransport(asyncio.Transport):
         return True
 
     def write_eof(self) -> None:
-        """Say that nothing follows. What the client still sends is read and dropped."""
+        """Send close_notify and half-close. Further input is read and discarded."""
         self._send_close_notify()
         with contextlib.suppress(OSError):  # already reset
             self._raw.write_eof()
@@ -109,7 +109,7 @@ class SecureTransport(asyncio.Transport):
         if self._ended:
             return
         self._ended = True
-        with contextlib.suppress(ssl.SSLError):  # the client has not said so, too
+        with contextlib.suppress(ssl.SSLError):  # the peer's close_notify has not arrived
             self._session.unwrap()
         if self._outgoing.pending:
             self.flush()
@@ -170,7 +170,7 @@ class TlsProtocol(asyncio.BufferedProtocol):
     def __init__(
         self, raw: asyncio.Transport, context: ssl.SSLContext, host: str | None = None
     ) -> None:
-        """Args: host: the name that was dialed; None on the server's side."""
+        """`host` is the name that was dialed, or None on the server's side."""
         self._raw = raw
         self._incoming, self._outgoing = ssl.MemoryBIO(), ssl.MemoryBIO()
         self.session = context.wrap_bio(self._incoming, self._outgoing, host is None, host)

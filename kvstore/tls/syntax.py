@@ -14,7 +14,7 @@ from kvstore.tls.der import Certificate
 from kvstore.tls.names import subtrees, uri_host
 
 MAX_RSA_BITS: Final = 8192
-"""Longest key in a certificate that is sent."""
+"""Longest RSA key accepted in a certificate from the other end."""
 
 _BOOLEAN, _INTEGER, _BITS, _OCTETS, _NULL, _UTF8, _BMP = 0x01, 0x02, 0x03, 0x04, 0x05, 0x0C, 0x1E
 _KEY_ID, _POINT_NAME, _FULL_NAME = 0x80, 0xA0, 0xA0

@@ -45,7 +45,7 @@ _KEY_ID, _ISSUER, _SERIAL, _DIRECTORY_NAME = 0x80, 0xA1, 0x82, 0xA4
 _OWN_ALERT: Final = (reasons.EXPIRED, reasons.WRONG_USAGE)
 """Refusals for which OpenSSL sends a better alert than "unknown CA" if it sees the chain."""
 _CALLBACK: Final[Any] = getattr(ssl.SSLContext.__base__, "_msg_callback", None)
-"""The attribute itself. `ssl.SSLContext` wraps it in slow conversions to enums."""
+"""The C-level descriptor of the message callback. `ssl.SSLContext` adds slow enum conversions."""
 
 
 class Trust:
@@ -110,7 +110,7 @@ class Trust:
         identity, settings = identify(chain[0]), self._settings
         check_host(identity, host)
         path = verify_chain(presented, self._anchors, der.SERVER_AUTH, datetime.now(UTC))
-        if settings.cert_file:  # without one, etcd ignores the allowed names
+        if settings.cert_file:  # without its own certificate, etcd ignores the allowed names
             check_names(
                 identity, common_names=settings.allowed_cns, hostnames=settings.allowed_hostnames
             )
@@ -125,7 +125,7 @@ class Trust:
     def _must_omit_root(self, own: Sequence[Certificate]) -> bool:
         """Return whether OpenSSL would send a root that could make a peer refuse this end.
 
-        It completes a lone certificate from the trusted ones, even with an expired root.
+        OpenSSL builds a lone certificate's chain from the trusted CAs, even with an expired root.
         """
         with contextlib.suppress(ValueError):
             if len(own) == 1 and not _is_standard(own, self._anchors):

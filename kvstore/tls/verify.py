@@ -1,6 +1,6 @@
-"""Decide about a certificate after the handshake, as etcd does, and say why in its words.
+"""Check a certificate after the handshake, with etcd's rules and messages.
 
-The chain has been verified by then. What is left are revoked serial numbers, and the names in the
+The chain has been verified by then. This module checks revoked serial numbers, and the names in the
 other end's own certificate. Nothing here looks up names: callers do that if they must.
 """
 
@@ -22,7 +22,7 @@ class Refused(Exception):
 
 @dataclass(frozen=True, slots=True)
 class Identity:
-    """What a certificate says about its owner.
+    """The serial number and the names in a certificate.
 
     Attributes:
         serial: its number, unique for an authority.
@@ -75,7 +75,7 @@ def read_revoked(data: bytes) -> frozenset[int]:
 
 
 def check_revoked(presented: Sequence[bytes], revoked: frozenset[int]) -> None:
-    """Raise `Refused` if a certificate, or that of an authority shown with it, has been revoked."""
+    """Raise `Refused` if any certificate in the presented chain has been revoked."""
     for certificate in presented if revoked else ():
         number = identify(certificate).serial
         if number in revoked or -number in revoked:  # etcd ignores the sign
@@ -102,7 +102,7 @@ def names_to_look_up(identity: Identity, host: str) -> tuple[str, ...]:
     """Compare a member's certificate with the address from which it calls.
 
     Returns:
-        DNS names, one of which must lead to the address; none if it is allowed already.
+        DNS names, one of which must resolve to the address; none if it is allowed already.
 
     Raises:
         Refused: the certificate is for other addresses, and has no names.
@@ -139,7 +139,7 @@ def is_valid_for(identity: Identity, host: str) -> bool:
 
 
 def _matches(pattern: str, host: str) -> bool:
-    """Whether a name is the one in a certificate, whose first label may be ``*``."""
+    """Return whether a host matches a certificate's DNS name, whose first label may be ``*``."""
     if pattern == "*" or pattern.endswith("."):
         return pattern.lower() == host.lower()
     wanted = pattern.lower().split(".")

@@ -83,7 +83,7 @@ class Asker:
             await self.writer.wait_closed()
 
     async def post(self, body: bytes = b"") -> bytes:
-        """Return the body of the answer."""
+        """Return the body of the response."""
         head = b"POST / HTTP/1.1\r\nHost: x\r\nContent-Length: %d\r\n\r\n"
         self.writer.write(head % len(body) + body)
         async with asyncio.timeout(WAIT_S):
@@ -93,7 +93,7 @@ class Asker:
 
 
 async def ask(port: Listener, context: ssl.SSLContext | None, body: bytes = b"") -> bytes:
-    """Post a body on a new connection; return the answer's, or nothing if the client is refused."""
+    """Post a body on a new connection. Return the response's body, empty if it is refused."""
     try:
         async with Asker(port, context) as asker:
             return await asker.post(body)
@@ -277,7 +277,7 @@ def test_many_clients_at_once_do_not_delay_others(certificates: Certificates) ->
 
 
 def answered(clients: list[socket.socket]) -> list[int]:
-    """Which of them have got an answer."""
+    """Which of them have got a response."""
     poll = select.poll()
     for client in clients:
         poll.register(client, select.POLLIN)

@@ -1,4 +1,4 @@
-"""Finds all members from some endpoints, and keeps asking them."""
+"""Discovers all members from the given endpoints, and polls their state."""
 
 from __future__ import annotations
 
@@ -17,15 +17,15 @@ from kvstore.dashboard.monitor.survey import Response, Survey
 FRESH_S: Final = 0.3
 """Callers within this time share one result."""
 FAILED_MEMBER_WAIT_S: Final = 0.1
-"""Wait for members that failed last time. A later answer counts in the next round."""
+"""Time to wait for members that failed last time. A later response counts in the next round."""
 COMPARE_S: Final = 60.0
 """Time between comparisons of the data in the background."""
 RECOMPARE_S: Final = 10.0
-"""The same after a comparison that found a difference, or compared nothing."""
+"""The shorter interval after a comparison that found a difference, or compared nothing."""
 
 
 class ClusterMonitor:
-    """Asks only when it is asked, so a dashboard that nobody looks at costs the cluster nothing.
+    """Polls only on demand, so a dashboard that nobody looks at costs the cluster nothing.
 
     Attributes:
         endpoints: the given endpoints, as etcdctl takes them.
@@ -49,7 +49,7 @@ class ClusterMonitor:
         return self._last if monotonic() - self._last_at < max_age_s else None
 
     async def state(self) -> ClusterState:
-        """Return the present state. It never raises: silence is a state, too."""
+        """Return the current state. Unreachable members are reported in it, not raised."""
         async with self._lock:
             if state := self.recent(FRESH_S):
                 return state

@@ -1,6 +1,6 @@
 """Shell commands that people can paste. Keys and values may hold any bytes.
 
-A process's arguments cannot contain a null byte. Such keys, and all guarded writes, go through
+A process's arguments cannot contain a null byte. Such keys, and all conditional writes, go through
 ``kvstore txn``, which reads Go's string literals from standard input.
 """
 
@@ -16,7 +16,7 @@ _ASK_PASSWORD: Final = (
     ' ETCDCTL_PASSWORD; [ "$ETCDCTL_PASSWORD" ] ||'
     " { printf 'Password: '; read -rs ETCDCTL_PASSWORD; echo; }"
 )
-"""So that a series of commands asks only once."""
+"""Shell code that exports the password, so that a series of commands prompts only once."""
 _ESCAPES: Final = {"\n": r"\n", "\t": r"\t", "\r": r"\r"}
 
 

@@ -27,7 +27,7 @@ MAX_HASHED_BYTES: Final = 16 * 2**20
 MAX_COUNTED_KEYS: Final = 200_000
 """The most keys that etcd is asked to count."""
 MIN_KEY_BYTES: Final = 64
-"""About the least room that a key takes, to estimate their number without metrics."""
+"""Roughly the least disk space per key, to estimate the number of keys without metrics."""
 RECENT_REVISIONS: Final = 16
 PAGE_KEYS: Final = 16
 """Keys per read. It is small because each value may have over a megabyte."""
@@ -36,7 +36,7 @@ MAX_SAMPLE_BYTES: Final = 4 * 2**20
 SAMPLE_S: Final = 0.3
 """No further page is read after this many pages, bytes per member, or seconds."""
 ATTEMPTS: Final = 3
-"""Revisions that are tried while compactions overtake them."""
+"""Attempts at a comparison, if compactions keep removing the chosen revision."""
 
 
 class Replica(NamedTuple):
@@ -51,7 +51,7 @@ class _TooFew(Exception):
 
 
 async def compare(replicas: Sequence[Replica]) -> Comparison:
-    """Compare members of one cluster and history. One that fails to answer is left out."""
+    """Compare members of one cluster incarnation. A member that does not respond is left out."""
     if len(replicas) < 2:
         return Comparison(reason="it takes two members that answer its reads")
     if all(state.login_error for state, _ in replicas):  # each call would try a slow login again
@@ -93,7 +93,7 @@ class _Run:
     async def _ask(
         self, name: str, request: Callable[[str], Any], only: Sequence[str] = ()
     ) -> dict[str, Any]:
-        """Return the answers by member id. Raises the errors that concern the whole comparison.
+        """Return the responses by member id. Raises the errors that concern the whole comparison.
 
         A member that fails is left out from now on, unless the call is `only` for some members.
         """
@@ -127,7 +127,7 @@ class _Run:
         return {id_: response.header.revision for id_, response in responses.items()}
 
     async def _at(self, revision: int) -> Comparison:
-        """Return the strongest result that can be trusted. Raises Compacted."""
+        """Compare at a revision by the most thorough reliable method. Raises Compacted."""
         hashed = await self._hash(revision)
         if hashed is None and not all(_countable(state) for state, _ in self._replicas.values()):
             return await self._recent(revision)

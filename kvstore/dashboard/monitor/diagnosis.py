@@ -28,7 +28,7 @@ from kvstore.dashboard.monitor.waiting import (
 from kvstore.dashboard.monitor.words import listing
 
 MAX_LAG: Final = 10_000
-"""Entries. Members are asked at slightly different times, which under load looks like lag."""
+"""Tolerated lag in entries. Members are polled at different times, which looks like lag."""
 QUOTA_WARNING_SHARE: Final = 0.8
 """Share of the quota at which the server starts to warn, too."""
 _STATUS: Final = "kvstore endpoint status --cluster -w table"
@@ -39,7 +39,7 @@ FREE_SPACE: Final = "kvstore compaction --physical now && kvstore defrag --clust
 def summary_of(
     state: ClusterState, foreign: Sequence[str] = (), endpoints: Sequence[MemberState] = ()
 ) -> str:
-    """Return the state in one sentence. `foreign` names the endpoints of other histories."""
+    """Summarize the state. `foreign` names the endpoints of other cluster incarnations."""
     if sides := serving_sides(endpoints):
         return f"The members serve as {len(sides)} separate clusters, on different branches."
     if not foreign:
@@ -99,11 +99,11 @@ def _names(ids: Sequence[str], state: ClusterState) -> str:
 def problems_of(
     state: ClusterState, strays: Sequence[MemberState] = (), endpoints: Sequence[MemberState] = ()
 ) -> list[Problem]:
-    """Return what needs attention, the most serious first.
+    """Return the cluster's problems, the most serious first.
 
     Args:
         strays: endpoints that the user gave and that belong to no member.
-        endpoints: all that were asked, including those that share a member id.
+        endpoints: all polled endpoints, including those that share a member id.
     """
     if sides := serving_sides(endpoints):
         return [
@@ -170,13 +170,13 @@ def _started_voters(state: ClusterState) -> set[str]:
 
 
 def _is_majority(ids: Sequence[str], state: ClusterState) -> bool:
-    """Count all voters: those that were not compared may agree with the other side."""
+    """Return whether `ids` are a majority of all voters, including those not compared."""
     voters = _started_voters(state)
     return 2 * len(voters.intersection(ids)) > len(voters)
 
 
 def _doubt_about_data(state: ClusterState) -> str:
-    """Return why no member may be called wrong for data that differs, or ""."""
+    """Return why it is unknown which member has the wrong data, or ""."""
     found = state.comparison
     if state.member_list == "unknown":
         return "no member list tells which members were left out"
@@ -198,7 +198,7 @@ def _cluster_problems(state: ClusterState, endpoints: Sequence[MemberState]) -> 
 
 
 def _missing_response_problems(state: ClusterState) -> Iterator[Problem]:
-    """Yield why members that serve have not told all that a verdict of health needs."""
+    """Yield the failed logins and timeouts that have left the health check incomplete."""
     login_errors = {m.name: m.login_error for m in answering(state) if m.login_error}
     known = {
         "the member list": state.member_list == "current",
@@ -222,12 +222,12 @@ def _missing_response_problems(state: ClusterState) -> Iterator[Problem]:
 
 
 def _serving_voters(state: ClusterState) -> list[MemberState]:
-    """Return the members whose knowledge is current. A learner serves even if it is cut off."""
+    """Return the serving voters, whose state is current. A learner serves even when cut off."""
     return [member for member in state.members if member.serves and not member.learner]
 
 
 def _corrupt(id_: str, state: ClusterState) -> Problem:
-    """`id_` is 0 if the cluster cannot tell which member differs."""
+    """Describe a CORRUPT alarm. `id_` is 0 if the cluster cannot tell which member differs."""
     names = {member.id: member.name for member in state.members}
     if state.member_list == "current" and id_ not in names and id_ != "0":
         cause = f"Alarm CORRUPT is left from the removed member {id_}: the cluster refuses writes."
@@ -239,7 +239,7 @@ def _corrupt(id_: str, state: ClusterState) -> Problem:
 
 
 def _alarms(state: ClusterState, kind: str) -> set[str]:
-    """Return the ids of the members with an alarm. A member that is cut off knows old ones."""
+    """Return the ids of members with an alarm. Prefer serving voters: others may be stale."""
     current = _serving_voters(state) or answering(state)
     return {id_ for member in current for name, id_ in member.alarms if name == kind}
 
@@ -264,7 +264,7 @@ def _space_problems(state: ClusterState) -> Iterator[Problem]:
 
 
 def _silence_problems(state: ClusterState) -> Iterator[Problem]:
-    """Yield one problem for all members that are silent in the same way."""
+    """Yield one problem for each group of members that fail to respond for the same reason."""
     groups = defaultdict[tuple[str, bool], list[MemberState]](list)
     waiting = reasons(state)
     for member in state.members:
@@ -294,7 +294,7 @@ def _member_problems(member: MemberState, state: ClusterState) -> Iterator[Probl
     if member.error == OTHER_INCARNATION or member.id in reasons(state):
         return
     if any(member.id == id_ for other in state.members for id_, _ in other.refused_peers):
-        return  # that is the cause, and it may be the member with the right data
+        return  # the refusal is reported instead, and this member may have the right data
     if not member.endpoint:
         yield _unstarted(member, state)
     elif member.answers and not member.serves and state.quorum:
@@ -319,7 +319,7 @@ def _unstarted(member: MemberState, state: ClusterState) -> Problem:
 
 
 def _unreachable(state: ClusterState) -> dict[str, list[str]]:
-    """Return, by id, the names of the members that a peer does not answer at its peer URL."""
+    """Map a member's id to the names of the members that cannot reach it at its peer URL."""
     found = defaultdict[str, list[str]](list)
     for member in answering(state):
         for id_ in member.unreachable_peers:

@@ -1,6 +1,6 @@
-"""Decides what the members' own statements prove about the quorum.
+"""Decides what the members' own reports prove about the quorum.
 
-An answer that this client did not get proves nothing: a login may be slow, a certificate wrong, or
+A response that this client did not get proves nothing: a login may be slow, a certificate wrong, or
 a firewall in the way. Even a refused connection may come from a firewall. So the quorum counts as
 lost only if members say that they have no leader, and every peer that they reach says so too.
 
@@ -19,7 +19,7 @@ from kvstore.dashboard.monitor.state import ClusterState, MemberState
 from kvstore.dashboard.monitor.waiting import reasons, serves_elsewhere
 
 _HALF_VOTES: Final = {None: 2, "provisional": 1}
-"""By the reason for which a voter waits. With any other, it has no vote."""
+"""A voter's weight in half votes, by its reason for waiting. Other reasons mean no vote."""
 
 
 class Quorum(Enum):
@@ -28,11 +28,11 @@ class Quorum(Enum):
     CONFIRMED = auto()
     """A voter has answered a linearizable read."""
     ELSEWHERE = auto()
-    """A member says that it waits beside others that have one."""
+    """A member that waits for admission reports that other members have a quorum."""
     CLAIMED = auto()
     """A voter says that it has a leader, but no read was answered."""
     UNKNOWN = auto()
-    """A statement is missing that might show a leader, or newer data."""
+    """A member's report is missing, which might show a leader, or newer data."""
     ELECTING = auto()
     """No member has a leader, but a majority is connected."""
     LOST = auto()
@@ -40,7 +40,7 @@ class Quorum(Enum):
 
 
 def quorum_of(state: ClusterState) -> Quorum:
-    """Return what the answers prove. Only LOST justifies forcing a new cluster."""
+    """Return what the responses prove. Only LOST justifies forcing a new cluster."""
     if state.quorum:
         return Quorum.CONFIRMED
     if serves_elsewhere(state):
@@ -53,12 +53,12 @@ def quorum_of(state: ClusterState) -> Quorum:
 
 
 def answering(state: ClusterState) -> list[MemberState]:
-    """Return the members of this history that gave any answer."""
+    """Return the responding members of this cluster incarnation."""
     return [m for m in state.members if m.answers and m.error != OTHER_INCARNATION]
 
 
 def claiming_a_leader(state: ClusterState) -> list[MemberState]:
-    """Learners are left out: they never campaign, so they do not forget a dead leader."""
+    """Return the voters that report a leader. Learners never campaign, so keep a dead one."""
     return [member for member in answering(state) if member.has_leader and not member.learner]
 
 
@@ -74,10 +74,10 @@ def connected_but_unheard(state: ClusterState) -> set[str]:
     if any(member.is_kvstore for member in heard) or all(member.learner for member in heard):
         return connected
     # etcd 3.5 goes on listing a frozen or powered-off peer as connected. So such a peer counts as
-    # down once it has been asked in vain, and a voter has no leader.
+    # down if it has not responded, and a voter has no leader.
     hung = [member for member in state.members if _may_hang(member)]
     connected -= {member.id for member in hung}
-    unidentified = sum(not member.id for member in hung)  # endpoints, without a member list
+    unidentified = sum(not member.id for member in hung)  # only without a member list
     return connected if len(connected) > unidentified else set()
 
 
@@ -87,7 +87,7 @@ def may_serve_unseen(state: ClusterState) -> bool:
 
 
 def _may_hang(member: MemberState) -> bool:
-    """A host that rejects this client is up, and would have closed a dead member's connections."""
+    """Return whether a member may be frozen or powered off. A host that rejects us is up."""
     rejects = member.error == REFUSED or is_about_tls(member.error)
     return not member.answers and not rejects
 
@@ -97,7 +97,7 @@ def _connected(member: MemberState) -> set[str]:
 
 
 def _ids(state: ClusterState) -> set[str]:
-    """The member list may need a login, which needs a quorum. Then the metrics name the peers."""
+    """Return all member ids, from metrics if the list is unknown: its login needs a quorum."""
     ids = {member.id for member in state.members if member.id}
     if state.member_list == "unknown":
         ids |= {id_ for member in answering(state) for id_ in (*member.peers, *member.known_peers)}
@@ -105,12 +105,12 @@ def _ids(state: ClusterState) -> set[str]:
 
 
 def _voters(state: ClusterState) -> set[str]:
-    """Without the member list, a learner that does not answer counts as a voter."""
+    """Return the voters' ids. Without the member list, a silent learner counts as a voter."""
     return _ids(state) - {member.id for member in state.members if member.learner}
 
 
 def _unheard(state: ClusterState) -> set[str]:
-    """A member that is known to wait for admission has neither a leader nor data."""
+    """Return the ids of silent members, except new ones, which have neither leader nor data."""
     new = {id_ for id_, reason in reasons(state).items() if reason == "new"}
     return _ids(state) - {member.id for member in answering(state)} - new
 

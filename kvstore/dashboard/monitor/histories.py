@@ -1,7 +1,7 @@
-"""Tells apart endpoints whose data has different histories, and words what members refuse.
+"""Reports endpoints of different cluster incarnations ("histories"), and refused peers.
 
-Two histories may share the cluster id and the member ids. The monitor shows the one with the most
-members, but only the operator knows which one is right.
+Two incarnations may share the cluster id and the member ids. The monitor shows the one with the
+most members, but only the operator knows which one is right.
 """
 
 from __future__ import annotations
@@ -40,7 +40,7 @@ _REASONS: Final[Mapping[str, str]] = {
 
 
 def main_incarnation(responses: Sequence[tuple[MemberState, int]]) -> str:
-    """Return the history that most members have, or "" if none has one.
+    """Return the cluster incarnation that most members have, or "" if none has one.
 
     Args:
         responses: each endpoint's state, and the length of its member list.
@@ -55,12 +55,12 @@ def main_incarnation(responses: Sequence[tuple[MemberState, int]]) -> str:
 
 
 def is_foreign(state: MemberState, history: str) -> bool:
-    """Return whether an endpoint is known to have a history other than `history`."""
+    """Return whether an endpoint is known to have a cluster incarnation other than `history`."""
     return bool(history) and state.history not in ("", history)
 
 
 def have_different_data(endpoints: Sequence[MemberState]) -> bool:
-    """Return whether the endpoints or their peers differ in their history or their first data."""
+    """Return whether endpoints or their peers differ in cluster incarnation or initial data."""
     refused = {reason for state in endpoints for _, reason in state.refused_peers}
     histories = {state.history for state in endpoints if state.history}
     return len(histories) > 1 or not refused.isdisjoint(("history", "snapshot"))
@@ -69,10 +69,10 @@ def have_different_data(endpoints: Sequence[MemberState]) -> bool:
 def incarnation_problems(
     endpoints: Sequence[MemberState], names: Mapping[str, str]
 ) -> list[Problem]:
-    """Return the problems of differing histories and of refusals.
+    """Return the problems caused by different cluster incarnations and by refused peers.
 
     Args:
-        endpoints: all that were asked, including those that share a member id.
+        endpoints: all polled endpoints, including those that share a member id.
         names: the members' names by id.
     """
     return [*_mismatch_problems(endpoints, names), *_refusal_problems(endpoints, names)]

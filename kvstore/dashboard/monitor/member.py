@@ -1,4 +1,4 @@
-"""Asks one endpoint how it is doing, without changing any data.
+"""Polls the state of one endpoint, without changing any data.
 
 Three sources are combined, because each can be missing. Status may need root or a login, which
 needs a leader. ``/metrics`` may be on another port. Only a read proves that the member serves,
@@ -33,7 +33,7 @@ from kvstore.pb import rpc_pb2
 HEALTH_KEY: Final = b"health"
 """The key that ``etcdctl endpoint health`` reads."""
 SCRAPE_S: Final = 3.0
-"""A scrape keeps a member busy for milliseconds, so a healthy one gets few."""
+"""Interval between scrapes of a healthy member. Each keeps it busy for milliseconds."""
 SLOW: Final = 0.1
 """Share of the timeout after which a member that has not answered is scraped meanwhile."""
 _ALARM: Final = re.compile(r"(?:memberID:(\d+)\s+)?alarm:(\w+)")
@@ -50,12 +50,12 @@ def url_of(endpoint: Endpoint, *, tls: bool) -> str:
 
 
 class MemberMonitor:
-    """The connections to one endpoint, and its last answers.
+    """The connections to one endpoint, and its last responses.
 
     Attributes:
-        state: None before the first answer or timeout.
+        state: None before the first response or timeout.
         members: the member list as this endpoint last gave it.
-        members_are_fresh: it gave that list together with `state`.
+        members_are_fresh: whether `members` is from the same poll as `state`.
     """
 
     def __init__(self, endpoint: Endpoint, settings: Settings, timeout_s: float) -> None:
@@ -65,7 +65,7 @@ class MemberMonitor:
             self.url,
             tls=settings.tls,
             timeout_s=timeout_s,
-            dial_timeout_s=0,  # a refused connection is an answer
+            dial_timeout_s=0,  # report a refused connection at once
         )
         self._client = connect(user=settings.user, password=settings.password)
         self._anonymous = connect(user="", password="") if settings.user else None
@@ -83,7 +83,7 @@ class MemberMonitor:
         self.members_are_fresh = False
 
     def refresh(self) -> asyncio.Task[None]:
-        """Ask the endpoint, unless an earlier question is still open."""
+        """Poll the endpoint, unless a poll is still in progress."""
         if self._task is None or self._task.done():
             self._task = asyncio.create_task(self._ask())
         return self._task
@@ -133,7 +133,7 @@ class MemberMonitor:
             calls, self._scrape_if_slow(calls)
         )
         if state.serves and status and (not status.leader or status.raftTerm < state.term):
-            # The read has waited for an election.
+            # The read has waited for an election, so the status is outdated.
             status = await self._try("Maintenance/Status", rpc_pb2.StatusRequest())
         self._own_reads += 1
         login_may_be_the_cause = state.error in (TIMED_OUT, _NOT_ON_LEARNER)
@@ -159,7 +159,7 @@ class MemberMonitor:
         self.state = state
 
     async def _list_alarms(self, state: MemberState) -> None:
-        """etcd gives its Status only to root. This call adds a log entry, so it is kept rare."""
+        """List alarms if Status failed: it needs root in etcd. Cached, as it adds a log entry."""
         if self._alarms is None or monotonic() >= self._alarms_at + SCRAPE_S:
             self._alarms = await self._try("Maintenance/Alarm", rpc_pb2.AlarmRequest())
             self._alarms_at = monotonic()
@@ -169,7 +169,7 @@ class MemberMonitor:
             state.alarms_known = True
 
     async def _scrape_if_slow(self, calls: asyncio.Future[Any]) -> Metrics:
-        """A member that waits for its cluster answers nothing but a scrape."""
+        """Scrape if the calls are slow: a member that waits for its cluster serves only metrics."""
         await asyncio.wait({calls}, timeout=self._timeout_s * SLOW)
         return Metrics() if calls.done() else await self._scraper.scrape()
 
@@ -180,7 +180,7 @@ class MemberMonitor:
             return None
 
     async def _read_without_login(self, state: MemberState, anonymous: AsyncClient) -> None:
-        """Tell a member that does not serve from a login that is slow, or that a learner lacks."""
+        """Read anonymously, to learn whether the member or only the login has failed."""
         error, state.error = state.error, ""
         await self._read(state, anonymous)
         needs_login = bool(state.login_error)
@@ -223,7 +223,7 @@ class MemberMonitor:
         if count and seconds is not None:
             fsync_ms = 1000 * seconds / count
         self._rates, self._scraped_at, self._own_reads = (reads_per_s, fsync_ms), now, 0
-        self._scrape_at = now if reads_per_s is None else now + SCRAPE_S  # a rate needs two
+        self._scrape_at = now if reads_per_s is None else now + SCRAPE_S  # rates need two scrapes
 
 
 def _take_header(state: MemberState, header: rpc_pb2.ResponseHeader) -> None:

@@ -1,4 +1,4 @@
-"""Words a quorum that is lost or not confirmed, and the step that the evidence allows."""
+"""Describes a lost or unconfirmed quorum, and the remedy that the evidence justifies."""
 
 from __future__ import annotations
 
@@ -28,7 +28,7 @@ def quorum_problem(state: ClusterState, *, comparable: bool) -> Problem | None:
     """Return the problem of a quorum that is not confirmed, unless other problems explain it.
 
     Args:
-        comparable: all logs are of one history, so that one of them is the newest.
+        comparable: all logs are of one cluster incarnation, so one of them is the newest.
     """
     match quorum_of(state):
         case Quorum.ELSEWHERE:
@@ -117,5 +117,5 @@ def _lost(state: ClusterState, *, comparable: bool) -> Problem:
 
 
 def _log_end(member: MemberState) -> tuple[int, int]:
-    """Order members as an election does. Of other servers, only the applied index is known."""
+    """Return the sort key for the most up-to-date log. etcd reports only its applied index."""
     return member.last_log_term or 0, member.last_log_index or member.applied_index or 0

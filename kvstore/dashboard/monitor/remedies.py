@@ -1,4 +1,4 @@
-"""Words the remedies that need a quorum, and withholds them until one is confirmed."""
+"""Describes the remedies that need a quorum, and withholds them until one is confirmed."""
 
 from __future__ import annotations
 

@@ -24,7 +24,7 @@ class Span(NamedTuple):
 
 
 def spans() -> Generator[Span, rpc_pb2.RangeResponse, None]:
-    """Yield all keys, then the parts of the largest unread remainder. Send each span's answer."""
+    """Yield the whole key space, then parts of the largest unread span. Send back each page."""
     unread: list[tuple[int, Span, bytes, bytes]] = []
 
     def note(span: Span, page: rpc_pb2.RangeResponse) -> None:

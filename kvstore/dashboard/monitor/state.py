@@ -1,6 +1,6 @@
-"""What the monitor knows about a cluster. These fields are ``kvstore status -w json``.
+"""The monitor's view of a cluster. These fields are ``kvstore status -w json``.
 
-Ids are hexadecimal, as etcdctl prints them. None means that the member did not say.
+Ids are hexadecimal, as etcdctl prints them. None means that the member did not report it.
 """
 
 from __future__ import annotations
@@ -20,12 +20,12 @@ class MemberState:
     learner: bool = False
     answers: bool = False
     serves: bool = False
-    """It has answered a linearizable read; a learner, a serializable one. A member of another
-    history does not serve this cluster."""
+    """Whether it has answered a linearizable read (a learner: a serializable one). False for a
+    member of another cluster incarnation."""
     error: str = ""
     claims_to_lead: bool = False
     leader: str = ""
-    """The id of the member that it takes for the leader."""
+    """The leader's id, according to this member."""
     cluster_id: str = ""
     version: str = ""
     term: int = 0
@@ -40,7 +40,7 @@ class MemberState:
     watchers: int | None = None
     keys: int | None = None
     is_kvstore: bool = False
-    """Its metrics show that it is not etcd."""
+    """Whether the member's metrics identify it as kvstore rather than etcd."""
     db_bytes: int | None = None
     db_in_use_bytes: int | None = None
     quota_bytes: int | None = None
@@ -54,24 +54,24 @@ class MemberState:
     uptime_s: float | None = None
     """The age of its process when it gave its metrics."""
     history: str = ""
-    """The identity of its data's history. Empty on etcd and on older releases."""
+    """The id of the member's cluster incarnation. Empty on etcd and on older releases."""
     unreachable_peers: list[str] = field(default_factory=list)
-    """Ids of connected peers that do not answer it at their peer URLs."""
+    """Ids of connected peers that this member cannot reach at their peer URLs."""
     refused_peers: list[tuple[str, str]] = field(default_factory=list)
     """(claimed member id, reason) of the processes that it has just refused."""
     waiting: list[tuple[str, str]] = field(default_factory=list)
-    """(member id, reason) of the members that it knows to be kept out, itself included."""
+    """(member id, reason) of the members known to wait for admission, this member included."""
     others_serve: bool = False
-    """It waits beside members that have a quorum."""
+    """Whether this member waits for admission while other members have a quorum."""
     last_log_term: int | None = None
     last_log_index: int | None = None
     has_leader: bool | None = None
     has_metrics: bool = False
-    """It gave its metrics. Without them, empty `peers`, `waiting` and refusals prove nothing."""
+    """Whether the scrape worked. If not, empty `peers`, `waiting` and refusals prove nothing."""
     known_peers: list[str] = field(default_factory=list)
     """Ids of all members that its metrics name. Empty on etcd 3.5."""
     alarms_known: bool = False
-    """It has listed its alarms, even if there are none."""
+    """Whether the member has reported its alarms, even if there are none."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -103,15 +103,15 @@ class Comparison:
     members: list[str] = field(default_factory=list)
     """Ids of the members that were compared."""
     groups: list[list[str]] = field(default_factory=list)
-    """Empty unless they differ. Then the ids of those that agree, the largest group first."""
+    """Member ids grouped by equal data, the largest group first. Empty if all agree."""
     only_sampled: list[str] = field(default_factory=list)
-    """Beside hashed members, the ids of those that gave no hash, such as learners."""
+    """Ids of the members that were only sampled while others were hashed, such as learners."""
     keys: int | None = None
     sampled_keys: int | None = None
     reason: str = ""
     """Why nothing was compared."""
     text: str = ""
-    """All this in one sentence."""
+    """The comparison's result in one sentence."""
 
 
 @dataclass(slots=True)
@@ -123,13 +123,13 @@ class ClusterState:
     summary: str = ""
     problems: list[Problem] = field(default_factory=list)
     quorum: bool = False
-    """A read has confirmed it. False does not mean that it is lost."""
+    """Whether a linearizable read has confirmed the quorum. False does not mean it is lost."""
     leader: str = ""
     """The leader's id."""
     term: int = 0
     revision: int = 0
     writes_per_s: float | None = None
-    """New revisions: a transaction counts once."""
+    """New revisions per second, so a transaction counts once."""
     comparison: Comparison = field(default_factory=Comparison)
     quorum_lost: bool = False
     """The members in reach say that they have no leader, and are too few to elect one."""

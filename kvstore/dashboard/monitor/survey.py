@@ -1,4 +1,4 @@
-"""Combines the answers of endpoints into the state of one cluster. It asks nothing itself."""
+"""Combines the responses of endpoints into the state of one cluster. It does no I/O."""
 
 from __future__ import annotations
 
@@ -28,16 +28,17 @@ class Response(NamedTuple):
     state: MemberState
     members: Sequence[rpc_pb2.Member]
     fresh: bool = True
-    """The list is from the same round as the state."""
+    """Whether the member list is from the same poll as the state."""
 
     @property
     def is_current(self) -> bool:
-        """Whether the list is that of the quorum. A member that is cut off knows an old one."""
+        """Whether the member list is current. A member that is cut off has a stale list."""
         return self.fresh and self.state.serves and not self.state.learner
 
 
 class Survey:
-    """One round of answers. The first given endpoint with a member list decides the cluster id."""
+    """The responses of one poll. The first given endpoint with a member list sets the cluster
+    id."""
 
     def __init__(
         self, given: Sequence[Response], discovered: Sequence[Response], *, secure: bool = False
@@ -99,7 +100,7 @@ class Survey:
         if leader := max(leaders, key=lambda member: member.term, default=None):
             state.leader, state.term = leader.id, leader.term
             for member in own:
-                forked = (member.id, FORK) in leader.refused_peers  # their indexes are unrelated
+                forked = (member.id, FORK) in leader.refused_peers  # so indexes are unrelated
                 if (
                     leader.commit_index is not None
                     and member.applied_index is not None
@@ -118,11 +119,11 @@ class Survey:
         return is_foreign(state, self._incarnation)
 
     def _shows_its_id(self, state: MemberState) -> bool:
-        """Return whether an endpoint has said which member of this history it is."""
+        """Return whether an endpoint has reported its member id in this cluster incarnation."""
         return state.answers and bool(state.id) and not self._foreign(state)
 
     def _advertised(self, member: rpc_pb2.Member) -> dict[str, Endpoint]:
-        """Return those of a member's client URLs that may be used."""
+        """Return a member's usable client URLs."""
         found = {}
         for url in member.clientURLs:
             with contextlib.suppress(InvalidSetting):

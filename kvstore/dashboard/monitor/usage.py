@@ -1,7 +1,7 @@
 """Measures what fills the database of any etcd, by prefix and by key, as live data and as history.
 
 History is every version that an event since the last compaction has replaced, and every deletion.
-Sizes are estimates of the room in the database's pages.
+Sizes are estimates of the space in the database's pages.
 """
 
 from __future__ import annotations
@@ -26,7 +26,7 @@ for the prefix above. So totals are exact, but a row may lack what it had while 
 _PAGE_BYTES: Final = 4096
 _PAGE_HEADER_BYTES: Final = 16
 _VERSION_BYTES: Final = 28
-"""The revision under which a version is stored, and its entry in the page."""
+"""Overhead of a stored version: its revision key and its entry in the page."""
 
 
 @dataclass(slots=True)
@@ -51,13 +51,13 @@ class Row:
 
 @dataclass(frozen=True, slots=True)
 class Usage:
-    """The result. What is None, the user may not ask the member for.
+    """A database's space usage. A field is None if the user lacks the permission to read it.
 
     Attributes:
-        prefixes: the largest ones at the first level where the keys part. The prefix that they
+        prefixes: the largest ones at the first level where the keys diverge. The prefix that they
             share stands for the keys directly under it.
-        free_bytes: what a defragmentation would free now.
-        compactable_bytes: what it would free in addition after a compaction.
+        free_bytes: the space that a defragmentation would free now.
+        compactable_bytes: the further space that it would free after a compaction.
     """
 
     total: Row
@@ -71,7 +71,7 @@ class Usage:
 
 
 def stored_bytes(kv: kv_pb2.KeyValue) -> int:
-    """Return the room that a version takes. One that cannot share a page takes whole pages."""
+    """Return a version's size on disk. One that cannot share a page takes whole pages."""
     size = kv.ByteSize() + _VERSION_BYTES
     if (sharing := (_PAGE_BYTES - _PAGE_HEADER_BYTES) // size) >= 2:
         return _PAGE_BYTES // sharing

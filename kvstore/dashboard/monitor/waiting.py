@@ -1,4 +1,4 @@
-"""Words why members run but take no part: their peers keep them out."""
+"""Describes members that are running but wait for their peers to admit them."""
 
 from __future__ import annotations
 
@@ -43,8 +43,8 @@ def waiting_problems(state: ClusterState) -> Iterator[Problem]:
 
 
 def serving_sides(endpoints: Sequence[MemberState]) -> list[list[MemberState]]:
-    """Return the endpoints that serve, grouped by their leader, if they refuse each other for
-    their branches. Otherwise return nothing."""
+    """Return the endpoints that serve, grouped by their leader, if they refuse each other because
+    their logs have forked. Otherwise return nothing."""
     sides = defaultdict[tuple[str, int], list[MemberState]](list)
     for state in endpoints:
         if state.serves and not state.learner:
@@ -66,7 +66,7 @@ def split_brain_problem(sides: list[list[MemberState]]) -> Problem:
 
 
 def refuses_fork(state: MemberState) -> bool:
-    """Return whether a member has just refused a peer that is on another branch."""
+    """Return whether a member has just refused a peer whose log has forked from its own."""
     return any(reason == FORK for _, reason in state.refused_peers)
 
 

@@ -31,11 +31,11 @@ export async function post(name, body, signal) {
   throw new Refusal(response.status, await response.json().catch(() => fallback));
 }
 
-// Return the answer. Unless the call is `quiet`, it is the user's action, whose command is shown.
+// Return the response. Unless the call is `quiet`, it is the user's action, whose command is shown.
 export async function call(name, body = {}, {quiet = false, signal} = {}) {
-  const answer = await (await post(name, body, signal)).json();
-  if (answer.command && !quiet) showCommand(answer.command);
-  return answer;
+  const response = await (await post(name, body, signal)).json();
+  if (response.command && !quiet) showCommand(response.command);
+  return response;
 }
 
 export function showCommand(command) {
@@ -53,7 +53,7 @@ export function notify(text, kind = "ok") {
   }, 4000);
 }
 
-// Runs one task at a time: a new one aborts the one before, so late answers never win.
+// Runs one task at a time: a new one aborts the one before, so late responses never win.
 export class Latest {
   error = null;
   busy = false;

@@ -2,7 +2,7 @@
 // selection and scrolling. Strings only ever become text nodes or attribute values.
 
 const SVG = "http://www.w3.org/2000/svg";
-const LIVE = new Set(["value", "checked"]); // the user changes these, so the element is asked
+const LIVE = new Set(["value", "checked"]); // the user changes these, so compare with the element
 
 // h("p.dim.small", {title: "…"}, "text", child, [children]). The properties are optional.
 // `key` identifies an element among its siblings, and `created` is called with a new one.
@@ -57,7 +57,7 @@ function updateChildren(parent, children) {
       update(node, child);
       if (fresh) child.props.created?.(node);
     } else {
-      const text = child === false ? "" : String(child ?? ""); // an absent child keeps its place
+      const text = child === false ? "" : String(child ?? ""); // an absent child keeps its position
       if (node.data !== text) node.data = text;
     }
   }

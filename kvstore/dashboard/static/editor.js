@@ -3,7 +3,7 @@
 
 import {call, notify, showCommand} from "./api.js";
 import {draw, h} from "./dom.js";
-import {changed, place} from "./place.js";
+import {changed, selection} from "./selection.js";
 import {fromHex, isBinary, isJson, number, toHex} from "./text.js";
 import {alert, button, choice, compare, debounced, dialog, diffView, field} from "./widgets.js";
 
@@ -37,7 +37,7 @@ const showSave = debounced(async (key) => {
   const draft = drafts.get(key);
   try {
     const {command} = await call("put-command", {key, value: valueOf(draft), expected: draft.expected}, {quiet: true});
-    if (drafts.get(key) === draft && place.key === key) showCommand(command);
+    if (drafts.get(key) === draft && selection.key === key) showCommand(command);
   } catch {
     // The draft is gone, or is not valid hex yet. Saving it will say so.
   }
@@ -58,7 +58,7 @@ export async function noticeChange(key, entry) {
   const draft = drafts.get(key);
   const revision = entry?.mod_revision ?? 0;
   if (!draft || draft.saving || revision === (draft.conflict?.revision ?? draft.expected)) return;
-  // The offer to replace a version appears together with its difference, and never changes unseen.
+  // Offer to overwrite a version only together with its diff, so the user has seen what is replaced.
   const diff = await compare(draft.base, entry?.value ?? null).catch(() => null);
   if (diff) draft.conflict = {revision, diff};
   draw();

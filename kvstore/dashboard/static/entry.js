@@ -3,7 +3,7 @@
 import {app, call, Latest, notify} from "./api.js";
 import {draw, h} from "./dom.js";
 import * as editor from "./editor.js";
-import {changed, go, moment, place, read} from "./place.js";
+import {changed, go, moment, selection, read} from "./selection.js";
 import {address} from "./route.js";
 import {bestFormat, formatted, isJson, name, number, size, visible} from "./text.js";
 import * as versions from "./versions.js";
@@ -16,18 +16,18 @@ let display = null; // {format, all, nodes}: formatting a large value is too slo
 let seen = "";
 
 export function load({quiet = false, replay = false} = {}) {
-  const {key, rev} = place;
-  if (shown?.key !== key) [shown, display, loading.error, place.secrets] = [null, null, null, false];
+  const {key, rev} = selection;
+  if (shown?.key !== key) [shown, display, loading.error, selection.secrets] = [null, null, null, false];
   if (!key) return loading.abort();
   seen = moment();
   loading.run(async (signal) => {
     const before = shown;
-    const answer = await read("key", {key, revision: rev, secrets: place.secrets}, {quiet, signal}).catch((error) => {
+    const response = await read("key", {key, revision: rev, secrets: selection.secrets}, {quiet, signal}).catch((error) => {
       if (!quiet && !signal.aborted) app.command = "";
       if (error.body?.view) shown = null; // the old value is not the one at this revision
       throw error;
     });
-    shown = {key, ...answer};
+    shown = {key, ...response};
     if (!before || before.entry?.mod_revision !== shown.entry?.mod_revision || before.entry?.object?.yaml !== shown.entry?.object?.yaml) format(display?.format);
     if (!before || replay || before.current_revision !== shown.current_revision || before.view.oldest !== shown.view.oldest) {
       versions.load(key, {replay, fresh: !before || replay});
@@ -37,7 +37,7 @@ export function load({quiet = false, replay = false} = {}) {
 }
 
 export function tick() {
-  if (place.key && !loading.busy && (seen !== moment() || loading.error)) load({quiet: true});
+  if (selection.key && !loading.busy && (seen !== moment() || loading.error)) load({quiet: true});
 }
 
 function format(wanted, all = false) {
@@ -77,7 +77,7 @@ function facts(entry) {
 }
 
 function showSecrets(secrets) {
-  place.secrets = secrets;
+  selection.secrets = secrets;
   load();
   versions.compareAgain();
 }
@@ -93,24 +93,24 @@ function valueView(entry) {
       app.session.write && h("div.row", actions)),
     h("pre.value", {tabindex: 0, "aria-label": "Value", class: display.format.toLowerCase()}, entry.value ? display.nodes : h("i.dim", "empty")),
     decoded && entry.object.hidden && button("Show the Secret's data", () => showSecrets(true), {class: "small"}),
-    place.secrets && button("Hide the Secret's data", () => showSecrets(false), {class: "small"}),
+    selection.secrets && button("Hide the Secret's data", () => showSecrets(false), {class: "small"}),
     display.cut && button("Show all", () => format(display.format, true), {class: "small"}));
 }
 
 export function view() {
-  if (!place.key) return h("section.card.entry.centred", h("p.dim", "Choose a key to see its value and history."));
+  if (!selection.key) return h("section.card.entry.centred", h("p.dim", "Choose a key to see its value and history."));
   const {entry, view: at} = shown ?? {};
-  const missing = place.rev ? `This key did not exist at revision ${number(at?.revision)}.` : "This key does not exist now.";
+  const missing = selection.rev ? `This key did not exist at revision ${number(at?.revision)}.` : "This key does not exist now.";
   const created = (element) => innerWidth < 800 && element.scrollIntoView({block: "nearest"});
-  return h("section.card.entry", {key: place.key, "aria-label": "Key"},
+  return h("section.card.entry", {key: selection.key, "aria-label": "Key"},
     h("div.row.spread", {created},
-      h("h2", name(place.key, 4000)),
+      h("h2", name(selection.key, 4000)),
       h("div.row",
         at?.stale && h("span.badge.warn", "may be stale"),
-        place.rev > 0 && h("span.badge.lead", `at revision ${number(place.rev)}`),
+        selection.rev > 0 && h("span.badge.lead", `at revision ${number(selection.rev)}`),
         button("×", () => go({key: ""}), {class: "round", "aria-label": "Close the key"}))),
     alert(loading.error),
     entry && facts(entry),
-    shown && (editor.view(place.key) ?? (entry ? valueView(entry) : h("p.note", missing))),
+    shown && (editor.view(selection.key) ?? (entry ? valueView(entry) : h("p.note", missing))),
     shown && versions.view(() => showSecrets(true)));
 }

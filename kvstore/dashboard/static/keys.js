@@ -4,7 +4,7 @@ import {app} from "./api.js";
 import {draw, h} from "./dom.js";
 import {askForNewKey} from "./editor.js";
 import * as entry from "./entry.js";
-import {go, onChange, place} from "./place.js";
+import {go, onChange, selection} from "./selection.js";
 import {number} from "./text.js";
 import * as tree from "./tree.js";
 import {button, debounced, field} from "./widgets.js";
@@ -15,12 +15,12 @@ const apply = debounced(() => entered && go(typed, {replace: true}));
 let entered = false;
 
 export function enter(parameters) {
-  const before = {...place};
+  const before = {...selection};
   const {key = "", prefix = "", search = ""} = parameters;
   const rev = /^\d{1,15}$/.test(parameters.rev) ? Number(parameters.rev) : 0;
-  Object.assign(place, {key, prefix, search, rev});
+  Object.assign(selection, {key, prefix, search, rev});
   Object.assign(typed, {prefix, search, rev});
-  const changed = (...names) => !entered || names.some((name) => before[name] !== place[name]);
+  const changed = (...names) => !entered || names.some((name) => before[name] !== selection[name]);
   const unread = changed("key") && tree.reveal(key);
   if (changed("prefix", "search", "rev")) {
     tree.load({quiet: Boolean(key) && changed("key", "rev"), keep: !changed("prefix", "search"), withDeleted: true});
@@ -51,18 +51,18 @@ function type(name, value) {
 }
 
 function slider() {
-  const {oldest = 1, stale = false} = place.view ?? {};
-  const newest = Math.max(place.view?.newest ?? 1, oldest);
+  const {oldest = 1, stale = false} = selection.view ?? {};
+  const newest = Math.max(selection.view?.newest ?? 1, oldest);
   const oninput = ({target}) => type("rev", target.valueAsNumber >= newest ? 0 : target.valueAsNumber);
   const digits = (text) => type("rev", Number(text.replace(/\D/g, "").slice(0, 15)));
-  return h("div.card.slider", {class: place.rev > 0 && "past"},
+  return h("div.card.slider", {class: selection.rev > 0 && "past"},
     field("Revision", typed.rev || "", digits, {inputmode: "numeric", placeholder: `now: ${number(newest)}`}),
     h("div.track",
       h("input", {type: "range", min: oldest, max: newest, value: typed.rev || newest, oninput, "aria-label": "Move through revisions"}),
       h("div.row.spread.dim",
         h("span", oldest > 1 ? `${number(oldest)}: compacted before this` : "1: nothing is compacted"),
         stale ? h("span.badge.warn", "may be stale") : h("span", number(newest)))),
-    button("Now", () => go({rev: 0}), {disabled: !place.rev}));
+    button("Now", () => go({rev: 0}), {disabled: !selection.rev}));
 }
 
 export function view() {
@@ -72,8 +72,8 @@ export function view() {
     h("div.row.controls",
       field("Search", typed.search, (text) => type("search", text), {type: "search", placeholder: "part of a key", onkeydown: toTree}),
       field("Under prefix", typed.prefix, (text) => type("prefix", text), {placeholder: "all keys"}),
-      app.session.write && button("New key", () => askForNewKey(place.prefix), {class: "solid"})),
+      app.session.write && button("New key", () => askForNewKey(selection.prefix), {class: "solid"})),
     slider(),
-    h("div.split", {class: place.key && "chosen"}, tree.view(), entry.view()),
+    h("div.split", {class: selection.key && "chosen"}, tree.view(), entry.view()),
   ];
 }

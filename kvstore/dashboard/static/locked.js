@@ -1,3 +1,3 @@
-// A member's page links here without the token. A browser that has had it goes on by itself.
+// A member's page links here without the token. A browser that has stored it is redirected.
 const token = localStorage.getItem("token");
 if (token && !location.search) location.replace(`/?token=${encodeURIComponent(token)}${location.hash}`);

@@ -117,7 +117,7 @@ async function poll() {
 }
 
 addEventListener("hashchange", (event) => {
-  if (event.isTrusted) closeDialog(); // its question was about the place that the user has left
+  if (event.isTrusted) closeDialog(); // its question was about the view that the user has left
   if (app.session) navigate();
 });
 addEventListener("keydown", onKey);

@@ -47,7 +47,7 @@ export function visible(text, {block = false} = {}) {
   return parts.map((part, i) => (i % 2 ? h("span.escape", escaped(part)) : part));
 }
 
-// The same for a key or name, which must not change the direction of the text around it.
+// Show a key or name with escapes. It must not change the direction of the text around it.
 export const name = (text, limit = 400) => h("bdi.name", visible(text.slice(0, limit)), text.length > limit && "…");
 
 export const isBinary = (text) => /[\0-\x08\x0e-\x1a\udc80-\udcff]/u.test(text);

@@ -2,7 +2,7 @@
 
 import {app, call, Latest, notify} from "./api.js";
 import {draw, h} from "./dom.js";
-import {changed, go, moment, place, read} from "./place.js";
+import {changed, go, moment, selection, read} from "./selection.js";
 import {counted, name, number} from "./text.js";
 import {alert, button, command, dialog} from "./widgets.js";
 
@@ -20,13 +20,13 @@ const replay = new Latest();
 
 // Read the next rows of a folder or search into `list`, and show them as they come.
 async function fill(prefix, list, options) {
-  const search = prefix === place.prefix && place.search;
-  let revision = list.revision ?? place.rev;
+  const search = prefix === selection.prefix && selection.search;
+  let revision = list.revision ?? selection.rev;
   do {
-    const body = {prefix, text: place.search, cursor: list.cursor ?? "", revision};
-    const answer = await read(search ? "search" : "children", body, options);
-    ({revision} = answer.view);
-    Object.assign(list, {rows: [...list.rows, ...answer.rows], cursor: answer.cursor, left: answer.left, revision});
+    const body = {prefix, text: selection.search, cursor: list.cursor ?? "", revision};
+    const response = await read(search ? "search" : "children", body, options);
+    ({revision} = response.view);
+    Object.assign(list, {rows: [...list.rows, ...response.rows], cursor: response.cursor, left: response.left, revision});
     options = {...options, quiet: true};
     draw();
   } while (list.cursor && list.rows.length < list.wanted);
@@ -51,10 +51,10 @@ export function load({quiet = false, keep = false, withDeleted = !keep} = {}) {
     shown = {moment: moment(), quorum: app.cluster?.quorum, refreshAt: Infinity};
     if (!keep) lists = fresh;
     try {
-      await fillTree(fresh, place.prefix, {quiet, signal});
+      await fillTree(fresh, selection.prefix, {quiet, signal});
       lists = fresh;
     } catch (error) {
-      if (error.body?.view) lists = new Map(); // the old rows are not those of this revision
+      if (error.body?.view) lists = new Map(); // the old rows belong to another revision
       throw error;
     } finally {
       if (!signal.aborted) shown.refreshAt = performance.now() + Math.min(REST * (performance.now() - began), 30000);
@@ -65,8 +65,8 @@ export function load({quiet = false, keep = false, withDeleted = !keep} = {}) {
 
 export function tick() {
   const {revision, quorum} = app.cluster;
-  if (place.view && quorum) place.view.newest = Math.max(place.view.newest, revision);
-  const outdated = !place.search && moment() !== shown.moment;
+  if (selection.view && quorum) selection.view.newest = Math.max(selection.view.newest, revision);
+  const outdated = !selection.search && moment() !== shown.moment;
   const due = !loading.busy && (quorum !== shown.quorum || performance.now() > shown.refreshAt);
   if (due && (outdated || quorum !== shown.quorum || loading.error)) load({quiet: true, keep: true});
 }
@@ -81,7 +81,7 @@ export function leave() {
 export function reveal(key) {
   const folders = [...key.matchAll(/\//g)].map(({index}) => key.slice(0, index + 1));
   for (const folder of folders) opened.add(folder);
-  return !place.search && folders.some((folder) => folder.length > place.prefix.length && !lists.has(folder));
+  return !selection.search && folders.some((folder) => folder.length > selection.prefix.length && !lists.has(folder));
 }
 
 export const focus = () => document.querySelector("[role=treeitem]")?.focus();
@@ -118,11 +118,11 @@ async function askToDelete(prefix) {
     action: () => `Delete ${counted(found.count, "key")}`,
     danger: true,
     confirm: async () => {
-      const answer = await call("delete-prefix", {prefix, counted_at: found.revision}).catch(async (error) => {
+      const response = await call("delete-prefix", {prefix, counted_at: found.revision}).catch(async (error) => {
         if (error.status === 409) found = await count();
         throw error;
       });
-      notify(`Deleted ${counted(answer.deleted, "key")}.`);
+      notify(`Deleted ${counted(response.deleted, "key")}.`);
       changed();
     },
   });
@@ -130,7 +130,7 @@ async function askToDelete(prefix) {
 
 function itemsOf(prefix, level) {
   const list = lists.get(prefix);
-  const start = place.search ? 0 : prefix.length;
+  const start = selection.search ? 0 : prefix.length;
   const items = (list?.rows ?? []).flatMap((row) => {
     const id = `${row.count ? "folder" : "key"} ${row.key}`;
     const item = {...row, id, level, label: row.key.slice(start), open: Boolean(row.count) && opened.has(row.key)};
@@ -158,7 +158,7 @@ function onKey(event, item, items) {
   event.preventDefault();
 }
 
-const writable = () => app.session.write && !place.rev;
+const writable = () => app.session.write && !selection.rev;
 
 function itemView(item, items, tabStop) {
   const remove = (event) => {
@@ -172,7 +172,7 @@ function itemView(item, items, tabStop) {
     tabindex: item.id === tabStop ? 0 : -1,
     "aria-level": item.level,
     "aria-expanded": item.count ? String(item.open) : undefined,
-    "aria-selected": String(item.id === `key ${place.key}`),
+    "aria-selected": String(item.id === `key ${selection.key}`),
     created: (element) => element.style.setProperty("--level", Math.min(item.level, 12)),
     onclick: () => activate(item),
     onkeydown: (event) => onKey(event, item, items),
@@ -187,7 +187,7 @@ function itemView(item, items, tabStop) {
 function findDeleted(quiet) {
   deleted ??= {rows: [], complete: true};
   replay.run(async (signal) => {
-    deleted = await read("deleted", {prefix: place.prefix, text: place.search, revision: place.rev}, {quiet, signal});
+    deleted = await read("deleted", {prefix: selection.prefix, text: selection.search, revision: selection.rev}, {quiet, signal});
   });
 }
 
@@ -202,16 +202,16 @@ function deletedView() {
 }
 
 function status(items) {
-  const root = lists.get(place.prefix);
+  const root = lists.get(selection.prefix);
   if (loading.error) return null;
-  if (place.search && loading.busy) return root?.left ? `Searching; ${counted(root.left, "key")} to go…` : "Searching…";
+  if (selection.search && loading.busy) return root?.left ? `Searching; ${counted(root.left, "key")} to go…` : "Searching…";
   if (items.length) return null;
   if (!root?.revision) return "Loading…";
-  return place.search ? "No key contains that." : place.prefix || place.rev ? "There are no keys here." : "There are no keys yet.";
+  return selection.search ? "No key contains that." : selection.prefix || selection.rev ? "There are no keys here." : "There are no keys yet.";
 }
 
 export function view() {
-  const items = itemsOf(place.prefix, 1);
+  const items = itemsOf(selection.prefix, 1);
   const tabStop = items.some((item) => item.id === focused) ? focused : items[0]?.id;
   return h("section.card.tree", {"aria-label": "Tree"},
     alert(loading.error),

@@ -2,7 +2,7 @@
 
 import {app, call, Latest, notify} from "./api.js";
 import {draw, h} from "./dom.js";
-import {changed, place, read} from "./place.js";
+import {changed, selection, read} from "./selection.js";
 import {name, number, visible} from "./text.js";
 import {alert, button, command, compare, dialog, diffView} from "./widgets.js";
 
@@ -24,8 +24,8 @@ async function fetchRows(cursor, replay, quiet) {
   const mine = past;
   if (!cursor) mine.outdated = false;
   await loading.run(async (signal) => {
-    const answer = await read("versions", {key: mine.key, cursor, replay}, {quiet, signal});
-    Object.assign(mine, answer, {rows: [...(cursor ? mine.rows : []), ...answer.rows], paged: cursor > 0});
+    const response = await read("versions", {key: mine.key, cursor, replay}, {quiet, signal});
+    Object.assign(mine, response, {rows: [...(cursor ? mine.rows : []), ...response.rows], paged: cursor > 0});
   });
   if (mine === past && mine.outdated && !reading() && !loading.busy) fetchRows(0, replay, true);
 }
@@ -35,7 +35,7 @@ const entryAt = async (key, revision, options) => (await call("key", {key, revis
 // Compare two entries (null: the key is missing). Kubernetes' objects are compared by their fields.
 function difference(key, old, now, signal) {
   if (!old?.object && !now?.object) return compare(old?.value ?? null, now?.value ?? null, signal);
-  return call("changes", {key, old: old?.value, new: now?.value, secrets: place.secrets}, {signal});
+  return call("changes", {key, old: old?.value, new: now?.value, secrets: selection.secrets}, {signal});
 }
 
 export function compareAgain() {
@@ -68,8 +68,8 @@ export async function askToRestore(key, revision) {
       body: () => [h("p", name(key), ` gets its value of revision ${number(entry.mod_revision)} again.${lease}`), diffView(diff), !diff.hidden && command(same.command)],
       action: "Restore",
       confirm: async () => {
-        const answer = await call("put", change);
-        notify(`Restored at revision ${number(answer.revision)}.`);
+        const response = await call("put", change);
+        notify(`Restored at revision ${number(response.revision)}.`);
         [chosen, past.paged] = [null, false];
         changed();
       },
@@ -107,7 +107,7 @@ function end() {
 }
 
 export function view(showSecrets) {
-  if (past.key !== place.key) return null;
+  if (past.key !== selection.key) return null;
   return h("section.history", {"aria-label": "History"},
     h("div.row.spread", h("h3", "History"), past.outdated && reading() && button("Show newer versions", () => fetchRows(0, false, false), {class: "small"})),
     h("ol", past.rows.map((row, index) => rowView(row, index, showSecrets))), alert(loading.error), end());

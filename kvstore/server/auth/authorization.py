@@ -1,7 +1,7 @@
 """Decides whether a caller may send a request.
 
-The answer follows from the request, the caller's identity and the state at this moment. So the same
-call serves twice: when a request arrives, and when its log entry is applied (AUT-19).
+The decision follows from the request, the caller's identity and the state at this moment. So the
+same check runs twice: when a request arrives, and when its log entry is applied (AUT-19).
 """
 
 from __future__ import annotations
@@ -42,7 +42,7 @@ class Authorizer:
         self._leases = leases
 
     def check(self, path: str, request: object, identity: Identity | None) -> None:
-        """Return if the request may be carried out. Everything may while auth is off (AUT-03).
+        """Raise unless the request is authorized. All requests are while auth is off (AUT-03).
 
         Args:
             path: the RPC, a key of `checks.RULES`.

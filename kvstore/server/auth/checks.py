@@ -1,10 +1,10 @@
 """Who may call which RPC: the rule of each, and the permissions that a request's content needs.
 
-`RULES` is the whole truth. A new RPC needs a row there, and tests fail without it.
+`RULES` covers every RPC. A new RPC needs a row there, and tests fail without it.
 
-The functions below answer for one request: whether these grants suffice. They ask for all keys that
-a request could touch, whatever it finds there. So a transaction needs the permissions for both of
-its branches, and is refused as a whole (AUT-25).
+Each function below returns whether a user's grants suffice for a request. It covers all keys that
+the request could touch, whether or not they exist. So a transaction needs the permissions for both
+of its branches, and is refused as a whole (AUT-25).
 
 A lease belongs to nobody. But revoking it deletes its keys, so it takes WRITE on all of them to
 revoke or renew it, or to attach another key (AUT-26).
@@ -22,7 +22,7 @@ from kvstore.server.auth.permissions import Grants
 
 
 class Leases(Protocol):
-    """What the checks need to know about leases; `Lessor` has it."""
+    """The part of `Lessor` that the permission checks use."""
 
     def exists(self, lease_id: int) -> bool:
         """Return whether there is such a lease."""
@@ -56,12 +56,12 @@ class Rule(NamedTuple):
 
 
 def may_range(grants: Grants, request: rpc_pb2.RangeRequest, leases: Leases) -> bool:
-    """READ on the whole interval (AUT-23)."""
+    """Require READ on the whole interval (AUT-23)."""
     return grants.read.covers(request.key, request.range_end)
 
 
 def may_put(grants: Grants, request: rpc_pb2.PutRequest, leases: Leases) -> bool:
-    """WRITE on the key and on those of the lease, READ for the previous value (AUT-24, AUT-26)."""
+    """Require WRITE on the key and the lease's keys, and READ for prev_kv (AUT-24, AUT-26)."""
     lease_id = request.lease
     return _may_put_key(grants, request) and (not lease_id or may_attach(grants, lease_id, leases))
 
@@ -72,15 +72,15 @@ def _may_put_key(grants: Grants, request: rpc_pb2.PutRequest) -> bool:
 
 
 def may_delete_range(grants: Grants, request: rpc_pb2.DeleteRangeRequest, leases: Leases) -> bool:
-    """WRITE on the whole interval, READ as well for the previous values (AUT-24)."""
+    """Require WRITE on the whole interval, READ as well for the previous values (AUT-24)."""
     key, end = request.key, request.range_end
     return grants.write.covers(key, end) and (not request.prev_kv or grants.read.covers(key, end))
 
 
 def may_txn(grants: Grants, request: rpc_pb2.TxnRequest, leases: Leases) -> bool:
-    """READ for all compares, and whatever the operations of both branches need (AUT-25).
+    """Require READ for all compares, and the permissions for both branches (AUT-25).
 
-    etcd 3.5 does not ask for the keys of a put's lease, nor for READ on its previous value. Then a
+    etcd 3.5 does not check the keys of a put's lease, nor READ on its previous value. Then a
     transaction could do what a plain put may not.
     """
     attached: set[int] = set()  # checked once: many puts may have the same lease
@@ -117,9 +117,9 @@ def _may_op(grants: Grants, op: rpc_pb2.RequestOp, leases: Leases, attached: set
 
 
 def may_watch(grants: Grants, request: rpc_pb2.WatchRequest, leases: Leases) -> bool:
-    """READ on the whole interval of a new watch (WCH-52). Other requests on the stream need none.
+    """Require READ on the interval of a new watch (WCH-52). Other requests need no permission.
 
-    An empty key stands for the first one.
+    An empty key stands for the lowest possible key.
     """
     if not request.HasField("create_request"):
         return True
@@ -128,7 +128,7 @@ def may_watch(grants: Grants, request: rpc_pb2.WatchRequest, leases: Leases) -> 
 
 
 def may_attach(grants: Grants, lease_id: int, leases: Leases) -> bool:
-    """WRITE on all keys of the lease, if there is one (AUT-26)."""
+    """Require WRITE on all keys of the lease, if there is one (AUT-26)."""
     if grants.root or not lease_id or not leases.exists(lease_id):
         return True
     return all(map(grants.write.covers, leases.keys(lease_id)))
@@ -139,17 +139,17 @@ def may_change_lease(
     request: rpc_pb2.LeaseRevokeRequest | rpc_pb2.LeaseKeepAliveRequest,
     leases: Leases,
 ) -> bool:
-    """WRITE on all keys of the lease (AUT-26)."""
+    """Require WRITE on all keys of the lease (AUT-26)."""
     return may_attach(grants, request.ID, leases)
 
 
 def may_see_lease(grants: Grants, request: rpc_pb2.LeaseTimeToLiveRequest, leases: Leases) -> bool:
-    """READ on all keys of the lease if the answer will name them (AUT-27)."""
+    """Require READ on all keys of the lease if the response will name them (AUT-27)."""
     return not request.keys or _may_see(grants, (request.ID,), leases)
 
 
 def may_list_leases(grants: Grants, request: object, leases: Leases) -> bool:
-    """READ on all keys of all leases (AUT-27)."""
+    """Require READ on all keys of all leases (AUT-27)."""
     return grants.root or _may_see(grants, leases.ids(), leases)
 
 
@@ -174,23 +174,23 @@ def may_use_alarm(grants: Grants, request: rpc_pb2.AlarmRequest, leases: Leases)
 
 
 def may_get_user(grants: Grants, request: rpc_pb2.AuthUserGetRequest, leases: Leases) -> bool:
-    """Root, or the user itself (AUT-29)."""
+    """Allow root, or the user itself (AUT-29)."""
     return is_root(grants) or request.name == grants.user
 
 
 def may_get_role(grants: Grants, request: rpc_pb2.AuthRoleGetRequest, leases: Leases) -> bool:
-    """Root, or a user who has the role (AUT-29)."""
+    """Allow root, or a user who has the role (AUT-29)."""
     return is_root(grants) or request.role in grants.roles
 
 
-# Lock and Election work on keys `name/<lease id>` (CON-02). They need what a client would need that
-# did the same by transactions.
+# Lock and Election work on keys `name/<lease id>` (CON-02). They need the same permissions as the
+# equivalent transactions.
 
 
 def may_queue(
     grants: Grants, request: lock_pb2.LockRequest | election_pb2.CampaignRequest, leases: Leases
 ) -> bool:
-    """READ on the whole queue, WRITE on the own key in it."""
+    """Require READ on the whole queue, and WRITE on the caller's waiter key."""
     first, end = _queue(request.name)
     if request.lease:
         own = grants.write.covers(first + b"%x" % request.lease)
@@ -200,7 +200,7 @@ def may_queue(
 
 
 def may_unlock(grants: Grants, request: lock_pb2.UnlockRequest, leases: Leases) -> bool:
-    """WRITE on the lock's key."""
+    """Require WRITE on the lock's key."""
     return grants.write.covers(request.key)
 
 
@@ -209,13 +209,13 @@ def may_use_leader_key(
     request: election_pb2.ProclaimRequest | election_pb2.ResignRequest,
     leases: Leases,
 ) -> bool:
-    """READ and WRITE on the leader's key."""
+    """Require READ and WRITE on the leader's key."""
     key = request.leader.key
     return grants.read.covers(key) and grants.write.covers(key)
 
 
 def may_see_leader(grants: Grants, request: election_pb2.LeaderRequest, leases: Leases) -> bool:
-    """READ on all candidates."""
+    """Require READ on all candidates."""
     return grants.read.covers(*_queue(request.name))
 
 

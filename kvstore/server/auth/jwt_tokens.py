@@ -1,8 +1,8 @@
 """JSON Web Tokens: signed by one member, valid at all that have the key (AUT-15, AUT-16).
 
-No member stores them, so they survive restarts, and nothing but their time ends them. But they
-carry the auth revision of their login: after any change of users or roles, requests for keys fail
-until the client has logged in again.
+No member stores them, so they survive restarts, and they cannot be revoked. But they carry the auth
+revision of their login: after any change of users or roles, requests for keys fail until the client
+has logged in again.
 
 Checking a signature takes 100 µs, so valid tokens are remembered until they expire. Only the
 signature, `exp` and `nbf` count, as in etcd: PyJWT would also refuse tokens for other claims.
@@ -114,7 +114,7 @@ class JwtTokens:
         return identity
 
     def forget_user(self, user: str) -> None:
-        """Do nothing: the change that ends simple tokens has made these too old (AUT-16)."""
+        """Do nothing: the raised auth revision has already outdated the user's JWTs (AUT-16)."""
 
     def clear(self) -> None:
         """Do nothing; see `forget_user`."""
@@ -195,7 +195,7 @@ def _load_private(method: str, pem: bytes) -> PrivateKey:
 
 
 def _load_public(method: str, pem: bytes) -> PublicKey:
-    """Load a public key, or that of a certificate, as etcd does."""
+    """Load a public key from a PEM key or certificate, as etcd does."""
     try:
         key = (
             x509.load_pem_x509_certificate(pem).public_key()

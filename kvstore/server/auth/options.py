@@ -35,7 +35,7 @@ def open_tokens(
     parse_duration_ns: Callable[[str], int],
     warn: Callable[[str], None] = lambda _: None,
 ) -> Tokens:
-    """Return what issues and checks tokens.
+    """Return the token provider that the flag selects.
 
     Args:
         simple_ttl_s: --auth-token-ttl, for simple tokens only; 0 = the default, as in etcd.

@@ -1,4 +1,4 @@
-"""Passwords: bcrypt hashes made and checked (AUT-06, AUT-12).
+"""Hash and verify passwords with bcrypt (AUT-06, AUT-12).
 
 At the default cost, each call takes 60 ms of processor time without the GIL. So the caller runs
 them on a thread: one thread with a bounded queue, because more would take the processors from the
@@ -29,7 +29,7 @@ Request = TypeVar("Request", AuthUserAddRequest, AuthUserChangePasswordRequest)
 
 
 def usable_cost(cost: int) -> int:
-    """Return the cost, or as etcd does, the default one if bcrypt does not know this cost."""
+    """Return `cost`, or the default if it is outside bcrypt's range, as etcd does."""
     return cost if MIN_COST <= cost <= MAX_COST else DEFAULT_COST
 
 
@@ -54,7 +54,7 @@ def without_password(request: Request, cost: int = DEFAULT_COST) -> Request:
     entry = type(request)()
     entry.CopyFrom(request)
     entry.ClearField("password")
-    entry.ClearField("hashedPassword")  # whatever the client sent there
+    entry.ClearField("hashedPassword")  # never trust a hash from the client
     if not (isinstance(request, AuthUserAddRequest) and request.options.no_password):
         entry.hashedPassword = hash_password(request.password, cost)
     return entry
@@ -64,15 +64,15 @@ def is_correct(password: str, hashed: bytes, cost: int = DEFAULT_COST) -> bool:
     """Return whether a password has this hash.
 
     Args:
-        hashed: empty for unknown users. That takes as long as for others, so that the time does not
-            tell which users exist.
+        hashed: empty for unknown users. The check takes just as long for them, so that the time
+            does not tell which users exist.
         cost: the cost of the hashes that this member makes.
     """
     if 0 < len(hashed) < _HASH_BYTES:
         return False  # bcrypt 4.0 panics on a truncated hash
-    secret = password.encode()[:MAX_PASSWORD_BYTES]  # etcd compares no more, either
+    secret = password.encode()[:MAX_PASSWORD_BYTES]  # etcd truncates it too
     try:
         correct = bcrypt.checkpw(secret, hashed or (_NO_HASH % cost).encode())
     except ValueError:
-        return False  # not a hash: a snapshot may bring anything
+        return False  # a restored snapshot may contain an invalid hash
     return correct and bool(hashed)

@@ -1,7 +1,7 @@
-"""What each user may read and write, built once for each state of the auth store.
+"""The keys that each user may read and write, cached for the current auth revision.
 
-`AuthStore` forgets everything here when its revision rises. A user's intervals are merged again at
-the next request, so a change costs nothing for users who are away.
+`AuthStore` clears the cache when its revision rises. A user's intervals are merged again at the
+next request, so a change costs nothing for inactive users.
 """
 
 from __future__ import annotations
@@ -41,18 +41,16 @@ NOBODY: Final = Grants("", (), False, _NOTHING, _NOTHING)
 
 
 class Permissions:
-    """The grants of all users."""
-
     __slots__ = ("_known", "_roles", "_users")
 
     def __init__(self, users: Mapping[str, User], roles: Mapping[str, Role]) -> None:
-        """Read users and roles by name, as they are at each call after a `forget`."""
+        """Keep references to the store's users and roles. Call `forget` when they change."""
         self._users = users
         self._roles = roles
         self._known: dict[str, Grants] = {}
 
     def forget(self) -> None:
-        """Build all grants again: users, roles or permissions have changed."""
+        """Clear the cached grants, because users, roles or permissions have changed."""
         self._known.clear()
 
     def of(self, user: str) -> Grants:
@@ -63,7 +61,7 @@ class Permissions:
     def _build(self, name: str) -> Grants:
         user = self._users.get(name)
         if user is None:
-            return NOBODY  # not kept: certificates may bring any number of names
+            return NOBODY  # not cached: certificates may bring any number of names
         if ROOT in user.roles:
             grants = Grants(name, user.roles, True, _EVERYTHING, _EVERYTHING)
         else:

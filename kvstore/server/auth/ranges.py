@@ -27,7 +27,7 @@ class Ranges:
     def __init__(self, intervals: Iterable[tuple[bytes, bytes]]) -> None:
         """Merge (key, range_end) pairs, written as in requests: see `covers`.
 
-        Empty intervals count for nothing. Only snapshots of old versions of etcd have any.
+        Empty intervals are ignored. Only snapshots of old versions of etcd have any.
         """
         bounds: list[bytes] = []
         for start, range_end in sorted(intervals):
@@ -39,7 +39,7 @@ class Ranges:
             else:
                 bounds.append(start)
             if range_end == FROM_KEY:
-                break  # the rest lies within this one
+                break  # this unbounded interval contains all later ones
             bounds.append(end)
         self._bounds = bounds
 

@@ -6,9 +6,9 @@
     authUsers | 0 | name      authpb.User: name 1, password 2, roles 3 (repeated), options 4
     authRoles | 0 | name      authpb.Role: name 1, keyPermission 2 (repeated)
 
-What precedes the zero byte is etcd's bucket, so snapshots copy both parts unchanged
-(`snapshot.schema`). All fields of the two messages are length-delimited, which makes their
-encoding a few lines.
+The part before the zero byte is etcd's bucket, so snapshots copy both parts unchanged
+(`snapshot.schema`). All fields of the two messages are length-delimited, which makes their encoding
+a few lines.
 """
 
 from __future__ import annotations
@@ -35,28 +35,24 @@ _LENGTH_DELIMITED: Final = 2
 
 @dataclass(frozen=True, slots=True)
 class User:
-    """One user."""
-
     name: str
     password: bytes = b""
-    """bcrypt hash. Empty if the user has no password; then none is right."""
+    """bcrypt hash. Empty if the user has no password; then no password matches."""
     roles: tuple[str, ...] = ()
-    """Ascending."""
+    """Role names in ascending order."""
     no_password: bool = False
-    """The user can only come with a certificate (AUT-06)."""
+    """Whether the user can authenticate only with a certificate (AUT-06)."""
 
 
 @dataclass(frozen=True, slots=True)
 class Role:
-    """One role."""
-
     name: str
     permissions: tuple[Permission, ...] = ()
-    """By key; equal keys in the order in which they were granted. Never changed in place."""
+    """Sorted by key, and then by the order of granting. Never changed in place."""
 
 
 def encode_user(user: User) -> bytes:
-    """Return the value of a user. It always has options: etcd relies on them."""
+    """Serialize a user. The options are always present, because etcd relies on them."""
     options = UserAddOptions(no_password=user.no_password).SerializeToString()
     return (
         _field(_NAME, user.name.encode())
@@ -82,8 +78,8 @@ def decode_user(value: bytes) -> User:
 
 
 def encode_role(role: Role) -> bytes:
-    """Return the value of a role."""
-    # This message has its permissions in the same field, and encodes thousands in one call.
+    """Serialize a role for table AUTH."""
+    # AuthRoleGetResponse has permissions in the same field, and encodes thousands in one call.
     permissions = AuthRoleGetResponse(perm=role.permissions).SerializeToString()
     return _field(_NAME, role.name.encode()) + permissions
 

@@ -2,7 +2,7 @@
 
 It changes only when a log entry is applied, so it is the same on all members. One method carries
 out each kind of entry. It raises before it changes anything. Each change raises the auth revision
-(AUT-21), which ends what was decided by older permissions: tokens and requests in flight.
+(AUT-21), which outdates the tokens and in-flight requests that were checked earlier.
 
 All users and roles are kept in memory. There are rarely more than some hundred, and each request
 needs them.
@@ -33,7 +33,7 @@ INITIAL_REVISION: Final = 1
 """Auth revision of a new cluster."""
 
 ROOT_PERMISSION: Final = Permission(permType=Permission.READWRITE, key=b"", range_end=FROM_KEY)
-"""What RoleGet shows for role root, whatever is granted to it (AUT-02)."""
+"""The permission that RoleGet shows for role root, whatever is granted to it (AUT-02)."""
 
 _KEY: Final = attrgetter("key")
 
@@ -61,7 +61,8 @@ class AuthStore:
     def restore(self, backend: Backend) -> None:
         """Load the state again, after a snapshot replaced the backend. Raises CorruptBackend.
 
-        This ends all simple tokens: the snapshot may have skipped the entry that revoked one.
+        This invalidates all simple tokens: the snapshot may have skipped the entry that revoked
+        one.
         """
         self._backend = backend
         self.tokens.clear()
@@ -89,7 +90,7 @@ class AuthStore:
             _check_owner(key, records.ROLES, role.name)
             self._roles[role.name] = role
 
-    # Authentication as a whole.
+    # Turning authentication on and off.
 
     def auth_enable(self) -> None:
         """Check requests from now on. Does nothing if they are checked already (AUT-01).
@@ -110,7 +111,7 @@ class AuthStore:
         self.enabled = True
 
     def auth_disable(self) -> None:
-        """Allow everything to everybody and end all tokens (AUT-03, AUT-14)."""
+        """Turn authentication off, and revoke all tokens (AUT-03, AUT-14)."""
         if not self.enabled:
             return
         self._backend.put(AUTH, records.ENABLED_KEY, b"\x00")
@@ -121,7 +122,7 @@ class AuthStore:
     # Logging in: the hash is checked outside the log, then an entry says who may have a token.
 
     def password_hash(self, name: str) -> bytes:
-        """Return what `passwords.is_correct` needs; empty for unknown users.
+        """Return the user's bcrypt hash; empty for unknown users.
 
         Read `revision` as well. If it has risen when the login's entry is applied, check again: the
         password may have changed (AUT-12).
@@ -150,8 +151,6 @@ class AuthStore:
         if user is None or user.no_password:
             raise EtcdError(errors.AUTH_FAILED)
 
-    # Users.
-
     def user_add(self, request: rpc_pb2.AuthUserAddRequest) -> None:
         """Add a user. The request has a hash instead of a password; see `passwords`.
 
@@ -167,7 +166,7 @@ class AuthStore:
         self._raise_revision()
 
     def user_delete(self, request: rpc_pb2.AuthUserDeleteRequest) -> None:
-        """Delete a user and end the user's tokens (AUT-14).
+        """Delete a user and revoke the user's tokens (AUT-14).
 
         Raises:
             EtcdError: INVALID_AUTH_MGMT for root (AUT-07), USER_NOT_FOUND.
@@ -181,9 +180,9 @@ class AuthStore:
         self._raise_revision()
 
     def user_change_password(self, request: rpc_pb2.AuthUserChangePasswordRequest) -> None:
-        """Set another hash and end the user's tokens (AUT-14).
+        """Replace the password hash, and revoke the user's tokens (AUT-14).
 
-        A user without password stays so. That still raises the revision, as in etcd.
+        A no-password user gets none. That still raises the revision, as in etcd.
 
         Raises:
             EtcdError: USER_NOT_FOUND.
@@ -232,8 +231,6 @@ class AuthStore:
     def user_list(self) -> list[str]:
         """Return the names of all users, ascending."""
         return sorted(self._users)
-
-    # Roles.
 
     def role_add(self, request: rpc_pb2.AuthRoleAddRequest) -> None:
         """Add a role without permissions.

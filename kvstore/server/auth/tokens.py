@@ -1,10 +1,10 @@
 """Simple tokens, which clients send instead of a password (AUT-13, AUT-14).
 
 A token is 16 random letters, a dot and the index of the log entry that granted it. Each member
-keeps all tokens in its own memory and counts their time itself, so a restart or a snapshot from the
-leader ends them. Clients then log in again.
+keeps all tokens in its own memory and tracks their expiry itself, so a restart or a snapshot from
+the leader invalidates them. Clients then log in again.
 
-An unknown token is worth one read index at most (`is_from_unapplied_entry`). etcd waits without a
+An unknown token costs one read index at most (`is_from_unapplied_entry`). etcd waits without a
 limit until the entry with the token's index is applied, so a made-up index hangs the call.
 """
 
@@ -17,19 +17,19 @@ from typing import ClassVar, Final, NamedTuple, Protocol
 from kvstore.api.errors import INVALID_AUTH_TOKEN, EtcdError
 
 TTL_S: Final = 300
-"""Default of --auth-token-ttl: seconds after which an unused token ends."""
+"""Default of --auth-token-ttl: seconds after which an unused token expires."""
 MAX_INDEX_DIGITS: Final = 19
 
 LETTERS: Final = 16
 MAX_TOKENS: Final = 100_000
-"""Maximum number of tokens; then the one unused for longest ends. About 30 MB. bcrypt allows a
-member some 15,000 logins in `TTL_S`, so only a longer TTL leads here."""
+"""Maximum number of tokens, about 30 MB; beyond it, the least recently used is evicted. bcrypt
+allows a member some 15,000 logins in `TTL_S`, so only a longer TTL reaches the limit."""
 RENEWAL_SHARE: Final = 0.01
 """A use within this share of the TTL after the last renewal does not renew the token again."""
 
 
 class Identity(NamedTuple):
-    """Who sends a request. It goes into the log entry of a write (AUT-19)."""
+    """The sender of a request. It goes into the log entry of a write (AUT-19)."""
 
     user: str
     revision: int
@@ -70,10 +70,10 @@ class Tokens(Protocol):
         """
 
     def forget_user(self, user: str) -> None:
-        """End the user's tokens: the password has changed or the user is deleted."""
+        """Revoke the user's tokens: the password has changed or the user is deleted."""
 
     def clear(self) -> None:
-        """End all tokens."""
+        """Revoke all tokens."""
 
 
 def pick_letters(random: RandomChoices) -> str:
@@ -84,7 +84,7 @@ def pick_letters(random: RandomChoices) -> str:
 def is_from_unapplied_entry(token: str, applied: int) -> bool:
     """Return whether an unknown token names an entry that is not applied here yet.
 
-    A member that lags behind may catch up with the leader, then look again.
+    A member that lags behind may catch up with the leader, then check the token again.
     """
     index = token.rpartition(".")[2]
     is_number = index.isascii() and index.isdecimal() and len(index) <= MAX_INDEX_DIGITS
@@ -106,7 +106,6 @@ class SimpleTokens:
         """Identity and time of the last renewal, by token, the longest unused first."""
 
     def issue(self, identity: Identity, letters: str, index: int, now: float) -> str:
-        """Return a new token; see `Tokens`."""
         self._drop_expired(now)
         if len(self._tokens) >= self._limit:
             self._tokens.popitem(last=False)
@@ -130,12 +129,11 @@ class SimpleTokens:
         return identity
 
     def forget_user(self, user: str) -> None:
-        """End the user's tokens (AUT-14)."""
+        """Revoke the user's tokens (AUT-14)."""
         for token in [token for token, (owner, _) in self._tokens.items() if owner.user == user]:
             del self._tokens[token]
 
     def clear(self) -> None:
-        """End all tokens (AUT-14)."""
         self._tokens.clear()
 
     def __len__(self) -> int:

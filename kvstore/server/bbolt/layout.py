@@ -54,8 +54,6 @@ META_BYTES: Final = _META.size + _CHECKSUM.size
 
 
 class Meta(NamedTuple):
-    """The content of a meta page."""
-
     page_bytes: int
     root: int
     """Page of the root bucket."""

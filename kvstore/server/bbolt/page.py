@@ -23,7 +23,7 @@ class Page:
     """A page as its header describes it."""
 
     number: int
-    """Page number. An inline bucket's page has that of the leaf that contains it."""
+    """Page number. An inline bucket's page has the number of the leaf that contains it."""
     kind: int
     count: int
     pages: int

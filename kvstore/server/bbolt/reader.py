@@ -180,7 +180,7 @@ def _choose_meta(data: Buffer) -> Meta:
         if isinstance(second, Meta) and second.transaction > first.transaction:
             return second
         return first
-    # Without page 0 the page size is unknown, so try every possible place of page 1.
+    # Without page 0 the page size is unknown, so try every possible offset of page 1.
     size = MIN_PAGE_BYTES
     while size <= MAX_PAGE_BYTES and size < len(data):
         second = _meta_at(data, size, 1)

@@ -152,7 +152,7 @@ class BoltWriter:
 
 
 class _Level:
-    """The branch pages of one level of a tree; `_above` has those of all higher levels.
+    """The branch pages of one level of a tree; `_above` is the next higher level.
 
     `_entries` are the children that are not written yet. The first `_full` of them fill a page (0
     if they do not fill one yet). They are kept until two more have been added, so that the last
@@ -168,7 +168,6 @@ class _Level:
 
     @property
     def empty(self) -> bool:
-        """Whether nothing has been added yet."""
         return not self._entries
 
     def add(self, key: bytes, page: int) -> None:
@@ -208,7 +207,6 @@ class _Level:
 
 
 def _leaf(keys: Sequence[bytes], values: Sequence[bytes], flag: int) -> bytes:
-    """Return the content of a leaf page."""
     fields: list[int] = []
     data: list[bytes] = []
     position = _ELEMENT * len(keys)
@@ -221,7 +219,6 @@ def _leaf(keys: Sequence[bytes], values: Sequence[bytes], flag: int) -> bytes:
 
 
 def _branch(children: Sequence[tuple[bytes, int]]) -> bytes:
-    """Return the content of a branch page."""
     elements: list[bytes] = []
     position = BRANCH_ELEMENT.size * len(children)
     for key, page in children:

@@ -66,7 +66,7 @@ class ConfigError(Exception):
 
 
 Report = Callable[[Exception], None]
-"""Receives each problem with the settings. If it returns, the search for problems goes on."""
+"""Receives each problem with the settings. If it returns, the search for problems continues."""
 
 
 def fail(problem: Exception) -> None:
@@ -151,7 +151,7 @@ class Config:
     enable_grpc_gateway: bool = True
     """Serve the JSON gateway under /v3/."""
     cors: tuple[str, ...] = ("*",)
-    """Origins whose pages may read HTTP answers; ``*``: all."""
+    """Origins whose pages may read HTTP responses; ``*``: all."""
     host_whitelist: tuple[str, ...] = ("*",)
     """Host names accepted in plain HTTP requests; ``*``: all."""
     initial_advertise_peer_urls: tuple[str, ...] = (DEFAULT_LISTEN_PEER_URL,)
@@ -169,7 +169,7 @@ class Config:
     discovery: Discovery | None = None
     """How a new member finds `initial_cluster`, if that is not given."""
     join: Join | None = None
-    """Without data, join by itself; with data, check that this is its cluster."""
+    """The cluster to join if this member has no data, or else to check the data against."""
     force_new_cluster: bool = False
     """Continue alone with this member's data; ignored if there is none."""
     bootstrap_defrag_megabytes: int = 0
@@ -215,7 +215,7 @@ class Config:
     grpc_keepalive_interval_s: float = 7200.0
     """Time after which a silent client is pinged, seconds; 0: never."""
     grpc_keepalive_timeout_s: float = 20.0
-    """Time for its answer, seconds; 0: it is not waited for."""
+    """Time for the client to acknowledge that ping, seconds; 0: no limit."""
     client_sockets: SocketOptions = field(default_factory=SocketOptions)
     """Options of the client listeners' connections."""
     peer_sockets: SocketOptions = field(default_factory=peer_sockets)
@@ -228,7 +228,7 @@ class Config:
     """``--watch-progress-notify-interval``, seconds, without the jitter; >= 0.1."""
 
     make_tokens: Callable[[], Tokens] = field(default=SimpleTokens, compare=False)
-    """``--auth-token`` and ``--auth-token-ttl``: makes what issues and checks them."""
+    """``--auth-token`` and ``--auth-token-ttl``: creates the token provider."""
     bcrypt_cost: int = DEFAULT_COST
     """4 to 31; each step doubles the time to hash a password."""
     metrics: str = "basic"
@@ -250,7 +250,7 @@ class Config:
 
     @property
     def directories(self) -> str:
-        """The places of this member's data, for messages."""
+        """The paths of this member's data directories, for messages."""
         return f"{self.data_dir} and {self.wal_dir}" if self.wal_dir else self.data_dir
 
     @property

@@ -24,8 +24,6 @@ ALL: Final[Mapping[str, str]] = {"AllAlpha": ALPHA, "AllBeta": BETA}
 
 @dataclass(frozen=True, slots=True)
 class Gate:
-    """One gate: whether it is on by default, and its stage."""
-
     default: bool
     stage: str
 

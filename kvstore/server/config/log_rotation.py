@@ -172,7 +172,7 @@ class RotatingFile(logging.Handler):
                 age_days = (time.time() - path.stat().st_mtime) / 86_400
                 if stamp not in kept or 0 < rotation.max_age_days < age_days:
                     path.unlink(missing_ok=True)
-            if rotation.compress:  # after the removals, which make room on a full disk
+            if rotation.compress:  # after the removals, which free space on a full disk
                 for path in self._backups():
                     if path.suffix != ".gz" and not os.path.lexists(f"{path}.gz"):
                         _compress(path)

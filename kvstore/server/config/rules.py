@@ -209,7 +209,7 @@ def _verify_advertised(flag: str, urls: tuple[str, ...]) -> Iterator[str]:
 
 
 def _verify_tls(config: Config) -> Iterator[str]:
-    """Check what needs no files; `kvstore.tls.contexts` reads these when the ports open."""
+    """Check the TLS flags. `kvstore.tls.contexts` reads their files when the ports open."""
     client, peer = config.client_tls, config.peer_tls
     yield from _verify_ciphers(client)
     for tls in (client, peer):

@@ -9,7 +9,7 @@ from kvstore.server.members.urls import is_unix, split_host_port
 
 
 def normal_url(text: str) -> str:
-    """Return a typed URL as Go reads it: trimmed, with its scheme in lower case."""
+    """Return a user's URL as Go reads it: trimmed, with its scheme in lower case."""
     scheme, separator, rest = text.strip().partition(":/")
     if not separator:
         return scheme

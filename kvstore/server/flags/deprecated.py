@@ -69,7 +69,7 @@ def move_to_successors(settings: Settings, report: Report = fail) -> None:
         value, source = settings.values.pop(name), settings.sources.pop(name)
         if name == "debug" and not value:
             continue
-        if _has_effect(old, value):  # the others get their one warning later
+        if _has_effect(old, value):  # flags without effect get their only warning later
             settings.warn(_deprecation(old, value))
         if old.gate:
             value = _with_gate(settings, old, bool(value), report)

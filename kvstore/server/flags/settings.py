@@ -204,7 +204,7 @@ def _initial_cluster(settings: Settings, read: Reader) -> InitialCluster:
 
 
 def _tokens(settings: Settings, read: Reader) -> Callable[[], Tokens]:
-    """Return what makes the issuer of tokens, after it has worked once."""
+    """Return a factory of the token provider, after calling it once to validate the flags."""
     make = partial(
         open_tokens,
         read.text("auth-token"),
@@ -253,7 +253,7 @@ def _peer_sockets(read: Reader) -> SocketOptions:
 
 
 def read_tls(read: Reader, *, peer: bool) -> TlsSettings:
-    """Return what the flags say about TLS on the client port, or between members."""
+    """Return the TLS settings for the client port, or for peers."""
     prefix = "peer-" if peer else ""
     return TlsSettings(
         cert_file=read.text(f"{prefix}cert-file"),

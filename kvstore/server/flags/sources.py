@@ -71,11 +71,11 @@ def parse_command_line(arguments: Sequence[str], report: Report = fail) -> Comma
 
 
 def _parse_flag(name: str, text: str | None, rest: deque[str]) -> Value:
-    """Return a flag's value: ``text``, or else the next argument, which leaves ``rest``."""
+    """Return a flag's value: ``text``, or else the next argument, popped from ``rest``."""
     flag = DEPRECATED[name].flag if name in DEPRECATED else BY_NAME.get(name)
     if flag is None:
         if text is None and rest and not rest[0].startswith("-"):
-            rest.popleft()  # its value is not a second problem
+            rest.popleft()  # skip its value, or that would be reported too
         raise UsageError(_undefined(name))
     if text is None and flag.kind in (Kind.BOOL, Kind.ANY):
         text = "true"

@@ -43,7 +43,7 @@ def refuse_missing(settings: Settings, report: Report = fail) -> None:
 
 
 def _is_off(flag: Flag, value: Value) -> bool:
-    """Return whether the value asks for nothing, as in ``--enable-v2=false``."""
+    """Return whether the value turns the feature off, as in ``--enable-v2=false``."""
     return value == "" or (value in (0, "off") and value == default_value(flag))
 
 

@@ -39,7 +39,7 @@ class Notice:
 
 @dataclass(slots=True)
 class Settings:
-    """What the user has set, by flag name.
+    """The values that the user has set, by flag name.
 
     Attributes:
         sources: where each value comes from, for error texts (``--name``, ``ETCD_NAME``, ...).
@@ -63,7 +63,6 @@ class Settings:
         return self.sources.get(name, f"--{name}")
 
     def warn(self, message: str) -> None:
-        """Add a warning to the notices."""
         self.notices.append(Notice("warn", message, {}))
 
 

@@ -1,6 +1,6 @@
-"""What clients connect to: one port for gRPC, plain HTTP and websockets.
+"""The client-facing network layer: one port for gRPC, plain HTTP and websockets.
 
-`listener` accepts connections, and `protocol` looks at their first bytes. HTTP/2 goes on in
-`server.http2`, HTTP/1.1 in `http1`. gRPC calls are served by `router`, all other requests by
-applications that get an `exchange.Exchange`, whichever protocol they came by.
+`listener` accepts connections, and `protocols` detects the protocol from their first bytes.
+`server.http2` handles HTTP/2, and `http1` HTTP/1.1. `router` serves gRPC calls. All other requests
+go to applications, which get an `exchange.Exchange` whatever the protocol.
 """

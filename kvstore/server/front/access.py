@@ -2,9 +2,9 @@
 
 Both concern browsers. A web page whose host name was rebound to this server's address still sends
 its own name as Host, and the whitelist refuses that with 421. CORS headers tell a browser which
-pages may read the answers. That alone stops neither a POST, which a browser sends for any page, nor
-a websocket, which any page may read. So if there is a list of origins, both get 403 from pages of
-other origins; etcd serves them. Neither check applies to gRPC or to the metrics ports.
+pages may read the responses. That alone stops neither a POST, which a browser sends for any page,
+nor a websocket, which any page may read. So if there is a list of origins, both get 403 from pages
+of other origins; etcd serves them. Neither check applies to gRPC or to the metrics ports.
 """
 
 from __future__ import annotations
@@ -28,12 +28,12 @@ _CORS_FIELDS: Final[tuple[Field, ...]] = (
 
 
 class AccessControl:
-    """An application that wraps another one.
+    """Middleware that checks a request's Host and Origin before it calls the application.
 
     Args:
         app: serves the requests that are allowed.
         origins: ``--cors``: origins of the pages that may use this server; ``*`` or an empty list
-            means all. A page that came from the called host itself may always.
+            means all. Same-origin pages are always allowed.
         hosts: ``--host-whitelist``: host names without port; ``*`` or an empty list means all.
     """
 

@@ -1,8 +1,8 @@
-"""One gRPC call, as its handler sees it, and what calls with equal headers have in common.
+"""One gRPC call as its handler sees it, and the state shared by calls with equal headers.
 
-A unary call needs no task and no future. Its handler returns the answer, or returns `None` and
-passes it to `Call.reply` later; `reply` is also what the member core calls when a write is applied.
-Handlers may return an awaitable instead, which costs 10 µs more.
+A unary call needs no task and no future. Its handler returns the response, or returns `None` and
+passes it to `Call.reply` later; the member calls `reply` directly when a write is applied. Handlers
+may return an awaitable instead, which costs 10 µs more.
 """
 
 from __future__ import annotations
@@ -39,7 +39,7 @@ REQUEST_S: Final = exponential(0.001, 2, 14)
 _TIMING_S: Final = tuple(sorted({*HANDLING_S, *REQUEST_S}))
 
 _TICKS_PER_S: Final = 100
-"""How exactly deadlines are kept."""
+"""Resolution of the timers for deadlines."""
 TIMER_DELAY_S: Final = 0.05
 """Age at which a call gets a timer for its deadline, seconds. Most have ended by then."""
 
@@ -59,7 +59,7 @@ log = logging.getLogger("kvstore.front.calls")
 class Timing:
     """Durations in seconds, for successes and failures separately.
 
-    The default buckets are those of the two metrics about call durations, combined.
+    The default buckets are the union of `HANDLING_S` and `REQUEST_S`.
     """
 
     __slots__ = ("failed", "ok")
@@ -106,7 +106,7 @@ class Method:
 
 
 class Plan:
-    """What the router has found out about calls with the same path and metadata.
+    """The method and parsed metadata, cached for all calls with the same path and metadata.
 
     Attributes:
         refusal: why these calls fail, whatever their message; or None.
@@ -115,7 +115,7 @@ class Plan:
         credentials: the token in metadata ``token``, which gRPC clients send, or else in
             ``authorization`` (AUT-11).
         timeout: value of grpc-timeout, unless it comes with each call (see `hpack.Decoder.varied`).
-        calls: counts all calls of clients with this version, in its only item.
+        calls: the shared counter of calls from clients with this version, as a one-item list.
     """
 
     __slots__ = (
@@ -160,37 +160,37 @@ class Caller(Protocol):
 
     Attributes:
         peer: the client's address.
-        streams: calls that are under way, by the caller's number. The caller calls `Call.leave`
-            if it gives one up, and forgets it with the answer.
+        streams: calls in flight, by stream id. The caller removes a call when it gets the response,
+            and calls `Call.leave` if the client cancels.
     """
 
     peer: str
     streams: dict[int, Any]
 
     def send_response(self, number: int, message: bytes) -> None:
-        """Take the answer."""
+        """Send the response to the client."""
 
     def refuse(self, number: int, status: Status) -> None:
-        """Take an error instead."""
+        """Send an error status instead of a response."""
 
 
 class Cancellable(Protocol):
-    """What serves a call: a task, a future or a `Pipeline`."""
+    """The task, future or `Pipeline` that serves a call."""
 
     def cancel(self) -> object: ...
 
 
 class Call:
-    """One call.
+    """One unary or streaming gRPC call.
 
     Attributes:
         deadline: when the client gives up, in seconds of the event loop's clock, or None.
-        tick: under which `Deadlines` keeps it; 0 while it has no timer.
-        over: whether the call has been answered, or nobody waits for the answer.
+        tick: key of its shared timer in `Deadlines`; 0 while it has no timer.
+        over: whether the call has been answered, or nobody waits for the response.
         body: the request of a unary call, as the client has sent it.
         timing: a further `Timing` that counts this call, or None.
         identified: the caller and the auth revision when its token was last valid (`Callers`).
-        on_cancel: frees the call's place in a queue if the client leaves or the deadline passes.
+        on_cancel: removes the call from its queue if the client leaves or the deadline passes.
     """
 
     __slots__ = (
@@ -209,7 +209,7 @@ class Call:
         "timing",
     )
 
-    # Only set once there is such a thing:
+    # These slots stay unset until they are needed:
     _work: Cancellable
     _end: Status
     identified: tuple[Any, int]
@@ -227,8 +227,6 @@ class Call:
         self.timing: Timing | None = None
         self._began = perf_counter()
 
-    # What handlers ask.
-
     @property
     def path(self) -> str:
         """``/package.Service/Method``."""
@@ -241,7 +239,7 @@ class Call:
 
     @property
     def reason(self) -> Status:
-        """What `end` was given; without that, the client has gone."""
+        """The status passed to `end`, or else CANCELED, because the client has gone."""
         return getattr(self, "_end", CANCELED)
 
     @property
@@ -257,7 +255,7 @@ class Call:
 
     @property
     def backed_up(self) -> bool:
-        """Whether the answer would only add to many that the client has not read."""
+        """Whether the client has too many unread responses to get another one now."""
         return getattr(self._caller, "backed_up", False) and not self.over
 
     @property
@@ -282,16 +280,14 @@ class Call:
 
     @property
     def common_name(self) -> str:
-        """The name in the client's certificate, if that stands for a user (AUT-18)."""
+        """The common name in the client's certificate, if it identifies a user (AUT-18)."""
         name: str = getattr(self._caller, "common_name", "")
         return name
 
     @property
     def credentials(self) -> str | None:
-        """The token that the call shows, None without one."""
+        """The call's auth token, or None."""
         return self._plan.credentials
-
-    # Unary calls.
 
     def reply(self, result: bytes | Status) -> None:
         """Answer the call with a message or an error, unless it is over."""
@@ -348,17 +344,17 @@ class Call:
         return Status(Code.INTERNAL, f"internal error: {type(error).__name__}")
 
     def serve_in(self, work: Cancellable) -> None:
-        """Note what serves a streaming call, for `end`."""
+        """Record the task or pipeline that serves a streaming call, so `end` can cancel it."""
         self._work = work
 
     def follow(self, work: Awaitable[bytes]) -> asyncio.Future[bytes]:
-        """Answer the call with what an awaitable yields. It belongs to this call alone."""
+        """Reply with the result of an awaitable, which must belong to this call alone."""
         self._work = future = asyncio.ensure_future(work)
         future.add_done_callback(self._on_work_done)
         return future
 
     def _on_work_done(self, work: asyncio.Future[bytes]) -> None:
-        del self._work  # its exception may refer to this call
+        del self._work  # avoids a reference cycle through an exception's traceback
         if work.cancelled():
             drop_cancellation(work)
             self.reply(self.reason)
@@ -382,7 +378,7 @@ class Call:
                 self.reply(status)
 
     def leave(self) -> None:
-        """Note that the client has gone."""
+        """Cancel the call, because its client has gone."""
         if self.over:
             return
         self.over = True
@@ -396,7 +392,7 @@ class Call:
     def close(self, status: Status) -> None:
         """Count a streaming call that has ended."""
         self.over = True
-        del self._work  # a cycle would be left to the garbage collector
+        del self._work  # breaks a reference cycle
         self._end = getattr(self, "_end", status)
         method = self._plan.method
         if self.deadline is not None:
@@ -416,11 +412,10 @@ class Call:
 
 
 class Deadlines:
-    """Ends calls whose time is up.
+    """Ends calls whose deadline has passed.
 
-    Most calls have long ended then, so they should cost little. New ones wait in a list for
-    `TIMER_DELAY_S`. Those that are still open share timers with others that end at about the same
-    time.
+    Most calls end long before their deadline, so timers are created lazily. A new call waits in a
+    list for `TIMER_DELAY_S`. If still open then, it shares a timer with calls of similar deadlines.
     """
 
     def __init__(self) -> None:
@@ -431,14 +426,14 @@ class Deadlines:
         self._due: dict[int, dict[Call, None]] = {}
 
     def after(self, seconds: float) -> float:
-        """Return what the event loop's clock will show in so many seconds."""
+        """Return the event loop's time `seconds` from now."""
         if self._loop is None:
             self._loop = asyncio.get_running_loop()
         self._now = now = self._loop.time()
         return now + seconds
 
     def add(self, call: Call) -> None:
-        """End a call at its deadline, which `after` has told, or up to 2 % later."""
+        """End a call at its deadline, as computed by `after`, or up to 2 % later."""
         assert call.deadline is not None
         assert self._loop is not None
         if call.deadline < self._now + 2 * TIMER_DELAY_S:
@@ -458,8 +453,8 @@ class Deadlines:
         assert call.deadline is not None
         assert self._loop is not None
         tick = int(call.deadline * _TICKS_PER_S) + 1
-        # Far deadlines share coarse times: a timer stays when its calls have ended, so there must
-        # be few of them, whatever deadlines clients choose.
+        # Round distant deadlines more coarsely. A timer outlives its calls, so the number of timers
+        # must stay small, whatever deadlines clients choose.
         bits = max(0, (tick - int(self._loop.time() * _TICKS_PER_S)).bit_length() - 7)
         call.tick = tick = ((tick - 1 >> bits) + 1) << bits
         calls = self._due.get(tick)

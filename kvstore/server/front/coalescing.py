@@ -1,8 +1,8 @@
-"""Write coalescing for all connections of a process, and their way to the scheduler.
+"""Write coalescing for all connections of a process, and deferral of their input.
 
-Answers that are made together leave together: `run` sends them when its work is done, without
-another iteration of the event loop. On an idle member, it first does what that work has left for
-`soon`. A request and its messages, or a write's answer and its events, then take one iteration.
+Responses that are produced together are written together: `run` flushes them at its end, without
+another iteration of the event loop. On an idle member, it first runs the callbacks queued by
+`soon`. A request and its Raft messages, or a write's response and events, then take one iteration.
 """
 
 from __future__ import annotations
@@ -17,27 +17,27 @@ from typing import Final, Protocol
 from kvstore.server.scheduling.scheduler import Scheduler, Work
 
 LAZY_S: Final = 0.01
-"""Longest wait of the answer to a PING. Go's gRPC sends a PING and a window update for each
-response, unless its last PING is unanswered. So the wait spares both sides most of them."""
+"""Longest delay of a PING's acknowledgement. Go's gRPC sends a PING and a window update for each
+response, unless its last PING is unacknowledged. So the delay avoids most of these frames."""
 
 log = logging.getLogger("kvstore.front.turn")
 
 
 class Flushable(Protocol):
-    """A connection."""
+    """A connection whose output is coalesced and whose input can be deferred."""
 
     def flush(self) -> None:
-        """Send what has gathered."""
+        """Write the buffered output to the socket."""
 
     def go_on(self) -> None:
-        """Handle what was put off."""
+        """Process the deferred input."""
 
     def abort(self) -> None:
         """End the connection at once."""
 
 
 class WriteCoalescer:
-    """See above.
+    """Flushes each connection once for all responses that are produced together.
 
     Attributes:
         scheduler: decides when connections may handle their input.
@@ -52,7 +52,7 @@ class WriteCoalescer:
         self._queued: deque[Callable[[], object]] = deque()
 
     def soon(self, work: Callable[[], object]) -> None:
-        """Do something after the present event, and after all input that has arrived with it."""
+        """Call `work` after the current callback and all input that has arrived with it."""
         if self._coalescing:
             self._queued.append(work)
         else:
@@ -76,7 +76,7 @@ class WriteCoalescer:
             send()
 
     def run(self, work: Callable[[], object]) -> None:
-        """Do something that may answer many clients, and send all answers at its end."""
+        """Call `work`, then flush all connections to which it has written."""
         if self._coalescing:
             work()
             return
@@ -93,18 +93,18 @@ class WriteCoalescer:
                 self.flush()
 
     def flush(self) -> None:
-        """Send what all connections have gathered."""
+        """Flush all connections that have buffered output."""
         unflushed, self._unflushed = self._unflushed, []
         for protocol in unflushed:
             _run_or_abort(protocol, protocol.flush)
 
     def defer(self, protocol: Flushable, *, busy: bool, work: Work = Work.REQUESTS) -> None:
-        """Let a connection go on in its turn. `busy`: whether it has just had one."""
+        """Resume a connection in a later time slice. `busy`: it has just used up a slice."""
         self.scheduler.submit(work, partial(_run_or_abort, protocol, protocol.go_on), served=busy)
 
 
 def _run_or_abort(protocol: Flushable, step: Callable[[], None]) -> bool:
-    """Do a step of a connection, as a job. A failure ends only that connection."""
+    """Run one step of a connection as a scheduler job. An exception aborts only that connection."""
     try:
         step()
     except Exception:

@@ -1,7 +1,7 @@
 """An HTTP/2 connection that answers gRPC calls.
 
-A successful unary call is answered by three frames, always with the same header fields. They are
-put into the client's table once, and then each answer is one `struct.pack` around its message.
+The response to a successful unary call is three frames, always with the same header fields. These
+enter the client's HPACK table once, and then `struct.pack` alone frames each message.
 """
 
 from __future__ import annotations
@@ -29,12 +29,12 @@ STATUS_200: Final = b"\x88"
 _CONTENT_TYPE: Final = (b"content-type", b"application/grpc")
 _STATUS_OK: Final = (b"grpc-status", b"0")
 START: Final = STATUS_200 + literal(*_CONTENT_TYPE)
-"""The header section of every answer."""
+"""The header section of every response."""
 OK: Final = literal(*_STATUS_OK)
 
 _FIRST_START: Final = STATUS_200 + indexed(*_CONTENT_TYPE)
 _FIRST_OK: Final = indexed(*_STATUS_OK)
-# The two newest entries of the client's table, from then on.
+# Later responses refer to these fields as the two newest entries of the client's HPACK table.
 _INDEXED_START: Final = STATUS_200 + b"\xbf"
 _INDEXED_OK: Final = b"\xbe"
 
@@ -42,25 +42,25 @@ _HEADERS: Final = len(_INDEXED_START) << 8 | 1
 _TRAILERS: Final = len(_INDEXED_OK) << 8 | 1
 _LAST: Final = END_HEADERS | END_STREAM
 _pack_start = Struct(">IBI2sIBIBI").pack
-"""HEADERS with `_INDEXED_START`, the head of DATA, and the message's prefix."""
+"""Packs a HEADERS frame with `_INDEXED_START`, a DATA frame header, and the message's prefix."""
 _pack_trailers = Struct(">IBI1s").pack
-"""HEADERS with `_INDEXED_OK`."""
+"""Packs a HEADERS frame with `_INDEXED_OK`."""
 
 READS_WAIT_BYTES: Final = 64 << 20
 WAITING_BYTES: Final = 128 << 20
 FEW_RESPONSES: Final = 2
-"""Unread answers to unary calls of one connection after which further reads wait, and after which
-all requests do, if there are more than a few. So small calls need not wait for a single long
-answer. Streams do not count: each stops by itself."""
+"""Backpressure on a connection's unread unary responses: reads wait from the first size on, and all
+requests from the second. Both limits need more than `FEW_RESPONSES` responses, so that a single
+long response blocks no small calls. Streams do not count: each has its own flow control."""
 
 SILENCE_S: Final = 60.0
-"""Time after which an upload is given up if its client could send more and does not, seconds."""
+"""Time after which an upload is aborted if its client could send more and does not, seconds."""
 
 _MAX_TIMEOUT_MS: Final = 99_999_999
 """Longest grpc-timeout in milliseconds."""
 
 SMALL_TABLE: Final = 4096
-"""A client whose table is smaller gets literals."""
+"""A client with a smaller HPACK table gets header fields as literals."""
 
 
 class GrpcConnection(Connection):
@@ -68,7 +68,7 @@ class GrpcConnection(Connection):
 
     Attributes:
         peer: the client's address as ``host:port``; empty if it has none.
-        common_name: in its certificate, if that stands for a user.
+        common_name: from the client's certificate, if it identifies a user.
     """
 
     __slots__ = (
@@ -100,13 +100,13 @@ class GrpcConnection(Connection):
         self.peer = peer
         self.common_name = ""
         self._fields_indexed = False
-        """Whether the usual fields are in the client's table."""
+        """Whether content-type and grpc-status 0 are in the client's HPACK table."""
         self._literals_only = False
-        """Whether they may not be put there."""
+        """Whether the client's HPACK table is too small to be used."""
         self._unread = self._unread_bytes = 0
-        """Number and bytes of the answers to unary calls that have not left completely."""
+        """Number and bytes of the unary responses that are not completely sent."""
         self._after_frames: dict[Callable[[], None], None] | None = None
-        """What `after_frames` was given; None unless frames are being handled."""
+        """The callbacks passed to `after_frames`; None unless frames are being handled."""
 
     def receive(self, data: bytes, now: float, share: int = SHARE_BYTES) -> int:
         due: dict[Callable[[], None], None] = {}
@@ -127,7 +127,7 @@ class GrpcConnection(Connection):
     def expire(self, now: float) -> None:
         """Refuse the uploads whose deadline has passed, and those that are silent too long.
 
-        Some clients send one request after the other, so an older upload's bytes count too.
+        Some clients send their requests one by one, so an older upload's progress counts too.
         """
         self._now, received_at = now, 0.0
         for upload in self.uploads(now):
@@ -148,16 +148,15 @@ class GrpcConnection(Connection):
 
     @property
     def backed_up(self) -> bool:
-        """Whether the client has to read answers before its next read begins."""
+        """Whether this client's further reads must wait until it has consumed responses."""
         return self._unread_bytes >= READS_WAIT_BYTES and self._unread > FEW_RESPONSES
 
     @property
     def blocked(self) -> bool:
-        """Whether the client has to read answers before any further request is served."""
+        """Whether the client has to read responses before any further request is served."""
         return self._unread_bytes >= WAITING_BYTES and self._unread > FEW_RESPONSES
 
     def send_response(self, number: int, message: bytes) -> None:
-        """Answer a unary call."""
         size = len(message) + PREFIX_BYTES
         if not (
             self._fields_indexed
@@ -189,11 +188,11 @@ class GrpcConnection(Connection):
             self.answered(number)
 
     def _respond_slow_path(self, number: int, message: bytes, size: int) -> None:
-        """Answer when the fields are not in the client's table yet, or the message is long."""
+        """Send a long response, or one whose header fields are not in the HPACK table yet."""
         prefix = len(message).to_bytes(PREFIX_BYTES, "big")
         fits = size <= min(self.window, self.stream_window, FRAME_BYTES)
         if fits and not (self._fields_indexed or self._literals_only):
-            # Both sections leave now, so the table changes in the order in which they are read.
+            # Both header blocks are sent now, so the client updates its HPACK table in this order.
             self._fields_indexed = True
             self.streams.pop(number, None)
             self.window -= size
@@ -221,13 +220,13 @@ class GrpcConnection(Connection):
             self._unread_bytes -= size
 
     def refuse(self, number: int, status: Status) -> None:
-        """Answer a call with an error. It travels in the only header section."""
+        """Send an error status as a trailers-only response."""
         self.streams.pop(number, None)
         self.section(number, START + status_fields(status), last=True)
         self.answered(number)
 
     def table_resized(self, size: int) -> None:
-        """Use literals if the client's table is smaller than usual."""
+        """Use literals if the client's HPACK table is smaller than the default."""
         if size < SMALL_TABLE:
             self._fields_indexed = False
             self._literals_only = True

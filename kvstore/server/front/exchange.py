@@ -1,4 +1,4 @@
-"""One HTTP request and its answer, whichever version of HTTP it came by.
+"""One HTTP request and its response, whichever version of HTTP it came by.
 
 An application is a coroutine function that gets an `Exchange`. If the client leaves, its task is
 cancelled. It need not read the request's body.
@@ -17,16 +17,16 @@ TEXT: Final = "text/plain; charset=utf-8"
 
 
 class Exchange(ABC):
-    """See above.
+    """An application's interface for reading one request and writing its response.
 
     Attributes:
-        method, path, query: of the request; the path is decoded, the query is not.
+        method, path, query: parts of the request line; the path is decoded, the query is not.
         fields: header fields of the request, names in lower case.
         secure: whether the request came over TLS.
         peer: the client's address as ``host:port``; empty if the server does not know it.
-        common_name: in the client's certificate, if that stands for a user.
-        added: fields that every answer gets.
-        started: whether the answer has begun.
+        common_name: from the client's certificate, if it identifies a user.
+        added: fields that every response gets.
+        started: whether the response has begun.
         waits: set this if the call may last as long as its client wants. Then it also ends when
             an HTTP/1.1 client closes only its sending side.
     """
@@ -50,22 +50,22 @@ class Exchange(ABC):
 
     @abstractmethod
     async def start(self, status: int, fields: Iterable[Field], length: int | None = None) -> None:
-        """Begin the answer. `length` is the size of its body, if that is known."""
+        """Begin the response. `length` is the size of its body, if that is known."""
 
     @abstractmethod
     async def write(self, data: bytes) -> None:
-        """Send a piece of the body. Returns when there is room for more."""
+        """Send a piece of the body, and wait until the connection is writable again."""
 
     @abstractmethod
     async def end(self) -> None:
-        """End the answer."""
+        """End the response."""
 
     def expect(self, size: int) -> None:  # noqa: B027 - only HTTP/2 has windows
-        """Let the client send so many more bytes of the body before they are read."""
+        """Let the client send `size` more bytes of the body before they are read."""
 
     @property
     def is_websocket(self) -> bool:
-        """Whether the exchange is a websocket that looks like a request."""
+        """Whether this exchange is a websocket rather than a plain request."""
         return False
 
     def field(self, name: bytes) -> bytes:
@@ -73,7 +73,7 @@ class Exchange(ABC):
         return next((value for found, value in reversed(self.fields) if found == name), b"")
 
     async def send_response(self, status: int, fields: Iterable[Field], body: bytes) -> None:
-        """Send a whole answer."""
+        """Send a whole response."""
         await self.start(status, fields, len(body))
         if body:
             await self.write(body)

@@ -76,7 +76,7 @@ class HttpRouter:
 
 
 def health_routes(health: Health) -> dict[str, Handler]:
-    """Return the route of /health, which runs the check of HTP-02."""
+    """Return the route of /health (HTP-02)."""
 
     async def serve(request: Request) -> Response:
         excluded = frozenset(request.query.get("exclude", ()))

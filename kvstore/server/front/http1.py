@@ -1,6 +1,6 @@
 """HTTP/1.1, by the library `h11`: the gateway, metrics, health checks and browsers.
 
-The connection is read while an answer is under way, so a client that leaves is noticed at once.
+The connection is read while a response is under way, so a client that leaves is noticed at once.
 """
 
 from __future__ import annotations
@@ -37,18 +37,18 @@ PIECE_BYTES: Final = 32_768
 """Bytes of a body that the application gets at a time, so that it can stop early."""
 
 IGNORED_BYTES: Final = 262_144
-"""Bytes of a body that are read although it has been answered already, so that the connection can
-go on. Go's server reads as many."""
+"""Bytes of a request body that are discarded after an early response, so that the connection can be
+reused. Go's server has the same limit."""
 
 HEADER_S: Final = 10.0
-"""Time for a header section, and for the rest of a body that nobody needs, seconds."""
+"""Timeout for a header section, and for the rest of a body that is being discarded, seconds."""
 
 HALF_CLOSED_S: Final = 10.0
 """Time for a response to begin after the client has closed its sending side, seconds. Such a client
 has usually gone, but only a write would tell."""
 
 LINGER_S: Final = 2.0
-"""Time for a client to close a connection that has ended, seconds."""
+"""Time for the client to close a connection after the server has half-closed it, seconds."""
 
 log = logging.getLogger("kvstore.front.http1")
 
@@ -89,11 +89,9 @@ class Http1Exchange(Exchange):
         self._complete = False
         self._waiter: asyncio.Future[None] | None = None
 
-    # The request.
-
     def arrived(self, data: bytes) -> None:
-        """Take in a piece of the body."""
-        self._data += data  # one by one, small pieces would take much memory
+        """Buffer a piece of the request body."""
+        self._data += data  # a list of small pieces would take much more memory
         self._wake()
 
     @property
@@ -102,7 +100,6 @@ class Http1Exchange(Exchange):
         return len(self._data)
 
     def complete(self) -> None:
-        """Note the end of the body."""
         self._complete = True
         self._wake()
 
@@ -121,8 +118,6 @@ class Http1Exchange(Exchange):
         del self._data[:PIECE_BYTES]
         self._protocol.consumed()
         return data
-
-    # The answer.
 
     async def start(self, status: int, fields: Iterable[Field], length: int | None = None) -> None:
         self.started = True
@@ -146,7 +141,7 @@ class Http1Protocol(asyncio.Protocol):
     """An HTTP/1.1 connection.
 
     Attributes:
-        closing: whether the connection ends with the answer under way.
+        closing: whether the connection closes after the current response.
     """
 
     def __init__(self, listener: Listener, site: Site, coalescer: WriteCoalescer) -> None:
@@ -165,14 +160,14 @@ class Http1Protocol(asyncio.Protocol):
         self._exchange: Http1Exchange | None = None
         self._upgrade: h11.Request | None = None
         self._received = 0
-        """Bytes of the present body."""
+        """Bytes received of the current request body."""
         self._expected = 0
-        """What its header section has announced."""
+        """Content-Length of the current request."""
         self._pipelined_bytes = 0
-        """Bytes that have come behind the present request."""
+        """Bytes received after the end of the current request."""
         self._deferred = False
         self._begun_at = self._loop.time()
-        """When the client has begun to send the present header section."""
+        """When the client began to send the current header section."""
         self._writable: asyncio.Future[None] | None = None
         self._linger_timer: asyncio.TimerHandle | None = None
 
@@ -195,11 +190,11 @@ class Http1Protocol(asyncio.Protocol):
             self._advance()
 
     def _is_between_requests(self) -> bool:
-        """Whether the client has begun nothing new."""
+        """Return whether no byte of the next request has arrived."""
         return self._h11.their_state is h11.IDLE and not self._h11.trailing_data[0]
 
     def _advance(self, *, scheduled: bool = False) -> None:
-        """Handle what has arrived, as far as the request under way and the time allow it."""
+        """Process buffered input until the current request blocks it or the time slice ends."""
         coalescer, begun = self._coalescer, False
         while not self._transport.is_closing():
             if (begun or not scheduled) and not coalescer.scheduler.has_time():
@@ -255,7 +250,7 @@ class Http1Protocol(asyncio.Protocol):
     def _body(self, data: bytes) -> None:
         exchange = self._exchange
         self._received += len(data)
-        if exchange is None:  # answered already
+        if exchange is None:  # the response has been sent already
             if self._received > IGNORED_BYTES and not self.closing:
                 self._close_gracefully()
             return
@@ -278,7 +273,7 @@ class Http1Protocol(asyncio.Protocol):
             self._transport.abort()
 
     def _switch_to_websocket(self, request: h11.Request) -> None:
-        """Go on as a websocket."""
+        """Hand the connection over to a `WebsocketProtocol`."""
         from kvstore.server.front.websocket import (
             WebsocketProtocol,  # slow to import, and seldom needed
         )
@@ -295,12 +290,12 @@ class Http1Protocol(asyncio.Protocol):
             protocol.data_received(rest)
 
     def _done(self, task: asyncio.Task[None]) -> None:
-        """Go on with the next request."""
+        """Continue with the next request once the application's task has ended."""
         if self._exchange is None or self._exchange.task is not task:
             return
         self._exchange = None
         if task.cancelled() or task.exception() is not None:
-            self._transport.abort()  # the client must not take the answer for complete
+            self._transport.abort()  # the client must see that the response is incomplete
             return
         self._begun_at = self._loop.time()
         if self.closing or self._h11.our_state is not h11.DONE:
@@ -309,35 +304,35 @@ class Http1Protocol(asyncio.Protocol):
             self._next_request()
             if not self._deferred:
                 self._advance()
-        else:  # the rest of a body that nobody needs
+        else:  # discard the rest of the request body
             self._received = 0
             self._transport.resume_reading()
 
     def _next_request(self) -> None:
-        """Begin anew behind a request."""
+        """Reset the parser for the next request."""
         self._h11.start_next_cycle()
         self._pipelined_bytes = 0
         if not self._deferred:
             self._transport.resume_reading()
 
     def will_close(self) -> bool:
-        """Return whether the connection ends with the answer that begins now."""
+        """Return whether the connection will close after the response that begins now."""
         left = max(self._expected, self._received) - self._received
         if self._h11.they_are_waiting_for_100_continue or left > IGNORED_BYTES:
             self.closing = True
         return self.closing
 
     def go_on(self) -> None:
-        """Handle what was put off (`coalescer.Flushable`)."""
+        """Process the deferred input."""
         self._deferred = False
         self.consumed()
         self._advance(scheduled=True)
 
     def flush(self) -> None:
-        """Nothing to do: answers are written at once (`coalescer.Flushable`)."""
+        """Do nothing: this protocol writes its output at once."""
 
     def _close_gracefully(self) -> None:
-        """Close the sending side, and the rest once the client has read everything."""
+        """Half-close the connection. Close it fully when the client does, or after `LINGER_S`."""
         self.closing = True
         self._transport.resume_reading()
         if self._transport.can_write_eof():
@@ -349,7 +344,7 @@ class Http1Protocol(asyncio.Protocol):
             self._transport.close()
 
     def eof_received(self) -> bool:
-        """The client has closed its sending side. It may still read an answer."""
+        """The client has closed its sending side. It may still read a response."""
         exchange = self._exchange
         if exchange is None or exchange.waits:
             return False
@@ -368,10 +363,8 @@ class Http1Protocol(asyncio.Protocol):
         self._wake()
         self._listener.closed(self)
 
-    # For the exchange.
-
     def send(self, event: Any) -> None:
-        """Send a part of the answer. Its head leaves with the next part: some probes read once."""
+        """Send an h11 event. Headers wait for the body: some health probes read only once."""
         data = self._h11.send(event) or b""
         if type(event) is h11.Response:
             self._head = data
@@ -392,36 +385,31 @@ class Http1Protocol(asyncio.Protocol):
             writable.set_result(None)
 
     async def writable(self) -> None:
-        """Wait until the socket takes more."""
+        """Wait until the socket is writable again."""
         if self._writable is not None:
             await asyncio.shield(self._writable)
 
     def send_continue(self) -> None:
-        """Ask the client for the body if it waits for that."""
+        """Send "100 Continue" if the client waits for it."""
         if self._h11.they_are_waiting_for_100_continue:
             self.send(h11.InformationalResponse(status_code=100, headers=[]))
 
     def consumed(self) -> None:
-        """Let the client send more."""
+        """Resume reading, unless a buffer is full or input is deferred."""
         full = self._exchange is not None and self._exchange.unread > UNREAD_BYTES
         if not (full or self._deferred or self._pipelined_bytes > UNREAD_BYTES):
             self._transport.resume_reading()
 
-    # For the port.
-
     @property
     def idle(self) -> bool:
-        """Whether no request is under way."""
         return self._exchange is None
 
     def drain(self) -> None:
-        """Take no new requests."""
         self.closing = True
         if self._exchange is None:
             self._transport.close()
 
     def abort(self) -> None:
-        """End the connection at once."""
         self._transport.abort()
 
     def tick(self, now: float) -> None:

@@ -1,4 +1,4 @@
-"""One client port: accepts connections, watches over them, and closes them in order.
+"""One client port: accepts connections, enforces their limits, and closes them gracefully.
 
 The socket is made in `kvstore.server.sockets`, so that errors name the address.
 """
@@ -20,21 +20,21 @@ from kvstore.server.problems import Problems
 from kvstore.tls.contexts import ServerTls
 
 ACCEPTS_PER_ITERATION: Final = 100
-"""Connections accepted in one turn of the event loop."""
+"""Connections accepted in one iteration of the event loop."""
 
 ACCEPT_RETRY_S: Final = 0.5
-"""Pause after a failed accept, seconds: what was lacking may be there again."""
+"""Pause after a failed accept, in which descriptors or memory may become free, seconds."""
 
 UNREAD_BYTES: Final = 2 << 30
-"""Answers that all clients of a port together may leave unread: as much as the longest message that
-gRPC clients accept. Requests that wait in streams count too. Above it, the client with most of them
-loses its connection."""
+"""Bytes of responses that all clients of a port together may leave unread: the size of the longest
+message that gRPC clients accept. Requests buffered in streams count too. Above the limit, the
+client with the most unread bytes is disconnected."""
 
 SILENT_S: Final = 1.0
-"""Time for a new client to ask for something while others wait for its place, seconds."""
+"""Time for a new client to send its first request while others wait for its slot, seconds."""
 
 STOP_GRACE_S: Final = 1.0
-"""Time for answers to leave when the port is closed, seconds."""
+"""Time to send the remaining responses when the port is closed, seconds."""
 
 _POLL_S: Final = 0.01
 
@@ -42,7 +42,7 @@ log = logging.getLogger("kvstore.front.listener")
 
 
 class ClientProtocol(Protocol):
-    """A connection, as its port sees it.
+    """A client connection, as its listener sees it.
 
     Attributes:
         idle: whether no request is under way.
@@ -58,7 +58,7 @@ class ClientProtocol(Protocol):
         """End the connection at once."""
 
     def tick(self, now: float) -> None:
-        """Do what has become due."""
+        """Check the connection's timeouts."""
 
 
 class Listener:
@@ -88,11 +88,11 @@ class Listener:
         Args:
             coalescer: shared by all ports of a process; by default this one has its own.
             http1: serve HTTP/1.1 in addition to HTTP/2.
-            max_connections: above it, a new client gets the place of one that has asked for nothing
-                within `SILENT_S`, or waits in the kernel until one leaves; 0 means no limit.
-            max_unread: bytes of answers that clients may leave unread.
-            tls: how to serve clients that speak TLS; None: not at all.
-            plain: serve clients that do not, too.
+            max_connections: at this limit, a new client replaces one that has sent no request
+                within `SILENT_S`, or else waits in the kernel's queue; 0 means no limit.
+            max_unread: bytes of responses that clients may leave unread.
+            tls: the TLS settings; None turns TLS off.
+            plain: also serve clients without TLS.
         """
         self.address = sockets.shown(bound)
         self.port: int = 0 if bound.family == socket.AF_UNIX else bound.getsockname()[1]
@@ -110,7 +110,7 @@ class Listener:
         self._loop: asyncio.AbstractEventLoop
         self._connections = 0
         self._silent: dict[ClientProtocol, float] = {}
-        """Connections whose clients have asked for nothing yet -> when they were accepted."""
+        """Connections without a request so far -> when they were accepted."""
         self._accepting = self._stopping = False
         self._connecting: set[asyncio.Task[None]] = set()
         self._timer: asyncio.TimerHandle | None = None
@@ -180,9 +180,9 @@ class Listener:
             task.add_done_callback(self._connecting.discard)
 
     def _evict_silent(self) -> bool:
-        """End a connection that nobody uses. Return whether there was one.
+        """Close the oldest connection without a request for `SILENT_S`. Return False if none.
 
-        Else strangers could hold all places without a certificate, or without a word.
+        Otherwise clients could occupy all slots without a certificate or a request.
         """
         protocol, since = next(iter(self._silent.items()), (None, 0.0))
         if protocol is None or self._loop.time() < since + SILENT_S:
@@ -218,7 +218,7 @@ class Listener:
         )
 
     def replaced(self, old: ClientProtocol | None, new: ClientProtocol) -> None:
-        """Note which object stands for a connection now."""
+        """Record that the protocol `new` has taken over a connection from `old`."""
         since = self._loop.time()
         if old is not None:
             del self.protocols[old]
@@ -229,7 +229,7 @@ class Listener:
             new.drain()
 
     def note_request(self, protocol: ClientProtocol) -> None:
-        """Note that a client has made a request, so that it keeps its place."""
+        """Record that a client has sent a request, which protects it from eviction."""
         self._silent.pop(protocol, None)
 
     def closed(self, protocol: ClientProtocol) -> None:
@@ -243,15 +243,15 @@ class Listener:
         self._listen()
 
     def _tick(self) -> None:
-        self._timer = self._loop.call_later(TICK_S, self._tick)  # whatever happens to a connection
+        self._timer = self._loop.call_later(TICK_S, self._tick)  # first, in case a tick raises
         now = self._loop.time()
         for protocol in list(self.protocols):
             protocol.tick(now)
         self._bound_unread()
-        self._listen()  # a silent client's time may be over
+        self._listen()  # a silent client may be evictable by now
 
     def _bound_unread(self) -> None:
-        """End the connection of the client that leaves most unread, if all do so too much."""
+        """Disconnect the client with the most unread bytes if the total exceeds the limit."""
         protocols = [w for w in self.protocols if isinstance(w, Http2Protocol)]
         capacity = self._max_unread - sum(w.connection.kept_bytes for w in protocols)
         if sum(w.connection.waiting_bytes for w in protocols) <= capacity:
@@ -265,8 +265,6 @@ class Listener:
             self._site.unread(unread[worst], worst.connection.peer)
             worst.abort()
 
-    # The end.
-
     async def refuse(self) -> None:
         """Close the port, and send connected clients elsewhere (GOAWAY). Open calls continue.
 
@@ -276,7 +274,7 @@ class Listener:
         if self._stopping:
             return
         self._stopping = True
-        if self._timer is not None:  # has been started
+        if self._timer is not None:  # the listener was started
             self._pause()
         sockets.close_unix(self._socket)
         with contextlib.suppress(OSError):
@@ -311,6 +309,6 @@ class Listener:
                 await asyncio.sleep(_POLL_S)
         for protocol in list(self.protocols):
             protocol.abort()
-        while self.protocols:  # each hears of its end in the next turn
+        while self.protocols:  # `connection_lost` runs in the next iteration
             await asyncio.sleep(0)
         await self._site.end()

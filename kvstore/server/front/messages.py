@@ -1,4 +1,4 @@
-"""gRPC messages as they travel: a flag, the length, and the message, compressed or not.
+"""gRPC's message framing: a compression flag, the length, and the message.
 
 The texts of errors are grpc-go's.
 """
@@ -47,7 +47,7 @@ def framed(messages: Sequence[bytes]) -> bytes:
 
 
 def unframed(data: bytes) -> list[bytes]:
-    """Return the messages in `data`, which `framed` or its like has made."""
+    """Split length-prefixed messages: the inverse of `framed`."""
     messages, at = [], 0
     while at < len(data):
         start = at + PREFIX_BYTES
@@ -112,13 +112,12 @@ class Splitter:
         self._at = 0
 
     def feed(self, data: bytes) -> None:
-        """Add the next bytes."""
         self._buffer = self._buffer[self._at :] + data if self._at < len(self._buffer) else data
         self._at = 0
 
     @property
     def pending(self) -> int:
-        """Bytes that are not returned yet."""
+        """Number of buffered bytes that are not yet returned as messages."""
         return len(self._buffer) - self._at
 
     def next(self) -> bytes | None:
@@ -135,7 +134,7 @@ class Splitter:
         return unpacked(flag, payload, self._limit, self._encoding) if flag else payload
 
     def several(self, most: int) -> list[bytes]:
-        """Return up to `most` messages that are here already. `next` decides about others."""
+        """Return up to `most` buffered messages. Compressed or invalid ones are left to `next`."""
         buffer, at = self._buffer, self._at
         messages: list[bytes] = []
         while len(messages) < most and at + PREFIX_BYTES <= len(buffer):

@@ -26,11 +26,11 @@ MAX_UNANSWERED: Final = 1000
 
 
 class Duplex(Protocol):
-    """The client's end of a call, whose methods never wait.
+    """A non-blocking interface to the client of a streaming call.
 
     Attributes:
         peer: the client's address.
-        on_change: called when requests have arrived, responses have left, or the client has gone.
+        on_change: called when requests have arrived, responses are sent, or the client has gone.
     """
 
     peer: str
@@ -38,7 +38,7 @@ class Duplex(Protocol):
 
     @property
     def gone(self) -> bool:
-        """Whether the client has given the call up."""
+        """Whether the client has cancelled the call."""
 
     @property
     def full(self) -> bool:
@@ -48,7 +48,7 @@ class Duplex(Protocol):
         """Return up to `most` requests, or None after the last one. Raises EtcdError."""
 
     def write(self, responses: bytes) -> None:
-        """Send responses that have their prefixes."""
+        """Send length-prefixed responses."""
 
     def end(self, status: Status) -> None:
         """Tell the client how the call has ended."""
@@ -76,7 +76,7 @@ class Batch:
 
 
 class Pipeline:
-    """One call. It reads on while earlier requests are being served."""
+    """One pipelined call. It keeps reading while earlier requests are being served."""
 
     __slots__ = (
         "_again",
@@ -96,11 +96,11 @@ class Pipeline:
         self._batches: deque[Batch] = deque()
         self._unanswered = 0
         self._unchecked: list[Any] = []
-        """Requests that wait for the newest rules about their caller."""
+        """Requests to authorize again once this member has caught up with the leader."""
         self._last: Status | None = None
-        """How the call ends after its responses, once no further request is read."""
+        """The call's final status, sent after its responses; None while requests are read."""
         self._waits = False
-        """Whether reading waits for a turn, or for news about the caller."""
+        """Whether reading waits for a time slice, or for this member to catch up."""
         self._busy = self._again = False
 
     def begin(self, timeout: bytes) -> None:
@@ -125,7 +125,7 @@ class Pipeline:
     def advance(self, *, scheduled: bool = False) -> None:
         """Send the responses that are due, and serve the requests that have arrived."""
         self._again = True
-        if self._busy:  # a write or a handler has led back here
+        if self._busy:  # re-entered from a write or a handler
             return
         self._busy, call = True, self._call
         try:
@@ -176,7 +176,7 @@ class Pipeline:
             self._serve(requests, final=False)
 
     def _serve(self, requests: list[Any], *, final: bool) -> None:
-        """Pass on the requests up to a refused one. `final`: the rules for the first are new."""
+        """Serve requests until one is denied. `final`: a denial of the first is not rechecked."""
         gatekeeper = self._router.gatekeeper
         for at, request in enumerate(requests if gatekeeper is not None else ()):
             assert gatekeeper is not None
@@ -196,12 +196,12 @@ class Pipeline:
             self._call.method.serve(self._call, batch)
 
     def _refuse(self, error: EtcdError) -> None:
-        """Read no more. The requests before this one get their responses."""
+        """Stop reading, and fail the call after the responses to the earlier requests."""
         self._call.method.receive_failures += 1
         self._last = self._call.status_of(error)
 
     def _wait_for(self, caught_up: asyncio.Future[None], *, required: bool) -> None:
-        """Read on after news about the caller. `required`: the call fails if there is none."""
+        """Resume reading after `caught_up`. `required`: if that future fails, so does the call."""
         last, self._last, self._waits = self._last, None, True
 
         def arrived(_: object) -> None:
@@ -227,7 +227,7 @@ class Pipeline:
     def _end(self, status: Status) -> None:
         if not self._call.over:
             self._router.close_stream(self._call, status)
-            self._duplex.on_change = nothing  # a cycle would be left to the garbage collector
+            self._duplex.on_change = nothing  # breaks a reference cycle
             while self._batches:
                 batch = self._batches.pop()
                 cancel, batch.on_cancel = batch.on_cancel, nothing

@@ -1,4 +1,4 @@
-"""Connections as asyncio sees them: the first bytes decide between HTTP/2 and HTTP/1.1."""
+"""The asyncio protocols that detect a connection's HTTP version and that serve HTTP/2."""
 
 from __future__ import annotations
 
@@ -24,24 +24,24 @@ HELD_BYTES: Final = 16_384
 """Most bytes read from a client that must wait (`Listener.hold`)."""
 
 DETECTION_S: Final = 10.0
-"""Time for a client to say which protocol it speaks, seconds."""
+"""Time for a client to send enough bytes to detect its protocol, seconds."""
 
 TICK_S: Final = 1.0
-"""Time between two looks at all connections, seconds."""
+"""Interval at which the timeouts of all connections are checked, seconds."""
 
 WAITING_REQUESTS: Final = 100_000
 """Requests that may wait while a connection is blocked. Its window bounds their bytes."""
 
 BUFFER_BYTES: Final = 1 << 17
-"""Bytes that may wait for the socket in this process, and again in the kernel. A watch event has to
-queue behind them, while it can pass the rest of a long answer."""
+"""Size of a connection's write buffer, in this process and again in the kernel. A watch event
+queues after these bytes, but can overtake the rest of a long response."""
 
 BUSY_CLIENT_GAP_S: Final = LAZY_S / 2
-"""Most time between a client's requests at which its PINGs keep waiting (`LAZY_S`). With fewer
-requests, acknowledging a PING in a write of its own would cost more than the wait saves."""
+"""PING acknowledgements are delayed (`LAZY_S`) only if a client's requests come at most this far
+apart. With fewer requests, a separate write for them would cost more than the delay saves."""
 
 LINGER_S: Final = 2.0
-"""Time for a client to close a connection that has ended, seconds."""
+"""Time for the client to close a connection after the server has half-closed it, seconds."""
 
 DRAIN_ACK_S: Final = 0.5
 """Time for a client to acknowledge the first GOAWAY before it gets the final one, seconds."""
@@ -50,7 +50,7 @@ log = logging.getLogger("kvstore.front.wire")
 
 
 class ProtocolDetector(asyncio.Protocol):
-    """A connection whose client has not said what it speaks."""
+    """Reads a connection's first bytes, and hands it to the HTTP/2 or HTTP/1.1 protocol."""
 
     def __init__(
         self,
@@ -61,10 +61,10 @@ class ProtocolDetector(asyncio.Protocol):
         http1: bool,
         previous: Door | None = None,
     ) -> None:
-        """Take a new connection.
+        """Set up the detection for a new connection.
 
         Args:
-            previous: what has stood for it at the port until now.
+            previous: the TLS layer, which this protocol replaces in the listener.
         """
         self._listener = listener
         self._site = site
@@ -92,7 +92,7 @@ class ProtocolDetector(asyncio.Protocol):
         transport = self._transport
         if self._listener.held and not self._asks_for_metrics():
             self._deferred = True
-            if len(self._data) > HELD_BYTES:  # until then, reading shows if the client leaves
+            if len(self._data) > HELD_BYTES:  # until then, read on to notice a disconnect
                 transport.pause_reading()
             return
         self._deferred = False
@@ -117,7 +117,7 @@ class ProtocolDetector(asyncio.Protocol):
         return self._http1 and whole and self._data.startswith(b"GET /metrics ")
 
     def release(self) -> None:
-        """Go on with a client that has waited because the port was held."""
+        """Resume a connection that has waited because of `Listener.hold`."""
         if self._deferred and not self._transport.is_closing():
             self._transport.resume_reading()
             self.data_received(b"")
@@ -131,23 +131,20 @@ class ProtocolDetector(asyncio.Protocol):
 
     @property
     def idle(self) -> bool:
-        """Whether nothing is under way."""
         return True
 
     def drain(self) -> None:
-        """Take no new requests."""
         self._transport.close()
 
     def abort(self) -> None:
-        """End the connection at once."""
         self._transport.abort()
 
     def tick(self, now: float) -> None:
-        """Do what has become due."""
+        """Do nothing: the detection has a timer of its own."""
 
 
 class Http2Protocol(asyncio.Protocol):
-    """An HTTP/2 connection (`coalescer.Flushable`)."""
+    """Connects a `GrpcConnection` to an asyncio transport."""
 
     def __init__(self, listener: Listener, site: Site, coalescer: WriteCoalescer) -> None:
         self.connection = GrpcConnection(
@@ -167,7 +164,7 @@ class Http2Protocol(asyncio.Protocol):
         self._flushed_input_at = 0.0
         """The value of `_received_at` at the last write."""
         self._pinged_at = 0.0
-        """When the server has asked a silent client for a sign of life; 0 if it has not."""
+        """When the server last sent a keepalive ping; 0 if never."""
         self._keepalive_timer: asyncio.TimerHandle | None = None
         self._draining = self._failed = self._closing = self._has_requested = self._deferred = False
         self._pushing = False
@@ -208,7 +205,7 @@ class Http2Protocol(asyncio.Protocol):
             self._coalescer.defer(self, busy=busy)
 
     def go_on(self) -> None:
-        """Handle what was put off."""
+        """Process the deferred input."""
         self._deferred = False
         if self._transport.is_closing():
             return
@@ -228,7 +225,7 @@ class Http2Protocol(asyncio.Protocol):
     def _serve(self) -> None:
         connection = self.connection
         if not connection.requests:
-            connection.hold_credit(False)  # its client may have taken back those that waited
+            connection.hold_credit(False)  # the client may have cancelled the waiting requests
             return
         if not self._has_requested:
             self._has_requested = True
@@ -244,7 +241,7 @@ class Http2Protocol(asyncio.Protocol):
             connection.fail(ConnectionFailure(Error.ENHANCE_YOUR_CALM, text))
 
     def flush(self) -> None:
-        """Send what has gathered."""
+        """Write the buffered output to the socket."""
         connection, transport = self.connection, self._transport
         if self._received_at - self._flushed_input_at > BUSY_CLIENT_GAP_S:
             connection.flush_lazy()
@@ -263,16 +260,16 @@ class Http2Protocol(asyncio.Protocol):
             self._pushing = True
             self._coalescer.scheduler.submit(Work.READS, self._send_more, served=True)
         if connection.requests and not self._deferred and not connection.blocked:
-            self._defer(busy=True)  # they have waited for this
+            self._defer(busy=True)  # the flush has unblocked these requests
 
     def _send_more(self) -> bool:
         self._pushing = False
         self.connection.push()
-        self._coalescer.flush()  # writing is most of the work, so it belongs into this turn
+        self._coalescer.flush()  # writing is most of the work, so do it in this time slice
         return False
 
     def _close_gracefully(self) -> None:
-        """Close the sending side, and the rest once the client has read everything.
+        """Half-close the connection. Close it fully when the client does, or after `LINGER_S`.
 
         If a socket is closed with unread data in it, the client loses what it has not read yet.
         """
@@ -291,7 +288,7 @@ class Http2Protocol(asyncio.Protocol):
         self._transport.pause_reading()
 
     def resume_writing(self) -> None:
-        self._received_at = self._loop.time()  # the client reads; its pings could not be heard
+        self._received_at = self._loop.time()  # it is alive, and reading was paused
         self._transport.resume_reading()
         self.connection.resume()
 
@@ -303,31 +300,28 @@ class Http2Protocol(asyncio.Protocol):
                 timer.cancel()
         self._listener.closed(self)
 
-    # For the port.
-
     @property
     def idle(self) -> bool:
         """Whether no request is under way, or expected before the final GOAWAY."""
         return self.connection.idle and not self.connection.drain_pending
 
     def drain(self) -> None:
-        """Send the client elsewhere; what it has asked for already is answered."""
+        """Send GOAWAY. Requests that the client has already sent are still served."""
         self._draining = True
         self.connection.announce_drain()
         self._loop.call_later(DRAIN_ACK_S, self.connection.drain)
 
     def abort(self) -> None:
-        """End the connection at once."""
         self._transport.abort()
 
     def tick(self, now: float) -> None:
-        """Look for a client that has vanished, and for requests that are never completed."""
+        """Check the keepalive, adjust the initial window, and expire stalled uploads."""
         self._keep_alive(now)
         self.connection.adjust_first_window()
         self.connection.expire(now)
 
     def _keep_alive(self, now: float) -> None:
-        """Ping a silent client, or give it up. What is due before the next tick gets a timer."""
+        """Ping or disconnect a silent client. Set a timer if that is due before the next tick."""
         limits, pinged = self._site.limits, self._pinged_at > self._received_at
         if limits.keepalive_s <= 0 or self._transport.is_closing():
             return

@@ -1,8 +1,7 @@
-"""The registered RPCs: what every call must pass, and what is counted of it.
+"""Dispatches calls to the registered RPCs, with the checks and counters that all calls share.
 
-The router knows messages, not how they travel. `site` brings it the calls of HTTP/2 clients,
-the JSON gateway makes calls of its own (`GrpcRouter.invoke`), and the simulation has clients
-without a network.
+The router is independent of the transport. Calls come from HTTP/2 clients through `site`, from the
+JSON gateway through `GrpcRouter.invoke`, and from the simulation's clients.
 """
 
 from __future__ import annotations
@@ -42,7 +41,7 @@ from kvstore.server.scheduling.scheduler import Scheduler, Wakeup, Work
 
 SendMessages = Callable[[bytes | Sequence[bytes]], Awaitable[None]]
 UnaryHandler = Callable[[Call, Any], bytes | Awaitable[bytes] | None]
-"""Returns the serialized answer, an awaitable of it, or None if it calls `Call.reply` itself."""
+"""Returns the serialized response, an awaitable of it, or None if it calls `Call.reply` itself."""
 StreamHandler = Callable[[Call, "Requests", SendMessages], Awaitable[None]]
 Clients = dict[bytes, list[int]]
 """Version of a client's API -> number of calls, in a list so that plans can share it."""
@@ -72,30 +71,29 @@ class Pipe(Protocol):
 
     @property
     def ready(self) -> Callable[[int], list[bytes]]:
-        """Returns up to so many further requests that have arrived."""
+        """Returns further requests that have already arrived, up to the given number."""
 
     @property
     def send(self) -> Callable[[Sequence[bytes]], Awaitable[None]]:
-        """Sends responses, and returns when there is room for more."""
+        """Sends responses, and waits until the stream is writable again."""
 
     @property
     def push(self) -> Callable[[Sequence[bytes]], Awaitable[None] | None]:
-        """Sends the pieces of responses that have their prefixes. Returns what to await before the
-        next ones."""
+        """Sends pieces of length-prefixed responses. Returns an awaitable if the stream is full."""
 
 
 Outcome = bytes | Awaitable[bytes] | None
-"""The answer of a unary call, what will yield it, or None if it comes by `Call.reply`."""
+"""A unary call's response, an awaitable of it, or None if the handler calls `Call.reply`."""
 
 
 class Gatekeeper(Protocol):
-    """Decides who may send what, while that is not everybody."""
+    """Authorizes requests while authentication is on."""
 
     def check(self, call: Call, request: Any) -> None:
         """Return if the caller may send the request. Raises EtcdError."""
 
     def catch_up(self) -> asyncio.Future[None]:
-        """Return what to await before a refusal is final: it may come from old rules."""
+        """Return a future to await before a denial is final: permissions here may be stale."""
 
 
 class GrpcRouter:
@@ -105,9 +103,9 @@ class GrpcRouter:
         methods: path -> :class:`Method`, with its counters.
         on_failure: gets every exception of a handler other than `EtcdError`.
         received_bytes, sent_bytes: bytes of messages since start, framing included.
-        gatekeeper: checks all requests; None if everybody may do everything.
-        caught_up: gets calls that show a token. Returns what to await first if this member may have
-            missed the login, and perhaps that authentication is on at all.
+        gatekeeper: authorizes all requests; None while authentication is off.
+        await_login: called for each call with a token. Returns a future to await first if this
+            member may not have applied the login yet, or even AuthEnable.
         learner: whether this member has no vote; if so, it serves only what ``Method.on_learner``
             allows.
         unary_clients, stream_clients: number of calls by the client's API version, for at most
@@ -118,13 +116,13 @@ class GrpcRouter:
             called after each unary call that took longer than ``slow_call_s``. The request is None
             if it could not be parsed.
         max_recv_bytes: longest message that is accepted.
-        deadlines: of the calls that have one.
+        deadlines: ends the calls whose deadline has passed.
         broken_rules: error code -> number of HTTP/2 connections that ended because their client
             broke a rule or exceeded a limit.
-        unread_connections: number of those that ended because their client did not read its
-            answers.
-        upload_memory: the requests over HTTP/2 that have not arrived completely.
-        scheduler: gives turns to the calls that are served in tasks or have had to wait.
+        unread_connections: number of connections that ended because their client did not read its
+            responses.
+        upload_memory: bounds the memory of requests that have not arrived completely.
+        scheduler: gives time slices to the calls that are served in tasks or have had to wait.
     """
 
     def __init__(
@@ -161,8 +159,6 @@ class GrpcRouter:
     @property
     def stream_clients(self) -> dict[bytes, int]:
         return {version: calls[0] for version, calls in self._stream_clients.items()}
-
-    # Registration.
 
     def unary(self, path: str, parse: Callable[[bytes], Any], handler: UnaryHandler) -> None:
         """Serve ``path`` (``/package.Service/Method``) with ``handler(call, message)``.
@@ -211,14 +207,11 @@ class GrpcRouter:
         method = self.methods[path] = Method(service, name, kind, parse, handler)
         return method
 
-    # The end.
-
     def stop(self) -> None:
-        """End all calls that do not end by themselves, streams first of all, with "server stopped".
+        """End all streams and waiting calls, such as Lock, with "server stopped".
 
-        Other unary calls go on, and new ones are served: their answers are true as long as the
-        member works. Call this once clients have been sent elsewhere. A client that hears of the
-        end earlier opens its stream here again.
+        Other unary calls continue, and new ones are served: their responses stay correct while the
+        member runs. Call this after GOAWAY, or clients would reopen their streams on this member.
         """
         self._stopped = True
         for call in [*self._streams, *self._waiting]:
@@ -229,8 +222,6 @@ class GrpcRouter:
         for call in list(self._streams):
             if call.hasleader:
                 call.end(NO_LEADER)
-
-    # Calls.
 
     def plan(self, path: str, metadata: Mapping[bytes, bytes]) -> Plan | Status:
         """Prepare calls with this path and metadata. Returns an error if there is no such RPC."""
@@ -243,7 +234,7 @@ class GrpcRouter:
         """Serve one unary call.
 
         Args:
-            number: by which the caller knows the call.
+            number: the caller's stream id for this call.
             timeout: this call's own grpc-timeout, or empty.
             body: the message.
         """
@@ -261,7 +252,7 @@ class GrpcRouter:
             self.received_bytes += len(body) + PREFIX_BYTES
             fast_path, token = method.fast_path, plan.credentials
             if token is not None and self.gatekeeper is None:
-                fast_path = None  # it would ignore the token
+                fast_path = None  # the fast path would ignore the token
             if fast_path is not None and not self.learner and fast_path(call, body):
                 method.received += 1
                 result = None
@@ -298,10 +289,10 @@ class GrpcRouter:
         *,
         required: bool = False,
     ) -> None:
-        """Serve a call once this member knows more about its caller.
+        """Serve a call once this member has caught up, and so has current tokens and permissions.
 
         Args:
-            required: whether the call fails if that is not possible. Else what is known must do.
+            required: whether the call fails if catching up fails. Otherwise local state decides.
         """
 
         def resume() -> bool:
@@ -336,7 +327,7 @@ class GrpcRouter:
         """Check a request, and pass it to its handler.
 
         Args:
-            final: whether the gatekeeper knows the newest rules. If not, a refusal must wait.
+            final: whether this member has caught up. If not, it does so before a denial.
         """
         gatekeeper = self.gatekeeper
         if gatekeeper is not None:
@@ -354,7 +345,7 @@ class GrpcRouter:
         return result
 
     def _begin(self, plan: Plan, clients: Clients) -> list[int]:
-        """Settle what holds for all calls of a plan; return the counter of their clients."""
+        """Check a plan on first use, and return the call counter for its client API version."""
         if plan.refusal is not None:
             raise EtcdError(plan.refusal)
         plan.calls = _counter(clients, plan.version)
@@ -364,7 +355,7 @@ class GrpcRouter:
         return self.deadlines.after(parse_timeout(timeout or plan.timeout or b""))
 
     def refuse(self, plan: Plan, caller: Caller, number: int, status: Status) -> None:
-        """Answer a unary call that has no message, or no whole one."""
+        """Fail a unary call whose message is missing or malformed."""
         plan.method.started += 1
         Call(plan, caller, number).reply(plan.refusal or status)
 
@@ -382,7 +373,7 @@ class GrpcRouter:
         finally:
             while caller.streams:
                 caller.streams.popitem()[1].leave()
-            del caller.result  # its exception refers to this frame
+            del caller.result  # avoids a reference cycle through an exception's traceback
 
     async def run(self, plan: Plan, pipe: Pipe, timeout: bytes = b"") -> Status:
         """Serve a streaming call in the current task; return how it has ended.
@@ -417,7 +408,7 @@ class GrpcRouter:
         return status
 
     def open_stream(self, call: Call, timeout: bytes) -> asyncio.Future[None] | None:
-        """Count and check a streaming call. Return news about its caller to wait for, if any.
+        """Count and check a streaming call. Return the future from `await_login`, if any.
 
         Raises EtcdError. In any case, `close_stream` must follow.
         """
@@ -484,7 +475,7 @@ class _LocalCaller:
 
 
 class Requests:
-    """The requests of a streaming call, parsed, and the way back.
+    """Iterates over the parsed requests of a streaming call, and sends its responses.
 
     Nothing is read ahead, so a handler that does not read stops its client.
     """
@@ -521,7 +512,7 @@ class Requests:
         return request
 
     async def _admit(self, request: Any) -> None:
-        """Check the caller, and again by the newest rules before a refusal."""
+        """Authorize a request. After a denial, catch up with the leader and check again."""
         gatekeeper = self._router.gatekeeper
         if gatekeeper is None:
             return
@@ -540,8 +531,8 @@ class Requests:
         self._router.sent_bytes += sum(map(len, messages)) + PREFIX_BYTES * len(messages)
 
     def push(self, pieces: Sequence[bytes], number: int) -> Awaitable[None] | None:
-        """Send the pieces of a number of messages that have their prefixes, without waiting.
-        Returns what to await before the next ones, None if there is room for them."""
+        """Send the pieces of `number` length-prefixed messages without waiting. If the stream is
+        full, return an awaitable that completes when it is writable again."""
         self._method.sent += number
         self._router.sent_bytes += sum(map(len, pieces))
         return self._pipe.push(pieces)

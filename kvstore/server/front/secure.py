@@ -1,12 +1,12 @@
-"""TLS below the connections of a port.
+"""The TLS layer of client connections.
 
 `Door` takes a connection from the socket: its first byte tells TLS from plain text, then OpenSSL
-shakes hands in memory (`ssl.MemoryBIO`). After that the protocol for the client gets a transport
-that looks like asyncio's. The trade-off: asyncio's own TLS would be less code, but holds 300 KiB
-for each connection.
+runs the handshake in memory (`ssl.MemoryBIO`). After that the protocol for the client gets a
+transport that looks like asyncio's. The trade-off: asyncio's own TLS would be less code, but holds
+300 KiB for each connection.
 
 A handshake takes a millisecond of this thread. So on a busy member it is background work, and
-those who only make requests come first.
+requests on established connections come first.
 """
 
 from __future__ import annotations
@@ -44,7 +44,7 @@ log = logging.getLogger("kvstore.front.secure")
 
 
 class Door(asyncio.Protocol):
-    """A connection until its handshake is done, and what decrypts it from then on."""
+    """A connection's TLS layer: runs the handshake, then decrypts for the inner protocol."""
 
     def __init__(
         self,
@@ -56,10 +56,10 @@ class Door(asyncio.Protocol):
         *,
         plain: bool,
     ) -> None:
-        """Take a new connection.
+        """Set up the TLS layer for a new connection.
 
         Args:
-            greet: makes the protocol behind the door, which replaces this one at the port.
+            greet: creates the inner protocol, which replaces this one in the listener.
             plain: let connections without TLS pass, too.
         """
         self._listener = port
@@ -113,7 +113,7 @@ class Door(asyncio.Protocol):
         detector.data_received(data)
 
     def _shake_hands(self) -> None:
-        """Go on with the handshake, as far as the client has sent its part."""
+        """Advance the handshake with the bytes received so far."""
         session = self._session
         assert session is not None
         try:
@@ -134,7 +134,7 @@ class Door(asyncio.Protocol):
         self._open(session)
 
     def _open(self, session: ssl.SSLObject) -> None:
-        """Let the client in."""
+        """Connect the inner protocol after a successful handshake."""
         detector = self._greet(self)
         secure = SecureTransport(self._raw, session, self._incoming, self._outgoing, detector)
         self._secure = secure
@@ -143,7 +143,7 @@ class Door(asyncio.Protocol):
         secure.received(b"")
 
     def _refuse(self, reason: str) -> None:
-        """Tell the client by an alert, if there is one, and hang up."""
+        """Log the refusal, send OpenSSL's alert if there is one, and half-close."""
         address = peer_of(self._raw.get_extra_info("peername"))
         if self._problems.is_due(address.rpartition(":")[0], reason):
             name = self._session.asked_for if isinstance(self._session, Session) else ""
@@ -173,10 +173,8 @@ class Door(asyncio.Protocol):
         else:
             self._secure.lost(error)
 
-    # For the turn.
-
     def go_on(self) -> None:
-        """Do the part of the handshake that was put off."""
+        """Run the deferred step of the handshake."""
         if self._queued_at is not None:
             self._since += asyncio.get_running_loop().time() - self._queued_at
             self._queued_at = None
@@ -185,25 +183,22 @@ class Door(asyncio.Protocol):
             self._shake_hands()
 
     def flush(self) -> None:
-        """Nothing to do: the handshake is written at once."""
+        """Do nothing: this protocol writes its output at once."""
 
-    # For the port, until the handshake is done.
+    # The listener calls these until the handshake is done.
 
     @property
     def idle(self) -> bool:
-        """Whether no request is under way."""
         return True
 
     def drain(self) -> None:
-        """Take no new requests."""
         self._raw.close()
 
     def abort(self) -> None:
-        """End the connection at once."""
         self._raw.abort()
 
     def tick(self, now: float) -> None:
-        """Hang up on a refused client, or one that does not go on with its handshake."""
+        """Disconnect a client that was refused, or whose handshake has timed out."""
         if self._refused:
             self._raw.abort()
         elif self._queued_at is None and now - self._since > HANDSHAKE_S:

@@ -1,6 +1,6 @@
-"""What a port serves: gRPC calls by a router, all other requests by an application.
+"""Routes the requests of a port: gRPC calls to the router, all others to an HTTP application.
 
-The decision is made once for each distinct header section (`http2.head.Heads`), and kept there.
+The route is chosen once for each distinct header section, and cached in `http2.head.Heads`.
 """
 
 from __future__ import annotations
@@ -40,7 +40,7 @@ log = logging.getLogger("kvstore.front.site")
 
 @dataclass(frozen=True, slots=True)
 class Refusal:
-    """What a gRPC request gets that names no RPC."""
+    """The error for a gRPC request with an unknown path, or a wrong method or content type."""
 
     status: Status
     http_status: int = 200
@@ -48,14 +48,14 @@ class Refusal:
 
 @dataclass(frozen=True, slots=True)
 class Limits:
-    """What each client may do, and how it is watched over.
+    """Limits and keepalive settings for each client connection.
 
     Attributes:
         max_streams: open streams of one connection.
         ping_s: least time between two pings of a client without TLS, seconds; 0 allows any number.
-        keepalive_s: time after which a silent client is asked for a sign of life; 0: never.
-        keepalive_timeout_s: time that it has for it.
-        names_users: whether the common name of a client's certificate is a user's.
+        keepalive_s: time after which a silent client is pinged; 0: never.
+        keepalive_timeout_s: time for the client to acknowledge that ping.
+        names_users: whether the common name of a client's certificate identifies a user.
         body_bytes: raises the limit on HTTP/1.1 bodies and websocket messages to this size.
     """
 
@@ -73,13 +73,13 @@ def _expected_size(begin: bytearray) -> int:
 
 
 class Site:
-    """See above.
+    """The gRPC router and the HTTP application of a port.
 
     Attributes:
-        heads: the header sections that its clients send.
+        heads: cache of the header sections that clients have sent.
         http: serves everything that is not gRPC.
-        limits: what one client may do.
-        upload_memory: the requests that are not complete.
+        limits: apply to each connection.
+        upload_memory: bounds the memory of incomplete requests.
     """
 
     def __init__(
@@ -147,9 +147,9 @@ class Site:
     def serve(
         self, connection: GrpcConnection, scheduler: Scheduler | None = None, *, secure: bool
     ) -> bool:
-        """Serve the requests that have come in on a connection: one, and more while there is time.
+        """Serve a connection's pending requests: at least one, more while the time slice lasts.
 
-        Returns whether some are left.
+        Returns whether requests remain.
         """
         router, requests = self._router, connection.take_requests()
         for served, (number, ((head, timeout), body)) in enumerate(requests.items()):
@@ -225,7 +225,7 @@ class Site:
             await respond(exchange, error(500, "Internal Server Error"))
 
     async def end(self) -> None:
-        """Cancel what is still served, and wait for its end."""
+        """Cancel the running request tasks, and wait for them to end."""
         for task in self._tasks:
             task.cancel()
         if self._tasks:

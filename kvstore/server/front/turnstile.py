@@ -1,4 +1,4 @@
-"""The former name of what lets tasks take turns: see `Scheduler.turn`."""
+"""Keeps the released name `Turnstile` as an alias of `Scheduler`."""
 
 from kvstore.server.scheduling.scheduler import Scheduler as Turnstile
 

@@ -1,7 +1,8 @@
-"""Websockets, by the library `wsproto`: a client's messages and a server's lines.
+"""Websockets, implemented with the library `wsproto`.
 
 An application sees an `Exchange`. Each message of the client is a piece of the request's body, and
-each line of the answer is a message. Compression is not offered, so no message grows on the way.
+each line of the response is a message. Compression is not offered, so a small message cannot
+inflate.
 """
 
 from __future__ import annotations
@@ -28,11 +29,11 @@ MAX_MESSAGE_BYTES: Final = 16_777_216
 UNREAD_BYTES: Final = 1 << 20
 """Bytes of messages that are held for the application before the client must wait."""
 PART_BYTES: Final = 200
-"""What each message, and each part of one, counts in addition to its text."""
+"""Memory overhead counted for each message and each fragment."""
 
 NORMAL: Final = 1000
 TOO_BIG: Final = 1009
-"""Codes of a close."""
+"""Websocket close codes."""
 
 
 class Websocket(Exchange):
@@ -58,17 +59,16 @@ class Websocket(Exchange):
 
     @property
     def subprotocols(self) -> list[str]:
-        """What the client offers."""
+        """The subprotocols that the client offers."""
         offered = self.field(b"sec-websocket-protocol").decode("latin-1")
         return [name.strip() for name in offered.split(",") if name.strip()]
 
     def accept(self, subprotocol: str | None = None) -> None:
-        """Open the websocket. Without this, the answer is that to a plain GET."""
+        """Complete the websocket handshake. Otherwise the client gets a plain HTTP response."""
         self.started = True
         self._protocol.send(events.AcceptConnection(subprotocol=subprotocol))
 
     async def read(self) -> bytes:
-        """Return the next message."""
         return await self._protocol.message()
 
     async def start(self, status: int, fields: Iterable[Field], length: int | None = None) -> None:
@@ -106,7 +106,7 @@ class WebsocketProtocol(asyncio.Protocol):
     """The connection of a websocket, from its opening request on.
 
     Attributes:
-        refused: whether the application has answered instead of accepting it.
+        refused: whether the application has sent an HTTP response instead of accepting.
     """
 
     def __init__(
@@ -135,7 +135,7 @@ class WebsocketProtocol(asyncio.Protocol):
         self._reader: asyncio.Future[None] | None = None
         self._writable: asyncio.Future[None] | None = None
         self._events: Iterator[events.Event] | None = None
-        """What was put off."""
+        """Received events whose processing is deferred."""
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         assert isinstance(transport, asyncio.Transport)
@@ -169,7 +169,7 @@ class WebsocketProtocol(asyncio.Protocol):
             self._advance(self._socket.events())
 
     def _advance(self, arrived: Iterator[events.Event]) -> None:
-        """Handle events, while there is time."""
+        """Handle events until the time slice ends, and defer the rest."""
         self._events, coalescer = None, self._coalescer
         try:
             for event in arrived:
@@ -183,15 +183,15 @@ class WebsocketProtocol(asyncio.Protocol):
         self._update_reading()
 
     def go_on(self) -> None:
-        """Handle what was put off (`coalescer.Flushable`)."""
+        """Process the deferred input."""
         if self._events is not None and not self._transport.is_closing():
             self._advance(self._events)
 
     def flush(self) -> None:
-        """Nothing to do: messages are written at once (`coalescer.Flushable`)."""
+        """Do nothing: this protocol writes its output at once."""
 
     def _update_reading(self) -> None:
-        """Let the client send, unless something waits."""
+        """Pause reading while input is deferred or a buffer is full; otherwise resume."""
         if self._events is not None or self._writable is not None or self._unread > UNREAD_BYTES:
             self._transport.pause_reading()
         else:
@@ -217,7 +217,6 @@ class WebsocketProtocol(asyncio.Protocol):
             self._transport.close()
 
     async def message(self) -> bytes:
-        """Return the next message."""
         while not self._messages:
             self._reader = asyncio.get_running_loop().create_future()
             await self._reader
@@ -233,12 +232,11 @@ class WebsocketProtocol(asyncio.Protocol):
         self._transport.write(self._socket.send(event))
 
     def close(self) -> None:
-        """Close the connection once everything is sent."""
         self._transport.close()
 
     def pause_writing(self) -> None:
         self._writable = asyncio.get_running_loop().create_future()
-        self._transport.pause_reading()  # pings are answered, too
+        self._transport.pause_reading()  # each ping would add a pong to the full buffer
 
     def resume_writing(self) -> None:
         writable, self._writable = self._writable, None
@@ -247,7 +245,7 @@ class WebsocketProtocol(asyncio.Protocol):
             self._update_reading()
 
     async def writable(self) -> None:
-        """Wait until the socket takes more."""
+        """Wait until the socket is writable again."""
         if self._writable is not None:
             await asyncio.shield(self._writable)
 
@@ -260,22 +258,19 @@ class WebsocketProtocol(asyncio.Protocol):
             self._task.cancel()
         self._listener.closed(self)
 
-    # For the port.
-
     @property
     def idle(self) -> bool:
         """Whether the application has ended."""
         return self._task is None or self._task.done()
 
     def drain(self) -> None:
-        """Nothing to do: the call ends with the member's streams."""
+        """Do nothing: `GrpcRouter.stop` ends the websocket's call."""
 
     def abort(self) -> None:
-        """End the connection at once."""
         self._transport.abort()
 
     def tick(self, now: float) -> None:
-        """Nothing becomes due."""
+        """Do nothing: a websocket has no timeouts."""
 
 
 def _wake(future: asyncio.Future[None] | None) -> None:

@@ -1,8 +1,8 @@
 """The JSON gateway: turns REST requests into calls of the registered RPCs (HTP-09 to HTP-13).
 
 This application serves the paths under ``/v3/``, over HTTP/1.1, HTTP/2 and websockets. ``json_in``
-reads requests, ``json_out`` and ``status`` write answers, and ``streams`` handles streaming calls.
-Nothing here depends on a particular service.
+reads requests, ``json_out`` and ``status`` write responses, and ``streams`` handles streaming
+calls. Nothing here depends on a particular service.
 """
 
 from __future__ import annotations
@@ -40,14 +40,14 @@ JSON_PER_BYTE: Final = 2
 """Bytes of JSON allowed for each byte of the longest gRPC message; base64 takes 4/3."""
 
 CALLS_PER_CONNECTION: Final = 64
-"""Unary calls of one HTTP/2 connection that are served at a time: their answers may be large."""
+"""Unary calls of one HTTP/2 connection that are served at a time: their responses may be large."""
 
 _NOT_FOUND: Final = Status(Code.NOT_FOUND, "Not Found")
 _NOT_POST: Final = Status(Code.UNIMPLEMENTED, "Method Not Allowed")
 
 
 class Gateway:
-    """The application. It accepts the same longest message as its router."""
+    """The gateway's HTTP application. Its limit on message size follows the router's."""
 
     def __init__(self, router: GrpcRouter) -> None:
         self._router = router
@@ -120,13 +120,13 @@ class Gateway:
             )
 
     async def _wait_for_backlog(self) -> None:
-        """Let a long request wait its turn, as those of gRPC do. Else it might be refused."""
+        """Hold a long request back while the backlog is full, as for gRPC, to avoid a refusal."""
         async with self._backlog_lock:
             while self._router.upload_memory.backlog() >= BACKLOG_BYTES:
                 await asyncio.sleep(POLL_S)
 
     def _slot(self, exchange: Exchange) -> AbstractAsyncContextManager[None]:
-        """Return what a unary call holds until its answer has left."""
+        """Return the connection's slot that a unary call holds until its response is sent."""
         if exchange.waits or not exchange.peer:
             return nullcontext()
         return self._slots.setdefault(exchange.peer, asyncio.Semaphore(CALLS_PER_CONNECTION))
@@ -141,6 +141,6 @@ class Gateway:
             check_values(route, values)
             if exchange.is_websocket:
                 break
-            await self._router.scheduler.turn()  # small pieces arrive many at once
+            await self._router.scheduler.turn()  # many small pieces may arrive at once
         body, upload.data = bytes(upload.data), bytearray()
         return await request_message(route, body)

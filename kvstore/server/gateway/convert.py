@@ -28,7 +28,7 @@ INLINE_BYTES: Final = 65_536
 """Requests within both limits are converted at once, which takes at most 2 ms."""
 
 THREAD_BYTES: Final = 32_768
-"""Larger responses are converted by the thread: at this size, small pairs take 9 ms."""
+"""Larger responses are converted by the thread: at this size, small key-values take 9 ms."""
 
 _THREAD: Final = ThreadPoolExecutor(1, thread_name_prefix="json")
 

@@ -51,7 +51,7 @@ def _no_constant(name: str) -> None:
 _DECODER: Final = json.JSONDecoder(
     # Objects become tuples of pairs: duplicate names stay visible, and no dict is built.
     object_pairs_hook=tuple,
-    # Numbers stay as written, as bytes, which tells them from strings. Only those of known fields
+    # Numbers stay as written, as bytes, which tells them from strings. Only numbers in known fields
     # are converted, because the time for that grows with the square of their length.
     parse_float=str.encode,
     parse_int=str.encode,
@@ -74,8 +74,6 @@ class _Field:
 
 
 class MessageReader:
-    """Reads one message type."""
-
     def __init__(self, descriptor: Any) -> None:
         self._make = message_factory.GetMessageClass(descriptor)
         self._fields: Mapping[str, _Field] = {}

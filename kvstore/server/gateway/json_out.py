@@ -32,7 +32,6 @@ def encode(message: Message) -> str:
 
 
 def quote(text: str) -> str:
-    """Return a text as a JSON string."""
     return json.dumps(text, ensure_ascii=False)
 
 

@@ -37,7 +37,6 @@ class Splitter:
         self._in_string = False
 
     def feed(self, data: bytes) -> None:
-        """Add the next bytes of the body."""
         self._buffer += data
 
     def next(self) -> bytes | None:

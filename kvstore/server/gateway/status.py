@@ -68,7 +68,7 @@ def error_line(error: Status) -> str:
 
 
 def error_headers(error: Status) -> list[tuple[bytes, bytes]]:
-    """Return the headers of a failed call's answer. A 401 repeats its text as the challenge."""
+    """Return the headers of a failed call's response. A 401 repeats its text as the challenge."""
     headers = [(b"content-type", b"application/json")]
     if error.code is Code.UNAUTHENTICATED:
         text = "".join(c if c.isprintable() else " " for c in error.message).strip()

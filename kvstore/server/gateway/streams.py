@@ -61,7 +61,7 @@ class Requests:
     async def next(self) -> bytes | None:
         """Return the next serialized request, or None at the end.
 
-        Raises EtcdError for an invalid request, after those before it.
+        Raises EtcdError for an invalid request, once all earlier requests are returned.
         """
         while (request := self._split()) is None:
             if self._at >= len(self._piece):
@@ -89,7 +89,7 @@ class Requests:
 
 
 class SingleRequest:
-    """The only request of a call that streams just its answer."""
+    """The only request of a server-streaming call."""
 
     def __init__(self, message: bytes) -> None:
         self._message: bytes | None = message
@@ -118,7 +118,6 @@ class JsonStream:
         self._started = False
 
     async def receive(self) -> bytes | None:
-        """Return the next request, or None once the client has sent all. Raises EtcdError."""
         return await self._requests.next()
 
     def ready(self, most: int) -> list[bytes]:
@@ -126,11 +125,10 @@ class JsonStream:
         return []
 
     def push(self, pieces: Sequence[bytes]) -> Awaitable[None]:
-        """Send serialized responses with their prefixes."""
+        """Send length-prefixed responses."""
         return self.send(unframed(b"".join(pieces)))
 
     async def send(self, messages: Sequence[bytes]) -> None:
-        """Send serialized responses."""
         lines = []
         for message in messages:
             lines += [b'{"result":', await response_json(self._response, message), b"}\n"]

@@ -1,6 +1,6 @@
 """Reads the bodies of JSON requests by the rule for uploads (`kvstore.server.http2.upload_memory`).
 
-A body is read only as far as it has been granted memory, so its client waits as for a window.
+A body is read only as far as it has been granted memory, which puts backpressure on its client.
 """
 
 from __future__ import annotations
@@ -22,8 +22,6 @@ _NO_MEMORY: Final = Status(Code.RESOURCE_EXHAUSTED, "too many incomplete request
 
 
 class JsonUpload(Upload):
-    """The body of one request."""
-
     def __init__(
         self, source: _Source, exchange: Exchange, memory: UploadMemory, limit: int
     ) -> None:
@@ -60,7 +58,7 @@ class JsonUpload(Upload):
         return piece
 
     def widen(self) -> None:
-        """Read on after a grant."""
+        """Resume reading after more memory was granted."""
         self._granted.set()
         if self.granted == self.size:
             self._exchange.expect(self.size - len(self.data))
@@ -96,8 +94,6 @@ class _Source:
 
 
 class JsonUploads:
-    """The uploads of a gateway."""
-
     def __init__(self, memory: UploadMemory, limit: int) -> None:
         """`limit`: bytes of the longest body."""
         self._memory, self._limit = memory, limit
@@ -105,7 +101,7 @@ class JsonUploads:
 
     @contextmanager
     def begin(self, exchange: Exchange) -> Iterator[JsonUpload]:
-        """Return the body of a request. It counts as memory until the context ends."""
+        """Yield the upload of a request. Its memory is accounted for until the context ends."""
         source = self._sources.setdefault(exchange.peer, _Source(self._memory))
         upload = JsonUpload(source, exchange, self._memory, self._limit)
         source.uploads[upload] = upload

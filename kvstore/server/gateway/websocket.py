@@ -1,4 +1,4 @@
-"""Gateway calls over a websocket: messages are requests, and each answer line is a message.
+"""Gateway calls over a websocket: messages are requests, and each response line is a message.
 
 Browsers cannot set headers on websockets, so the auth token comes from ``Sec-WebSocket-Protocol:
 Bearer, <token>`` or from a cookie ``token``. A unary call takes one message and answers with one.

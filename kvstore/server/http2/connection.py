@@ -1,13 +1,12 @@
-"""Take in what a client sends on one HTTP/2 connection (RFC 9113).
+"""Parse and handle the frames that a client sends on one HTTP/2 connection (RFC 9113).
 
 Most calls of a gRPC client are two frames: a header section that was seen before, and a body in one
 piece. `Connection.receive` handles these in its loop and calls nothing else for them. All other
 frames go to a method of their kind.
 
-A stream is in one of four places. Its body is incomplete or held back (`_waiting`), it is not taken
-by the application yet (`requests`), it is being served (`streams`), or it is over. Nothing is kept
-of those that are over, except for streams that this side has ended early: their client may not know
-yet and still send (`_ignored`).
+A stream is in one of four states: its body is incomplete or held back (`_waiting`), it waits for
+the application (`requests`), it is being served (`streams`), or it is closed. Closed streams are
+forgotten, unless the server has reset them: their client may still be sending (`_ignored`).
 """
 
 from __future__ import annotations
@@ -50,27 +49,27 @@ from kvstore.server.http2.upload_memory import UploadMemory
 from kvstore.server.http2.uploads import Body, Section
 
 UNLIMITED: Final = 2**32 - 1
-"""Streams of a connection, if there is no limit."""
+"""The value of `max_streams` that means no limit."""
 
 SHARE_BYTES: Final = 16_384
-"""Bytes of small frames handled at a time: a few hundred requests. Then others have their turn."""
+"""Bytes of small frames handled before other connections may run: a few hundred requests."""
 
 KEPT_BLOCKS: Final = 100
 KEPT_BLOCK_BYTES: Final = 1024
-"""Header blocks whose meaning is kept for the next request, and how long they may be."""
+"""Number and maximum size of the decoded header blocks that are cached for later requests."""
 
 MAX_IGNORED_STREAMS: Final = 1000
-"""Streams ended by this side whose late frames are ignored."""
+"""Number of streams reset by the server whose late frames are ignored."""
 
 MAX_SKIPPED_RANGES: Final = 100
-"""Gaps in the numbers of streams that are remembered, to name the right error."""
+"""Number of gaps in the stream ids that are remembered, to choose the right error code."""
 
 BODY_BYTES: Final = 512
 """Estimated memory of an incomplete request, not counting its bytes."""
 
 SHORT_BODY_BYTES: Final = 2 * FRAME_BYTES
-"""Bytes of a body that may wait for its last frame in the same input, without the accounts of an
-upload. With that frame, they still fit into the stream's first window."""
+"""Bytes of a body that skip the upload accounting if its last frame is in the same input. Together
+with that frame, they still fit into the stream's initial window."""
 
 END_BYTES: Final = 1
 """Window that must be left after the last byte of a request. Ending a stream takes none, but
@@ -86,7 +85,7 @@ class Connection(Sender):
     Attributes:
         requests: id -> (section, body), to be taken with `take_requests`. The body is complete, or
             a `Stream` if the application has asked for one.
-        busy: whether `receive` has left complete frames for the next turn.
+        busy: whether `receive` has left complete frames for the next call.
         over: whether the connection has ended; `failure` says why. Send what is left and close it.
         drain_pending: whether `announce_drain` waits for the client's acknowledgement.
         announces_unlimited: whether SETTINGS names the stream limit even if there is none.
@@ -132,7 +131,7 @@ class Connection(Sender):
         """Args:
         max_streams: streams that may be open at a time.
         varying: see `hpack.Decoder`.
-        ping_s: see `limiter.ControlFrameLimiter`.
+        ping_s: see `rate_limit.ControlFrameLimiter`.
         upload_memory: shared by all connections of a port.
         """
         super().__init__()
@@ -149,20 +148,18 @@ class Connection(Sender):
         self._now = 0.0
         self._waiting: dict[int, Section | Body] = {}
         self._truncated: set[int] = set()
-        """Requests handed over although their client is still sending."""
+        """Streams whose request was passed on although the client is still sending its body."""
         self._ignored: dict[int, None] = {}
         self._skipped: list[range] = []
         self._highest = -1
-        """Number of the newest stream."""
+        """The highest stream id so far."""
         self._credit = CONNECTION_WINDOW
         """Bytes of bodies that the client may still send."""
         self._holds_credit = False
         self._unreturned_credit = 0
-        """Bytes that are read, but not given back to the client yet."""
+        """Bytes consumed, but not yet returned to the client in a WINDOW_UPDATE."""
         self._block: tuple[int, int, bytearray] | None = None
-        """(stream, flags, bytes) of a header block that goes on in the next frame."""
-
-    # What the application uses.
+        """(stream, flags, bytes) of a header block that continues in the next frame."""
 
     def take_requests(self) -> dict[int, tuple[Section, bytes | Stream]]:
         """Return the requests that have come in."""
@@ -171,7 +168,7 @@ class Connection(Sender):
         return taken
 
     def return_requests(self, requests: dict[int, tuple[Section, bytes | Stream]]) -> None:
-        """Take back those of the last `take_requests` that are not served yet."""
+        """Put back the requests from the last `take_requests` that were not served."""
         self.requests = requests
         self.limiter.requested(-len(requests))
 
@@ -191,15 +188,15 @@ class Connection(Sender):
         return [upload for upload in self._waiting.values() if type(upload) is Body]
 
     def give_up(self, upload: Body) -> None:
-        """Wait no longer for an upload. The caller must answer it."""
+        """Stop waiting for the rest of an upload. The caller must send a response."""
         if self._stop_waiting(upload.number) and not upload.complete:
             self._truncated.add(upload.number)
 
     def adjust_first_window(self) -> None:
-        """Narrow the first window of all streams while memory is crowded, and widen it after."""
+        """Shrink the streams' initial window under memory pressure, and restore it afterwards."""
         if self._narrow != self._upload_memory.crowded and self._preface_read and not self.over:
             if self._narrow and self._waiting:
-                return  # they would all send more at once
+                return  # the waiting uploads would all send more at once
             self._narrow = not self._narrow
             window = NARROW_WINDOW if self._narrow else STREAM_WINDOW
             self.emit(frames.settings({frames.INITIAL_WINDOW_SIZE: window}))
@@ -210,7 +207,7 @@ class Connection(Sender):
     # Uploads (`uploads.Source`).
 
     def widen(self, upload: Body, size: int) -> None:
-        """Let the client send so many more bytes of an upload."""
+        """Let the client send `size` more bytes of an upload."""
         upload.credit += size
         self.emit(frames.window_update(upload.number, size))
 
@@ -219,18 +216,18 @@ class Connection(Sender):
         self._stop_waiting(upload.number)
         self.requests[upload.number] = (self.current_section(upload), bytes(upload.data))
         if upload.granted:
-            self.on_output()  # it may have waited, and then no input follows
+            self.on_output()  # triggers serving, since no further input may arrive
 
     def current_section(self, upload: Body) -> Section:
-        """Return the header section of an upload as it applies now."""
+        """Return an upload's header section. A subclass deducts the elapsed time from it."""
         return upload.section
 
     def refuse_upload(self, upload: Body) -> None:
-        """Give an upload up. Its client hears that nobody has looked at it (section 8.7)."""
+        """Reset an upload with REFUSED_STREAM, so that its client may retry (section 8.7)."""
         self.reset(upload.number, Error.REFUSED_STREAM)
 
     def newest(self) -> Body:
-        """Return the newest upload, of at least one."""
+        """Return the newest upload. There must be at least one."""
         return next(each for each in reversed(self._waiting.values()) if type(each) is Body)
 
     def _stop_waiting(self, number: int) -> bool:
@@ -254,7 +251,7 @@ class Connection(Sender):
             )
 
     def drain(self) -> None:
-        """Take no new streams (section 6.8). The client may ask for them elsewhere."""
+        """Accept no new streams (section 6.8). The client may retry them on another connection."""
         self.drain_pending = False
         if not self._draining and not self.over:
             self._draining = True
@@ -262,7 +259,7 @@ class Connection(Sender):
             self.emit(frames.goaway(max(self._highest, 0), Error.NO_ERROR))
 
     def reset(self, number: int, code: Error) -> None:
-        """End a stream from this side (section 5.4.2)."""
+        """Reset a stream with RST_STREAM (section 5.4.2)."""
         self.emit(frames.rst_stream(number, code))
         self.ignore(number)
         self._forget(number)
@@ -274,7 +271,7 @@ class Connection(Sender):
             del self._ignored[next(iter(self._ignored))]
 
     def answered(self, number: int) -> None:
-        """Clean up behind the answer to a request that had no `Stream`."""
+        """Clean up after the response to a request that had no `Stream`."""
         self._window_increments.pop(number, None)
         if number in self._truncated:
             self._truncated.discard(number)
@@ -285,7 +282,7 @@ class Connection(Sender):
         self.limiter.answered()
 
     def return_credit(self, size: int) -> None:
-        """Let the client send as much again as was read."""
+        """Return flow-control credit for `size` consumed bytes, in batches of half a window."""
         self._unreturned_credit += size
         if self._unreturned_credit >= CONNECTION_WINDOW // 2 and not self._holds_credit:
             self.emit(frames.window_update(0, self._unreturned_credit))
@@ -293,13 +290,13 @@ class Connection(Sender):
             self._unreturned_credit = 0
 
     def hold_credit(self, holds: bool) -> None:
-        """Let the client send no more than its window, or again as much as was read."""
+        """Suspend or resume the WINDOW_UPDATE frames for the connection."""
         if holds != self._holds_credit:
             self._holds_credit = holds
             self.return_credit(0)
 
     def lost(self) -> None:
-        """Tell everybody that the connection has ended."""
+        """Drop all requests and cancel all streams, because the connection has ended."""
         self.over = True
         self.requests.clear()
         uploads = [each for each in self._waiting.values() if type(each) is Body]
@@ -311,18 +308,16 @@ class Connection(Sender):
 
     def fail(self, failure: ConnectionFailure) -> None:
         """End the connection because its client has broken a rule (section 5.4.1)."""
-        self.failure = ConnectionFailure(failure.code, str(failure))  # without its frames
+        self.failure = ConnectionFailure(failure.code, str(failure))  # drops the traceback
         self.flush_lazy()
         self.emit(frames.goaway(max(self._highest, 0), failure.code, str(failure)))
         self.lost()
 
-    # Frames.
-
     def receive(self, data: bytes, now: float, share: int = SHARE_BYTES) -> int:
-        """Handle frames, up to a share of so many bytes. Returns how many bytes are done with.
+        """Handle frames, up to about `share` bytes. Return the number of bytes consumed.
 
-        The rest is the beginning of a frame or, if `busy` is set, work for the next turn: pass it
-        again, followed by what has come since.
+        The rest is a partial frame or, if `busy` is set, work for the next time slice. Pass it
+        again, followed by any new input.
         """
         self._now = now
         self.busy = False
@@ -375,7 +370,7 @@ class Connection(Sender):
                 section = blocks.get(block)
                 if section is None and (head := decoder.repeated(block)) is not None:
                     section = (head, decoder.varied)
-                    blocks.clear()  # see `_section`
+                    blocks.clear()  # the HPACK table has changed
                 if section is not None:
                     if stream > self._highest + 2:
                         self._skip(stream)
@@ -384,7 +379,7 @@ class Connection(Sender):
                     if section[0].streamed:
                         self._begin(stream, section, ended=False)
                         continue
-                    # The body comes next, nearly always.
+                    # Fast path: the next frame is nearly always the whole body.
                     if end + HEAD_BYTES <= size:
                         word, flags, number = read_head(data, end)
                         length = word >> 8
@@ -424,7 +419,7 @@ class Connection(Sender):
                 self._begin_uploads(first_frames)
             self._frame(kind, flags, stream & MAX_STREAM, data[start:end])
             if kind == DATA:
-                share += end - start - (end - start) % 1024  # long ones cost little for their size
+                share += end - start - (end - start) % 1024  # long frames cost little per byte
             elif kind == frames.SETTINGS:
                 share -= len(self.streams)  # a new window size visits every stream
             between_blocks = self._block is None
@@ -440,7 +435,7 @@ class Connection(Sender):
         return at
 
     def _begin_uploads(self, first_frames: dict[int, bytes]) -> None:
-        """Account for the bodies whose end has not followed at once."""
+        """Turn the bodies whose last frame has not followed at once into uploads."""
         for stream, data in first_frames.items():
             self._append_body(stream, data, len(data), ended=False)
         first_frames.clear()
@@ -449,7 +444,7 @@ class Connection(Sender):
         return self._max_streams - len(self.streams) - len(self._waiting) - len(self.requests)
 
     def _read_preface(self, data: bytes) -> int:
-        """Check the first bytes (section 3.4); return how many there are, or 0 if some lack."""
+        """Check the client preface (section 3.4). Return its length, or 0 if incomplete."""
         if not data.startswith(PREFACE):
             if PREFACE.startswith(data):
                 return 0
@@ -479,7 +474,7 @@ class Connection(Sender):
             raise ConnectionFailure(Error.PROTOCOL_ERROR, "a frame within a header block")
         if kind > HEADERS and kind not in _NOT_RATE_LIMITED:
             self.limiter.spend(self._now)
-        if kind < len(_HANDLERS):  # others are ignored (section 5.5)
+        if kind < len(_HANDLERS):  # unknown frame types are ignored (section 5.5)
             _HANDLERS[kind](self, flags, stream, payload)
 
     def _data(self, flags: int, stream: int, payload: bytes) -> None:
@@ -489,7 +484,7 @@ class Connection(Sender):
         if not payload and not ended:
             self.limiter.spend(self._now)
         state: Any = self._waiting.get(stream) or self.streams.get(stream)
-        self.return_credit(size)  # a stream that is not read must not use up the window of all
+        self.return_credit(size)  # an unread stream must not exhaust the connection's window
         if type(state) is Stream and not state.ended:
             state.arrived(payload, size, ended=ended)
             return
@@ -526,7 +521,7 @@ class Connection(Sender):
             self._hold(upload, len(data), size - len(data))
 
     def _hold(self, upload: Body, size: int, padding: int) -> None:
-        """Count new bytes of an upload, and ask for what it needs next."""
+        """Account for new bytes of an upload, then queue it for hand-over or for more window."""
         self._upload_memory.add(upload, size + (0 if upload.held else BODY_BYTES))
         if upload.number not in self._waiting:  # it has just been refused
             return
@@ -593,7 +588,7 @@ class Connection(Sender):
             self._section(first_flags, stream, bytes(block))
 
     def _section(self, flags: int, stream: int, block: bytes) -> None:
-        """Handle a complete header block. It is always decoded: the table must stay in step."""
+        """Handle a complete header block. It is always decoded, to keep HPACK in sync."""
         decoder, before = self._decoder, self._decoder.changes
         fields = decoder.decode(block)
         if decoder.changes != before and self._blocks:
@@ -644,7 +639,7 @@ class Connection(Sender):
             self._waiting[stream] = section
 
     def _trailers(self, stream: int, fields: list[Field], *, ended: bool) -> None:
-        """Handle the header section behind a body, which says nothing to this server."""
+        """Handle a request's trailers. They end its body, and their content is ignored."""
         state: Any = self._waiting.get(stream) or self.streams.get(stream)
         is_open = (
             type(state) is tuple
@@ -671,7 +666,7 @@ class Connection(Sender):
         if len(self._skipped) < MAX_SKIPPED_RANGES:
             self._skipped.append(range(self._highest + 2, stream, 2))
 
-    # The other kinds.
+    # Control frames.
 
     def _priority(self, flags: int, stream: int, payload: bytes) -> None:
         if not stream:
@@ -686,7 +681,7 @@ class Connection(Sender):
             raise ConnectionFailure(Error.FRAME_SIZE_ERROR, "RST_STREAM of a wrong size")
         if stream > self._highest or not stream & 1:
             raise ConnectionFailure(Error.PROTOCOL_ERROR, "RST_STREAM on an idle stream")
-        if not self._forget(stream):  # else the request has paid for it
+        if not self._forget(stream):  # cancelling an open request is not rate-limited
             self.limiter.spend(self._now)
 
     def _forget(self, stream: int) -> bool:
@@ -730,7 +725,7 @@ class Connection(Sender):
             self.table_resized(value)
 
     def table_resized(self, size: int) -> None:
-        """React to a new size of the client's header table. Literals do not need it."""
+        """Handle a new size of the client's HPACK table. Only a subclass uses that table."""
 
     def _push_promise(self, flags: int, stream: int, payload: bytes) -> None:
         raise ConnectionFailure(Error.PROTOCOL_ERROR, "a client cannot push")
@@ -747,7 +742,7 @@ class Connection(Sender):
             self.drain()
 
     def _goaway(self, flags: int, stream: int, payload: bytes) -> None:
-        """The client will close the connection when it has its answers."""
+        """Only validate GOAWAY: the client closes the connection once it has its responses."""
         if stream:
             raise ConnectionFailure(Error.PROTOCOL_ERROR, "GOAWAY on a stream")
         if len(payload) < 8:
@@ -771,13 +766,13 @@ class Connection(Sender):
 
 
 INITIAL_CREDIT: Final = 65_535
-"""What a client may send before it knows the server's windows."""
+"""Bytes that a client may send before it has received the server's settings."""
 
 _MALFORMED: Final = 0x100
-"""Stands beside the flags of a header block that is refused once it is decoded."""
+"""An internal flag for a header block that must be refused after it is decoded."""
 
 _NOT_RATE_LIMITED: Final = (frames.WINDOW_UPDATE, frames.RST_STREAM)
-"""Kinds of frames that are part of a request; see `ControlFrameLimiter` for the others."""
+"""Frame types that normal requests need. `ControlFrameLimiter` counts the other control frames."""
 
 _HANDLERS: Final = (
     Connection._data,

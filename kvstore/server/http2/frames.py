@@ -15,7 +15,7 @@ MAX_WINDOW: Final = 2**31 - 1
 FRAME_BYTES: Final = 16_384
 """Longest payload that every endpoint accepts; this server never allows more."""
 
-# Kinds.
+# Frame types.
 DATA: Final = 0x0
 HEADERS: Final = 0x1
 PRIORITY: Final = 0x2
@@ -83,7 +83,6 @@ read_settings = _SETTING.iter_unpack
 
 
 def frame(kind: int, flags: int, stream: int, payload: bytes = b"") -> bytes:
-    """Return one frame."""
     return _HEAD.pack(len(payload) << 8 | kind, flags, stream) + payload
 
 
@@ -93,7 +92,6 @@ def head(size: int, kind: int, flags: int, stream: int) -> bytes:
 
 
 def settings(values: dict[int, int]) -> bytes:
-    """Return a SETTINGS frame."""
     return frame(SETTINGS, 0, 0, b"".join(_SETTING.pack(*item) for item in values.items()))
 
 
@@ -103,7 +101,6 @@ def window_update(stream: int, size: int) -> bytes:
 
 
 def rst_stream(stream: int, code: Error) -> bytes:
-    """Return a RST_STREAM frame."""
     return frame(RST_STREAM, 0, stream, _UINT32.pack(code))
 
 

@@ -1,7 +1,7 @@
 """The header section of a request, checked once (RFC 9113, sections 8.2 and 8.3).
 
 Clients send the same few sections over and over. So equal ones share one `Head`, whichever
-connection they came on, and the application keeps in it what it has decided about such requests.
+connection they came on, and the application caches its routing decision there.
 """
 
 from __future__ import annotations
@@ -14,11 +14,11 @@ from kvstore.server.http2.hpack import ENTRY_BYTES, Field
 
 MAX_FIELDS: Final = 1000
 MAX_LIST_BYTES: Final = 65_536
-"""Longest header section of a request; has room for a JWT of a few KiB."""
+"""Longest header section of a request; enough for a JWT of a few KiB."""
 
 KEPT_HEADS: Final = 1000
 KEPT_BYTES: Final = 2048
-"""Sections that are kept for later requests, and how long they may be. Clients choose the text."""
+"""Number and maximum size of cached header sections. Clients choose them, so both are bounded."""
 
 WHOLE_BODY_BYTES: Final = 1 << 20
 """Window for a body that is wanted as a whole, unless the application knows its size."""
@@ -47,12 +47,12 @@ class Head:
     Attributes:
         fields: all regular fields, in order.
         length: value of content-length, if there is one.
-        plan: whatever the application has made of this section.
+        plan: the application's cached routing decision for this section.
         streamed: whether the application wants the body piece by piece, as a `Stream`, from the
             moment that the header section is there. Otherwise it gets the whole body.
-        enough: tells whether an incomplete body is to be handed over as it is, because the rest
-            would change nothing.
-        expected: tells from the beginning of a body how long it may become; 0 if it cannot yet.
+        enough: returns whether to hand over an incomplete body now, because the rest cannot change
+            the outcome.
+        expected: returns a body's maximum size, given its beginning; 0 if not known yet.
     """
 
     __slots__ = (
@@ -142,14 +142,14 @@ def _length(fields: Iterable[Field]) -> int | None:
 
 
 def check_trailers(fields: Sequence[Field]) -> None:
-    """Check the section behind a body (section 8.1). Raises Malformed."""
+    """Validate a request's trailers (section 8.1). Raises Malformed."""
     _check_size(fields)
     for name, value in fields:
         _check(name, value)
 
 
 class Heads:
-    """The header sections that were seen lately. All connections of an application share them."""
+    """A cache of recent header sections, shared by all connections of an application."""
 
     def __init__(self, route: Callable[[Head], None]) -> None:
         """`route` gets each new section once. It sets `plan`, `streamed` and `enough`."""

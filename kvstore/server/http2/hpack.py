@@ -1,8 +1,8 @@
-"""Header compression (RFC 7541): a decoder for requests, and literals for answers.
+"""Header compression (RFC 7541): a decoder for requests, and literals for responses.
 
-The static table and the states of the Huffman code are those of the library `hpack`. Its decoder
-makes several objects for each field. Here a field is a tuple that the table keeps, so reading a
-request that consists of references costs one list access for each.
+The static table and the states of the Huffman code come from the library `hpack`. Its decoder makes
+several objects for each field. Here a field is a tuple that the table keeps, so reading a request
+that consists of references costs one list access for each.
 """
 
 from __future__ import annotations
@@ -25,12 +25,12 @@ TABLE_BYTES: Final = 4096
 """Size of the dynamic table that clients may use: the initial value, which is never changed."""
 
 ENTRY_BYTES: Final = 32
-"""What each entry counts in addition to its name and value (section 4.1)."""
+"""Overhead of each table entry, in addition to its name and value (section 4.1)."""
 
 _STATIC: Final = [(b"", b"")] + [(bytes(n), bytes(v)) for n, v in HeaderTable.STATIC_TABLE]
 _FIRST_DYNAMIC: Final = len(_STATIC)
 _MAX_SHIFT: Final = 28
-"""Integers of more than five bytes are longer than anything that may follow them."""
+"""Limits integers to five bytes. No valid length or index needs more."""
 
 
 _SERIALS: Final = 64
@@ -40,17 +40,17 @@ _TO_SERIAL: Final = [
     + b"\xfe\xff"
     for inserted in range(_SERIALS)
 ]
-"""Number of entries made so far -> what turns references to the newest ones into the numbers of
-these entries. Both are taken modulo `_SERIALS`."""
+"""Tables for `bytes.translate`, indexed by the number of insertions so far. Each maps one-byte
+references to dynamic entries to the entries' serial numbers. Both are modulo `_SERIALS`."""
 _REFERENCES: Final = re.compile(rb"[\x81-\xfd]*")
-"""References of one byte that `_TO_SERIAL` can translate, or to the static table."""
+"""Matches one-byte references to the static table, or to entries that `_TO_SERIAL` covers."""
 _NEWEST_NAME: Final = 0x7E
-"""Begins a literal that becomes an entry and has the name of the newest one."""
+"""First byte of a literal with incremental indexing that reuses the newest entry's name."""
 _SHORT_BYTES: Final = 16
-"""Bytes of a packed text that can push out `_MAX_EVICTED` entries at most."""
+"""An encoded value of up to this length evicts at most `_MAX_EVICTED` entries."""
 _MAX_EVICTED: Final = 3
 KEPT_REPEATS: Final = 100
-"""Blocks that are remembered as `Decoder.repeated` knows them."""
+"""Number of header blocks that are cached for `Decoder.repeated`."""
 
 
 class BadBlock(Exception):
@@ -60,15 +60,15 @@ class BadBlock(Exception):
 class Decoder:
     """Decodes the blocks of one connection, in their order.
 
-    Clients with deadlines, such as Go's, send a new ``grpc-timeout`` with each call. It becomes an
-    entry, so all others move on, and no two blocks are equal. But they name the same entries, if
-    one counts them from the first that was ever made. By that `repeated` knows them again.
+    Clients with deadlines, such as Go's, send a new ``grpc-timeout`` with each call. Inserting it
+    shifts the indexes of all entries, so no two blocks are equal. But an entry's serial number,
+    counted from the first insertion, never changes. `repeated` recognises blocks by these numbers.
 
     Attributes:
-        changes: counts changes of the dynamic table. While it stands still, equal blocks mean equal
+        changes: counts changes of the dynamic table. While it is unchanged, equal blocks mean equal
             fields.
-        varied: value of the field named `varying` in the last block, if it came as text. It is then
-            not among the fields, so that requests that differ in nothing else have equal ones.
+        varied: value of the field named `varying` in the last block, if it came as a literal. It is
+            left out of the fields, so that otherwise equal requests have equal fields.
     """
 
     __slots__ = (
@@ -85,9 +85,9 @@ class Decoder:
     def __init__(self, varying: bytes | None = None) -> None:
         self.changes = 0
         self._inserted = 0
-        """Number of entries that were ever made."""
+        """Number of entries ever inserted into the dynamic table."""
         self._repeats: dict[bytes, tuple[Any, int]] = {}
-        """Entries that a block names -> (its meaning, number of the oldest of them)."""
+        """Block with serial numbers for indexes -> (its meaning, its lowest serial number)."""
         self.varied = b""
         self._varying = varying
         self._dynamic: list[Field] = []
@@ -106,7 +106,7 @@ class Decoder:
         """Decode a block if it differs from a remembered one in nothing but `varied`.
 
         Returns:
-            What `remember` was given; None if the block must be decoded as usual.
+            The `meaning` passed to `remember`; None if the block must be decoded as usual.
         """
         if not self._repeats:
             return None
@@ -121,8 +121,8 @@ class Decoder:
         if known is None or not begin + 1 < end <= min(len(block), begin + 1 + _SHORT_BYTES):
             return None
         meaning, oldest = known
-        # It must be in the table, also when the new entry has pushed out others; and among those
-        # whose numbers differ.
+        # The oldest entry that the block refers to must survive the coming insertion, and be recent
+        # enough for its serial number to be unambiguous.
         if oldest <= inserted - min(len(dynamic) - _MAX_EVICTED, _SERIALS - 1):
             return None
         name = dynamic[-1][0]
@@ -139,12 +139,12 @@ class Decoder:
         if not 0 <= at < len(block) - 1 or not self.varied:
             return
         size = block[at + 1] & 0x7F
-        if size > _SHORT_BYTES:  # from 127 on it takes more than this byte
+        if size > _SHORT_BYTES:  # also excludes 127, which begins a multi-byte length
             return
         before, after = block[:at], block[at + 2 + size :]
         if not (_REFERENCES.fullmatch(before) and _REFERENCES.fullmatch(after)):
             return
-        inserted = self._inserted - 1  # when the block came
+        inserted = self._inserted - 1  # before this block's own insertion
         numbers = [inserted - byte + 0xBE for byte in before if byte >= 0xBE]
         numbers += [inserted + 1 - byte + 0xBE for byte in after if byte >= 0xBE]
         if len(self._repeats) >= KEPT_REPEATS:
@@ -250,10 +250,10 @@ def _text(block: bytes, at: int) -> tuple[bytes, int]:
     return (unpacked(text) if packed else text), end
 
 
-# The library's table maps a state and four bits to the next state. Two steps of it make one for a
-# whole byte. They are joined when they are first needed: texts use few of the 65,536.
+# The library's Huffman table maps a state and four bits to the next state. This cache joins two
+# such steps for a whole byte. It is filled lazily, because few of the 65,536 steps occur.
 _steps: dict[int, tuple[int, bytes, bool]] = {}
-"""State << 8 | byte -> (next state << 8, what this byte completes, whether a text may end here)."""
+"""State << 8 | byte -> (next state << 8, decoded bytes, whether a text may end here)."""
 
 
 def unpacked(text: bytes) -> bytes:
@@ -297,7 +297,7 @@ def _size(size: int) -> bytes:
 
 
 def integer(value: int, most: int, flags: int = 0) -> bytes:
-    """Encode an integer behind the bits of `flags`; `most` is the largest that fits beside them."""
+    """Encode an integer after the bits in `flags`. `most` is the maximum of its prefix."""
     if value < most:
         return bytes((flags | value,))
     value -= most

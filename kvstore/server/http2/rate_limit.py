@@ -1,4 +1,4 @@
-"""Tell clients that are busy from clients that only keep the server busy.
+"""A rate limit on control frames, which stops floods without hindering busy clients.
 
 Control frames cost a client less than the server, so each connection has a budget of them. Real
 clients send them in proportion to their work: grpc-go pings whenever data arrives, and the reset of
@@ -17,29 +17,27 @@ from kvstore.server.http2.frames import ConnectionFailure, Error
 FRAMES: Final = 10_000
 """Resets, settings, empty frames and the like that a connection may send at once."""
 FRAMES_PER_S: Final = 1_000.0
-"""How fast that number grows back."""
+"""Rate at which the budget of control frames refills."""
 FRAMES_PER_REQUEST: Final = 8
-"""Earned by a request: its resets, its priority, and the continuations of the longest headers."""
+"""Budget added per request, for its resets, its priority and its CONTINUATION frames."""
 FRAMES_PER_WRITE: Final = 2
-"""Earned each time responses are sent: a ping that measures bandwidth, and a new window size."""
+"""Budget added per write of responses, for a ping that measures bandwidth and a new window size."""
 MAX_FRAMES: Final = 250_000
 """Most frames that a connection can save up, to cancel all its calls at once."""
 
 PING_STRIKES: Final = 2
-"""Pings that may come too early."""
+"""Number of pings that may violate the minimum interval before the connection is closed."""
 IDLE_PING_S: Final = 7200.0
 """Least time between two pings while no stream is open, seconds."""
 
 
 class ControlFrameLimiter:
-    """What one client may still do. Times are seconds of any steady clock."""
+    """One connection's budget of control frames and pings. Times are monotonic seconds."""
 
     __slots__ = ("_answered", "_budget", "_pinged_at", "_refilled_at", "_strikes", "ping_s")
 
     def __init__(self, ping_s: float) -> None:
-        """Args:
-        ping_s: least time between two pings while a stream is open; 0 allows any number.
-        """
+        """`ping_s`: least time between two pings while a stream is open; 0 allows any number."""
         self.ping_s = ping_s
         self._budget = float(FRAMES)
         self._refilled_at = -1.0
@@ -49,7 +47,7 @@ class ControlFrameLimiter:
         """Whether a response was sent since the last ping."""
 
     def spend(self, now: float) -> None:
-        """Count a frame that brings no request. Raises ConnectionFailure if it is one too many."""
+        """Charge one control frame. Raises ConnectionFailure if the budget is exhausted."""
         self._budget = min(self._budget, MAX_FRAMES) - 1
         if self._refilled_at < 0:
             self._refilled_at = now
@@ -62,11 +60,11 @@ class ControlFrameLimiter:
                 )
 
     def requested(self, count: int) -> None:
-        """Note that `count` requests are being served."""
+        """Add budget for `count` requests."""
         self._budget += count * FRAMES_PER_REQUEST
 
     def answered(self) -> None:
-        """Note that something was sent to the client."""
+        """Add budget for one write of responses."""
         self._budget += FRAMES_PER_WRITE
         self._answered = True
 

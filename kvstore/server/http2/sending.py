@@ -1,8 +1,7 @@
-"""What goes to the client, within the windows that it grants (RFC 9113, sections 5.2 and 6.9).
+"""Send responses within the client's flow-control windows (RFC 9113, sections 5.2 and 6.9).
 
-An answer that fits is sent at once. What does not fit waits in its `Stream`, so a client that does
-not read one stream holds up nothing else. If several streams have something to send, each sends one
-frame in its turn.
+A response that fits is sent at once. Excess data waits in its `Stream`, so an unread stream blocks
+no other. Streams with queued data are served round-robin, one frame at a time.
 """
 
 from __future__ import annotations
@@ -31,23 +30,23 @@ if TYPE_CHECKING:
     from kvstore.server.http2.head import Head
 
 INITIAL_WINDOW: Final = 65_535
-"""Both windows of a client that has not said anything (section 6.9.2)."""
+"""The client's connection and stream windows until it changes them (section 6.9.2)."""
 
 STREAM_WINDOW: Final = INITIAL_WINDOW
 CONNECTION_WINDOW: Final = 16 << 20
-"""Bytes of requests that a client may send before the server has read them. With a smaller first
+"""Bytes of requests that a client may send before the server has read them. With a smaller initial
 window, a client that sends before it has seen the settings gets a negative one, which some
 mishandle."""
 
 NARROW_WINDOW: Final = 1 << 10
-"""Replaces `STREAM_WINDOW` while memory is crowded (see `unfinished`)."""
+"""Replaces `STREAM_WINDOW` under memory pressure (see `upload_memory`)."""
 
 BULK_BYTES: Final = FRAME_BYTES
-"""Bytes of answers in one write from which PINGs are acknowledged in it too. gRPC's clients wait
-for that before they widen their windows."""
+"""A write with this many response bytes also carries the delayed PING acknowledgements. gRPC's
+clients wait for them before they widen their windows."""
 
 BATCH_BYTES: Final = 1 << 18
-"""Most bytes of waiting answers that one turn hands to the socket."""
+"""Most bytes of queued responses in one write to the socket."""
 
 
 def nothing() -> None:
@@ -60,14 +59,14 @@ class Sender:
     Attributes:
         out: frames that are to be sent, in order.
         on_output: called when `out` gets its first frame.
-        on_lazy_output: called instead for a frame of `emit_lazily`; None: no frame waits.
-        paused: whether the socket takes no more for now; set it with `pause` and `resume`.
-        window: bytes of bodies that the client takes on all streams.
-        stream_window: the same for each new stream.
-        waiting_bytes: bytes of answers that wait for a window or for the socket.
-        kept_bytes: `Stream.kept` of all streams.
-        streams: id -> what serves the request. It has a method `leave`, which is called if the
-            client gives the request up. The application adds what it cannot answer at once.
+        on_lazy_output: called instead for a frame of `emit_lazily`; None turns delays off.
+        paused: whether the socket's buffer is full; set it with `pause` and `resume`.
+        window: the client's flow-control window for the connection, bytes.
+        stream_window: the client's initial window for each new stream, bytes.
+        waiting_bytes: bytes of responses that wait for a window or for the socket.
+        kept_bytes: buffered request bytes, the sum of `Stream.kept` over all streams.
+        streams: id -> the object that serves the request. Its method `leave` is called if the
+            client cancels. The application adds the requests that it cannot answer at once.
     """
 
     __slots__ = (
@@ -97,13 +96,13 @@ class Sender:
         self.waiting_bytes = self.kept_bytes = 0
         self.streams: dict[int, Any] = {}
         self._window_increments: dict[int, int] = {}
-        """What the client has added to the windows of streams that have no `Stream`."""
+        """Window increments received for streams that have no `Stream` object yet."""
         self._ready: dict[int, Stream] = {}
         """Streams with something to send and an open window of their own."""
         self._sent = 0
-        """Bytes of answers in `out`."""
+        """Bytes of responses in `out`."""
         self._size_update = b""
-        """What the next header block must begin with (RFC 7541, section 4.2)."""
+        """A table size update that must begin the next header block (RFC 7541, section 4.2)."""
 
     def emit(self, *parts: bytes | memoryview) -> None:
         """Send whole frames."""
@@ -127,7 +126,7 @@ class Sender:
             self._lazy.clear()
 
     def section(self, number: int, block: bytes, *, last: bool) -> None:
-        """Send a header section; `last` ends the answer with it."""
+        """Send a header section; `last` ends the response with it."""
         if self._size_update:
             block, self._size_update = self._size_update + block, b""
         self._sent += len(block)
@@ -140,8 +139,7 @@ class Sender:
         self.emit(head(len(block), kind, flags | END_HEADERS, number) + block)
 
     def take(self) -> bytes:
-        """Return everything that is to be sent now. If `unfinished` is set then, call this again in
-        the next turn."""
+        """Return and clear the output. If `can_send_more` is then true, call `push` later."""
         if self._lazy and self._sent >= BULK_BYTES:
             self.out[:0], self._lazy = self._lazy, []
         data = b"".join(self.out)
@@ -152,11 +150,11 @@ class Sender:
         return data
 
     def on_response_sent(self) -> None:
-        """Note that a part of an answer leaves."""
+        """Hook: called when `take` returns bytes of a response."""
 
     @property
     def can_send_more(self) -> bool:
-        """Whether more could be sent."""
+        """Whether a stream has queued data that the windows and the socket allow to be sent."""
         return bool(self._ready) and self.window > 0 and not self.paused
 
     def waiting_buffers(self) -> dict[int, int]:
@@ -169,12 +167,12 @@ class Sender:
         self.paused = True
 
     def resume(self) -> None:
-        """Go on after `pause`."""
+        """Continue sending after `pause`."""
         self.paused = False
         self.push()
 
     def push(self) -> None:
-        """Send what the windows allow, one frame of each stream in turn."""
+        """Send queued data as far as the windows allow, round-robin over the streams."""
         ready = self._ready
         while ready and self.window > 0 and not self.paused and self._sent < BATCH_BYTES:
             number = next(iter(ready))
@@ -190,7 +188,7 @@ class Sender:
                 stream.drained()
 
     def grow(self, number: int, size: int) -> None:
-        """Note that the client takes more, on one stream or (0) on all of them."""
+        """Apply a WINDOW_UPDATE to a stream, or to the connection if `number` is 0."""
         if not number:
             self.window += size
             if self.window > MAX_WINDOW:
@@ -228,22 +226,22 @@ class Sender:
                     self._ready[number] = stream
 
     def reset(self, number: int, code: Error) -> None:
-        """End a stream from this side (section 5.4.2)."""
+        """Reset a stream with RST_STREAM (section 5.4.2)."""
         raise NotImplementedError
 
 
 class Stream:
-    """One request and its answer, where either is longer than a frame or takes its time.
+    """The buffers and windows of a stream whose request or response is sent in pieces.
 
     Attributes:
         id: the stream's number.
-        head: of the request.
-        varied: see `hpack.Decoder`.
+        head: the request's header section.
+        varied: the value of the header field that varies between calls (see `hpack.Decoder`).
         ended: whether the whole request has arrived.
-        gone: whether the client has given up, or the connection is lost. Nothing is sent any more.
-        on_change: called when more has arrived, when there is room to write, and when it is gone.
-        window: bytes of the answer that the client takes.
-        queue: parts of the answer that wait.
+        gone: whether the client has cancelled, or the connection is lost. Nothing is sent any more.
+        on_change: called when data arrives, when the queue has drained, and when `gone` is set.
+        window: the client's flow-control window for this stream, bytes.
+        queue: parts of the response that wait for a window or for the socket.
         kept: bytes of the request that wait in memory.
     """
 
@@ -285,18 +283,16 @@ class Stream:
         self.queue: deque[memoryview] = deque()
         self._connection = connection
         self._credit = STREAM_WINDOW
-        """Bytes that the client may still send. It may not have heard of a narrow window yet."""
+        """Bytes that the client may still send. Ignores `NARROW_WINDOW`, which it may not know."""
         self._expected = head.length if head is not None else None
         self._held = 0
-        """Bytes that have arrived, and are not given back to the client yet."""
+        """Bytes received, but not yet returned to the client in a WINDOW_UPDATE."""
         self._received: list[bytes] = []
         self._trailers: bytes | None = None
-        """The header section behind the answer, once that is complete; empty if there is none."""
-
-    # The request.
+        """The trailers, empty if there are none; None until the response is complete."""
 
     def read(self) -> bytes:
-        """Take what has arrived of the body. The client may then send as much again."""
+        """Return the buffered part of the request body, and replenish the client's window."""
         data = self._received[0] if len(self._received) == 1 else b"".join(self._received)
         self._received.clear()
         self.keep(-self.kept)
@@ -306,12 +302,12 @@ class Stream:
         return data
 
     def keep(self, size: int) -> None:
-        """Count so many more bytes of the request as kept, until the next `read`."""
+        """Count `size` more bytes of the request as buffered, until the next `read`."""
         self.kept += size
         self._connection.kept_bytes += size
 
     def widen(self, size: int) -> None:
-        """Let the client send so many more bytes."""
+        """Let the client send `size` more bytes."""
         if not (self.ended or self.gone):
             self._connection.emit(window_update(self.id, size))
             self._credit += size
@@ -322,7 +318,7 @@ class Stream:
         return bool(self._received)
 
     def arrived(self, data: bytes, size: int, *, ended: bool) -> None:
-        """Take in a piece of the body; `size` includes padding."""
+        """Buffer a piece of the body; `size` includes padding."""
         self._credit -= size
         self._held += size
         self.keep(size)
@@ -339,15 +335,13 @@ class Stream:
         self.ended = ended
         self.on_change()
 
-    # The answer.
-
     def respond(self, block: bytes) -> None:
-        """Send the header section of the answer."""
+        """Send the header section of the response."""
         if not self.gone:
             self._connection.section(self.id, block, last=False)
 
     def write(self, data: bytes | memoryview) -> bool:
-        """Send a part of the body. Returns whether it has left: if not, wait for `on_change`."""
+        """Send a part of the body. Returns False if it is queued: then wait for `on_change`."""
         connection = self._connection
         if self.gone or not data:
             return not self.queue
@@ -373,7 +367,7 @@ class Stream:
         return not self.queue
 
     def finish(self, trailers: bytes = b"") -> None:
-        """End the answer, with a header section or without one."""
+        """End the response, with trailers if there are any."""
         if self.gone or self._trailers is not None:
             return
         self._trailers = trailers
@@ -381,12 +375,12 @@ class Stream:
             self.drained()
 
     def abort(self, code: Error = Error.INTERNAL_ERROR) -> None:
-        """End the answer where it is, so that the client does not take it for complete."""
+        """Reset the stream, so that the client knows that the response is incomplete."""
         if not self.gone:
             self._connection.reset(self.id, code)
 
     def leave(self) -> None:
-        """Note that the stream has ended from the other side, or with its connection."""
+        """Drop the buffers of a stream that was reset or has lost its connection."""
         self.gone = True
         connection = self._connection
         connection._ready.pop(self.id, None)
@@ -395,10 +389,8 @@ class Stream:
         self.keep(-self.kept)
         self.on_change()
 
-    # For `Sender`.
-
     def send_one(self, most: int) -> int:
-        """Send one frame of what waits; return its size."""
+        """Send one DATA frame from the queue; return its size."""
         first, most = self.queue[0], min(most, self.window)
         if len(first) <= most:
             piece = self.queue.popleft()
@@ -411,7 +403,7 @@ class Stream:
         return size
 
     def drained(self) -> None:
-        """Go on once nothing waits any more."""
+        """Handle an empty queue: end a finished response, and notify the writer."""
         if self._trailers is None:
             self.on_change()
             return

@@ -4,17 +4,18 @@ The rule, which `tests/server/http2/test_upload_rule.py` checks for random mixes
 
 1. An upload gets more window whenever it has used what it had, in steps that double it. So a slow
    or paused one takes at most twice what it has sent, and nobody waits until memory is really full.
-2. Steps alone could fill memory with halves. Once they have taken `STEP_BYTES`, an upload waits to
-   be *admitted* instead, and then gets a window for all of its rest. Uploads that have come quickly
-   so far have a lane of their own, so they do not wait for slow ones (unless hundreds wait, and a
-   narrow first window hides their rate). One that stalls loses its place, but keeps its window.
+2. Steps alone could fill memory with partial uploads. Once they have taken `STEP_BYTES`, an upload
+   waits to be *admitted* instead, and then gets a window for all of its rest. Uploads that have
+   been fast so far have a lane of their own, so they do not wait for slow ones (unless hundreds
+   wait, and a narrow initial window hides their rate). One that stalls loses its slot, but keeps
+   its window.
 3. Of each budget, a connection takes at most half of what the others leave.
 4. Complete uploads wait, and keep their memory, while the application has a backlog.
-5. Nothing is refused below `UPLOAD_BYTES`. Only stalled uploads and clients that
-   ignore a `crowded` member's narrow first windows can reach that. The stalled ones go first, and
-   may be sent again.
+5. Nothing is refused below `UPLOAD_BYTES`. Only stalled uploads and clients that ignore a `crowded`
+   member's narrow initial windows can reach that. The stalled ones are refused first, and may be
+   sent again.
 
-The trade-off: a long request costs a round trip more, or a few beside many others.
+The trade-off: a long request costs one more round trip, or a few when many uploads compete.
 """
 
 from __future__ import annotations
@@ -30,7 +31,7 @@ UPLOAD_BYTES: Final = 256 << 20
 """Default of `UploadMemory.most`."""
 
 STEP_BYTES: Final = 128 << 20
-"""Memory of the uploads that are not admitted. Within its first quarter, one step is enough."""
+"""Memory for uploads that are not admitted. In its first quarter, uploads get a full window."""
 
 LANE_BYTES: Final = 24 << 20
 """Memory of the admitted uploads, in each of the two lanes."""
@@ -40,39 +41,39 @@ BACKLOG_BYTES: Final = 32 << 20
 timeout."""
 
 CROWDED_BYTES: Final = 32 << 20
-"""Bytes in first windows, and in the backlog above its limit, at which first windows shrink."""
+"""Initial windows shrink when the bytes received in them, plus the excess backlog, exceed this."""
 
 FAST_BYTES_PER_S: Final = 1 << 20
-"""Rate from which an upload takes the quick lane."""
+"""Rate from which an upload takes the fast lane."""
 
 POLL_S: Final = 0.01
-"""Time between two looks at the backlog while uploads wait, seconds."""
+"""Interval at which the backlog is polled while uploads wait, seconds."""
 
 STALL_POLLS: Final = 25
 STALL_BYTES: Final = 4096
 FAST_STALL_BYTES: Final = 65_536
-"""A connection stalls in a lane if it uses fewer bytes of its windows during so many looks."""
+"""A connection has stalled if it sends fewer bytes than its lane's limit in `STALL_POLLS` polls."""
 
 STALLED_SHARE: Final = 1 / 32
-"""Share of a lane that the open windows of one connection's stalled uploads may leave at a time. A
-client that is frozen for a while must not be promised more than fits."""
+"""Most unused window of one connection's stalled uploads that a check removes from a lane, as a
+share of the lane. A briefly frozen client must not be granted more than fits in memory."""
 
 
 class _Lane:
-    """Uploads that are admitted, and those that wait for that."""
+    """A memory budget with its admitted uploads, and the queue of uploads awaiting admission."""
 
     def __init__(self, stall_bytes: int) -> None:
         self.stall_bytes = stall_bytes
         self.account = Account()
         self.queue = Queue()
         self.admitted: dict[Upload, int] = {}
-        """Upload -> number of the look before its admission."""
+        """Upload -> the poll count at its admission."""
         self.newest_next = False
 
     def take(self) -> Upload | None:
-        """Remove an upload that has room from the queue.
+        """Dequeue an upload whose connection has capacity left in this lane.
 
-        Every second turn is the newest's, or it would wait until all frozen ones are found out.
+        Every second pick is the newest upload, which would otherwise wait for all frozen ones.
         """
         if self.account.total >= LANE_BYTES:
             return None
@@ -86,11 +87,11 @@ class _Lane:
 
 
 class UploadMemory:
-    """See above.
+    """Grants windows to uploads within memory budgets, by the rule in the module docstring.
 
     Attributes:
-        most: bytes that may be held.
-        refused: number of requests that were given up.
+        most: the limit on the memory of all uploads, bytes.
+        refused: number of uploads refused for lack of memory.
         backlog: returns the bytes of complete requests that the application still works on.
     """
 
@@ -99,9 +100,7 @@ class UploadMemory:
         most: int = UPLOAD_BYTES,
         later: Callable[[float, Callable[[], None]], object] = lambda seconds, call: None,
     ) -> None:
-        """Args:
-        later: calls a function after some seconds.
-        """
+        """`later` calls a function after some seconds."""
         self.most = most
         self.refused = 0
         self.backlog: Callable[[], int] = lambda: 0
@@ -109,31 +108,31 @@ class UploadMemory:
         self._held = Account()
         self._steps = Account()
         self._ungranted = 0
-        """Bytes that have come through first windows, and that no grant covers."""
+        """Bytes received within initial windows, which no grant covers."""
         self._lanes = self._slow, self._fast = _Lane(STALL_BYTES), _Lane(FAST_STALL_BYTES)
         self._stalled: OrderedDict[Upload, None] = OrderedDict()
-        """Uploads that have lost their place in a lane; first the one that is silent longest."""
+        """Stalled uploads that have lost their slot in a lane, the longest silent first."""
         self._complete = Queue()
         self._callbacks: dict[Upload, Callable[[], None]] = {}
         self._handed_over_bytes = 0
-        """Bytes handed over since the last look. The backlog may not include them yet."""
+        """Bytes handed over since the last poll. The backlog may not include them yet."""
         self._progress: Counter[Source] = Counter()
-        """Bytes of uploads with a grant, since the last search for stalled ones."""
+        """Bytes received for granted uploads since the last stall check, by connection."""
         self._polls = 0
         self._polling = False
 
     @property
     def held(self) -> int:
-        """Bytes that are held."""
+        """Memory of all uploads, bytes."""
         return self._held.total
 
     @property
     def crowded(self) -> bool:
-        """Whether first windows should be narrow."""
+        """Whether memory is so short that initial windows should shrink."""
         return self._ungranted + max(0, self.backlog() - BACKLOG_BYTES) > CROWDED_BYTES
 
     def add(self, upload: Upload, size: int) -> None:
-        """Note that an upload holds so many more bytes. This may end it."""
+        """Account for `size` more bytes of an upload. Above the limit, refuse uploads."""
         self._count(upload, -1)
         upload.held += size
         self._count(upload, 1)
@@ -145,21 +144,21 @@ class UploadMemory:
             self._refuse_one()
 
     def ask(self, upload: Upload) -> None:
-        """Give more window to an upload that has used its own, now or in its turn."""
+        """Grant more window to an upload that has used up its own, or queue it for admission."""
         arrived = len(upload.data)
         if self._steps.has_capacity(upload.connection, STEP_BYTES):
             plenty_free = self._steps.total + upload.size <= STEP_BYTES // 4
             step = upload.size if plenty_free else max(2 * arrived, STREAM_WINDOW)
             self._grant(upload, min(step, upload.size))
             return
-        # A narrow window is too small to tell a rate.
+        # Too few bytes arrive in a narrow window to measure the rate.
         least = max(STREAM_WINDOW // 2, FAST_BYTES_PER_S * (upload.received_at - upload.began_at))
         fast = arrived >= least or upload.size <= STREAM_WINDOW
         (self._fast if fast else self._slow).queue.add(upload)
         self._admit()
 
     def completed(self, upload: Upload, hand_over: Callable[[], None]) -> None:
-        """Call `hand_over`, now or in the upload's turn. That must release the upload."""
+        """Call `hand_over` as soon as the backlog allows. That call must release the upload."""
         if upload.queue is not None:
             upload.queue.remove(upload)
         if upload in self._stalled:
@@ -171,7 +170,7 @@ class UploadMemory:
         self._hand_over()
 
     def release(self, *uploads: Upload) -> None:
-        """Forget uploads that are handed over or given up."""
+        """Forget uploads that are handed over or aborted."""
         freed = False
         for upload in uploads:
             if upload.queue is not None:
@@ -246,7 +245,7 @@ class UploadMemory:
         self._admit()
 
     def _drop_stalled(self, lane: _Lane) -> None:
-        """Take places from the connections that stall. On a slow link, each stream pauses too."""
+        """Free the slots of stalled connections. On a slow link, single streams pause anyway."""
         promised: Counter[Source] = Counter()
         for upload, poll in list(lane.admitted.items()):
             connection = upload.connection

@@ -22,13 +22,13 @@ class Source(Protocol):
     """The connection that uploads come from."""
 
     def widen(self, upload: Any, size: int) -> None:
-        """Let the client send so many more bytes of an upload."""
+        """Let the client send `size` more bytes of an upload."""
 
     def refuse_upload(self, upload: Any) -> None:
-        """Give an upload up, and release it at once. Its client may send it again."""
+        """Abort an upload, and release it at once. Its client may send it again."""
 
     def newest(self) -> Upload:
-        """Return the newest upload, of at least one."""
+        """Return the newest upload. There must be at least one."""
 
 
 @dataclass(slots=True, eq=False)
@@ -43,15 +43,15 @@ class Upload:
     size: int = 0
     """Its announced length; 0 until that is known."""
     granted: int = 0
-    """Bytes added to its first window."""
+    """Bytes of window granted beyond the initial window."""
     held: int = 0
     """Bytes of memory that it takes."""
     complete: bool = False
     queue: Queue | None = None
-    """Where it waits for the server."""
+    """The queue in which it waits for admission or hand-over, if any."""
 
     def needs_window(self, first: int) -> bool:
-        """Return whether its window is too small for it, and nearly used up."""
+        """Return whether the upload has nearly used up its window and needs more to finish."""
         used_up = len(self.data) >= self.granted + first // 2
         return used_up and self.granted + first < self.size and self.queue is None
 
@@ -63,13 +63,13 @@ class Body(Upload):
     number: int
     section: Section
     credit: int = STREAM_WINDOW
-    """Bytes that the client may still send. It may not have heard of a narrow window yet."""
+    """Bytes that the client may still send. Ignores `NARROW_WINDOW`, which it may not know."""
     active_at: float = 0.0
     """When it was last seen sending, or waiting for the server or for an older upload."""
 
 
 class Account:
-    """Bytes, in all and by connection."""
+    """Memory use in bytes, in total and by connection."""
 
     def __init__(self) -> None:
         self.total = 0
@@ -84,12 +84,12 @@ class Account:
             self.shares.pop(connection, None)
 
     def has_capacity(self, connection: Source, limit: int) -> bool:
-        """Return whether a connection has less than is free. So it leaves half to the others."""
+        """Return whether a connection uses less than is still free, which leaves half to others."""
         return self.shares.get(connection, 0) < limit - self.total
 
 
 class Queue:
-    """Uploads that wait. Their connections take turns."""
+    """Waiting uploads, served round-robin by connection."""
 
     def __init__(self) -> None:
         self._all: OrderedDict[Upload, None] = OrderedDict()
@@ -105,7 +105,6 @@ class Queue:
         self._by_connection.setdefault(upload.connection, OrderedDict())[upload] = None
 
     def remove(self, upload: Upload) -> Upload:
-        """Remove an upload, and return it."""
         upload.queue = None
         own = self._by_connection[upload.connection]
         del self._all[upload], own[upload]
@@ -114,7 +113,7 @@ class Queue:
         return upload
 
     def take_next(self, eligible: Callable[[Source], bool] | None = None) -> Upload | None:
-        """Remove the oldest upload of the next connection that `eligible` have a turn."""
+        """Dequeue the oldest upload of the next eligible connection."""
         connection = next(filter(eligible, self._by_connection), None)
         if connection is None:
             return None
@@ -122,7 +121,7 @@ class Queue:
         return self.remove(next(iter(self._by_connection[connection])))
 
     def take_newest(self, eligible: Callable[[Source], bool]) -> Upload | None:
-        """Remove one of the newest uploads, if its connection `eligible` have a turn."""
+        """Dequeue the newest upload of an eligible connection, among the last `_NEWEST`."""
         for upload in islice(reversed(self._all), _NEWEST):
             if eligible(upload.connection):
                 return self.remove(upload)

@@ -69,8 +69,6 @@ class RandomBits(Protocol):
 
 @dataclass(slots=True)
 class Lease:
-    """One granted lease."""
-
     ttl_s: int
     """Granted TTL."""
     remaining_s: int = 0
@@ -87,7 +85,7 @@ class Lease:
     settled: int = 0
     """Number of the last checkpoint known to be cancelled or never to be applied."""
     grant: int = 0
-    """Index of the log entry that granted it. Tells apart leases with the same id (`encoding`)."""
+    """Index of the entry that granted it. Tells apart leases with the same id (`encoding`)."""
     extended: bool = False
     """Whether `Lessor.extend` has moved its expiry since the last renewal."""
 
@@ -326,7 +324,6 @@ class Lessor:
         return list(self._get(lease_id).keys)
 
     def __len__(self) -> int:
-        """Return the number of leases."""
         return len(self._leases)
 
     def ids(self) -> list[int]:
@@ -334,7 +331,7 @@ class Lessor:
         leases = self._leases
         return sorted(leases, key=lambda lease_id: (leases[lease_id].expiry, lease_id))
 
-    # Expiry: the leader's own knowledge.
+    # Expiry times, which only the leader tracks.
 
     @property
     def is_primary(self) -> bool:
@@ -381,14 +378,14 @@ class Lessor:
         if self._primary:
             for lease in self._leases.values():
                 if lease.expiry < latest and not (lease.extended or lease.revoking):
-                    # The heap may keep the earlier time, see above.
+                    # The heap entry may stay too early: `expired` corrects it when it is due.
                     lease.expiry, lease.extended = min(lease.expiry + seconds, latest), True
 
     def renew(self, lease_id: int, now: float, waited_s: float = 0.0) -> int:
         """Restart the TTL and return it in seconds (LSE-05, LSE-08).
 
         Args:
-            waited_s: time since the renewal reached this leader. It had to be in time then.
+            waited_s: time since the renewal reached this leader. Expiry is judged as of then.
 
         Returns:
             The granted TTL, `RENEW_UNKNOWN` (0), or `RENEW_EXPIRED` (-1): an expired lease is never

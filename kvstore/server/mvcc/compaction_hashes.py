@@ -23,7 +23,7 @@ MAX_HASHES: Final = 10
 
 class _Job(NamedTuple):
     previous: int
-    """The compact revision before. Nothing above it may be removed until the hash is known."""
+    """The previous compact revision. Nothing above it may be removed until the hash is known."""
     revision: int
 
 

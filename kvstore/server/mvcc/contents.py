@@ -20,14 +20,14 @@ from kvstore.server.mvcc.steps import SLICE_KEYS, Steps
 from kvstore.server.storage.backend.contract import REVISIONS, Readable
 
 Revision = tuple[bytes, int, int, int, int, int]
-"""What the index needs of a revision: (key, main << 1 | tombstone, sub, create revision, version,
+"""The index's data for one revision: (key, main << 1 | tombstone, sub, create revision, version,
 lease id). The last three are 0 for a tombstone."""
 
 _KNOWN_VARINTS: Final = 1 << 17
 """Number of encoded creation revisions that are remembered while reading."""
 
 _VALUE_TAG: Final = 0x2A
-"""Begins the field `value` of a KeyValue."""
+"""The protobuf tag of `KeyValue.value`."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -71,8 +71,8 @@ def read_revisions(tables: Readable) -> Iterator[list[Revision]]:
             if main != current:
                 current, number = main, varint(main)
                 mod = b"\x18" + number + b" "
-            # Most values have a short key, a version below 2^14, a value, and no lease. Protobuf
-            # takes three times as long for them.
+            # Most values have a short key, a version below 2^14, a value, and no lease. Parsing
+            # these by hand is three times as fast as protobuf.
             end = 2 + value[1]
             at = value.find(mod, end)
             created = value[end + 1 : at]
@@ -91,7 +91,7 @@ def read_revisions(tables: Readable) -> Iterator[list[Revision]]:
                     if size >= 0x80:
                         left -= 1
                         size = size & 0x7F | value[at + 3] << 7
-                    if size == left:  # else it is longer, or a lease follows
+                    if size == left:  # otherwise the length has more bytes, or a lease follows
                         add((value[2:end], main << 1, sub, create, version, 0))
                         continue
             message = KeyValue.FromString(value)

@@ -1,4 +1,4 @@
-"""Counts of keys that took a scan, kept for the later pages of a list.
+"""A cache of key counts that needed a scan, for the later pages of a paginated list.
 
 Each page reports how many keys remain. At an old revision the index cannot tell, so every page
 would scan all later keys, and a whole list would take quadratic time. With the count of an earlier
@@ -12,7 +12,7 @@ from collections import deque
 from typing import Final
 
 COUNTS_KEPT: Final = 256
-"""Number of counts that are kept: so many lists can be read in turn."""
+"""Number of cached counts, and so of paginated lists that can be read concurrently."""
 
 BOUNDS_BYTES: Final = 64 << 10
 """Longest start and end of a kept count, together. This bounds the memory to 16 MiB."""
@@ -31,7 +31,7 @@ class CountCache:
             self._kept.append((revision, end, start, count))
 
     def before(self, start: bytes, end: bytes | None, revision: int) -> tuple[bytes, int] | None:
-        """Return the latest start up to `start` that has a count with this end, and that count."""
+        """Return (start, count) of the nearest cached interval that starts at or before `start`."""
         return max(
             (
                 (kept_start, count)

@@ -17,7 +17,7 @@ from kvstore.server.mvcc.steps import SLICE_KEYS, Steps
 from kvstore.server.mvcc.store import Store
 
 RECENT_PER_KEY = 4
-"""Recent changes that a search looks at for each key of a slice. They cost less than that key."""
+"""Recent changes that a search examines per key of a slice. They are cheaper than scanning it."""
 
 
 def created(store: Store, key: bytes) -> int:
@@ -68,7 +68,7 @@ def last_created_before_steps(
     The key may be deleted by the time the search ends: check with `created`.
     """
     # A key that has just joined finds its predecessor among the recent creations. Without this
-    # look, n keys that join together would cost n * n steps.
+    # shortcut, n keys that join together would cost n * n steps.
     index = store.index
     for create, key in index.recent_creations(
         RECENT_PER_KEY * min(index.count_live(start, end), SLICE_KEYS)

@@ -1,8 +1,8 @@
-"""What clients have written and read last, so that it need not come from the backend.
+"""Caches of recently written and recently read values, which save reads from the backend.
 
-`WriteCache` has the newest values as they are stored: whoever reads a key first has often just
-heard of a change to it. `FieldCache` has those that were read, as a RangeResponse has them. Reading
-a value from the backend, checking it and framing it take 4 µs, a lookup in `FieldCache` 0.1 µs. The
+`WriteCache` has the newest values in their stored form, because clients often read a key just after
+it has changed. `FieldCache` has the values that were read, encoded for a RangeResponse. Reading,
+checking and framing a value from the backend takes 4 µs, a lookup in `FieldCache` 0.1 µs. The
 trade-off: up to 128 MiB of memory for both.
 """
 
@@ -12,21 +12,21 @@ from collections.abc import Sequence
 from typing import Final
 
 KEPT_BYTES: Final = 64 << 20
-"""Most bytes of keys and fields that are kept, and what each of them costs beside its text."""
+"""Capacity of `FieldCache`. Each entry counts its key, its field and `ENTRY_BYTES` of overhead."""
 ENTRY_BYTES: Final = 200
 
 LONG_RANGE: Final = 100
-"""Keys of a range from which its fields are kept only when it is read again: keeping them costs
-more than all else, and most long ranges are read once."""
+"""A range with this many keys is cached only on its second read. Caching costs more than the read
+itself, and most long ranges are read once."""
 RANGES_NOTED: Final = 10_000
 """Number of long ranges read once that are remembered."""
 
 SPARE_BYTES: Final = KEPT_BYTES // 64
-"""Dropped in addition, so that the next fields find room."""
+"""Extra bytes that each eviction frees, so that the next fields fit without another one."""
 
 
 class FieldCache:
-    """`kept` maps a key to its field number 2 of a RangeResponse, tag and length included."""
+    """A read cache. `kept` maps a key to its encoded `RangeResponse.kvs` field, with tag."""
 
     __slots__ = ("_read_once", "bytes", "kept")
 
@@ -34,10 +34,10 @@ class FieldCache:
         self.kept: dict[bytes, bytes] = {}
         self.bytes = 0
         self._read_once: set[bytes] = set()
-        """The first keys of long ranges."""
+        """The first key of each long range that was read recently."""
 
     def is_first(self, keys: Sequence[bytes]) -> bool:
-        """Return whether this is a long range that was not read lately, and note that it is."""
+        """Return whether this is the first recent read of a long range, and remember the read."""
         if len(keys) < LONG_RANGE or keys[0] in self._read_once:
             return False
         if len(self._read_once) >= RANGES_NOTED:
@@ -46,7 +46,7 @@ class FieldCache:
         return True
 
     def keep(self, keys: Sequence[bytes], fields: Sequence[bytes]) -> None:
-        """Keep fields that are not there yet. The oldest ones make room."""
+        """Add fields that are not cached yet, and evict the oldest if the cache is full."""
         kept = self.kept
         kept.update(zip(keys, fields, strict=True))
         self.bytes += sum(map(len, keys)) + sum(map(len, fields)) + ENTRY_BYTES * len(keys)
@@ -54,8 +54,8 @@ class FieldCache:
             self._evict(self.bytes - KEPT_BYTES + SPARE_BYTES)
 
     def _evict(self, size: int) -> None:
-        """Drop the oldest fields. A dict walks over all that has left it each time, so this drops
-        many at once."""
+        """Evict the oldest fields, many at once, because each iteration over a dict first has to
+        skip its deleted entries."""
         oldest = []
         for key, field in self.kept.items():
             oldest.append(key)
@@ -76,14 +76,14 @@ WRITTEN_BYTES: Final = 32 << 20
 """Bytes of values in a generation of `WriteCache`; there are two."""
 
 WRITTEN_VALUE_BYTES: Final = 1 << 14
-"""Longest value that is kept. Longer ones are few, and soon read again from the backend."""
+"""Longest value that is cached. Longer values are rare, and are read from the backend."""
 
 
 class WriteCache:
-    """The values written last: KeyValues as they are stored.
+    """A cache of the most recently written KeyValues, in their stored form.
 
-    Old ones leave by generations, because counting the bytes of each would cost every write more
-    than most are worth.
+    Whole generations are evicted at once, because exact accounting would cost each write more than
+    the cache saves.
     """
 
     __slots__ = ("_free_bytes", "_old", "_young")
@@ -99,7 +99,6 @@ class WriteCache:
         self._free_bytes = WRITTEN_BYTES
 
     def add(self, key: bytes, value: bytes) -> None:
-        """Note a write."""
         if len(value) > WRITTEN_VALUE_BYTES:
             self.forget(key)
             return
@@ -121,16 +120,15 @@ class WriteCache:
             self._next_generation()
 
     def forget(self, key: bytes) -> None:
-        """Note that a key was deleted."""
         self._young.pop(key, None)
         self._old.pop(key, None)
 
     def get(self, key: bytes) -> bytes | None:
-        """Return the newest value of a key, None if it is not here."""
+        """Return the newest value of a key, None if it is not cached."""
         return self._young.get(key) or self._old.get(key)
 
     def get_many(self, keys: Sequence[bytes]) -> list[bytes | None]:
-        """Return the newest value of each key, None if it is not here."""
+        """Return the newest value of each key, None if it is not cached."""
         found = list(map(self._young.get, keys))
         if all(found):
             return found

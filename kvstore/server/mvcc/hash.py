@@ -42,7 +42,7 @@ _BUCKET = b"key"
 
 
 class HashKV(NamedTuple):
-    """The answer to HashKV. Members can compare hashes with equal `compact_revision` (MNT-21)."""
+    """The response to HashKV. Members can compare hashes with equal `compact_revision` (MNT-21)."""
 
     hash: int
     compact_revision: int
@@ -115,7 +115,7 @@ def _hash_steps(store: Store, compact: int, at: int, keeps: bool = False) -> Ste
 def _hash_slice(
     store: Store, crc: int, cursor: bytes, end: bytes, compact: int, keep_at: int
 ) -> tuple[int, bytes | None]:
-    """Continue a hash by one slice. A function, so that a waiting hash holds no values."""
+    """Hash one slice. As a separate function, it frees the values before the hash pauses."""
     scanned, following = scan_slice(store.backend, REVISIONS, cursor, end)
     store.scanned_revisions += len(scanned)
     pieces: list[bytes] = []

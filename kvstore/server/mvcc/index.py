@@ -39,7 +39,7 @@ class KeyRecord:
     one and its tombstone, they are tuples. Those take a fifth of the time to make, and the garbage
     collector ignores them: a start or a large deletion makes millions. `subs` is None while all are
     0, which saves 8 bytes per revision, and an object for most keys. `create`, `version` and
-    `lease` are those of the newest revision, 0 if it is a tombstone.
+    `lease` belong to the newest revision, 0 if it is a tombstone.
     """
 
     __slots__ = ("create", "lease", "revisions", "subs", "version")
@@ -155,7 +155,7 @@ class KeyIndex:
             previous = revisions[-1] >> 1
             previous_sub = 0 if subs is None else subs[-1]
             if subs is None and not sub and type(revisions) is array:
-                revisions.append(main << 1)  # as `append` does for most, without the call
+                revisions.append(main << 1)  # the common case of `append`, inlined for speed
             else:
                 record.append(main << 1, sub)
             record.version = version = record.version + 1
@@ -192,7 +192,7 @@ class KeyIndex:
             self._changes_from = changes.popleft()[0]
 
     def forget_changes(self, revision: int) -> None:
-        """Drop the creations and deletions up to a compacted revision: no count undoes them."""
+        """Drop the creations and deletions up to a compacted revision: `count_at` needs none."""
         changes = self._changes
         while changes and changes[0][0] <= revision:
             self._changes_from = changes.popleft()[0]
@@ -201,7 +201,7 @@ class KeyIndex:
         """Build the sorted lists from loaded `records`.
 
         Args:
-            revision: the store's newest.
+            revision: the store's newest revision.
             slice_keys: keys in one step. None sorts all at once, which is faster.
         """
         keys, records = iter(self.records), iter(self.records.values())

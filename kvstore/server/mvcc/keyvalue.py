@@ -26,7 +26,7 @@ _VARINTS = [bytes((n,)) for n in range(0x80)]
 _CONTINUED = [bytes((n,)) for n in range(0x80, 0x100)]
 _VARINTS += [low + high for high in _VARINTS[1:] for low in _CONTINUED]
 _LOW = [low + high for high in _CONTINUED for low in _CONTINUED]
-"""The lowest 14 bits of a longer number."""
+"""The first two bytes of a longer varint, indexed by the number's lowest 14 bits."""
 
 _RANGE_HEADS = [b"\x12" + size for size in _VARINTS]
 
@@ -34,7 +34,7 @@ _VALUE_HEADS = [b"", *(b"*" + size for size in _VARINTS[1:])]
 """Tag and length of a KeyValue's value, by its size. An empty one is left out."""
 
 _HEAD_BEFORE: list[bytes | tuple[()]] = [(), (), *_RANGE_HEADS[:0x80], (), *_RANGE_HEADS[0x80:]]
-"""Tag and length of field 2, by the size of all that it takes. No field takes 2 + 128 bytes: that
+"""Tag and length of field 2, indexed by the field's total size. No field takes 2 + 128 bytes: that
 size keeps the empty tuple, which `startswith` never matches."""
 
 revision_key = _REVISION.pack
@@ -74,7 +74,7 @@ def range_fields(key_values: Sequence[bytes]) -> list[bytes]:
 
 
 def range_pieces(key_values: Sequence[bytes]) -> list[bytes]:
-    """Return the same as `range_fields`, but tag and length apart, which spares copies."""
+    """Like `range_fields`, but with tag and length as a separate piece, which avoids copies."""
     heads = _RANGE_HEADS
     pieces = [b""] * (2 * len(key_values))
     pieces[::2] = [
@@ -138,7 +138,7 @@ def plain_put(data: bytes, start: int = 0, end: int | None = None) -> int:
 
     Args:
         start: where the request begins in `data`.
-        end: where it ends, by default with them.
+        end: where the request ends; by default at the end of `data`.
     """
     size = len(data) if end is None else end
     if size < start + 6 or data[start] != 0x0A:
@@ -152,7 +152,7 @@ def plain_put(data: bytes, start: int = 0, end: int | None = None) -> int:
 
 
 def long_put(data: bytes, start: int = 0) -> int:
-    """Do `plain_put` for a request that ends with `data`, whose key or value is too long for it."""
+    """Like `plain_put`, for longer keys and values. The request must end where `data` ends."""
     if len(data) < start + 0x80 or data[start] != 0x0A:
         return 0
     low, high = data[start + 1], data[start + 2]
@@ -167,7 +167,7 @@ def long_put(data: bytes, start: int = 0) -> int:
 
 
 def value_size(field_size: int) -> int:
-    """Return the size of a value below 256 MiB, from that of its field with tag and length."""
+    """Return the size of a value below 256 MiB, given its field's size with tag and length."""
     if field_size < _SMALL + 3:
         return field_size - (2 if field_size < 0x82 else 3)
     return field_size - (4 if field_size < 0x80 * _SMALL + 4 else 5)

@@ -43,13 +43,13 @@ PART_FETCH_KEYS = 16
 """Maximum number of values read at once for a part. This bounds a stream's memory."""
 
 FREED_RUNS = 16
-"""Sorted slices that one step frees."""
+"""Number of sorted runs that one step deallocates."""
 
 _first = itemgetter(0)
 
 
 class ResponseBudget:
-    """Bytes that an answer may still use; 0 from the start if no caller waits for the answer."""
+    """Bytes that a response may still use; 0 from the start if no caller waits for the response."""
 
     __slots__ = ("left",)
 
@@ -57,15 +57,13 @@ class ResponseBudget:
         self.left = left
 
     def take(self, size: int) -> bool:
-        """Use `size` bytes. Returns False, and leaves no room, if that is too much."""
+        """Use `size` bytes. Returns False if that exhausts the budget."""
         self.left = max(self.left - size, 0)
         return self.left > 0
 
 
 @dataclass(frozen=True, slots=True)
 class Range:
-    """The result of a range."""
-
     key_values: list[bytes]
     """Serialized KeyValues, in the requested order."""
     more: bool
@@ -94,7 +92,7 @@ def range_steps(
     Args:
         now: the revision to use as the latest. The caller has then checked and pinned what the
             request reads.
-        budget: space for the KeyValues, unlimited by default.
+        budget: limits the bytes of the KeyValues; unlimited by default.
 
     Raises:
         EtcdError: FUTURE_REV, COMPACTED, ANSWER_TOO_LARGE.
@@ -114,8 +112,8 @@ def range_steps(
             key_values, count = yield from _in_order(store, request, start, end, at, budget)
         else:
             key_values, count = yield from _sorted(store, request, start, end, at, budget)
-        # So far, `count` is the number of selected keys. RNG-13 refers to those, RNG-14 to all
-        # keys.
+        # So far, `count` is the number of keys that pass the filters. `more` refers to those
+        # (RNG-13), but the reported count includes all keys (RNG-14).
         more = 0 < request.limit < count
         if is_filtered(request):
             count = yield from _count(store, start, end, at)
@@ -235,7 +233,7 @@ def is_filtered(request: RangeRequest) -> bool:
 def keys_at(
     store: Store, start: bytes, end: bytes | None, at: int, limit: int
 ) -> tuple[list[Found], bytes | None]:
-    """Return up to `limit` keys of [start, end) at a revision, and where to go on, if anywhere."""
+    """Return up to `limit` keys of [start, end) at a revision, and the next start or None."""
     if at == store.newest and not store.half_written:
         return store.index.live_slice(start, end, limit)
     return store.index.slice_at(start, end, at, limit, SLICE_KEYS)
@@ -370,7 +368,7 @@ def _sorted(
         if key_values:
             yield
         yield from _fetch(store, entries, request.keys_only, key_values, budget)
-    while len(runs) > 1:  # freeing them takes time, too
+    while len(runs) > 1:  # deallocating the runs takes time, too
         del runs[-FREED_RUNS:]
         yield
     return key_values, count

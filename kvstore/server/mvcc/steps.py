@@ -22,7 +22,7 @@ SLICE_BYTES = 1 << 20
 
 
 def in_one_slice(work: Callable[[], Result]) -> Steps[Result]:
-    """Turn a function into steps."""
+    """Wrap a function in a generator that finishes in its first slice."""
     yield from ()
     return work()
 
@@ -38,7 +38,7 @@ def drain(steps: Steps[Result]) -> Result:
 
 
 class Slice:
-    """Counts the keys and bytes of work that comes in small and unequal parts."""
+    """Counts the keys and bytes processed, to tell a generator when to yield."""
 
     __slots__ = ("_left", "keys")
 

@@ -74,17 +74,16 @@ class Store:
         newest: like `revision`, but one higher while an open transaction has written something.
             Reads of the latest revision use it, so that a transaction sees its own writes (TXN-08).
         half_written: whether a paused transaction has written something (`pause_write`). The index
-            is then ahead of `newest`, so readers must not take its newest revisions for granted.
+            is then ahead of `newest`, so readers must not use its newest revisions.
         slice_keys: keys in one step of a large write or of its events.
         compact_revision: reads below it fail; -1 if never compacted.
         finished_compact_revision: progress of physical removal. `physical=true` waits until it
             reaches `compact_revision` (CMP-07).
         compaction_hashes: hashes of the last compactions (MNT-23).
-        fields: answers about live keys; see `live_fields`.
+        fields: cache of encoded range results for live keys; see `live_fields`.
         counts: numbers of keys at old revisions, for lists that are read in pages.
-        written: the values written last.
-        on_events: called with the changes of new revisions, and the first of these, after they are
-            readable (WCH-25).
+        written: cache of the most recently written values.
+        on_events: called with (first revision, changes) once new revisions are readable (WCH-25).
         begun: the events of revisions that are only in the index so far; see `begin_puts`.
         begun_keys: the key of each of these events.
         puts, deletes, ranges, txns: number of requests carried out since start, including those
@@ -163,8 +162,6 @@ class Store:
         attachments, self._attachments = self._attachments, {}
         return list(attachments.items())
 
-    # Reads.
-
     def read_revision(self, requested: int) -> int:
         """Return the revision that a read at `requested` sees; <= 0 is the latest (RNG-08).
 
@@ -210,7 +207,7 @@ class Store:
         """Return the serialized KeyValue of a revision that is in the index.
 
         Raises:
-            CorruptBackend: it is damaged or missing. An empty answer would be wrong.
+            CorruptBackend: it is damaged or missing. An empty response would be wrong.
         """
         key = revision_key(main, sub)
         value = self.backend.get(REVISIONS, key)
@@ -223,16 +220,16 @@ class Store:
         keys = [revision_key(main, sub) for main, sub in revisions]
         values = self.backend.get_many(REVISIONS, keys)
         if None in values:
-            return [self.present_at(main, sub) for main, sub in revisions]  # names the missing one
+            return [self.present_at(main, sub) for main, sub in revisions]  # raises for the gap
         return cast(list[bytes], values)
 
     def live_fields(self, keys: Sequence[bytes]) -> list[bytes] | None:
         """Return the fields `kvs` of a RangeResponse for live keys, as they are now.
 
-        Returns None if more than a slice of values would have to be read. Some of them are kept, so
+        Returns None if more than a slice of values would have to be read. Those read are cached, so
         a later call may succeed.
 
-        A long range that is read for the first time has each field in two pieces.
+        On the first read of a long range, each field comes as two pieces (`range_pieces`).
         """
         fields = self.fields
         found = list(map(fields.kept.get, keys))
@@ -282,7 +279,7 @@ class Store:
         return values
 
     def _forget(self, keys: Sequence[bytes]) -> None:
-        """Drop what is kept about keys that change."""
+        """Invalidate the cached fields of keys that change."""
         fields = self.fields
         if fields.kept and not fields.kept.keys().isdisjoint(keys):
             for key in keys:
@@ -291,8 +288,6 @@ class Store:
     def range(self, request: RangeRequest) -> Range:
         """Answer a range in one go (see `range_steps` for big ones). Raises EtcdError."""
         return drain(range_steps(self, request))
-
-    # Writes.
 
     def begin(self) -> WriteTxn:
         """Start a write transaction. At most one may be open; to let others read, pause it."""
@@ -307,10 +302,10 @@ class Store:
         self.half_written, self.newest = False, self.revision + self.half_written
 
     def begin_puts(self, puts: Sequence[tuple[bytes, bytes, int]]) -> int:
-        """Begin to write each (key, value, lease), at least one, at a new revision. Return that.
+        """Begin to write one or more (key, value, lease) at a new revision, and return it.
 
-        The index has it at once, but not its values: call `finish_puts` before anything but the
-        index is used. The caller checks the leases and updates attachments.
+        Only the index is updated now: call `finish_puts` before anything but the index is used. The
+        caller checks the leases and updates attachments.
         """
         self.newest = self.revision = main = self.revision + 1
         index, mod_field, size = self.index, mod_revision_field(main), 0
@@ -327,8 +322,8 @@ class Store:
         return main
 
     def begin_put(self, data: bytes, start: int, at: int, end: int) -> int:
-        """Do `begin_puts` for the PutRequest in `data[start:end]`, which is plain, as nearly all
-        are: `at` is the result of `keyvalue.plain_put` or `long_put`."""
+        """Fast path of `begin_puts` for the PutRequest in `data[start:end]`, which has only a key
+        and a value. `at` is the result of `keyvalue.plain_put` or `long_put`."""
         key = data[start + 2 + (data[start + 1] >> 7) : at]  # its length takes one byte or two
         self.newest = self.revision = main = self.revision + 1
         create, version, previous, previous_sub = self.index.put(key, main, 0)
@@ -359,15 +354,13 @@ class Store:
     def _write_values(self, revisions: list[bytes], keys: list[bytes], values: list[bytes]) -> None:
         """Store the KeyValues of puts that are in the index."""
         self._forget(keys)
-        if len(keys) == 1:  # loops in C take longer to set up than one put takes
+        if len(keys) == 1:  # for a single put, the batch calls are slower
             self.backend.put(REVISIONS, revisions[0], values[0])
             self.written.add(keys[0], values[0])
         else:
             self.backend.put_many(REVISIONS, revisions, values)
             self.written.add_many(keys, values)
         self.puts += len(keys)
-
-    # Compaction.
 
     def compact(self, revision: int) -> None:
         """Make reads below `revision` fail at once. `compact_step` removes the data later (CMP-06).
@@ -432,8 +425,6 @@ class Store:
         """Hash all revisions up to `revision` in one go (see `hash_kv_steps`). Raises EtcdError."""
         return drain(hash_kv_steps(self, revision))
 
-    # History.
-
     def events(
         self, start: int, stop: int, max_revisions: int, max_bytes: int | None = None
     ) -> list[tuple[int, list[Event]]]:
@@ -463,7 +454,7 @@ class Store:
     ) -> Iterator[tuple[int, Event]]:
         """Yield what `events` returns, one (revision, event) at a time, reading slice by slice.
 
-        A caller that lets others write in between pins `start - 1`.
+        A caller that allows writes during the iteration must pin `start - 1`.
         """
         if start < self.compact_revision:
             raise EtcdError(errors.COMPACTED)

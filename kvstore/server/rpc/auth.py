@@ -1,8 +1,8 @@
 """The Auth service: users, roles, permissions and logins (AUT-01..30).
 
-Changes go through the log. Passwords never do: the member that was asked hashes them, or compares
-them with a hash, on a thread of its own. That takes 60 ms of a processor each time, so connections
-take turns: a flood of logins on one of them delays the others by one password each.
+Changes go through the log. Passwords never do: the receiving member hashes them, or compares them
+with a hash, on a separate thread. That takes 60 ms of CPU time each time, so connections are served
+round-robin: a flood of logins on one of them delays the others by one password each.
 """
 
 from __future__ import annotations
@@ -38,21 +38,19 @@ sends the logins of all its clients on one connection."""
 
 
 class AuthService:
-    """All RPCs of the service."""
-
     def __init__(self, core: Core, bcrypt_cost: int, thread: Executor | None = None) -> None:
-        """`thread`: has exactly one thread, used for nothing else."""
+        """`thread`: a single-threaded executor that is used only for passwords."""
         self._core = core
         self._users = core.member.applier.users
         self._cost = passwords.usable_cost(bcrypt_cost)
         self._thread = thread or ThreadPoolExecutor(1, "passwords")
         self._waiting: Lanes[asyncio.Future[None]] = Lanes()
         self._running: asyncio.Future[None] | None = None
-        """The turn of the call that has the thread."""
+        """The slot of the call that is using the thread."""
         self._random = random.SystemRandom()
 
     async def _run_queued(self, call: Call, work: Callable[[], Result]) -> Result:
-        """Run `work` in the turn of the call's connection. Raises REQUEST_TOO_MANY_REQUESTS."""
+        """Queue `work` for the password thread, and await it. Raises REQUEST_TOO_MANY_REQUESTS."""
         loop, waiting, client = self._core.loop, self._waiting, call.client
         size = 3 * len(call.body)  # the bytes, the parsed request and the password
         queued = len(waiting.clients.get(client, ()))
@@ -91,13 +89,13 @@ class AuthService:
     role_add = role_delete = role_grant_permission = role_revoke_permission = _change
 
     async def user_add(self, call: Call, request: rpc_pb2.AuthUserAddRequest) -> bytes:
-        """Add a user. A client may bring the hash itself, as etcd's own proxies do."""
+        """Add a user. Only the hash of the password enters the log."""
         return await self._with_password(call, request)
 
     async def user_change_password(
         self, call: Call, request: rpc_pb2.AuthUserChangePasswordRequest
     ) -> bytes:
-        """Set another password, which ends the user's tokens (AUT-14)."""
+        """Change a password, which revokes the user's tokens (AUT-14)."""
         return await self._with_password(call, request)
 
     async def _with_password(self, call: Call, request: Any) -> bytes:
@@ -125,8 +123,6 @@ class AuthService:
             except EtcdError as error:
                 if error.status is not AUTH_OLD_REVISION:
                     raise
-
-    # Reads.
 
     async def auth_status(self, call: Call, request: rpc_pb2.AuthStatusRequest) -> bytes:
         await self._core.confirm(call, request)

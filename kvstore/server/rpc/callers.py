@@ -1,13 +1,13 @@
-"""Who sends a request, and whether that user may.
+"""Authenticates and authorizes the callers of requests.
 
-A client shows a token from Authenticate, or a certificate whose common name is the user's
-(AUT-11, AUT-18). A call is checked when it arrives, and a read again once it is up to date: a
-permission that was taken away elsewhere may not be gone here yet. A token that merely expires
-between the two checks does not fail the call.
+A client presents a token from Authenticate, or a certificate whose common name is the user's
+(AUT-11, AUT-18). A call is checked when it arrives, and a read again after its read index: this
+member may not have applied a revocation before then. A token that merely expires between the two
+checks does not fail the call.
 
-The trade-off: a token that a lagging member does not know yet is worth one read index, after which
-the member has applied all logins that have succeeded. etcd waits for the token's index, even if it
-is made up.
+The trade-off: a token that a lagging member does not know yet costs one read index, after which the
+member has applied all logins that have succeeded. etcd waits for the token's index, even if it is
+made up.
 """
 
 from __future__ import annotations
@@ -28,7 +28,7 @@ from kvstore.server.front.calls import Call
 WATCH_PATH: Final = "/etcdserverpb.Watch/Watch"
 
 _UNKNOWN_CODE_SERVICES: Final = ("/v3lockpb.", "/v3electionpb.")
-"""Services whose errors have no code of their own, since etcd's go through a client (CON-08)."""
+"""Services whose errors get the code Unknown, because etcd runs them through a client (CON-08)."""
 
 _PATHS: Final = {
     rpc_pb2.RangeRequest: "/etcdserverpb.KV/Range",
@@ -51,11 +51,11 @@ class Callers:
 
     @property
     def revision(self) -> int:
-        """The auth revision of the rules that this member knows."""
+        """The auth revision that this member has applied."""
         return self._users.store.revision
 
     def identify(self, call: Call) -> Identity | None:
-        """Return the caller, None if it shows nothing. Raises EtcdError: INVALID_AUTH_TOKEN."""
+        """Return the caller, or None without credentials. Raises EtcdError: INVALID_AUTH_TOKEN."""
         users, token = self._users, call.credentials
         revision = users.store.revision
         if token is None:
@@ -88,7 +88,7 @@ class Callers:
         if not self.on or path not in RULES or path == WATCH_PATH:
             return
         if RULES[path].access is Access.OPEN:
-            return  # a token that has ended must not keep its owner from a new one
+            return  # an expired token must not prevent a new login
         try:
             self._users.authorizer.check(path, request, self.identify(call))
         except EtcdError as error:
@@ -97,9 +97,9 @@ class Callers:
             raise
 
     def reader(self, call: Call, key: bytes) -> Identity | None:
-        """Return the caller if it surely may read a key: the short way for the usual calls.
+        """Return the caller if it certainly may read a key. This is the fast path of `check`.
 
-        If not, `check` must decide and say why.
+        After None, `check` must decide and raise the right error.
         """
         identity = self._current(call)
         if identity is None or not self._users.store.permissions.of(identity[0]).read.covers(key):
@@ -125,7 +125,7 @@ class Callers:
         return identity, store.permissions.of(identity.user)
 
     def _current(self, call: Call) -> Identity | None:
-        """Return the caller if its identity is of the newest rules."""
+        """Return the caller if it was identified at the current auth revision."""
         users = self._users
         store, token = users.store, call.credentials
         try:
@@ -140,7 +140,7 @@ class Callers:
         return identity if identity[1] == store.revision else None
 
     async def check_watch(self, call: Call, request: rpc_pb2.WatchRequest) -> None:
-        """Do the same for a request on a Watch stream, which goes on after a refusal (WCH-52)."""
+        """Authorize a request on a Watch stream. The stream survives a denial (WCH-52)."""
         if not self.on:
             return
         try:
@@ -152,7 +152,7 @@ class Callers:
                 self._users.authorizer.check(WATCH_PATH, request, self.identify(call))
 
     def check_keys(self, call: Call, keys: Sequence[bytes]) -> None:
-        """Check that the caller may know keys that another member has named.
+        """Check that the caller may read the keys in a response from another member.
 
         Raises:
             EtcdError: PERMISSION_DENIED.
@@ -163,7 +163,7 @@ class Callers:
     def check_again(self, call: Call, request: Any) -> None:
         """Check a read once more: the state may be newer than when it arrived (AUT-19).
 
-        Requests of other services are checked by the rule for their own content.
+        A range or transaction that another service makes is checked by the KV service's rule.
         """
         if not self.on:
             return
@@ -172,11 +172,11 @@ class Callers:
             self._users.authorizer.check(path, request, self.identify(call))
 
     def catch_up(self) -> asyncio.Future[None]:
-        """Return what is done once this member has applied all changes that have succeeded."""
+        """Return a future that is done once this member has applied all committed changes."""
         return self._read_index()
 
     def await_login(self, call: Call) -> asyncio.Future[None] | None:
-        """Return what to await if the call's token may be of a login that is not applied here."""
+        """Return a future to await if this member may not have applied the token's login yet."""
         assert call.credentials is not None
         try:
             identity = self.identify(call)

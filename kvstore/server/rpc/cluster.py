@@ -36,7 +36,7 @@ log = logging.getLogger("server")
 
 @dataclass(frozen=True, slots=True)
 class Reconfiguration:
-    """How changes are checked.
+    """The settings for checking membership changes.
 
     Attributes:
         strict: ``--strict-reconfig-check``.
@@ -87,7 +87,7 @@ class ClusterService:
             ),
         )
         info = MemberInfo(fresh_member_id(urls, core.random.getrandbits(64)), "", urls, (), learner)
-        # The log bars an id forever if it refuses to add it, so refuse here if possible.
+        # An id whose addition fails when applied can never be used, so check before proposing.
         await core.confirm(call, request)
         core.cluster.check_add(info, self._checks.max_learners)
         body = changes.encode_add(info, self._checks.max_learners)

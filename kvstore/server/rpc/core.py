@@ -1,4 +1,4 @@
-"""Shared by all services: access to the member core, and futures for its answers."""
+"""Shared by all services: access to the member core, and futures for its responses."""
 
 from __future__ import annotations
 
@@ -45,12 +45,12 @@ LEVEL_WAIT_S = 3.0
 T = TypeVar("T")
 
 PeerCall = Callable[[int, int, bytes, float], Awaitable[bytes]]
-"""(member id, method, payload, timeout in seconds) -> answer."""
+"""(member id, method, payload, timeout in seconds) -> response."""
 
 
 @dataclass(slots=True)
 class Core:
-    """One member, as the services see it."""
+    """The services' handle on the member: its state, proposals and linearizable reads."""
 
     member: Member
     store: Store
@@ -62,7 +62,7 @@ class Core:
     start_peer_call: Callable[[int, int, bytes, Replied], Callable[[], None]]
     """See `PeerTransport.start_call`."""
     soon: Callable[[Callable[[], object]], None]
-    """See `Turn.soon`."""
+    """See `WriteCoalescer.soon`."""
     loop: asyncio.AbstractEventLoop
     random: random.Random
     max_txn_ops: int
@@ -70,9 +70,9 @@ class Core:
     request_timeout_s: float
     election_s: float
     level_raised: asyncio.Event = field(default_factory=asyncio.Event)
-    """Set and replaced when the cluster level rises."""
+    """Set and replaced when the cluster's feature level rises."""
     timings: dict[Kind, Timing] = field(default_factory=lambda: {kind: Timing() for kind in Kind})
-    """Duration of proposals, from here to their answer, by kind."""
+    """Duration of proposals, from here to their response, by kind."""
     reader: Reader = field(init=False)
     scheduler: Scheduler = field(init=False)
     callers: Callers = field(init=False)
@@ -89,7 +89,7 @@ class Core:
         return member.header.encode(revision, member.machine.applied_entry_term)
 
     async def confirm(self, call: Call, request: Any) -> None:
-        """Catch up with the leader, then check the caller by the newest rules.
+        """Catch up with the leader, then authorize the caller with current permissions.
 
         Raises:
             EtcdError: see `read_index` and `Callers.check`.
@@ -98,7 +98,7 @@ class Core:
         self.callers.check(call, request)
 
     async def admit(self, call: Call, request: Any) -> None:
-        """Like `confirm`, but without a leader this member's own rules decide.
+        """Like `confirm`, but without a leader use the local permissions, which may be stale.
 
         The last member of a cluster must allow a backup. This check is too weak for anything that
         takes effect once a leader is back.
@@ -116,9 +116,9 @@ class Core:
                 await self.read_index()
 
     async def wait_for_level(self, level: int) -> None:
-        """Wait until the cluster has a level. A new one reaches its own once its members have met.
+        """Wait for the cluster's feature level. A new cluster raises it once its members connect.
 
-        If that takes longer than `LEVEL_WAIT_S`, what needs the level is proposed and refused.
+        After `LEVEL_WAIT_S`, return anyway: the request is then proposed, and refused.
         """
         with contextlib.suppress(TimeoutError):
             async with asyncio.timeout(LEVEL_WAIT_S):
@@ -132,13 +132,13 @@ class Core:
         return future
 
     def propose_call(self, call: Call, kind: Kind, caller: Identity | None = None) -> int:
-        """Replicate a call's request as it came, and answer the call once it is applied here.
+        """Propose a call's request unchanged, and reply once this member has applied it.
 
         Args:
-            caller: who has just been found to call, if authentication is on.
+            caller: the authenticated user, if the fast path has already identified one.
 
         Returns:
-            The number of the request.
+            The proposal's request id.
         """
         call.timing = self.timings[kind]
         body = call.body
@@ -149,10 +149,10 @@ class Core:
         return self.member.propose(kind, body, call.reply, call.is_over)
 
     def _with_caller(self, kind: Kind, body: bytes, call: Call | None) -> tuple[Kind, bytes]:
-        """Return an entry that names the caller. Without a call, the server itself has asked.
+        """Wrap an entry with the caller's identity. Without a call, the caller is the server.
 
-        While authentication is off, only the server and certificates are named. It may be on once
-        the entry is applied, and who has no token cannot answer a refusal by a new login.
+        While authentication is off, only the server and certificate users are named. It may be on
+        when the entry is applied, and these callers cannot recover from a denial by logging in.
         """
         identity = SERVER
         if not self.callers.on:
@@ -168,7 +168,7 @@ class Core:
             if found is None:
                 raise EtcdError(USER_EMPTY)
             identity = found
-            if identity.revision > self.callers.revision:  # checked by older rules than it knows
+            if identity.revision > self.callers.revision:  # our permissions may be stale
                 identity = Identity(identity.user, UNCHECKED)
         return Kind.AS_USER, encode_as(identity, kind, body)
 
@@ -176,7 +176,7 @@ class Core:
         """Replicate a request. The future yields the encoded response once it is applied here.
 
         Args:
-            call: for which client; None for what the server does of its own accord.
+            call: the client's call; None for the server's own requests.
         """
         future: asyncio.Future[bytes] = self.loop.create_future()
         timing = self.timings[kind]
@@ -195,9 +195,9 @@ class Core:
         """Replicate a request whose outcome matters even after its caller has given up.
 
         Returns:
-            (answer, outcome). The answer is that of `propose`. The outcome is the same, except that
-            after a timeout it keeps waiting until the request is applied. Cancel the outcome to
-            stop that.
+            (response, outcome). The response is as for `propose`. The outcome is the same, except
+            that after a timeout it keeps waiting until the request is applied. Cancel the outcome
+            to stop that.
         """
         response: asyncio.Future[bytes] = self.loop.create_future()
         outcome: asyncio.Future[bytes] = self.loop.create_future()
@@ -235,7 +235,7 @@ class Core:
             return await future
         finally:
             self.member.changes.forget(request_id)
-            del future  # its exception refers to this frame
+            del future  # avoids a reference cycle through an exception's traceback
 
     def compacted(self) -> asyncio.Future[bytes]:
         """Return a future that is done once no physical compaction is running here (CMP-07)."""

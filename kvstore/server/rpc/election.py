@@ -28,14 +28,12 @@ Send = Callable[[list[bytes]], Awaitable[None]]
 
 
 class ElectionService:
-    """Campaign, Proclaim, Leader, Observe and Resign."""
-
     def __init__(self, core: Core, queues: WaitQueues) -> None:
         self._core = core
         self._queues = queues
 
     async def campaign(self, call: Call, request: election_pb2.CampaignRequest) -> bytes:
-        """Wait until elected; the response has the header of the candidacy (CON-09).
+        """Wait until elected; the response has the header of the key's write (CON-09).
 
         A candidate that has campaigned before proclaims the new value at once (CON-10).
 
@@ -109,7 +107,7 @@ class ElectionService:
             return self._response(core.store.revision, core.store.get(key) or b"")
 
     async def _leader_key(self, call: Call, name: bytes) -> bytes | None:
-        """Return the leader's key, which is still the leader's when this returns."""
+        """Return the key of the election's leader at the moment of returning, or None."""
         store, (start, end) = self._core.store, interval_of(name)
 
         def find() -> Steps[tuple[bytes | None, int]]:
@@ -126,8 +124,6 @@ class ElectionService:
     def _response(self, revision: int, key_value: bytes) -> bytes:
         kv = kv_pb2.KeyValue.FromString(key_value)
         return self._core.header(revision) + election_pb2.LeaderResponse(kv=kv).SerializeToString()
-
-    # Observe.
 
     async def observe(
         self, call: Call, requests: AsyncIterator[election_pb2.LeaderRequest], send: Send

@@ -16,7 +16,7 @@ CALL_BYTES: Final = 2048
 
 
 class Lanes(Generic[Item]):
-    """Items leave one from each lane in turn, and within a lane in the order of their arrival.
+    """A fair queue: round-robin between the clients' lanes, and FIFO within a lane.
 
     Attributes:
         clients: the lanes that are not empty: item -> bytes, by `Call.client`, the next one first.
@@ -33,7 +33,6 @@ class Lanes(Generic[Item]):
         )
 
     def add(self, client: str, item: Item, request_bytes: int) -> None:
-        """Queue an item."""
         size = request_bytes + CALL_BYTES
         lane = self.clients.get(client)
         if lane is None:
@@ -50,7 +49,7 @@ class Lanes(Generic[Item]):
                 del self.clients[client]
 
     def advance(self, ready: Callable[[Item], bool]) -> bool:
-        """Give the turn to the next lane whose first item is ready. Returns False if none is."""
+        """Rotate to the next lane whose first item is ready. Returns False if there is none."""
         clients = self.clients
         for _ in range(len(clients)):
             client = next(iter(clients))
@@ -60,7 +59,7 @@ class Lanes(Generic[Item]):
         return False
 
     def pop(self) -> Item:
-        """Remove and return the item whose turn it is. There must be one."""
+        """Remove and return the first item of the next lane. The queue must not be empty."""
         client, lane = self.clients.popitem(last=False)
         item, size = lane.popitem(last=False)
         self._bytes -= size

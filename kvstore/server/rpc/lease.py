@@ -26,7 +26,7 @@ from kvstore.server.rpc.peer_calls import PeerCalls, PeerMethod, ask_leader
 from kvstore.server.rpc.renewals import Renewal, Renewals
 
 CACHED_RESPONSES = 10_000
-"""Answers whose encoding is kept: 2 MB at most."""
+"""Number of encoded keep-alive responses that are cached: 2 MB at most."""
 
 
 @lru_cache(maxsize=CACHED_RESPONSES)
@@ -37,8 +37,6 @@ def _encode_renewal(lease_id: int, ttl: int) -> bytes:
 
 
 class LeaseService:
-    """LeaseGrant, LeaseRevoke, LeaseKeepAlive, LeaseTimeToLive, LeaseLeases."""
-
     def __init__(self, core: Core, calls: PeerCalls) -> None:
         self._core = core
         self._renewals = Renewals(core, calls)
@@ -50,7 +48,7 @@ class LeaseService:
             return core.no_space()
         if request.TTL > MAX_TTL_S:
             raise EtcdError(LEASE_TTL_TOO_LARGE)
-        # Set both before the log, so that all members agree on them (LSE-01, LSE-03).
+        # Fix the TTL and id before proposing, so that all members agree on them (LSE-01, LSE-03).
         request.TTL = core.lessor.raised(request.TTL)
         if not request.ID:
             request.ID = core.lessor.pick_id(core.random)

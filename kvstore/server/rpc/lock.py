@@ -1,7 +1,7 @@
 """The Lock service: the oldest key under a name holds the lock (CON-01..08).
 
-No other state is kept, so these locks work together with those of clients that write such keys
-themselves (CON-01). A holder whose lease ends loses the lock with its key (CON-14).
+No other state is kept, so these locks interoperate with clients that write such keys themselves
+(CON-01). A holder whose lease ends loses the lock with its key (CON-14).
 """
 
 from __future__ import annotations
@@ -16,8 +16,6 @@ from kvstore.server.rpc.queue import WaitQueues, errors_as_unknown
 
 
 class LockService:
-    """Lock and Unlock."""
-
     def __init__(self, core: Core, queues: WaitQueues) -> None:
         self._core = core
         self._queues = queues

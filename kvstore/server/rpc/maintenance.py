@@ -58,7 +58,7 @@ class MaintenanceService:
         defragment: Callable[[], Awaitable[None]],
         reading_commit: Callable[[Callable[[str], Exception]], AbstractAsyncContextManager[None]],
     ) -> None:
-        """Args: reading_commit: commits. Raises its argument if the read must end early."""
+        """`reading_commit` commits the backend. Its argument makes the error of an aborted read."""
         self._reading_commit = reading_commit
         self._core = core
         self._backend = backend
@@ -102,7 +102,7 @@ class MaintenanceService:
             compact_revision=found.compact_revision,
             hash_revision=found.hash_revision,
         )
-        # Clients of etcd 3.5 take the header for the hashed revision, and writes have gone on.
+        # Clients of etcd 3.5 read the hashed revision from the header, but the store has advanced.
         revision = core.store.revision if request.revision else found.hash_revision
         return core.header(revision) + response.SerializeToString()
 
@@ -129,7 +129,7 @@ class MaintenanceService:
         return core.header(revision) + rpc_pb2.HashResponse(hash=found).SerializeToString()
 
     def _hash_last_commit(self) -> Steps[tuple[int, int]]:
-        """Hash a commit, because the tables themselves may hold half an entry."""
+        """Hash the backend's last commit, because the tables may hold a half-applied entry."""
         with closing(self._backend.last_commit()) as commit:
             return (yield from hash_backend_steps(commit))
 
@@ -149,7 +149,7 @@ class MaintenanceService:
                 Status(Code.INVALID_ARGUMENT, f"etcdserver: unknown alarm {request.alarm}")
             )
         if action == rpc_pb2.AlarmRequest.ACTIVATE:
-            # In the log, an alarm without a user passes for a member's own (`as_user.check`).
+            # Authorize now: `as_user.check` accepts an alarm without a user as a member's own.
             await core.confirm(call, request)
         return await core.propose(Kind.ALARM, request.SerializeToString(), call)
 

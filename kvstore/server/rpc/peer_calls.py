@@ -29,14 +29,14 @@ LEADER_POLL_S = 0.1
 
 Handler = Callable[[bytes], Awaitable[bytes]]
 FastHandler = Callable[[int, bytes], bytes | None]
-"""(calling member, payload) -> the answer, or None if that takes the `Handler`."""
+"""(calling member, payload) -> the response, or None to fall back to the `Handler`."""
 
 RETRYABLE = (NO_LEADER, LEADER_CHANGED, REQUEST_TOO_MANY_REQUESTS)
-"""Errors that stand for no answer."""
+"""Errors after which a call to the leader is retried."""
 
 
 class PeerMethod(IntEnum):
-    """The calls. Their numbers are on the wire: never reuse one."""
+    """The methods of peer calls. Their numbers are part of the protocol: never reuse one."""
 
     LEASE_RENEW = 1
     """Renews many leases at once; see `rpc.renewals`."""
@@ -70,7 +70,7 @@ class PeerCalls:
             self._fast_paths[method] = fast_path
 
     def handle_fast(self, peer: int, method: int, payload: bytes) -> bytes | None:
-        """Return the answer to another member's call, or None if that takes `handle`."""
+        """Answer another member's call on the fast path, or return None if `handle` must."""
         fast_path = self._fast_paths.get(method)
         return fast_path(peer, payload) if fast_path and self._scheduler.has_time() else None
 
@@ -86,7 +86,7 @@ class PeerCalls:
 async def ask_leader(core: Core, method: PeerMethod, payload: bytes, local: Handler) -> bytes:
     """Run a call on the leader, be it this member or another; wait for one to appear (LSE-08).
 
-    Only for calls that may be repeated: if an answer is lost, the call is sent again.
+    Only for calls that may be repeated: if a response is lost, the call is sent again.
 
     Raises:
         EtcdError: the call's own error; TIMEOUT or NO_LEADER after the request timeout.
@@ -106,8 +106,8 @@ async def try_leader(
     """Run a call on the leader once, be it this member or another.
 
     Returns:
-        None if there was no answer: no leader, a new leader meanwhile, a lost connection, too many
-        calls in flight, or `deadline` passed (seconds of the event loop's clock).
+        None if there was no response: no leader, a new leader meanwhile, a lost connection, too
+        many calls in flight, or `deadline` passed (seconds of the event loop's clock).
 
     Raises:
         EtcdError: the call's own error.
@@ -153,7 +153,7 @@ class _LeaderWatch:
 
     def stop(self) -> None:
         self._timer.cancel()
-        del self.limit  # it refers to the task, whose exception may refer to this watch
+        del self.limit  # avoids a reference cycle through the task's exception
 
 
 def timeout_status(core: Core) -> Status:

@@ -1,7 +1,7 @@
 """/livez and /readyz: named checks, run together or one at a time (HTP-03, HTP-04).
 
-The server supplies the checks; this module serves the requests and formats the answers. Checks run
-in the given order, even after one has failed.
+The server supplies the checks; this module serves the requests and formats the responses. Checks
+run in the given order, even after one has failed.
 """
 
 from __future__ import annotations

@@ -1,8 +1,8 @@
-"""Checks that a learner has a working peer URL and room for the data before it may vote.
+"""Checks that a learner has a working peer URL and enough quota for the data before it may vote.
 
 A learner that only dials the others catches up like any other. But two such members cannot reach
 each other, so the loss of a third one would cost the quorum. The leader asks the voters that it is
-connected to, because only those can say anything. Members of earlier releases give no answer.
+connected to, because only those can respond. Members of earlier releases give no response.
 """
 
 from __future__ import annotations
@@ -21,7 +21,7 @@ RETRY_S: Final = 0.25
 
 
 class PromotionChecks:
-    """Both sides of the leader's questions. An answer is the problem as text, empty if none."""
+    """Sends and serves the checks. A response describes the problem, and is empty if none."""
 
     def __init__(self, core: Core, calls: PeerCalls, peers: Stats) -> None:
         self._core = core
@@ -67,7 +67,7 @@ class PromotionChecks:
         return self._reaches(learner, process).encode()
 
     def _reaches(self, learner: int, process: int) -> str:
-        """Return why this member does not reach that very process at its listed URLs."""
+        """Return why this member cannot reach the learner's process at its peer URLs, or ""."""
         peers, members = self._peers, self._core.cluster.members
         if learner not in peers.connected:
             why = "they are not connected"

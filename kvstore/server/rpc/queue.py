@@ -1,14 +1,14 @@
 """Queues of keys, shared by Lock and Election (CON-01, CON-04..06).
 
-A place in a queue is an ordinary key ``<name>/<lease id in hex>``. Its turn has come when no live
-key under ``<name>/`` was created before it. `WaitQueues` joins a queue, waits for the turn, and
-gives the place up if its call fails. `rpc.waiters` writes and removes the keys; the two services
-define the answers.
+A waiter has an ordinary key ``<name>/<lease id in hex>``. It is at the head of the queue when no
+live key under ``<name>/`` was created before its own. `WaitQueues` joins a queue, waits for the
+head, and leaves if the call fails. `rpc.waiters` writes and removes the keys; the two services
+define the responses.
 
-Joining costs one log entry; waiting costs none. A waiter looks at this member's own store, and
-looks again whenever the key before it or its own key is deleted. So a change of leader, an
-installed snapshot or a compaction can neither end the wait nor hide its end. Only the turn itself
-is confirmed by a linearizable read. The waiter compares the revision that created its key, so it
+Joining costs one log entry; waiting costs none. A waiter checks this member's own store, and checks
+again whenever the key before it or its own key is deleted. So a change of leader, an installed
+snapshot or a compaction can neither end the wait nor hide its end. Only reaching the head is
+confirmed by a linearizable read. The waiter compares the revision that created its key, so it
 notices if the key was deleted and created anew.
 """
 
@@ -38,7 +38,7 @@ TAKE_BYTES = 1 << 20
 
 @contextmanager
 def errors_as_unknown() -> Iterator[None]:
-    """Give errors raised inside the code Unknown: etcd's services go through a client (CON-08).
+    """Change the code of errors to Unknown, as etcd does by using a client internally (CON-08).
 
     A request that timed out keeps its code (GEN-11).
     """
@@ -103,17 +103,17 @@ class WaitQueues:
     async def joined(
         self, call: Call, name: bytes, lease: int, value: bytes | None = None
     ) -> AsyncIterator[Waiter]:
-        """Take a place, or the one that the lease already has (CON-04), and give it this value.
+        """Join a queue with a new waiter key, or the lease's existing one (CON-04).
 
-        If the body fails or is cancelled, the place is given up unless others want it (CON-06). If
-        this member stops, the place stays: the client gets it back through another member.
+        If the body fails or is cancelled, the key is deleted unless other calls need it (CON-06).
+        If this member stops, the key stays, so that the client can retry through another member.
 
         Raises:
             EtcdError: any error of the transaction, LEASE_NOT_FOUND for an unknown lease.
         """
         scheduler = self._core.scheduler
         await scheduler.turn()
-        # Pick the id here, so that a call given up before the answer leaves no lease either.
+        # Pick the id here, so that the lease can be revoked even if the grant is cancelled.
         owner = lease or self._core.lessor.pick_id(self._core.random)
         waiter = self._waiters.begin(call, name, owner, session=not lease)
         granted = False
@@ -129,10 +129,10 @@ class WaitQueues:
             self._waiters.end(waiter, granted=granted, stopped=call.stopped)
 
     async def wait_for_head(self, waiter: Waiter) -> bytes | None:
-        """Wait until no older place is left; return the header field for that moment (CON-05).
+        """Wait until no older waiter key is left; return the header for that moment (CON-05).
 
         Returns:
-            None as soon as the place itself is lost: its lease ended or its key was deleted.
+            None as soon as the waiter's own key is gone: deleted, or expired with its lease.
 
         Raises:
             EtcdError: STOPPED, NO_SPACE.
@@ -153,9 +153,9 @@ class WaitQueues:
                 return await self._grant(waiter)
 
     async def _grant(self, waiter: Waiter) -> bytes | None:
-        """Confirm a turn by a linearizable read, and return the header field of that read.
+        """Confirm by a linearizable read that the waiter has won; return that read's header.
 
-        A call that never had to wait needs this too. On a lagging member, even its first look can
+        A call that never had to wait needs this too. On a lagging member, even its first check can
         come after older keys have left, and after its own lease has ended on the other members.
         """
         core = self._core
@@ -168,10 +168,10 @@ class WaitQueues:
         try:
             watch.add(older)
             watch.add(waiter.key)
-            # Nothing is applied between a look at the store and the wait after it.
+            # No entry is applied between this check of the store and the wait.
             while self._waiters.holds(waiter) and 0 < created(store, older) < waiter.revision:
                 waiter.key_state.found_first = False
                 if any(response.canceled for response in await watch.responses()):
-                    return  # a snapshot brought a store with later compactions: look again
+                    return  # a snapshot's compaction ended the watch: search again
         finally:
             watch.close()

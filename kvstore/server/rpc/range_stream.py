@@ -25,8 +25,6 @@ Send = Callable[[bytes], Awaitable[None]]
 
 
 class RangeStreamService:
-    """Serves the one streaming method of KV."""
-
     def __init__(self, core: Core) -> None:
         self._core = core
 
@@ -49,7 +47,7 @@ class RangeStreamService:
                 await send(part)
 
     def _parts(self, call: Call, request: rpc_pb2.RangeRequest) -> Iterator[bytes]:
-        """Yield the responses, and empty ones as pauses."""
+        """Yield the responses. An empty one lets the caller pause between slices."""
         core = self._core
         core.callers.check_again(call, request)
         core.store.ranges += 1

@@ -1,11 +1,11 @@
 """Runs all reads of a member, slice by slice, in the time that the scheduler gives them.
 
-A request of a few bytes may ask for milliseconds of work, and hundreds arrive together. Those that
-cannot begin at once begin later, one of each client after the other.
+A request of a few bytes may ask for milliseconds of work, and hundreds arrive together. Reads that
+cannot begin at once are queued, and served round-robin by client.
 
-For most reads the first slice is all. A longer one holds what it has read until it is complete, so
-it needs one of a few places. If it gets none, it drops its first slice, waits with empty hands, and
-begins again. That wastes a slice under overload, but no short read ever waits for a long one.
+Most reads finish in their first slice. A longer read keeps its partial result in memory, so it
+needs one of a few slots. If none is free, it discards its first slice, waits, and starts over. That
+wastes a slice under overload, but no short read ever waits for a long one.
 """
 
 from __future__ import annotations
@@ -28,18 +28,18 @@ Result = TypeVar("Result")
 
 SLOTS: Final = 12
 SLOTS_PER_CLIENT: Final = 4
-"""Reads of several slices that are under way at the same time."""
+"""Most reads of several slices that run concurrently, in total and for one client."""
 
 POLL_S: Final = 0.01
-"""Time between two looks at clients that have to read answers before they get more, seconds."""
+"""Interval at which clients with too many unread responses are checked again, seconds."""
 
 INTERNAL_CLIENT: Final = "this member"
-"""Stands for the client of reads without a call. They are never refused."""
+"""The client name for the member's own reads, which have no call and are never refused."""
 
 
 @dataclass(slots=True, eq=False)
 class Read:
-    """One read. Either `done` or `failed` is called, once, unless it is given up before."""
+    """One read. Either `done` or `failed` is called, once, unless it is cancelled first."""
 
     call: Call | None
     begin: Callable[[], Steps[Any]]
@@ -55,7 +55,7 @@ class Read:
         return INTERNAL_CLIENT if self.call is None else self.call.client
 
     def client_is_ready(self) -> bool:
-        """Return whether its client can take another answer."""
+        """Return whether the client has few enough unread responses to get another one."""
         return self.call is None or not self.call.backed_up
 
 
@@ -63,8 +63,8 @@ class Reader:
     """The reads of one member.
 
     Attributes:
-        installs: snapshots installed so far. Each ends the reads that have begun.
-        refused: number of reads that found no room to wait.
+        installs: snapshots installed so far. Each one fails the reads in progress.
+        refused: number of reads refused because the queue was full.
     """
 
     def __init__(self, loop: asyncio.AbstractEventLoop, scheduler: Scheduler | None = None) -> None:
@@ -94,7 +94,7 @@ class Reader:
     def run(
         self, call: Call | None, begin: Callable[[], Steps[Result]], parsed_bytes: int = 0
     ) -> asyncio.Future[Result]:
-        """Run a read for a task. The store may change between its last slice and that task's turn.
+        """Return a future of a read's result. The store may change before its task resumes.
 
         The future may fail with the read's own error, REQUEST_TOO_MANY_REQUESTS, or LEADER_CHANGED
         if a snapshot is installed meanwhile.
@@ -129,14 +129,14 @@ class Reader:
             read.failed(EtcdError(REQUEST_TOO_MANY_REQUESTS))
 
     def _dequeue(self, read: Read) -> None:
-        """Free the room of a read that was given up while it waited."""
+        """Remove a cancelled read from the queues."""
         self._new.discard(read.client, read)
         self._awaiting_slot.discard(read.client, read)
         if read.call is not None:
             read.call.on_cancel = None
 
     def _begin(self, read: Read, *, waited: bool = False) -> None:
-        """Run a first slice. `waited`: for a place, so that nobody is before it."""
+        """Run a read's first slice. `waited`: it has queued for a slot, and now gets one."""
         if read.call is not None:
             read.call.on_cancel = None
         steps = read.begin()
@@ -180,7 +180,7 @@ class Reader:
         return True
 
     def _continue_next(self) -> bool:
-        """Give a free place to a long read, or run a slice of one that has a place."""
+        """Start a long read in a free slot, or run the next slice of a running read."""
         if self._awaiting_slot.advance(self._has_slot):
             self._begin(self._awaiting_slot.pop(), waited=True)
             return True
@@ -197,7 +197,7 @@ class Reader:
         return True
 
     def _poll_later(self) -> bool:
-        """End a job. The reads that are left wait until their clients have read some answers."""
+        """End the job, and set a timer for the reads whose clients have unread responses."""
         if self._timer is None and (self._new.clients or self._awaiting_slot.clients):
             self._timer = self._loop.call_later(POLL_S, self._poll)
         return False

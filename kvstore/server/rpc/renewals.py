@@ -6,7 +6,7 @@ expire although they are renewed in time. So one call carries all waiting renewa
 call those that arrived meanwhile. The trade-off: a renewal may have to wait for a call that started
 before it arrived.
 
-A call's payload holds the lease ids, and its answer holds the result of `Lessor.renew` for each.
+A call's payload holds the lease ids, and its response holds the result of `Lessor.renew` for each.
 All are 8-byte signed integers, big-endian.
 """
 
@@ -30,8 +30,8 @@ from kvstore.server.rpc.peer_calls import (
 )
 
 CALL_RENEWALS = 1000
-"""Renewals after which a call takes no more; those of one client stay together. They keep the
-leader's event loop busy for a millisecond."""
+"""Batch size at which a call to the leader is full; a client's own batch is never split. This many
+renewals keep the leader's event loop busy for a millisecond."""
 ID_BYTES = 8
 
 Done = Callable[["Renewal | Exception"], None]
@@ -41,7 +41,7 @@ class Renewal:
     """The leases that a client has asked to renew together.
 
     Attributes:
-        ids: of the leases.
+        ids: the lease ids.
         deadline: when it fails if still unanswered, in seconds of the event loop's clock.
         ttls: the granted TTL of each lease in seconds, 0 if it does not exist, or RENEW_EXPIRED as
             long as nobody could answer.
@@ -58,18 +58,18 @@ class Renewal:
         self.done: Done | None = done
 
     def end(self, error: Exception | None = None) -> None:
-        """Tell the client, unless it has gone."""
+        """Pass the result to `done`, unless the client has gone."""
         done, self.done = self.done, None
         if done is not None:
             done(error or self)
 
     def missing(self) -> list[int]:
-        """Return the positions of the leases without an answer."""
+        """Return the positions of the leases without a response."""
         return [position for position, ttl in enumerate(self.ttls) if ttl == RENEW_EXPIRED]
 
 
 class _Call:
-    """The renewals that the leader is asked for, each with the positions of its missing leases."""
+    """One call to the leader: its renewals, each with the positions of its unanswered leases."""
 
     __slots__ = ("asked", "cancel", "leader")
 
@@ -90,7 +90,6 @@ class Renewals:
         calls.register(PeerMethod.LEASE_RENEW, self._renew_here, self._renew_at_once)
 
     def begin(self, ids: Sequence[int], done: Done) -> Renewal:
-        """Start renewing leases."""
         renewal = Renewal(ids, self._core.loop.time() + self._core.request_timeout_s, done)
         self._wait((renewal,))
         return renewal
@@ -109,7 +108,7 @@ class Renewals:
             self._core.soon(self._ask)
 
     def _ask(self) -> None:
-        """Ask the leader once, be it this member or another."""
+        """Send one batch of waiting renewals to the leader, which may be this member."""
         self._due = False
         if not self._waiting:
             return
@@ -137,7 +136,7 @@ class Renewals:
                 done(error)
 
     def _poll(self) -> None:
-        """Give a call up if it is late. A paused leader never reports that it was replaced."""
+        """Abandon a call that is late or whose leader was replaced: that leader may be paused."""
         core, call = self._core, self._call
         self._polling = call is not None
         if call is None:
@@ -148,7 +147,7 @@ class Renewals:
             self._answered(call, None)
 
     def _renewed(self, call: _Call, result: list[int] | Status) -> None:
-        """Take this member's own answer. Its clients hear of it after the core's event."""
+        """Handle the result of a local renewal, after the member's current event."""
         outcome = EtcdError(result) if isinstance(result, Status) else result
         self._core.soon(partial(self._answered, call, None if result is TIMEOUT else outcome))
 
@@ -162,7 +161,7 @@ class Renewals:
 
     def _answered(self, call: _Call, outcome: Sequence[int] | Exception | None) -> None:
         """End the renewals that are complete or have failed. The others keep waiting."""
-        if call is not self._call:  # it was given up
+        if call is not self._call:  # `_poll` has abandoned this call
             return
         self._call, core = None, self._core
         if isinstance(outcome, EtcdError) and outcome.status in RETRYABLE:
@@ -198,10 +197,10 @@ class Renewals:
 
 
 def _pack(numbers: Sequence[int]) -> bytes:
-    """Return a payload or an answer."""
+    """Encode lease ids or TTLs."""
     return struct.pack(f">{len(numbers)}q", *numbers)
 
 
 def _unpack(data: bytes) -> tuple[int, ...]:
-    """Return the numbers in an answer or a payload."""
+    """Decode lease ids or TTLs."""
     return struct.unpack(f">{len(data) // ID_BYTES}q", data)

@@ -1,8 +1,8 @@
-"""Maintenance.Snapshot: streams an image of the store, a database file that etcd can read.
+"""Maintenance.Snapshot: streams a backup of the store, a database file that etcd can read.
 
-This module does not know how an image is made. An image shows one moment, so a client may take its
-time. The trade-off: the number of images at a time is limited, and a client that stops reading
-loses its image after a long time, or soon if others are waiting for their turn.
+This module does not know how a backup is made. A backup is a point-in-time view, so a client may
+read it slowly. The trade-off: concurrent backups are limited, and the call of a client that stops
+reading is aborted after a long time, or soon if other calls wait for a slot.
 """
 
 from __future__ import annotations
@@ -19,16 +19,16 @@ from kvstore.server.front.calls import Call
 from kvstore.server.front.router import SendMessages
 
 BLOB_BYTES: Final = 32 * 1024
-"""Most bytes of the image in one message (MNT-25)."""
+"""Most bytes of the backup in one message (MNT-25)."""
 PIECE_BYTES: Final = 8 * BLOB_BYTES
 """Bytes that are read at once and handed to the HTTP server together."""
 MAX_SNAPSHOTS: Final = 4
-"""Snapshots taken or sent at the same time; further calls wait for their turn."""
+"""Snapshots taken or sent at the same time; further calls wait for a slot."""
 STALL_S: Final = 300.0
 """How long a client may accept nothing before its snapshot is aborted, seconds."""
 URGENT_STALL_S: Final = 5.0
-"""The same limit while others wait for their turn, or while the store keeps an old commit for the
-image. Clients that do not read must neither keep others from their backups nor let the database
+"""Replaces `STALL_S` while others wait for a slot, or while the store keeps an old commit for the
+backup. Clients that do not read must neither keep others from their backups nor let the database
 grow."""
 
 
@@ -41,7 +41,7 @@ class Backup(Protocol):
 
     @property
     def urgent(self) -> bool:
-        """Whether the image costs the store something until it is read."""
+        """Whether the backup pins an old commit, which lets the database grow until it is read."""
 
     async def read(self, count: int) -> bytes:
         """Return the next `count` bytes. Raises EtcdError."""
@@ -51,7 +51,7 @@ class Backup(Protocol):
 
 
 OpenBackup = Callable[[], AbstractAsyncContextManager[Backup]]
-"""Takes an image of the current state. Raises EtcdError."""
+"""Takes a backup of the current state. Raises EtcdError."""
 
 Admit = Callable[[Call, rpc_pb2.SnapshotRequest], Awaitable[None]]
 """Raises EtcdError if the caller may not have the data."""
@@ -80,11 +80,11 @@ class SnapshotService:
     async def snapshot(
         self, call: Call, requests: AsyncIterator[rpc_pb2.SnapshotRequest], send: SendMessages
     ) -> None:
-        """Send the image in order, then its digest as one more blob (MNT-25, MNT-26)."""
+        """Send the backup in order, then its digest as one more blob (MNT-25, MNT-26)."""
         async for request in requests:
             await self._admit(call, request)
             async with self._slot(), self._open_backup() as backup:
-                await self._admit(call, request)  # the image may be much newer than the call
+                await self._admit(call, request)  # the backup may be much newer than the call
                 await self._stream(backup, send)
             return
 

@@ -1,27 +1,29 @@
-"""Places in a queue, stored as keys: how to take one, and how to give one up safely.
+"""The waiter keys of locks and elections: how to write one, and how to delete it safely.
 
-A key belongs to a lease, not to a call (CON-04). A client that gave up a call, or got no answer,
-retries through another member. An impatient client asks two members at once and drops the slower
-call. These calls share a key without knowing of each other. A call that is given up must delete the
-key, or it blocks everyone queued after it (CON-06). But it must not delete a key that another call
-still needs, least of all if that call's client was granted the lock. All members know the revision
-of the key's last write, so they can follow these rules:
+A key belongs to a lease, not to a call (CON-04). A client that cancelled a call, or got no
+response, retries through another member. An impatient client asks two members at once and drops the
+slower call. These calls share a key without knowing of each other. A call that is cancelled must
+delete the key, or it blocks everyone queued after it (CON-06). But it must not delete a key that
+another call still needs, least of all if that call's client was granted the lock. All members know
+the revision of the key's last write, so they can follow these rules:
 
-1. A call that finds no key writes it. A call that finds a key writes it again and keeps its place.
-2. A call that is given up writes nothing more. Once it knows the outcome of its last write, it
+1. A call that finds no key writes it. A call that finds a key writes it again and keeps its
+position.
+2. A call that is cancelled writes nothing more. Once it knows the outcome of its last write, it
    deletes the key if that write is still the last one.
 3. It keeps the key, however, if another call had written the key earlier and the key was first in
    the queue then: that call's client may hold the lock.
-4. A call whose turn has come writes the key again, unless its own write is the last one.
+4. A call at the head of the queue writes the key again, unless its own write is the last one.
 
 So a lock that is held stays held. Because of rule 4, calls that wrote the key before the grant are
 no longer its last writers. Calls that write it after the grant find it first in the queue. Calls of
-one member count as one: the last one given up decides, unless another of them was granted the lock.
+one member count as one: the last one cancelled decides, unless another of them was granted the
+lock.
 
 The trade-off: if it is uncertain whether anyone still wants a key, the key stays until its lease
 ends. This happens when a member dies with its calls, when the write whose outcome a call awaits
-arrives in a snapshot, and when a call is given up just after it found the key first in the queue.
-Also, a waiting call fails if a later call with the same lease is given up at another member.
+arrives in a snapshot, and when a call is cancelled just after it found the key first in the queue.
+Also, a waiting call fails if a later call with the same lease is cancelled at another member.
 """
 
 from __future__ import annotations
@@ -60,21 +62,21 @@ def interval_of(name: bytes) -> tuple[bytes, bytes]:
 
 
 def key_of(name: bytes, lease: int) -> bytes:
-    """Return a place's key: the lease id in lower-case hex, unpadded, maybe negative (CON-02)."""
+    """Return a waiter key: the lease id in lower-case hex, unpadded, maybe negative (CON-02)."""
     return name + b"/%s" % f"{lease:x}".encode()
 
 
 @dataclass(slots=True, eq=False)
 class KeyState:
-    """What this member's active calls for one key have done to it."""
+    """The state that this member's active calls for one waiter key share."""
 
     calls: int = 0
     written: int = 0
-    """Revision of their last write; 0 before the first."""
+    """Revision of the last write by these calls; 0 before the first."""
     found_first: bool = False
-    """Another call had written the key before them, and the key may have been first then."""
+    """Whether another call wrote the key earlier, when it may have been first in the queue."""
     granted: bool = False
-    """One of them returned because the place's turn had come."""
+    """Whether one of these calls has won the lock or election."""
 
     def wrote(self, revision: int, before: int) -> None:
         """Note a write. `before` is the revision of the previous write, 0 for a new key."""
@@ -87,7 +89,7 @@ class KeyState:
 
 @dataclass(slots=True, eq=False)
 class Waiter:
-    """One call's place in a queue."""
+    """One call that waits in the queue of a lock or election."""
 
     call: Call
     name: bytes
@@ -105,7 +107,7 @@ class Waiter:
 
 
 class Waiters:
-    """The places that this member's calls hold or are giving up."""
+    """Writes and deletes the waiter keys of this member's calls."""
 
     def __init__(self, core: Core) -> None:
         self._core = core
@@ -113,14 +115,14 @@ class Waiters:
         self._leaving: set[asyncio.Task[None]] = set()
 
     def begin(self, call: Call, name: bytes, lease: int, *, session: bool) -> Waiter:
-        """Begin a call; `end` ends it."""
+        """Register a call as a waiter, until `end` is called."""
         key = key_of(name, lease)
         key_state = self._key_states.setdefault(key, KeyState())
         key_state.calls += 1
         return Waiter(call, name, key, lease, session, key_state)
 
     def end(self, waiter: Waiter, *, granted: bool, stopped: bool) -> None:
-        """End a call. Unless its turn came, start giving its place up in the background.
+        """Unregister a waiter. Unless it has won, clean up its key in the background.
 
         Args:
             stopped: this member has ended the call because it stops.
@@ -139,13 +141,13 @@ class Waiters:
         task.add_done_callback(self._leaving.discard)
 
     def holds(self, waiter: Waiter) -> bool:
-        """Return whether the key is still the one created for this place."""
+        """Return whether the key is still the one created for this waiter."""
         return created(self._core.store, waiter.key) == waiter.revision
 
-    # Taking a place.
+    # Joining a queue.
 
     async def take(self, waiter: Waiter, value: bytes | None) -> None:
-        """Take a place, or the one that the lease already has, which keeps its revision (CON-04).
+        """Write the waiter key. An existing key of the lease keeps its position (CON-04).
 
         Args:
             value: new value of the key. None keeps the value of an existing key and leaves a new
@@ -170,7 +172,7 @@ class Waiters:
         waiter.header = length_delimited(b"\n", response.header.SerializeToString())
 
     async def confirm(self, waiter: Waiter) -> bool:
-        """Make sure, once the turn has come, that no other call deletes the key when it ends.
+        """At the head of the queue, make sure that no other call deletes the key (rule 4).
 
         Returns:
             False if the key had to be written, or could not be: check again whether it exists.
@@ -189,7 +191,7 @@ class Waiters:
     async def _write(self, waiter: Waiter, before: int, value: bytes | None) -> rpc_pb2.TxnResponse:
         """Write the key if its last write was at revision `before`; 0 means it must not exist.
 
-        The write may still happen after the call is given up; `Waiter.outcome` reports that.
+        The write may still happen after the call is cancelled; `Waiter.outcome` reports that.
         """
         core, key = self._core, waiter.key
         put = rpc_pb2.PutRequest(key=key, value=value or b"", lease=waiter.lease)
@@ -208,9 +210,9 @@ class Waiters:
         try:
             return rpc_pb2.TxnResponse.FromString(await response)
         finally:
-            del response  # its exception refers to this frame
+            del response  # avoids a reference cycle through an exception's traceback
 
-    # Giving it up.
+    # Leaving a queue.
 
     async def _leave(self, waiter: Waiter) -> None:
         await self._core.scheduler.turn()

@@ -32,7 +32,7 @@ class _Selector(selectors.DefaultSelector):
 
 
 class _Transport(selector_events._SelectorSocketTransport):  # type: ignore[name-defined,misc]
-    """asyncio's transport keeps methods of its own, so that it would end in a reference cycle."""
+    """Drops the bound methods that asyncio's transport stores, which form a reference cycle."""
 
     def _call_connection_lost(self, error: BaseException | None) -> None:
         try:
@@ -52,5 +52,5 @@ class EventLoop(asyncio.SelectorEventLoop):
         return _Transport(self, *arguments, **options)
 
     def report_to(self, scheduler: Scheduler) -> None:
-        """Report the iterations from now on."""
+        """Report all further iterations to `scheduler`."""
         self._timed.scheduler, self._timed.began = scheduler, perf_counter()

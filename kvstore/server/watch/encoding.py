@@ -25,7 +25,7 @@ MERGED_BYTES = 256 << 10
 that gRPC clients accept by default."""
 
 MERGED_EVENTS = 1000
-"""The same in events: etcd sends no more revisions than this in one response (WCH-23)."""
+"""Most events in a merged response. etcd sends at most this many revisions in one (WCH-23)."""
 
 SHARED_BYTES = 4 << 10
 """Size from which a field is sent from the buffer that all its watchers share."""
@@ -123,7 +123,7 @@ def merged(messages: Sequence[Message], events: Sequence[int]) -> list[Message]:
 
 
 def pieces(parts: Iterable[bytes]) -> list[bytes]:
-    """Join the small parts between those of at least `SHARED_BYTES`."""
+    """Join each run of small parts. Parts of at least `SHARED_BYTES` are not copied."""
     out: list[bytes] = []
     small: list[bytes] = []
     for part in parts:

@@ -1,4 +1,4 @@
-"""Read stored history for watchers that are behind, in slices of a few milliseconds at most.
+"""Read stored history for unsynced watchers, in slices of a few milliseconds at most.
 
 There are two ways. `read_keys` looks up the revisions of the watched keys in the key index. Its
 cost depends only on what the watchers are sent, not on other writes, but it suits only a few keys.
@@ -41,8 +41,8 @@ CATCH_UP_RESPONSE_BYTES = 1 << 20
 
 LONG_RESPONSE = 1000
 PACKED_BYTES = 64 << 10
-"""From so many events on, the response of one revision joins them into fields of so many bytes.
-Nothing then has to walk over the million events of a large deletion in one go."""
+"""Beyond `LONG_RESPONSE` events of one revision, events are joined into chunks of `PACKED_BYTES`.
+So no single step has to iterate over the million events of a large deletion."""
 
 CATCH_UP_COHORTS = 256
 """Maximum number of distinct (range, position, options) combinations in one slice."""
@@ -86,14 +86,14 @@ class Response:
 
     first: int
     last: int
-    """Their lowest and highest revision."""
+    """The lowest and highest revision of the events."""
     fields: list[bytes]
-    """Encoded, one for each event; in a long response, most hold several events."""
+    """The encoded events. In a long response, most items hold several events."""
     events: int = 0
     size: int = 0
     unpacked: int = 0
     packed_size: int = 0
-    """Position in `fields` of the first one that is not packed, and the bytes before it."""
+    """Index of the first item in `fields` that is not joined yet, and the bytes before it."""
     before_last: tuple[int, int] = (0, 0)
     """The revision before `last`, and the number of fields up to its end."""
 
@@ -130,8 +130,8 @@ class Cohort:
     def add(self, revision: int, event: bytes) -> None:
         """Append an event. A new response can only begin with a new revision (WCH-21, WCH-23).
 
-        A revision that does not fit behind others gets its own response: alone, it may be just
-        small enough for the client.
+        A revision that does not fit after others gets its own response: alone, it may be just small
+        enough for the client.
         """
         responses = self.responses
         response = responses[-1] if responses else None
@@ -176,7 +176,7 @@ def read_keys(store: Store, cohort: Cohort) -> int:
     for main, sub, kind, key in merge(*changes) if len(changes) > 1 else chain(*changes):
         if main != last:
             if main > store.revision:
-                break  # of an entry that is half applied
+                break  # this revision belongs to a half-applied entry
             if revisions == CATCH_UP_REVISIONS or size >= CATCH_UP_BYTES:
                 return last
             revisions, last = revisions + 1, main
@@ -227,7 +227,7 @@ def read_slice(
     with store.pinned(start - 1):
         for revision, event in store.history(start, stop, CATCH_UP_REVISIONS, CATCH_UP_BYTES):
             if revision != end and encoded >= CATCH_UP_BYTES:
-                break  # the store does not count previous values
+                break  # the store's own byte limit ignores previous values
             end = revision
             matching = [cohort for group in index.groups(event[1]) for cohort in group]
             size = add_event(store, end, event, matching) if matching else 0
@@ -263,7 +263,7 @@ def _cohorts(watchers: Iterable[Watcher]) -> list[Cohort]:
 
 
 def live_cohorts(watchers: Iterable[Watcher], first: int) -> list[Cohort]:
-    """Group synced watchers of one interval by what they need of the revisions from `first` on."""
+    """Group the synced watchers of one interval by start revision, filters and prev_kv."""
     cohorts: dict[tuple[int, int, bool], Cohort] = {}
     for w in watchers:
         need = w.next_revision if w.next_revision > first else first, w.drop, w.prev_kv

@@ -90,9 +90,9 @@ class _Range(Generic[T]):
 class _Node(Generic[T]):
     """A node of a B-tree of ranges, ordered by start. Each node also orders its entries by end.
 
-    One bisection finds the entries that end after a key. A search enters those that start in time,
-    and all of them hold a match, except for at most one on each level. So it visits one node per
-    level, plus the nodes above its matches, which it takes from a leaf as one slice.
+    One bisection finds the entries that end after a key. A search enters those that start at or
+    before the key, and all of them hold a match, except for at most one on each level. So it visits
+    one node per level, plus the nodes above its matches, which it takes from a leaf as one slice.
 
     The trade-off: nodes are dropped when empty but never merged, so the height is logarithmic in
     the number of insertions rather than in the current size.
@@ -100,7 +100,7 @@ class _Node(Generic[T]):
     Attributes:
         by_start, by_end: the same entries in two orders: ranges in a leaf, otherwise nodes.
         groups: in a leaf, the groups of `by_end`.
-        start, position: those of the first range below this node.
+        start, position: copied from the first range below this node.
         end: the latest end below this node.
     """
 

@@ -1,8 +1,9 @@
-"""Lets the events of concurrent writers gather while many watchers wait for them.
+"""Delays the fan-out to many watchers, so that the events of concurrent writers are batched.
 
-The member and its clients pay for each response, and hardly for an event in it. So after a fan-out
-to many watchers, the next one waits for about as long as the clients need to read the last. Events
-never wait if watchers are few, if writes come one after the other, or after a pause in writing.
+Each response costs CPU time on both sides, and a further event in it very little. So after a
+fan-out to many watchers, the next one waits for about as long as the clients need to read the last.
+Events never wait if watchers are few, if writes come one after the other, or after a pause in
+writing.
 """
 
 from __future__ import annotations
@@ -14,13 +15,13 @@ from kvstore.server.mvcc.steps import Steps
 from kvstore.server.watch.hub import WatchHub
 
 RESPONSE_S: Final = 0.00005
-"""Wait for each response of the last fan-out."""
+"""Delay of the next fan-out for each response in the previous one, seconds."""
 SHORTEST_S: Final = 0.001
 LONGEST_S: Final = 0.025
 
 
 class Pacer:
-    """Decides when the events that a hub has noted are fanned out."""
+    """Decides when a hub's buffered events are fanned out."""
 
     def __init__(
         self,
@@ -29,10 +30,7 @@ class Pacer:
         later: Callable[[float, Callable[[], None]], object],
         resume: Callable[[], None],
     ) -> None:
-        """Args:
-        later: calls a function after some seconds.
-        resume: has `fan_out` called again.
-        """
+        """`later` calls a function after some seconds. `resume` triggers another `fan_out`."""
         self._hub = hub
         self._now = now
         self._later = later
@@ -41,7 +39,7 @@ class Pacer:
         self._timer_set = False
 
     def fan_out(self) -> Steps[None]:
-        """Do `WatchHub.fan_out`, unless the events should wait."""
+        """Run `WatchHub.fan_out`, or delay it if the previous fan-out was large and recent."""
         hub = self._hub
         if hub.may_wait and (wait_s := self._next_fan_out_at - self._now()) >= SHORTEST_S:
             if not self._timer_set:

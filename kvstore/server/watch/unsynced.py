@@ -1,12 +1,12 @@
-"""Serve watchers that are behind from stored history until they have caught up.
+"""Serve unsynced watchers from stored history until they have caught up.
 
-Such a watcher waits in one of three places. In `_next`, it waits for its turn. In `_sweeping`, it
-has a range with many keys, and one sweep over the history serves all of these. In
+Such a watcher waits in one of three queues. In `_next`, it waits to be served. In `_sweeping`, it
+has a range with many keys, and one sweep over the history serves all such watchers. In
 `WatchStream.blocked`, it waits until its client has read some of the queued responses. The work is
 done in slices, with other work in between.
 
 The trade-off: a watcher on a full stream is not checked. If a compaction overtakes it, the client
-only learns of it once it reads on.
+only learns of it once it resumes reading.
 """
 
 from __future__ import annotations
@@ -33,7 +33,7 @@ if TYPE_CHECKING:
     from kvstore.server.watch.hub import WatchHub
 
 CATCH_UP_EVENTS = 100
-"""Events read key by key after which a slice reads no more."""
+"""Number of events after which a slice stops reading history key by key."""
 
 CATCH_UP_WATCHERS = 500
 """Maximum number of watchers in `_next` that one slice looks at."""
@@ -51,7 +51,7 @@ class UnsyncedWatchers:
         self._sweep_steps: Steps[None] | None = None
 
     def waiting(self) -> int:
-        """Return the number of these watchers, except for those on full streams."""
+        """Return the number of unsynced watchers, except for those on full streams."""
         return len(self._next) + len(self._sweeping)
 
     def add(self, watcher: Watcher) -> None:
@@ -63,7 +63,6 @@ class UnsyncedWatchers:
             self._hub.on_behind()
 
     def remove(self, watcher: Watcher) -> None:
-        """Stop serving a watcher."""
         del watcher.waits_in[watcher]
 
     def unblock(self, stream: WatchStream) -> None:
@@ -89,13 +88,13 @@ class UnsyncedWatchers:
         return bool(self._next or self._sweeping)
 
     def restored(self) -> None:
-        """Give up the sweep that is under way: the history has been replaced."""
+        """Abandon the current sweep, because a snapshot has replaced the history."""
         if self._sweep_steps is not None:
             self._sweep_steps.close()
             self._sweep_steps = None
 
     def _reclassify(self, watcher: Watcher) -> bool:
-        """Move a watcher on that needs no history or cannot be served now; False for others."""
+        """Sync, cancel or block a watcher if that is due. Return False if it needs history now."""
         store = self._store
         if watcher.next_revision > store.revision:
             self.remove(watcher)
@@ -171,7 +170,7 @@ class UnsyncedWatchers:
                     yield
 
     def _feed(self, watcher: Watcher, responses: Sequence[Response], stop: int) -> None:
-        """Send a cohort's responses while there is room, and set `next_revision` accordingly."""
+        """Send responses until the stream is full, and set `next_revision` accordingly."""
         header = self._hub.header(self._store.revision)
         for response in responses:
             if not watcher.stream.takes_history:

@@ -1,1 +1,1 @@
-"""Kubernetes' stored objects for people: as YAML, and as changes of fields."""
+"""Displays Kubernetes' stored objects as YAML, and their changes field by field."""

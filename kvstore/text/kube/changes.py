@@ -1,4 +1,4 @@
-"""What a write changed in a Kubernetes object, and who made it."""
+"""Finds the fields that a write changed in a Kubernetes object, and their writer."""
 
 from __future__ import annotations
 
@@ -16,10 +16,10 @@ _BOOKKEEPING: Final = ("metadata", "status")
 
 @dataclass(frozen=True, slots=True)
 class Difference:
-    """Two versions of a key.
+    """The difference between two versions of a key.
 
     Attributes:
-        title: of the newer version, or of the deleted one.
+        title: kind and name of the newer version, or of the deleted object.
         lines: a line with the mark "~" for each field, or else a diff of the whole texts.
         writer: the field manager, or "" if managedFields does not single one out.
         hidden: whether a Secret's data are left out.
@@ -39,7 +39,7 @@ class Difference:
 def compare(
     key: bytes, old: bytes | None, new: bytes | None, *, secrets: bool = False, text: bool = True
 ) -> Difference | None:
-    """Return None unless one of the values is Kubernetes'. A missing value is None.
+    """Compare two values (None: missing). Return None if neither is a Kubernetes object.
 
     Args:
         text: show the objects' strings.

@@ -1,4 +1,4 @@
-"""Turns Kubernetes' protobuf messages into what its API gives as JSON.
+"""Converts Kubernetes' protobuf messages to the JSON form that its API returns.
 
 protobuf parses one level at a time: a nested message is declared as bytes. So a class is built only
 for a message that occurs, and a string that is not UTF-8 does not spoil its object.
@@ -21,7 +21,7 @@ from google.protobuf.unknown_fields import UnknownFieldSet
 from kvstore.text.kube.schema import Field, fields_of, has_message
 
 MAX_DEPTH: Final = 20
-"""Of messages that are only guessed to be messages."""
+"""Deepest nesting at which bytes without a schema are still tried as a message."""
 
 _NUMBERS: Final = {
     "bool": FieldDescriptorProto.TYPE_BOOL,
@@ -68,7 +68,7 @@ def to_json(message: str, data: bytes) -> Any:
         elif field.shape:
             return [] if value is _ABSENT else value
         elif value is not _ABSENT:
-            # The numbers of an inlined message must not be taken for those of this one.
+            # Prefix an inlined message's unknown field numbers, which could clash with ours.
             result |= {f"{field.number}.{k}" if k[0].isdigit() else k: v for k, v in value.items()}
     return result | _unknown(parsed, MAX_DEPTH)
 

@@ -25,7 +25,7 @@ FIXED_WORDS: Final = ("", "True", "False", "Unknown")
 
 @dataclass(frozen=True, slots=True)
 class Stored:
-    """A value of Kubernetes.
+    """A decoded value that kube-apiserver has stored.
 
     Attributes:
         title: one line, such as "Deployment shop/web".
@@ -54,7 +54,7 @@ class Stored:
         return dump(fields)
 
     def without_text(self) -> Stored:
-        """Hide each string but its kind and name. Any of them may be a Secret in some encoding."""
+        """Hide all strings except kind and name. Any of them may hold an encoded Secret."""
         try:
             fields = _without_text(self.fields)
         except RecursionError:
@@ -76,7 +76,7 @@ def _without_text(value: Any) -> Any:
 
 
 def decode(key: bytes, value: bytes, *, secrets: bool = False) -> Stored | None:
-    """Return None unless the value is one of Kubernetes. `secrets` shows the data of Secrets."""
+    """Decode a Kubernetes object; None for other values. `secrets` shows the data of Secrets."""
     if found := _ENCRYPTED.match(value):
         provider, name = found[1].decode(), found[2].decode()
         return Stored(f'encrypted by kube-apiserver, with the {provider} key "{name}"')
@@ -140,6 +140,6 @@ def _without_data(secret: dict[str, Any]) -> dict[str, Any]:
         elif name not in _PUBLIC:
             shown[name] = Verbatim(HIDDEN, value)
     annotations = shown.get("metadata", {}).get("annotations")
-    if isinstance(annotations, dict):  # kubectl, kopf and others copy the data into one
+    if isinstance(annotations, dict):  # kubectl, kopf and others copy the data here
         annotations |= {name: Verbatim(HIDDEN, text) for name, text in annotations.items()}
     return shown

@@ -1,9 +1,9 @@
 """The fields of Kubernetes' messages, from the table that ``proto/kubernetes_schema.py`` makes.
 
 A line is a message: ``apps/v1.Deployment 1:metadata:meta.ObjectMeta 2:spec:DeploymentSpec``. Each
-field has its number, its name in JSON, and its type. A field without a name stands for its content.
-``[]`` before a type means a list, and ``{}`` a map from strings. ``?`` after it means that JSON
-omits a zero, and ``!`` that JSON has null if the field is absent.
+field has its number, its name in JSON, and its type. A field without a name is inlined. ``[]``
+before a type means a list, and ``{}`` a map from strings. ``?`` after it means that JSON omits a
+zero, and ``!`` that JSON has null if the field is absent.
 """
 
 from __future__ import annotations

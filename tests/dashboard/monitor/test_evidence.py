@@ -1,4 +1,4 @@
-"""Advice that can discard data rests on what members say, never on an answer that is missing."""
+"""Advice that can discard data rests on what members say, never on a response that is missing."""
 
 import re
 from dataclasses import dataclass, replace

@@ -15,7 +15,7 @@ NOW = 1_000_000
 
 
 def answer(id_, *series, history=REAL, listed="abc", peers="abc", uptime_s=60, **changes):
-    """Return the answer of a member that serves. Member a leads."""
+    """Return the response of a member that serves. Member a leads."""
     lines = [
         f'etcd_server_id{{server_id="{id_}"}} 1',
         "kvstore_reads_refused_total 0",

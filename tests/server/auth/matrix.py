@@ -1,12 +1,12 @@
 """Who gets what: every RPC and every path of the gateway, asked by every kind of caller.
 
-`matrix.tsv` has real etcd's answers; ``python -m tests.server.auth.matrix --write`` renews them.
+`matrix.tsv` has real etcd's responses; ``python -m tests.server.auth.matrix --write`` renews them.
 `test_matrix` compares this server with them, except where `OURS` says what we do instead and why.
 `ETCD_BIN` names that etcd: 3.5.30, for older ones let more callers in.
 
 `matrix_questions` has what is asked, `matrix_world` the server with its users. The trade-off: a
-question says who is let in, not what the answer contains. Callers known by a client certificate are
-left out.
+question says who is let in, not what the response contains. Callers known by a client certificate
+are left out.
 """
 
 from __future__ import annotations
@@ -45,7 +45,7 @@ from tests.server.auth.matrix_world import ASK_S, FLAGS, OFF, ON, QUICK_LOGIN, V
 TABLE: Final = Path(__file__).with_name("matrix.tsv")
 HANGS: Final = "hangs"
 ENDS: Final = "ends"
-"""A stream that ends in success, but without any answer."""
+"""A stream that ends in success, but without any response."""
 OK: Final = "ok"
 
 CHANGING: Final = ("Cluster/", "Maintenance/Alarm", "Auth/Auth")
@@ -146,12 +146,12 @@ def prepared(value: Value, world: World) -> Any:
 
 
 def ask_grpc(world: World, rpc: Rpc, request: Message, metadata: Sequence[tuple[str, str]]) -> str:
-    """Call an RPC. Of a stream, the first answer counts."""
+    """Call an RPC. Of a stream, the first response counts."""
     over = threading.Event()
 
     def requests() -> Iterator[Message]:
         yield request
-        over.wait()  # a server may drop the answer once its client has said all
+        over.wait()  # a server may drop the response once its client has said all
 
     call = world.rpcs[rpc_name(rpc)]
     try:
@@ -215,7 +215,7 @@ def canceled(reason: str) -> str:
 
 
 Answers = dict[Question, dict[str, str]]
-"""Question -> caller -> answer."""
+"""Question -> caller -> response."""
 
 
 def ask_all(world: World, asked: Sequence[Question], callers: Sequence[str]) -> Answers:
@@ -246,7 +246,7 @@ def write(answers: Answers) -> str:
 
 
 def read() -> Answers:
-    """Return etcd's answers from the table."""
+    """Return etcd's responses from the table."""
     lines = [line.split("\t") for line in TABLE.read_text().splitlines()[1:]]
     return {
         Question(target, case): dict(zip(OFF + ON, cells, strict=False))
@@ -256,7 +256,7 @@ def read() -> Answers:
 
 
 def wanted(answers: Answers, question: Question) -> dict[str, str]:
-    """Return the answers that this server shall give."""
+    """Return the responses that this server shall give."""
     return answers[OURS[question][0] if question in OURS else question]
 
 

@@ -51,7 +51,7 @@ PLACES: Final[Mapping[str, Mapping[str, bytes]]] = {
     "interval that ends before it begins": {"key": b"in/b", "range_end": b"in/a"},
 }
 STREAMED: Final = ("granted key", "foreign key", "write-only key", "all keys")
-"""Places for RangeStream, which etcd 3.5 does not have."""
+"""Key ranges for RangeStream, which etcd 3.5 does not have."""
 BEFORE: Final = "before"
 """Not a field: the last preparation of a question."""
 FOREIGN: Final = {"key": b"out/a"}

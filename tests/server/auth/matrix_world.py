@@ -17,7 +17,7 @@ from kvstore.client import Rpcs, open_channel
 from kvstore.pb import rpc_pb2
 
 ASK_S: Final = 0.9
-"""Time allowed for an answer of etcd. What takes longer is written down as `HANGS`."""
+"""Time allowed for a response of etcd. What takes longer is written down as `HANGS`."""
 SET_UP_S: Final = 10.0
 MADE_UP: Final = "abcdefghijklmnop.1"
 PASSWORD: Final = "word"

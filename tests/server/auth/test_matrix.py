@@ -31,7 +31,7 @@ def world(tmp_path_factory: pytest.TempPathFactory) -> Iterator[World]:
 
 
 def differences(world: World, asked: Sequence[Question], callers: Sequence[str]) -> list[str]:
-    """Ask, and return a line for each answer that is not the wanted one."""
+    """Ask, and return a line for each response that is not the wanted one."""
     etcd = matrix.read()
     return [
         f"{question.target} ({question.case}) for {caller}: {answer}, not {wanted}"

@@ -53,7 +53,7 @@ class Side:
         self._tokens: dict[str, str] = {}
 
     def take(self, step: Step) -> Message | tuple[str, str]:
-        """Return the answer without what differs between two clusters, or the error."""
+        """Return the response without what differs between two clusters, or the error."""
         request = find_rpc(step.name).request(**step.fields)
         metadata = plain(self._tokens.get(step.caller, ""))
         try:

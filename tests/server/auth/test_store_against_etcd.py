@@ -76,7 +76,7 @@ class Etcd:
         self._metadata: tuple[tuple[str, str], ...] = ()
 
     def call(self, name: str, request: Any) -> Any:
-        """Return the answer. Raises grpc.RpcError."""
+        """Return the response. Raises grpc.RpcError."""
         try:
             return self._rpcs[name](request, timeout=TIMEOUT_S, metadata=self._metadata)
         except grpc.RpcError as error:

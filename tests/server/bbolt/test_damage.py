@@ -99,7 +99,7 @@ def test_bytes_behind_the_last_page_are_left_alone() -> None:
 @pytest.mark.parametrize("page", [0, 1])
 @pytest.mark.parametrize("page_bytes", [1024, 4096, 65536])
 def test_one_valid_meta_page_is_enough(page: int, page_bytes: int) -> None:
-    """Also page 1 alone, whose place depends on the page size that page 0 would have told."""
+    """Also page 1 alone, whose offset depends on the page size that page 0 would have told."""
     content = {b"b": {b"k": b"v"}}
     damaged = bytearray(write(content, page_bytes))
     start = page * page_bytes + PAGE.size

@@ -43,7 +43,7 @@ Put = rpc_pb2.PutRequest
 
 
 def turns_during(work: Callable[[], Awaitable[T]]) -> tuple[int, T]:
-    """Return how many turns others had on the event loop before the work was done."""
+    """Return how many iterations the event loop ran before the work was done."""
 
     async def scenario() -> tuple[int, T]:
         turns = 0

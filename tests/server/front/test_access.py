@@ -22,7 +22,7 @@ async def _hello(request: Request) -> Response:
 
 
 class Asked(Exchange):
-    """A request that keeps its answer."""
+    """A request that keeps its response."""
 
     def __init__(self, method: str, fields: dict[str, str], *, secure: bool, websocket: bool):
         super().__init__()

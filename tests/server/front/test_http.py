@@ -1,4 +1,4 @@
-"""The HTTP answers of a client port, byte for byte as etcd gives them."""
+"""The HTTP responses of a client port, byte for byte as etcd gives them."""
 
 from __future__ import annotations
 

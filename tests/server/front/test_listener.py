@@ -218,7 +218,7 @@ def test_a_client_that_pings_too_often_is_told_so() -> None:
 
 @pytest.mark.parametrize("quick_s", [WAIT_S, -1])
 def test_a_ping_is_acknowledged_however_quickly_its_client_calls(monkeypatch, quick_s):
-    """The timer does it for a quick client, and the next response for any other."""
+    """The timer does it for a busy client, and the next response for any other."""
     monkeypatch.setattr("kvstore.server.front.protocols.BUSY_CLIENT_GAP_S", quick_s)
     if quick_s < 0:
         monkeypatch.setattr("kvstore.server.front.coalescing.LAZY_S", 3600)

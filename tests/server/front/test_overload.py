@@ -39,7 +39,7 @@ def answers(client: socket.socket, count: int) -> bytes:
 
 
 def test_a_connection_goes_on_behind_a_body_that_nobody_needed(server: Running) -> None:
-    """It comes after the answer: Python's http.client sends headers and body apart."""
+    """It comes after the response: Python's http.client sends headers and body apart."""
     with socket.create_connection(("127.0.0.1", server.port), timeout=WAIT_S) as client:
         for _ in range(3):
             client.sendall(b"POST /nowhere HTTP/1.1\r\nHost: a\r\nContent-Length: 2\r\n\r\n")
@@ -191,7 +191,7 @@ def test_a_client_that_takes_back_its_requests_may_send_again(
     size = 90_000
     with Running() as server, RawClient(server.port) as client:
         for stream in reversed(send_unread(client, CONNECTION_WINDOW // (size + 20), size)):
-            client.reset(stream)  # the answers that nobody has read come last
+            client.reset(stream)  # the responses that nobody has read come last
         assert client.h2.outbound_flow_control_window < size
         client.h2.update_settings({SettingCodes.INITIAL_WINDOW_SIZE: 1 << 20})
         client.flush()

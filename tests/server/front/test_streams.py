@@ -278,7 +278,7 @@ def test_a_blocked_stream_does_not_block_other_connections(
 def test_a_stream_that_is_not_read_holds_up_no_other_of_its_connection(
     server: Running, client: RawClient
 ) -> None:
-    """WCH-47: the other calls of the same client are answered, small answers and large ones."""
+    """WCH-47: the other calls of the same client are answered, small responses and large ones."""
     flood = client.open("stream_flood")
     client.unread.add(flood)
     assert server.service.seen.get(timeout=WAIT_S)[0] == "blocked"

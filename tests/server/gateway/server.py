@@ -184,7 +184,7 @@ class Running:
 
 
 class RawHttp:
-    """HTTP/1.1 by hand: any bytes, and the answer as it comes."""
+    """HTTP/1.1 by hand: any bytes, and the response as it comes."""
 
     def __init__(self, port: int) -> None:
         self.socket = socket.create_connection(("127.0.0.1", port), timeout=WAIT_S)
@@ -210,7 +210,7 @@ class RawHttp:
         self.socket.sendall(b"%x\r\n%s\r\n" % (len(data), data))
 
     def head(self) -> tuple[int, dict[str, str]]:
-        """Read the head of an answer: status and headers."""
+        """Read the head of a response: status and headers."""
         status = int(self._file.readline().split()[1])
         headers = {}
         while line := self._file.readline().strip():
@@ -233,7 +233,7 @@ class RawHttp:
         return data
 
     def answer(self) -> tuple[int, bytes]:
-        """Read a whole answer."""
+        """Read a whole response."""
         status, headers = self.head()
         return status, self.body(headers)
 

@@ -49,7 +49,7 @@ def b64(value: bytes) -> str:
 
 @pytest.mark.parametrize("path", ["/v3/kv/put", "/v3beta/kv/put"])
 def test_a_call_is_a_post_of_json(server: Running, path: str) -> None:
-    """HTP-09, HTP-10: the answer is the message as JSON, /v3beta/ is the same as /v3/."""
+    """HTP-09, HTP-10: the response is the message as JSON, /v3beta/ is the same as /v3/."""
     status, body, headers = ask(server, path, {"key": "YQ==", "value": "Yg=="})
     assert status == 200
     assert body == f'{{"header":{HEADER},"prev_kv":{{"key":"YQ==","value":"Yg=="}}}}'
@@ -227,7 +227,7 @@ def test_a_timeout_ends_the_call(server: Running) -> None:
 
 
 def test_a_connection_serves_one_call_after_another(server: Running) -> None:
-    """GEN-21: keep-alive, also after errors, and requests sent before the answers were read."""
+    """GEN-21: keep-alive, also after errors, and requests sent before the responses were read."""
     with raw(server.port) as connection:
         for path, status in [("/v3/kv/put", 200), ("/v3/nowhere", 404), ("/v3/kv/put", 200)] * 2:
             connection.post(path, b"{}")

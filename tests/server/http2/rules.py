@@ -133,7 +133,7 @@ def resets(*codes: int, stream: int = 1) -> Callable[[Client], bool]:
 
 
 def answers(stream: int = 1) -> Callable[[Client], bool]:
-    """The call gets its answer."""
+    """The call gets its response."""
 
     def ended(client: Client) -> bool:
         return any(f[1] & END_STREAM for f in client.of(HEADERS, stream) + client.of(DATA, stream))
@@ -148,7 +148,7 @@ def lives(client: Client) -> bool:
 
 
 def sends(*sizes: int) -> Callable[[Client], bool]:
-    """The first frames of the answer's body have these sizes: the window allows no more."""
+    """The first frames of the response's body have these sizes: the window allows no more."""
 
     def check(client: Client) -> bool:
         client.until(lambda: len(client.of(DATA, 1)) >= len(sizes))

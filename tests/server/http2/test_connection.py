@@ -201,12 +201,12 @@ def test_frames_that_bring_no_request_are_counted_and_grow_back() -> None:
 
 
 def test_pings_may_come_as_often_as_the_flag_says() -> None:
-    """GEN-21: three strikes, and an answer in between makes up for them."""
+    """GEN-21: three strikes, and a response in between makes up for them."""
     patient = rate_limit.ControlFrameLimiter(5.0)
     for at in (0.0, 5.0, 10.0, 11.0, 12.0):
         patient.pinged(at, active=True)
     patient.answered()
-    for at in (12.5, 13.0, 14.0):  # the first one after an answer is free
+    for at in (12.5, 13.0, 14.0):  # the first one after a response is free
         patient.pinged(at, active=True)
     with pytest.raises(Exception, match="too_many_pings"):
         patient.pinged(15.0, active=True)

@@ -30,7 +30,7 @@ CHECKPOINT_S = 2.0
 STEPS = {
     **dict.fromkeys(["demote", "restart", "install"], 1),
     **dict.fromkeys(["promote", "detach", "extend"], 5),
-    **dict.fromkeys(["revoke", "attach", "expire", "checkpoint", "take_mark", "settle"], 10),
+    **dict.fromkeys(["revoke", "attach", "expire", "checkpoint", "take_number", "settle"], 10),
     **dict.fromkeys(["grant", "renew", "wait", "propose_checkpoints"], 20),
 }
 """The methods of `Model`, and how often each is drawn."""
@@ -208,7 +208,7 @@ class Model:
         self.marks.append((lease_id, mark, lease and lease.checkpoint_in_flight))
 
     def settle(self):
-        """A mark settles no later checkpoint, even of another term or another grant of the id."""
+        """A number settles no later checkpoint, even of another term or another grant of the id."""
         for lease_id, mark, checkpoint in reversed(self.marks[-5:]):
             self.lessor.settle_checkpoints(lease_id, mark)
             lease = self.leases.get(lease_id)

@@ -41,7 +41,7 @@ def live(member: KvMember) -> list[tuple[int, bytes]]:
     back=st.integers(0, 40),
 )
 def test_searches_agree_with_a_range(history: list[tuple[int, bool]], back: int) -> None:
-    """CON-04, CON-05, CON-12: keys put again keep their place, those created anew go behind."""
+    """CON-04, CON-05, CON-12: keys put again keep their position, recreated keys go last."""
     member = memory_member()
     member.put(b"line")
     member.put(END)

@@ -50,7 +50,7 @@ def test_tombstone_is_key_and_mod_revision(key: bytes, mod: int) -> None:
 
 
 def test_revision_keys_sort_as_revisions_do() -> None:
-    """A tombstone's mark does not change its place."""
+    """A tombstone's suffix does not change its position."""
     revisions = [(1, 0), (1, 1), (1, 255), (1, 256), (2, 0), (255, 0), (256, 0), (1 << 40, 3)]
     encoded = [
         keyvalue.revision_key(main, sub) + mark

@@ -15,7 +15,7 @@ from tests.server.mvcc.limits import SHORT_SLICE
 
 
 def history(member: KvMember) -> None:
-    """A few lives of a few keys, revisions 2 to 10."""
+    """A few generations of a few keys, revisions 2 to 10."""
     member.put(b"a", b"1")
     member.put(b"b", b"2")
     member.delete(b"a")
@@ -39,7 +39,7 @@ def test_hash_of_the_empty_store_is_that_of_the_bucket_name(member: KvMember) ->
 
 
 def test_hash_covers_keys_and_values_in_the_layout_of_etcd(member: KvMember) -> None:
-    """MNT-22: revision key, tombstone mark, stored message; a tombstone's message is the key."""
+    """MNT-22: revision key, tombstone suffix, stored message; a tombstone's message is the key."""
     member.put(b"a", b"1")
     member.delete(b"a")
     put = (2).to_bytes(8, "big") + b"_" + bytes(8) + b"\n\x01a\x10\x02\x18\x02\x20\x01*\x011"

@@ -1,4 +1,4 @@
-"""A list costs as much as its answer, whatever else the store holds."""
+"""A list costs as much as its response, whatever else the store holds."""
 
 from random import Random
 

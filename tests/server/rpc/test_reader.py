@@ -1,4 +1,4 @@
-"""The reader alone, with drawn reads: bounds hold in every turn, and every read ends once."""
+"""The reader alone, with drawn reads: bounds hold in every iteration, and every read ends once."""
 
 from __future__ import annotations
 
@@ -62,7 +62,7 @@ class Desk:
     async def turn(self) -> None:
         before = self.slices
         await asyncio.sleep(0)
-        assert self.slices - before <= 3  # one that gets a place, one that has one, and a new one
+        assert self.slices - before <= 3  # one that gets a slot, one that has one, and a new one
         assert self.open.total() <= SLOTS
         assert max(self.open.values(), default=0) <= SLOTS_PER_CLIENT
 
@@ -73,12 +73,12 @@ class Desk:
     st.lists(
         st.tuples(st.sampled_from("abcd"), st.integers(1, 30))
         | st.integers(0, 100)
-        | st.sampled_from(["turn", "install"]),
+        | st.sampled_from(["iteration", "install"]),
         min_size=20,
     )
 )
 def test_every_read_ends_and_leaves_nothing(events: list[tuple[str, int] | int | str]) -> None:
-    """An event is a new read, the number of one that is given up, a snapshot, or a turn."""
+    """An event is a new read, the number of one that is cancelled, a snapshot, or an iteration."""
 
     async def scenario() -> None:
         desk = Desk()

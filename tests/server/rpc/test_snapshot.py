@@ -76,7 +76,7 @@ def serving(
 
 
 def ask(client: RawClient) -> int:
-    """Send the request of a Snapshot call and read nothing of its answer."""
+    """Send the request of a Snapshot call and read nothing of its response."""
     stream = client.open(METHOD)
     client.data(stream, frame(b""), end=True)
     return stream
@@ -132,7 +132,7 @@ def test_a_client_that_leaves_gives_its_image_up() -> None:
 
 
 def test_so_many_images_at_once_and_further_calls_wait() -> None:
-    """The limit is `MAX_SNAPSHOTS`; whoever waits gets its turn when another is done."""
+    """The limit is `MAX_SNAPSHOTS`; a waiting call gets a slot when another is done."""
     images = Images(MORE_THAN_IS_BUFFERED)
     with serving(images) as server:
         clients = [RawClient(server.port) for _ in range(MAX_SNAPSHOTS + 1)]
@@ -171,7 +171,7 @@ def test_a_client_that_waits_may_leave() -> None:
 
 
 def test_a_client_that_takes_nothing_loses_its_image() -> None:
-    """The limit is `STALL_S`, here shorter: nobody can hold a turn without an end."""
+    """The limit is `STALL_S`, here shorter: nobody can hold a slot forever."""
     images = Images(MORE_THAN_IS_BUFFERED)
     with serving(images, stall_s=0.3) as server, RawClient(server.port) as client:
         stream = ask(client)

@@ -1,4 +1,4 @@
-"""One budget for an iteration: classes get their shares, and jobs take turns."""
+"""One budget for an iteration: classes get their shares, and jobs run round-robin."""
 
 from __future__ import annotations
 

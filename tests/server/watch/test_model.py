@@ -34,8 +34,8 @@ SMALL_LIMITS = {
     "hub.FREED_EVENTS": 2,
     "hub.MESSAGE_OVERHEAD_BYTES": 0,
     "stream.HISTORY_BYTES": 200,
-    "wire.MERGED_BYTES": 120,
-    "wire.SHARED_BYTES": 60,
+    "encoding.MERGED_BYTES": 120,
+    "encoding.SHARED_BYTES": 60,
 }
 STEPS = {
     **dict.fromkeys(["reconnect", "install_snapshot", "settle"], 1),

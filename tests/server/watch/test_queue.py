@@ -10,7 +10,7 @@ from tests.server.watch.world import World, revisions
 
 
 def test_a_queue_pushes_back_exactly_at_its_limits(monkeypatch):
-    """More watchers make room for more events, but not for more requests."""
+    """More watchers raise the capacity for events, but not for requests."""
     monkeypatch.setattr("kvstore.server.watch.stream.HISTORY_BYTES", 4)
     for limit, most_bytes, watchers, size in product((1, 3), (1, 6, 99), (0, 2, 5), (1, 2, 5)):
         client = World(queue_limit=limit, queue_bytes=most_bytes).client()
