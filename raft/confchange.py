@@ -26,8 +26,6 @@ MAX_CHANGES = 1024
 
 
 class ConfChangeType(IntEnum):
-    """What a change does to one member."""
-
     ADD_VOTER = 0
     ADD_LEARNER = 1
     REMOVE = 2

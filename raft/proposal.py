@@ -93,7 +93,7 @@ def _append_conf_change(r: Raft, change: ConfChange, data: bytes) -> None:
         raise ProposalDropped(DropReason.CONF_CHANGE_INVALID, str(error)) from error
     r.pending_conf_index = log.append([(r.entry_term, CONF_CHANGE, data)])
     for progress in r.tracker.progress.values():
-        # All hear of its commit at once. One that it removes would hear of it never, later.
+        # Send this commit to everyone at once: a removed member would get no later message.
         progress.forwarded = r.pending_conf_index
     r.appends_due = True
 
@@ -135,8 +135,8 @@ def handle_propose(r: Raft, m: Message) -> None:
     """Append proposals that another member forwarded. Drop them unless this member leads: their
     proposer gives them to the next leader too.
 
-    A leader that is handing over holds them. If the transfer fails, no change of the leader tells
-    the proposer to repeat them.
+    A leader that is handing over holds them back. If the transfer fails, no change of the leader
+    tells the proposer to repeat them.
     """
     if m.from_ not in r.tracker.progress or r.role is not Role.LEADER:
         return
@@ -150,7 +150,7 @@ def handle_propose(r: Raft, m: Message) -> None:
 
 
 def release_held(r: Raft) -> None:
-    """Append what was held: the leadership was not handed over."""
+    """Append the proposals that were held back during a failed leadership transfer."""
     held = r.held_proposals
     forget_held(r)
     for member, entries in held:
@@ -158,7 +158,7 @@ def release_held(r: Raft) -> None:
 
 
 def forget_held(r: Raft) -> None:
-    """Drop what was held."""
+    """Drop the proposals that were held back during a leadership transfer."""
     r.held_proposals, r.held_bytes = [], 0
 
 

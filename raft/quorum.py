@@ -9,8 +9,6 @@ from enum import Enum
 
 
 class VoteResult(Enum):
-    """The state of a poll."""
-
     PENDING = "pending"
     LOST = "lost"
     WON = "won"

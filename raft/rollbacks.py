@@ -1,13 +1,13 @@
 """Notices members whose storage was put back to an earlier state (`Config.detect_rollbacks`).
 
-An index and a term name one entry only while no majority forgets. A majority that goes back to
-copies of its disks uses the same terms again, for other entries. Three rules keep such logs apart:
+An index and a term identify one entry only while no majority loses data. A majority whose disks are
+rolled back reuses terms for different entries. Three rules keep such forked logs apart:
 
 - A leader adds a random *tag* to the term of its entries, in the bits above `TERM_MASK`. Entries
   are equal only with equal tags, but they are ordered without them. Elections, the hard state and
   `Message.term` have no tags, so elections go as they always do.
 - Answers name their sender's last committed entry. A member that lacks this entry neither counts
-  the answer nor serves the read, and a candidate that lacks it gets no vote from its sender.
+  the response nor serves the read, and a candidate that lacks it gets no vote from its sender.
 - The driver holds back writes while its member `awaits_first_commit`.
 """
 
@@ -54,7 +54,7 @@ def awaits_first_commit(r: Raft) -> bool:
     Its driver should hold back writes, forwarded ones too, so that every disk stores that commit
     with them. `Raft.propose` does not enforce this. Otherwise an acknowledged write can be lost:
 
-    1. While C is down, A and B go back to copies of their disks, and elect A.
+    1. While C is down, the disks of A and B are rolled back, and they elect A.
     2. A and B store A's empty entry and a write, with the old commit index. A acknowledges it.
     3. Both restart. A commit index alone is never written, so they forget the new one.
     4. C returns with a later last term. It has the commit that they name, and gets their votes.
@@ -64,7 +64,7 @@ def awaits_first_commit(r: Raft) -> bool:
 
 
 def with_commit(r: Raft, m: Message) -> Message:
-    """Name this member's last committed entry in a message to its leader."""
+    """Add this member's last committed index and term to a message for its leader."""
     if r.config.detect_rollbacks:
         m.commit = r.log.commit_index
         m.log_term = r.log.term_at(m.commit) or NO_TERM
@@ -83,7 +83,7 @@ def contradicts(r: Raft, m: Message) -> bool:
 
 
 def lacks_commit(r: Raft, m: Message) -> bool:
-    """Return whether this log lacks the committed entry in the answer to a campaign. Without a
+    """Return whether this log lacks the committed entry in the response to a campaign. Without a
     rollback, such a candidate loses anyway."""
     unknown = r.config.detect_rollbacks and m.commit > r.log.commit_index
     return unknown and not r.log.matches(m.commit, m.log_term)

@@ -1,8 +1,9 @@
-"""Which followers a thrifty leader asks at once. The others get batches, with `Raft.tell_commit`.
+"""Chooses the followers that a thrifty leader sends to at once. The others get delayed batches.
 
 A commit or a read needs only a quorum, and every further message costs two members CPU time. So the
 leader asks the voters that have answered first lately. After each heartbeat it asks all once, to
-find out who is fastest now. A member that stalls is overtaken by the next batch.
+find out who is fastest now. If a chosen voter stalls, the next batch (`Raft.tell_commit`) lets
+another take over.
 
 This decides only when a message leaves, never what counts as a quorum.
 
@@ -21,11 +22,11 @@ if TYPE_CHECKING:
     from raft.types import ConfState
 
 MAX_BATCH_BYTES = 128 * 1024
-"""Bytes of entries from which a batch leaves at once."""
+"""A delayed batch is sent at once when its entries reach this size."""
 
 
 class Thrifty:
-    """The order in which the voters have answered. The leader's own disk may be the slowest."""
+    """Ranks the voters by response speed, including the leader, whose disk may be the slowest."""
 
     __slots__ = ("_broadcast_index", "_broadcast_read", "_conf", "_readers", "_unasked", "_writers")
 
@@ -34,7 +35,7 @@ class Thrifty:
         self._writers: list[int] = []
         self._readers: list[int] = []
         self._broadcast_index = 0
-        """The first index after the last heartbeat. It goes to all members."""
+        """The first index after the last heartbeat. All members get it at once, to rank them."""
         self._broadcast_read = True
         self._unasked: list[int] = []
 
@@ -51,7 +52,7 @@ class Thrifty:
         self._broadcast_index, self._broadcast_read = r.log.last_index + 1, True
 
     def match_rose(self, r: Raft) -> None:
-        """Move up the voter that has just acknowledged entries."""
+        """Rank the voters again after one has acknowledged entries."""
         self._follow_conf(r)
         progress = r.tracker.progress
         self._writers.sort(key=lambda voter: -progress[voter].match)
@@ -59,7 +60,7 @@ class Thrifty:
     def spared(self, r: Raft) -> list[int]:
         """Return the followers whose entries can wait: neither the quorum nor a client needs them.
 
-        Nobody's can while the leadership or the configuration changes.
+        No follower is spared while the leadership or the configuration changes.
         """
         tracker, log = r.tracker, r.log
         if (
@@ -92,7 +93,7 @@ class Thrifty:
     # Reads.
 
     def round_answered(self, r: Raft) -> None:
-        """Move up the voter that has just answered a read round."""
+        """Rank the voters again after one has answered a read round."""
         self._follow_conf(r)
         acks = r.read_only.acks
         self._readers.sort(key=lambda voter: -acks.get(voter, 0))
@@ -109,7 +110,7 @@ class Thrifty:
         return followers[:needed]
 
     def ask_later(self, r: Raft) -> list[int]:
-        """Return the other followers, if reads still wait."""
+        """Return the followers that `ask_first` left out, if the round is still unconfirmed."""
         self._follow_conf(r)
         unasked, self._unasked = self._unasked, []
         return unasked if r.read_only.is_open else []

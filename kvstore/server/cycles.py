@@ -19,7 +19,7 @@ def drop_traceback(error: BaseException) -> None:
 
 
 def drop_cancellation(task: asyncio.Future[Any]) -> None:
-    """Free the frames of a task if it was cancelled. It keeps them until its result is read."""
+    """Free the frames of a cancelled task, which keeps them until its result is read."""
     if task.cancelled():
         with contextlib.suppress(asyncio.CancelledError):
             task.result()

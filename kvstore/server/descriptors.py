@@ -24,7 +24,7 @@ LOW_LIMIT: Final = 350
 """Below this limit (macOS starts with 256), peer and metrics ports leave more to clients."""
 
 MIN_RESERVED: Final = 150
-"""Reserved below `LOW_LIMIT`, for everything but clients."""
+"""Descriptors reserved for everything but clients, if the limit is below `LOW_LIMIT`."""
 
 
 class TooFewDescriptors(OSError):

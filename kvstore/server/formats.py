@@ -22,13 +22,13 @@ from typing import Final
 FIRST_LEVEL: Final = 1
 """The level of a cluster whose leader has not decided on one yet."""
 USERS_LEVEL: Final = 2
-"""From here on the log may have users and roles."""
+"""From this level on, the log may contain users and roles."""
 MIGRATED_LEVEL: Final = 3
 """Needed to apply the lease grants in a log that was migrated from version 0.1.0."""
 INCARNATIONS_LEVEL: Final = 4
-"""From here on the log records which data directory has each member id (`identity.values`)."""
+"""From this level on, the log records each member's directory incarnation (`identity.values`)."""
 TAGS_LEVEL: Final = 5
-"""From here on the terms of entries have tags (`raft.rollbacks`), which the database keeps."""
+"""From this level on, entry terms have tags (`raft.rollbacks`), which the database stores."""
 LEVELS: Final[Mapping[int, str]] = {
     FIRST_LEVEL: "3.6.0",
     USERS_LEVEL: "3.6.0",
@@ -75,8 +75,7 @@ DATABASE: Final = Format("database", 2, 2)
 other."""
 
 PEER_MAJOR: Final = 4
-"""Version of the handshake between members. Others cannot even negotiate, so it should never
-change."""
+"""Version of the peer handshake. It cannot be negotiated, so it should never change."""
 PEER_PROTOCOL: Final = Format("peer protocol", 0, 1)
 """Everything after the handshake. Two members speak the newest version that both know. Version 1
 begins with introductions (`peer.handshake`)."""

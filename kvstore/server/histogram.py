@@ -55,7 +55,6 @@ class Histogram:
 
     @property
     def count(self) -> int:
-        """Number of observations."""
         return sum(self.counts)
 
     def cumulative(self) -> list[int]:

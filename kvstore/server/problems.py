@@ -1,7 +1,7 @@
 """Limit how often a problem is logged.
 
-A faulty or hostile client or member can cause one thousands of times a second, which must not fill
-the disk.
+A faulty or hostile client or member can cause a problem thousands of times a second, which must not
+fill the disk.
 """
 
 from __future__ import annotations
@@ -11,7 +11,7 @@ from collections.abc import Callable, Hashable
 REPEAT_S = 60.0
 """Time after which a problem that persists is logged again, seconds."""
 MAX_PROBLEMS = 100
-"""Most problems logged within `REPEAT_S`, however different they are."""
+"""Maximum number of problems logged within `REPEAT_S`, however different they are."""
 
 
 class Problems:

@@ -34,7 +34,7 @@ _socket_files: WeakKeyDictionary[socket.socket, os.stat_result] = WeakKeyDiction
 _EVERYWHERE: Final = frozenset(("", "0.0.0.0", "::"))
 
 _MAPPED: Final = "::ffff:"
-"""Begins an IPv4 address on an IPv6 socket."""
+"""The prefix of an IPv4-mapped IPv6 address."""
 
 
 class AddressInUse(OSError):
@@ -54,7 +54,7 @@ class SocketOptions:
     Attributes:
         reuse_port: several processes may listen on one port and share its connections.
         keepalive_s: idle time after which a connection is probed; 0: never.
-        keepalive_timeout_s: time without an answer to probes after which a connection ends.
+        keepalive_timeout_s: time without a response to probes after which a connection ends.
         unacknowledged_s: time after which a connection with unacknowledged data ends; 0: the
             kernel's default, about 15 minutes.
     """
@@ -152,7 +152,7 @@ def listen_unix(path: str) -> socket.socket:
     except OSError as error:
         bound.close()
         text = f"listen unix {path}: {error.strerror or error}"
-        error.filename = path  # `bind` names none
+        error.filename = path  # the error of `bind` has no file name
         raise AddressInUse(error.errno, text) from error
     return bound
 

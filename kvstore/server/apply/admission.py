@@ -26,7 +26,7 @@ class Admitted(NamedTuple):
     read_only: bool
     """Both branches hold only ranges, so it does not enter the log (TXN-21, TXN-23)."""
     serializable: bool
-    """It is read-only, has operations, and all of them are serializable (TXN-22)."""
+    """The transaction has operations, and all are serializable reads (TXN-22)."""
     operations: int
     """Number of operations and compares, including nested ones."""
 
@@ -54,7 +54,7 @@ def admit_txn(request: TxnRequest, index: KeyIndex, max_ops: int, max_keys: int)
 
 
 def admit_simple(txn: SimpleTxn, max_ops: int) -> Admitted | None:
-    """Do `admit_txn` for a simple transaction. Returns None if that would refuse it."""
+    """Admit a simple transaction. Returns None if `admit_txn` would refuse it."""
     compares, puts, gets, otherwise = txn
     compare_count, success_count, failure_count = len(compares), len(puts or gets), len(otherwise)
     if compare_count > max_ops or success_count > max_ops or failure_count > max_ops:

@@ -49,7 +49,7 @@ def _interval_holds(store: Store, compare: Compare, at: int, work: Slice) -> Ste
             if work.fills(1, size):
                 yield
         if cursor is not None and (at != store.newest or store.half_written):
-            yield  # many keys may have been passed over
+            yield  # `keys_at` may have skipped many keys that do not exist at this revision
     return _missing_holds(compare) if empty else True
 
 
@@ -93,7 +93,7 @@ def _missing_holds(compare: Compare) -> bool:
 
 
 def _wanted_number(compare: Compare) -> int:
-    """Return the number of the compare's target, 0 if another or none is set (TXN-03)."""
+    """Return the operand for the compare's target; 0 if that field is not set (TXN-03)."""
     match compare.target:
         case Compare.VERSION:
             return compare.version

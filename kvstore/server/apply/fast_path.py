@@ -1,4 +1,4 @@
-"""The quick path of simple transactions (`apply.simple`): permissions, compares, reads, answers.
+"""The fast path of simple transactions (`apply.simple`): permissions, compares, reads, responses.
 
 It needs no messages, plan or steps, and its results are those of `apply.txn`, byte for byte. It has
 no errors of its own: a transaction that would fail or have to pause is left to `apply.txn`, before
@@ -27,11 +27,12 @@ _COUNT_ONE: Final = b"\x20\x01"
 _PUT_HEADS: Final = [
     bytes((0x1A, size + 5, 0x12, size + 3, 0x0A, size + 1, 0x18)) for size in range(11)
 ]
-"""A put's field `responses`, up to the revision in its header, by the size of that revision."""
+"""The bytes of a put's `responses` field that precede its revision, indexed by that varint's
+size."""
 
 
 def is_permitted(txn: SimpleTxn, grants: Grants, leases: Leases) -> bool:
-    """Return `auth.checks.may_txn` (AUT-25, AUT-26)."""
+    """Return what `auth.checks.may_txn` would, for a simple transaction (AUT-25, AUT-26)."""
     if grants.root:
         return True
     compares, puts, gets, otherwise = txn
@@ -73,14 +74,14 @@ def all_hold(compares: list[Comparison], index: KeyIndex) -> bool:
 
 
 def puts_response(revision: int, puts: int) -> bytes:
-    """Return the TxnResponse for so many puts, without its header."""
+    """Return the TxnResponse for `puts` successful puts, without its header."""
     number = varint(revision)
     return SUCCEEDED + (_PUT_HEADS[len(number)] + number) * puts
 
 
 def read_only_response(store: Store, txn: SimpleTxn) -> bytes | None:
     """Return the TxnResponse of a transaction without puts, or None to leave it to `apply.txn`."""
-    if store.half_written:  # the index is ahead of what may be read
+    if store.half_written:  # the index already contains writes that readers must not see
         return None
     compares, _, gets, otherwise = txn
     succeeded = not compares or all_hold(compares, store.index)

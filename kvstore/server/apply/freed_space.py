@@ -1,7 +1,7 @@
-"""The note that a defragmentation has freed space under the present NOSPACE alarm.
+"""A stored flag: a defragmentation has freed space during the current NOSPACE alarm.
 
 It is in the backend's META table, so it survives restarts and no hash covers it. It is deleted in
-the same commit as the last NOSPACE alarm, so it never counts for a later one.
+the same commit as the last NOSPACE alarm, so it never counts for a later alarm.
 """
 
 from __future__ import annotations

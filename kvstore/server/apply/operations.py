@@ -5,7 +5,7 @@ which is valid because protobuf fields can be concatenated. Nothing here waits, 
 about transactions. The trade-off: joining stored bytes is fast, but leaves no message to inspect.
 
 Every EtcdError is raised before anything changes, with one exception: ANSWER_TOO_LARGE comes after
-the last write. Only the member that the client called builds an answer, and its writes must still
+the last write. Only the member that the client called builds a response, and its writes must still
 happen as on all members.
 """
 
@@ -30,23 +30,23 @@ Response = tuple[int, bytes]
 """(header revision, body)."""
 
 Pieces = tuple[int, list[bytes]]
-"""An `Response` whose body may be long, in pieces of up to a slice each (see `join_steps`)."""
+"""A `Response` whose body may be long, in pieces of up to a slice each (see `join_steps`)."""
 
 MAX_RESPONSE_BYTES: Final = 256 << 20
-"""Maximum size of the answer to a write or a transaction. A hundred ranges over 20 MB of values
+"""Maximum size of the response to a write or a transaction. A hundred ranges over 20 MB of values
 would need 2 GB, which can exhaust a member's memory."""
 
 DELETE_COST: Final = 3
-"""Deleting a key takes as long as looking at so many."""
+"""Deleting a key takes as long as reading this many keys."""
 
 
 def response_capacity(answered: bool) -> ResponseBudget:
-    """Return the space for the answer to a write: none if no caller on this member waits for it."""
+    """Return the size budget for a write's response: zero if no caller waits on this member."""
     return ResponseBudget(MAX_RESPONSE_BYTES if answered else 0)
 
 
 def run_to_end(steps: Steps[Pieces]) -> Response:
-    """Run all steps without pausing, and join the answer."""
+    """Run all steps without pausing, and join the response."""
     revision, pieces = drain(steps)
     return revision, b"".join(pieces)
 
@@ -67,7 +67,7 @@ def range_body_steps(
     The first slice does all checks, and all the work of a short range.
 
     Raises:
-        EtcdError: FUTURE_REV, COMPACTED; ANSWER_TOO_LARGE if there is not enough `room`.
+        EtcdError: FUTURE_REV, COMPACTED; ANSWER_TOO_LARGE if the response exceeds `room`.
     """
     revision, pieces = yield from range_response_steps(store, request, room)
     return revision, (yield from join_steps(pieces))
@@ -76,7 +76,7 @@ def range_body_steps(
 def range_response_steps(
     store: Store, request: RangeRequest, room: ResponseBudget | None = None, now: int | None = None
 ) -> Steps[Pieces]:
-    """Do the same as `range_body_steps`, in pieces. `now`: see `range_steps`."""
+    """Like `range_body_steps`, but return the body in pieces. For `now`, see `range_steps`."""
     store.ranges += 1
     body = None
     if now is None or now == store.newest:
@@ -125,7 +125,7 @@ def _is_plain(request: RangeRequest) -> bool:
 
 
 def _current_range_body(store: Store, request: RangeRequest) -> bytes | None:
-    """Answer a plain range from what is kept. Returns None if it is too long for one slice."""
+    """Answer a plain range at the current revision. Returns None if it needs several steps."""
     start, end = interval(request.key, request.range_end)
     if end is not None and end <= start:
         return b""
@@ -158,7 +158,7 @@ def _encode_steps(found: Range) -> Steps[list[bytes]]:
         chunk = key_values[first : first + SLICE_KEYS]
         del chunk[bisect_left(list(accumulate(map(len, chunk))), SLICE_BYTES) + 1 :]
         pieces.append(b"".join(range_pieces(chunk)))
-        key_values[first : first + len(chunk)] = [b""] * len(chunk)  # frees them bit by bit
+        key_values[first : first + len(chunk)] = [b""] * len(chunk)  # free the memory gradually
         first += len(chunk)
     return [*pieces, encode_range(Range([], found.more, found.count, 0))]
 
@@ -182,7 +182,8 @@ def apply_put(store: Store, lessor: Lessor, request: PutRequest, answered: bool 
     """Write one key. Raises LEASE_NOT_FOUND (PUT-05) or KEY_NOT_FOUND (PUT-08).
 
     Args:
-        answered: whether a caller on this member waits for the answer; otherwise the body is empty.
+        answered: whether a caller on this member waits for the response; otherwise the body is
+            empty.
     """
     check_put_state(store, lessor, request)
     txn = store.begin()
@@ -230,7 +231,8 @@ def put_in(
 def apply_delete_range(
     store: Store, lessor: Lessor, request: DeleteRangeRequest, answered: bool = True
 ) -> Response:
-    """Delete all keys of an interval in one revision. Without keys there is none (DEL-02).
+    """Delete all keys of an interval in one revision. Deleting nothing creates no revision
+    (DEL-02).
 
     Raises:
         EtcdError: ANSWER_TOO_LARGE, after the deletion.
@@ -248,7 +250,7 @@ def delete_range_steps(
 
 
 def finish(txn: WriteTxn, room: ResponseBudget, answered: bool) -> int:
-    """Commit and return the revision. Raises ANSWER_TOO_LARGE if the answer is incomplete."""
+    """Commit and return the revision. Raises ANSWER_TOO_LARGE if the response is incomplete."""
     revision = txn.commit()
     if answered and not room.left:
         raise EtcdError(errors.RESPONSE_TOO_LARGE)
@@ -265,7 +267,7 @@ def delete_range_in(
 ) -> Steps[list[bytes]]:
     """Delete in an open transaction. Return the DeleteRangeResponse without its header.
 
-    Previous values are included as far as there is `room` for them.
+    Previous values are included as far as the response's budget allows.
     """
     store.deletes += 1
     start, end = interval(request.key, request.range_end)

@@ -42,7 +42,7 @@ def parse_txn(data: bytes, max_txn_ops: int = MAX_TXN_OPS) -> TxnRequest:
 def _has_more_fields(data: bytes, limit: int) -> bool:
     """Return whether transactions and operations have more than ``limit`` fields in total.
 
-    Malformed bytes end the count: the parser will refuse them, and stop at the same place.
+    Malformed bytes end the count: the parser will refuse them, and stop at the same offset.
     """
     open_messages = [(len(data), _TRANSACTION)]
     at = 0

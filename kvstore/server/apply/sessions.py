@@ -1,13 +1,13 @@
-"""The lives of members: replicated state that keeps a repeated proposal from being applied twice.
+"""Sessions: replicated state that keeps a retried proposal from being applied twice.
 
 A member that sends a proposal to a leader which then fails cannot know whether the next leader has
 it. So it sends the proposal again, and the log may contain it twice (Raft thesis 6.3). Each entry
-therefore names its proposer's life and a number:
+therefore names its proposer's session and a number:
 
-- A life begins with an entry of its own, once for each start of a member, and is identified by the
-  index of that entry. It ends the member's previous life. No life ever comes back.
-- Within a life, numbers count up. `DedupWindow` remembers which of the last `DEDUP_WINDOW` numbers
-  have not been applied. An older number is refused, because nobody remembers whether it was
+- A session begins with an entry of its own, once for each start of a member, and is identified by
+  the index of that entry. It ends the member's previous session. No session ever comes back.
+- Within a session, numbers count up. `DedupWindow` remembers which of the last `DEDUP_WINDOW`
+  numbers have not been applied. An older number is refused, because nobody remembers whether it was
   applied.
 
 All members decide alike, because only log entries change this state. It is stored with each commit
@@ -25,10 +25,10 @@ from typing import Final
 from kvstore.server.storage.backend.contract import META, Backend
 
 DEDUP_WINDOW: Final = 16_384
-"""How far a number may lie behind the highest one of its life. All members must use the same."""
+"""How far a request number may lag its session's highest. All members must use the same value."""
 
 NO_SESSION: Final = 0
-"""The life of entries that are never repeated, such as a leader's own decisions."""
+"""The session of entries that are never repeated, such as a leader's own decisions."""
 
 _BEGIN: Final = struct.Struct(">QQQ")
 
@@ -36,7 +36,7 @@ _SESSIONS_KEY: Final = b"lives"
 
 
 def encode_begin(member: int, nonce: int, first: int) -> bytes:
-    """Return the body of the entry that begins a life; see `Sessions.begin`."""
+    """Return the body of the entry that begins a session; see `Sessions.begin`."""
     return _BEGIN.pack(member, nonce, first)
 
 
@@ -47,7 +47,7 @@ def decode_begin(body: bytes) -> tuple[int, int, int]:
 
 
 class DedupWindow:
-    """The numbers of one life that were applied.
+    """The request numbers of one session that have been applied.
 
     Attributes:
         next: one more than the highest applied number.
@@ -61,7 +61,7 @@ class DedupWindow:
         self.missing: OrderedDict[int, None] = OrderedDict.fromkeys(missing)
 
     def take(self, number: int) -> bool:
-        """Note that `number` is applied. Returns False if it was before, or is too old."""
+        """Mark `number` as applied. Returns False for a duplicate, or a number that is too old."""
         if number < self.next:
             if number not in self.missing:
                 return False
@@ -91,22 +91,22 @@ class DedupWindow:
 
 
 class Sessions:
-    """The current life of each member; see the module docstring."""
+    """The current session of each member."""
 
     def __init__(self, backend: Backend) -> None:
         self._by_member: dict[int, tuple[int, int]] = {}
-        """Member id -> (life, mark)."""
+        """Member id -> (session, nonce)."""
         self._windows: dict[int, DedupWindow] = {}
-        """Life -> what of it was applied."""
+        """Session -> its applied request numbers."""
         self.restore(backend)
 
     def begin(self, member: int, nonce: int, session: int, first: int) -> None:
-        """Begin a life and end the member's previous one.
+        """Begin a session and end the member's previous one.
 
         Args:
             nonce: a random number drawn by the process. It tells a repeated entry from a new start.
             session: the index of the entry.
-            first: the first number of the new life.
+            first: the first number of the new session.
         """
         current, known_nonce = self._by_member.get(member, (NO_SESSION, -1))
         if known_nonce != nonce:
@@ -115,7 +115,7 @@ class Sessions:
             self._windows[session] = DedupWindow(first)
 
     def end(self, member: int) -> None:
-        """End the life of a removed member."""
+        """End the session of a removed member."""
         session, _ = self._by_member.pop(member, (NO_SESSION, 0))
         self._windows.pop(session, None)
 
@@ -130,11 +130,12 @@ class Sessions:
         return window.take(number)
 
     def is_current(self, session: int) -> bool:
-        """Whether a life has begun and not ended."""
+        """Whether a session has begun and not ended."""
         return session in self._windows
 
     def find(self, member: int, nonce: int) -> tuple[int, DedupWindow] | None:
-        """Return the life that a process has begun, unless another one has ended it."""
+        """Return the session of the process with this nonce, unless a later session has ended
+        it."""
         session, known_nonce = self._by_member.get(member, (NO_SESSION, -1))
         return (session, self._windows[session]) if known_nonce == nonce else None
 
@@ -143,7 +144,7 @@ class Sessions:
         backend.put(META, _SESSIONS_KEY, json.dumps(self.dump()).encode())
 
     def dump(self) -> list[list[object]]:
-        """Return the state as [member, life, mark, next, gaps] of each member, by member id."""
+        """Return [member, session, nonce, next, gaps] for each member, sorted by member id."""
         dumped: list[list[object]] = []
         for member, (session, nonce) in sorted(self._by_member.items()):
             window = self._windows[session]

@@ -5,8 +5,8 @@ The three steps never mix. `_plan` evaluates every compare against the state bef
 writes and cannot fail. The trade-off: planning adds one more walk over nested transactions, but a
 failing transaction leaves no trace (TXN-14). Compares, ranges and deletions run in slices.
 
-Only the member that the client called builds the answer, and only as far as there is room for it.
-On the other members, and when the log is replayed, nobody would use what the ranges return.
+Only the member that the client called builds the response, and only up to its size limit. On the
+other members, and when the log is replayed, nobody would use what the ranges return.
 """
 
 from __future__ import annotations
@@ -37,7 +37,7 @@ from kvstore.server.mvcc.steps import SLICE_BYTES, SLICE_KEYS, Slice, Steps, joi
 from kvstore.server.mvcc.store import Store, WriteTxn
 
 SUCCEEDED = b"\x10\x01"
-"""The field of that name in a TxnResponse, if it is set."""
+"""The encoded field `succeeded = true` of a TxnResponse."""
 
 _EMPTY_HEADER = b"\n\x00"
 # Tags of the members of ResponseOp, and of TxnResponse.responses.
@@ -80,7 +80,8 @@ def apply_txn(store: Store, lessor: Lessor, request: TxnRequest, answered: bool 
     """Run a transaction.
 
     Args:
-        answered: whether a caller on this member waits for the answer; otherwise the body is empty.
+        answered: whether a caller on this member waits for the response; otherwise the body is
+            empty.
 
     Raises:
         EtcdError: LEASE_NOT_FOUND, KEY_NOT_FOUND, FUTURE_REV or COMPACTED on the taken path, with
@@ -120,10 +121,10 @@ def read_only_txn_steps(store: Store, request: TxnRequest) -> Steps[Response]:
 
 
 def read_only_response_steps(store: Store, request: TxnRequest) -> Steps[Pieces]:
-    """Do the same as `read_only_txn_steps`, in pieces."""
+    """Like `read_only_txn_steps`, but return the body in pieces."""
     now, work, room = store.revision, Slice(), ResponseBudget(MAX_RESPONSE_BYTES)
     compacted = store.compact_revision
-    with store.pinned(max(compacted, 0)):  # all that the transaction may read
+    with store.pinned(max(compacted, 0)):  # pin every revision that may be read
         succeeded = yield from all_hold(store, request.compare, now, work)
         reads = [op.request_range for op in (request.success if succeeded else request.failure)]
         for read in reads:
@@ -206,7 +207,7 @@ def _check_range(request: RangeRequest, now: int, compacted: int) -> None:
 def _run(
     txn: WriteTxn, store: Store, lessor: Lessor, plan: _Plan, room: ResponseBudget, work: Slice
 ) -> Steps[list[bytes]]:
-    """Carry out the taken path. Return the TxnResponse without its header, nothing without room."""
+    """Run the plan. Return the TxnResponse without its header; nothing if the budget runs out."""
     pieces = [SUCCEEDED] if plan.succeeded else []
     for tag, op in plan.ops:
         body: list[bytes] = []
@@ -244,7 +245,7 @@ def _put_all(txn: WriteTxn, lessor: Lessor, puts: list[tuple[bytes, bytes, int]]
 
 
 def _read(store: Store, request: RangeRequest, room: ResponseBudget) -> Steps[list[bytes]]:
-    """Return the RangeResponse without its header, nothing without `room`."""
+    """Return the RangeResponse without its header; nothing if the budget runs out."""
     if not room.left:
         return []
     try:
@@ -255,7 +256,7 @@ def _read(store: Store, request: RangeRequest, room: ResponseBudget) -> Steps[li
 
 
 def _fills(work: Slice, read: RangeRequest, size: int) -> bool:
-    """Count a read with an answer of `size` bytes. Only for a plain get does that show the work."""
+    """Charge a read to the current step. Except for a plain get, `size` understates the work."""
     return work.fills(SLICE_KEYS // 4 if read.range_end or read.keys_only else 1, size)
 
 
@@ -266,7 +267,7 @@ def inner_header(revision: int) -> bytes:
 
 
 def _respond(pieces: list[bytes], tag: bytes, header: bytes, body: list[bytes]) -> int:
-    """Append a ResponseOp to the pieces of a TxnResponse, a short one as one. Return its size."""
+    """Append a ResponseOp to a TxnResponse's pieces, joined if it is short. Return its size."""
     size = len(header) + sum(map(len, body))
     length = varint(size)
     head = _RESPONSE, varint(1 + len(length) + size), tag, length, header

@@ -84,8 +84,8 @@ class Users:
         """Apply an entry.
 
         Args:
-            revision: the store's, for the header (AUT-10).
-            index: of the entry.
+            revision: the store's revision, for the header (AUT-10).
+            index: the entry's log index.
 
         Raises:
             EtcdError: from the operation, or UNREADABLE_ENTRY.

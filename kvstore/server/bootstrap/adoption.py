@@ -154,7 +154,7 @@ def _files(kind: str, folder: Path) -> list[Path]:
 
 
 def _unused(path: Path) -> bool:
-    """Whether there are at most the empty directories of an interrupted attempt."""
+    """Whether a path is absent, or holds only the empty directories of an interrupted attempt."""
     if path.is_symlink() or not path.is_dir():
         return not os.path.lexists(path)
     return all(child.name in _OLD_FILES and _unused(child) for child in path.iterdir())

@@ -127,7 +127,7 @@ def _wal_dir(config: Config) -> Path:
 
 
 def open_state(config: Config) -> tuple[State, Wal]:
-    """Open the existing state, or create that of a new member; return it with its open log.
+    """Open the existing state, or create a new member's state. Return it with its open log.
 
     Raises:
         DataDirError, StorageError: the text names the directory or file.
@@ -152,8 +152,8 @@ def open_state(config: Config) -> tuple[State, Wal]:
             state, wal = join_again(config, wal_dir, state, wal)
         if (snap_dir / JOINING).exists():
             state.end_join = partial((snap_dir / JOINING).unlink, missing_ok=True)
-        # A member counts towards the next cut from where its log begins in memory. One that is
-        # restarted often enough would never make one.
+        # Release old segments now. The count towards the next log compaction begins anew at each
+        # start, so a member that restarts often would never free any.
         with closed_on_error(state, wal):
             wal.release(state.recovered.snapshot.index)
         return state, wal
@@ -162,7 +162,7 @@ def open_state(config: Config) -> tuple[State, Wal]:
 
 
 def _adopt_or_refuse(config: Config, wal_dir: Path, snap_dir: Path) -> None:
-    """Deal with data that is not a database of ours with its log."""
+    """Adopt or refuse a directory written by etcd, or a database that has lost its log."""
     finish_adoption(snap_dir, wal_dir)
     path = snap_dir / "db"
     if segments := etcd_segments(wal_dir):
@@ -241,7 +241,7 @@ def _check_and_open(
     path = snap_dir / "db"
     backend = applied = None
     if path.exists():
-        if not path.stat().st_size:  # LMDB would make a new database of it
+        if not path.stat().st_size:  # LMDB would initialise an empty file as a new database
             raise CorruptBackend("", b"", f"{path} is empty")
         backend = LmdbBackend(str(path))
         opened.callback(backend.close)
@@ -264,7 +264,7 @@ def _check_and_open(
         if received.exists():
             check_pages(str(received))
             backend.replace(received).close()
-            reader = None  # it reads the old file
+            reader = None  # the reader process has the replaced file open
             check_versions(backend, str(received))
             applied = load_applied(backend)
     cluster = Cluster.load(backend)
@@ -274,7 +274,7 @@ def _check_and_open(
     if metadata.cluster_id != cluster.cluster_id:
         raise DataDirError(f"{path} belongs to another cluster than the log in {wal_dir}")
     if problem := log_mismatch(applied, recovered, wal_dir):
-        # The advice to go on from this database would be wrong if the real one is not mounted.
+        # Rule out an unmounted disk first, or the advice would be to use the wrong database.
         stored = identity_file.load(snap_dir)
         identity_file.check_founding(config, snap_dir, stored, metadata.directory)
         raise LogMismatch(f"{path} is at log index {applied.index}, {problem}")

@@ -20,7 +20,7 @@ from dataclasses import replace
 from functools import partial
 from typing import Final, TypeVar
 
-os.environ.setdefault("GRPC_VERBOSITY", "NONE")  # its lines would not be in the log's format
+os.environ.setdefault("GRPC_VERBOSITY", "NONE")  # gRPC's own log lines have another format
 
 import grpc
 
@@ -78,7 +78,6 @@ class Registry:
         self._backoff_s = FIRST_BACKOFF_S
 
     def close(self) -> None:
-        """Close all connections."""
         self._client.close()
 
     def join(self, member_id: str, value: str) -> str:
@@ -135,12 +134,12 @@ class Registry:
         return members, found.header.revision
 
     def _retry(self, call: Callable[[], T]) -> T:
-        """Ask until there is an answer, and back off in between."""
+        """Retry a call with exponential back-off until it succeeds."""
         while True:
             try:
                 response = call()
             except grpc.RpcError as error:
-                if error.code() is grpc.StatusCode.INVALID_ARGUMENT:  # user or password
+                if error.code() is grpc.StatusCode.INVALID_ARGUMENT:  # a wrong user or password
                     raise DiscoveryFailed(f"discovery: {error.details()}") from None
                 fields = {"error": error.details(), "backoff": f"{self._backoff_s:g}s"}
                 log.warning("retry connecting to discovery service", extra=fields)

@@ -31,12 +31,12 @@ _V2_KEYS: Final = b"/1/"
 
 @dataclass(slots=True)
 class EtcdLog:
-    """What a log says about its member and about the database beside it."""
+    """The parts of etcd's WAL that an adoption needs."""
 
     identity: pb.Identity = field(default_factory=pb.Identity)
     hard_state: pb.HardState = field(default_factory=pb.HardState)
     snapshot: pb.SnapshotRecord = field(default_factory=pb.SnapshotRecord)
-    """The newest one."""
+    """The newest snapshot record."""
     last_index: int = 0
     conf_changes: list[pb.Entry] = field(default_factory=list)
     tail: list[pb.Entry] = field(default_factory=list)
@@ -52,7 +52,7 @@ def etcd_segments(wal_dir: Path) -> list[Path]:
         return []
     with segments[0].open("rb") as file:
         head = file.read(_HEAD_BYTES + len(_FIRST_RECORD))
-    # That record is a few bytes long, unlike a frame of ours whose checksum looks the same.
+    # Check the record's short length too: the checksum in one of our frames could look the same.
     return segments if head[_HEAD_BYTES:] == _FIRST_RECORD and not any(head[1:7]) else []
 
 

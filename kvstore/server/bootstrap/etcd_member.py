@@ -91,7 +91,7 @@ def _restored_members(log: EtcdLog) -> dict[int, MemberInfo]:
 def _follow_conf_changes(
     members: set[int], log: EtcdLog, applied: int, stored: Mapping[int, MemberInfo]
 ) -> None:
-    """Update the members of the snapshot to all that may be members at the log's end.
+    """Add to the snapshot's `members` every id that may be a member at the log's end.
 
     The database's list alone would not do: a restore by etcd 3.4 leaves the old cluster in it.
     """
@@ -102,7 +102,7 @@ def _follow_conf_changes(
         if change.type == pb.ConfChange.REMOVE:
             if entry.index <= max(applied, log.hard_state.commit):
                 members.discard(change.member_id)
-        elif change.member_id in stored or entry.index > applied:  # otherwise it was refused
+        elif change.member_id in stored or entry.index > applied:  # else etcd refused it
             members.add(change.member_id)
 
 
@@ -144,7 +144,7 @@ def _require_no_effect(store: Store, lessor: Lessor, txn: TxnRequest) -> None:
     before = store.revision
     try:
         apply_txn(store, lessor, txn, answered=False)
-    except EtcdError as error:  # it may have succeeded when etcd applied it
+    except EtcdError as error:  # the transaction may have succeeded when etcd applied it
         raise _log_ahead() from error
     if store.revision != before:
         raise _log_ahead()

@@ -31,8 +31,8 @@ from raft import SnapshotMeta
 log = logging.getLogger("server")
 
 JOINING = "joining"
-"""File in ``snap`` from the first start with ``--join`` until the member votes. Other learners may
-be meant to stay learners."""
+"""Marker file in ``snap``, from the first start with ``--join`` until the promotion. Only a learner
+with this file promotes itself, because others may be meant to stay learners."""
 _LEFTOVER = re.compile(r"db\.packed|[0-9a-f]{16}\.snap")
 """The temporary files that a member makes in ``snap``."""
 
@@ -65,7 +65,7 @@ def is_unused(state: State) -> bool:
 
 
 def join_again(config: Config, wal_dir: Path, state: State, wal: Wal) -> tuple[State, Wal]:
-    """Go on with a join that was cut short, or begin anew if it has led to no id."""
+    """Resume an interrupted join, or start over if the cluster does not list this directory."""
     assert state.identity is not None
     dir_incarnation = state.identity.dir_incarnation
     with closed_on_error(state, wal):

@@ -84,7 +84,7 @@ def apply_flags(config: Config, state: State, wal: Wal) -> State:
 
 
 def _stop_syncing(backend: Backend, wal: Wal) -> None:
-    """Call this last: a migration or a first start must not be left half done by a power cut."""
+    """Turn syncs off. Call this last, so that a migration or a first start is still durable."""
     log.warning(
         "--unsafe-no-fsync is set: a power cut or a crash of the operating system can destroy this"
         " member's data, including old writes. Use the flag only for data that you can throw away"
@@ -95,7 +95,7 @@ def _stop_syncing(backend: Backend, wal: Wal) -> None:
 
 
 def _check_restored_members(config: Config, state: State) -> None:
-    """Compare the flags with a restored member list. Members restored alone never meet.
+    """Check that a member was not restored as a cluster of one while its flags list peers.
 
     Raises DataDirError.
     """
@@ -113,7 +113,7 @@ def _check_restored_members(config: Config, state: State) -> None:
 
 
 def _defragment(backend: Backend, threshold: int) -> None:
-    """Pack the backend if that frees `threshold` bytes. Leave it alone if there is no room."""
+    """Pack the backend if that frees `threshold` bytes. Skip it if the disk is too full."""
     size, used = backend.size(), backend.size_in_use()
     fields = {"size": size, "size-in-use": used, "threshold": threshold}
     if size - used < threshold:

@@ -1,8 +1,8 @@
 """``--force-new-cluster``: continue alone with the data of one member when the others are lost.
 
 The log gets an entry that removes each other member. These entries are marked as committed, because
-there is no majority left to commit them. Cluster and member ids stay the same, but the history is a
-new one, so the lost members cannot come back.
+there is no majority left to commit them. Cluster and member ids stay the same, but the cluster
+incarnation is new, so the lost members cannot come back.
 
 etcd discards log entries that it does not know to be committed. Here all of them stay: some may
 have been acknowledged, and no other member is left to tell.
@@ -42,9 +42,9 @@ _NOBODY = 0
 
 
 def require_lost_quorum(config: Config, state: State) -> None:
-    """Raise DataDirError if this member and those that answer are a quorum.
+    """Raise DataDirError if this member and its reachable peers still form a quorum.
 
-    That happens when the flag was left in place. A copy under other URLs may still be forced.
+    That happens when the operator forgets to remove the flag. A clone under other URLs is exempt.
     """
     own, voters = state.identity, state.cluster.voters()
     if own is None or own.cluster_incarnation is None or own.moved:
@@ -66,9 +66,9 @@ def require_lost_quorum(config: Config, state: State) -> None:
 
 
 def begin_cluster_incarnation(state: State) -> State:
-    """Durably give the directory a new history, before the log changes. Raises DataDirError."""
+    """Store a new cluster incarnation, before the log changes. Raises DataDirError."""
     assert state.identity is not None
-    # This directory has the id from now on, even if a copy of it has run.
+    # Exceed every known number, so that this directory owns the id even if a clone has run.
     dir_incarnations = [
         state.identity.dir_incarnation,
         state.cluster.members[state.member_id].dir_incarnation,
@@ -107,7 +107,7 @@ def stand_alone(state: State, wal: Wal) -> State:
     bodies += [(Kind.MEMBER_REMOVE, other) for other in sorted(others)]
     if not bodies:
         return state
-    # A new term would have to begin with an empty entry (`members.terms`).
+    # Reuse the last term: a new term would have to begin with an empty entry (`members.terms`).
     term = recovered.entries[-1][0] if recovered.entries else recovered.snapshot.term
     entries: list[Entry] = [
         (term, CONF_CHANGE, encode_conf_change(build(kind, _NOBODY, changes.encode_id(member_id))))

@@ -1,8 +1,8 @@
-"""Make the files that a start finds durable, with their names, before it opens them.
+"""Sync the existing files and their directory entries at startup, before they are opened.
 
-A copy, a killed process or a run with ``--unsafe-no-fsync`` may have left them in the kernel's
-cache, and every write that is acknowledged from now on depends on them. No file is picked by its
-name, so a new kind of file is covered too. What the start writes itself, it syncs itself.
+`cp`, a killed process or a run with ``--unsafe-no-fsync`` may have left them in the kernel's cache,
+and every write that is acknowledged from now on depends on them. No file is picked by its name, so
+a new kind of file is covered too. Files that are written later are synced by their writers.
 """
 
 from __future__ import annotations
@@ -23,9 +23,9 @@ _DEPTH: Final = 2
 deeper is the operator's: ``--wal-dir`` may name a whole disk."""
 
 _NOT_RELIED_ON: Final = (errno.ENOENT, errno.ENOTDIR, errno.ELOOP, errno.EACCES, errno.EPERM)
-"""If the start needs a path that it cannot open, it fails later, with a better message."""
+"""Errors to ignore: if the member needs such a path, it fails later with a better message."""
 _NO_SYNCS: Final = (errno.EINVAL, errno.EROFS, errno.ENOTSUP, errno.EOPNOTSUPP)
-"""A directory on the way may be on a file system without syncs, such as a read-only root."""
+"""Errors of file systems that cannot sync. A parent directory may be on a read-only root."""
 
 
 def sync_found(config: Config, wal_dir: Path) -> None:

@@ -1,7 +1,7 @@
 """The file ``member/snap/identity``, which holds a directory's `Identity`.
 
-It is not in the database, because it is this directory's own, and a received snapshot replaces the
-database. Earlier releases ignore it.
+The identity is not in the database, because a received snapshot replaces the database. Earlier
+releases ignore the file.
 """
 
 from __future__ import annotations
@@ -39,12 +39,12 @@ def _remedy(directories: str = "its data directory") -> str:
 
 
 def draw() -> int:
-    """Return a random token, never 0."""
+    """Return a random nonce, never 0."""
     return secrets.randbits(64) or 1
 
 
 def seed_of(tables: Readable, *, alone: bool) -> str:
-    """Return a digest of the data with which a founder begins.
+    """Return a digest of a new cluster's initial data, which all founders must share.
 
     Args:
         alone: there is no other founder to compare with, so little is read.
@@ -83,7 +83,7 @@ def save(snap_dir: Path, identity: Identity) -> None:
 
 
 def check_founding(config: Config, snap_dir: Path, stored: Identity | None, directory: int) -> None:
-    """Raise DataDirError if the stored identity is not that of the log's `directory`."""
+    """Raise DataDirError if the identity file and the WAL have different directory ids."""
     if stored is not None and stored.directory != directory:
         raise DataDirError(
             f"{snap_dir / NAME} and the database beside it belong to another founding than the log:"
@@ -105,7 +105,7 @@ def for_start(
 
     Args:
         directory, seed: from the header of the log.
-        entries: those of the log.
+        entries: the log's entries.
 
     Raises:
         DataDirError, OSError
@@ -135,7 +135,7 @@ def for_start(
     except OSError as error:
         if stored is None:
             raise
-        # A member must start on a full disk, so that its operator can make room.
+        # A member must start on a full disk, so that its operator can free space.
         log.warning("cannot note this start in %s: %s", path, error.strerror)
         return replace(identity, dir_incarnation=stored.dir_incarnation, earlier=stored.earlier)
     return identity

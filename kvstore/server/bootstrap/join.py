@@ -35,10 +35,10 @@ from kvstore.tls.settings import TlsSettings
 log = logging.getLogger("server")
 
 FETCH_TIMEOUT_S = 10.0
-"""Longest wait for one peer's answer when joining, seconds."""
+"""Longest wait for one peer's response when joining, seconds."""
 BOOTSTRAP_TIMEOUT_S = 2.0
-"""The same when bootstrapping a new cluster, where usually no peer is running yet. A peer that has
-just lost its quorum takes `server.membership.FRESH_S` to answer."""
+"""The timeout when bootstrapping a new cluster, where usually no peer is running yet. A peer that
+has just lost its quorum takes `server.membership.FRESH_S` to answer."""
 NO_TLS = TlsSettings(peer=True)
 
 
@@ -55,11 +55,11 @@ class Remote:
     level: int
     """The cluster level."""
     cluster_incarnation: int = 0
-    """The id of that peer's history; 0 if it has none."""
+    """The id of that peer's cluster incarnation; 0 if it has none."""
     seed: str = ""
-    """Empty unless that history began with data, as after a restore or ``--force-new-cluster``."""
+    """Empty unless the cluster began with data, as after a restore or ``--force-new-cluster``."""
     connected: frozenset[int] = frozenset()
-    """The members that are connected to that peer. Earlier releases do not say."""
+    """The members that are connected to that peer. Earlier releases do not report them."""
 
     @property
     def responder_id(self) -> int:
@@ -144,7 +144,7 @@ def _check_not_bootstrapped(config: Config, member_id: int, remote: Remote) -> N
 
 
 def match(config: Config, remote: Remote) -> int:
-    """Return this member's id: that of the remote member with the same peer URLs.
+    """Return this member's id, found by its peer URLs in the remote member list.
 
     The members in the flags and those of the cluster must match one to one, by their URLs. This may
     block on name resolution. Raises JoinError.
@@ -212,7 +212,7 @@ def fetch(urls: Iterable[str], timeout_s: float, tls: TlsSettings = NO_TLS) -> R
     """Ask one peer after another for the members; return None if none answers."""
     for url in urls:
         from kvstore.server.bootstrap.peer_pages import (
-            get,  # slow to import, and a restart asks nobody
+            get,  # imported late: it is slow to import, and a restart does not need it
         )
 
         try:

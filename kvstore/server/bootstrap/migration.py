@@ -47,7 +47,7 @@ _LEFTOVERS: Final = r"[0-9a-f]{16}\.snap(\.receiving|-lock)|to-[0-9a-f]{1,16}-\d
 """Temporary files of snapshots that 0.1.0 was receiving or sending."""
 _BATCH_BYTES: Final = 16 << 20
 _ENTRY_BYTES: Final = 32
-"""Upper bound on what an entry adds to its data in a batch."""
+"""Upper bound on the encoding overhead of one entry in a batch."""
 _HEADER_BYTES: Final = 64 << 10
 """Upper bound on a segment's first frame."""
 
@@ -148,7 +148,7 @@ def _check(path: Path, old: Recovered) -> int:
             for _ in tables.scan(table, b"", None):  # verifies the checksums
                 pass
         applied = load_applied(tables)
-        # Unreleased versions with lives wrote other entries under the same format number.
+        # Unreleased versions with sessions wrote other entries under the same format number.
         if applied is None or load_format(tables) is not None or tables.get(META, b"lives"):
             raise DataDirError(
                 f"cannot migrate {path}: its log has format 1, but kvstore 0.1.0 did not write this"

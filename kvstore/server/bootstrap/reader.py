@@ -4,7 +4,7 @@ The process checks every value and sends through a pipe what the store's index n
 Meanwhile this process reads the log, checks the database's pages and begins to build the index.
 
 Nothing depends on that process. If it cannot start, finds damage, crashes on damaged pages or is
-killed, the member reads the values itself, as it does with a small database, and meets the damage
+killed, the member reads the values itself, as it does with a small database, and finds the damage
 there. The trade-off: the two take a little more processor time together, and for a moment more
 memory: 60 MB for a million revisions.
 """
@@ -32,31 +32,30 @@ from kvstore.server.storage.backend.readonly import LmdbFile
 log = logging.getLogger("server")
 
 MIN_FILE_BYTES: Final = 64 << 20
-"""Size from which a file is worth a process. Reading 64 MiB takes half a second."""
+"""Minimum file size that is worth a reader process. Reading 64 MiB takes half a second."""
 
 _SIZE: Final = Struct("=I")
-"""Size of the slice that follows, encoded by `marshal`. 0 ends the last one."""
+"""The length prefix of each marshalled chunk. A length of 0 ends the stream."""
 
 
 class _EndedEarly(Exception):
-    """The process has not sent everything as it should."""
+    """The reader process ended early, or sent invalid data."""
 
 
 class Reader:
-    """A running process of this module."""
+    """The parent's handle on a running reader process."""
 
     def __init__(self, pipe: IO[bytes]) -> None:
         self._pipe = pipe
         self._slices: SimpleQueue[bytes | None] = SimpleQueue()
-        """Encoded slices; an empty one after the last, None if the process ends before that."""
+        """Encoded chunks, followed by b"" on success or by None if the process ends early."""
         self._thread = Thread(target=self._receive, name="reader")
         self._thread.start()
 
     def contents(self, tables: Readable) -> Contents | None:
-        """Return the state of the store in `tables`, None if they must be read here.
+        """Return the store's contents, or None if the caller must read `tables` itself.
 
-        `tables` are those of the file. Until this returns, nothing may be written to it. Raises
-        `CorruptBackend`.
+        `tables` must be the file being read, and stay unchanged meanwhile. Raises `CorruptBackend`.
         """
         try:
             return drain(build_steps(tables, self._revisions()))
@@ -75,9 +74,9 @@ class Reader:
             raise _EndedEarly
 
     def _receive(self) -> None:
-        """Take what the process sends, so that it never waits for this one."""
+        """Drain the pipe into the queue, so that the reader process never blocks."""
         read, put = self._pipe.read, self._slices.put
-        with suppress(OSError, MemoryError):  # `contents` would wait for ever
+        with suppress(OSError, MemoryError):  # without the final `put`, `contents` would hang
             while len(head := read(_SIZE.size)) == _SIZE.size:
                 size = _SIZE.unpack(head)[0]
                 encoded = read(size)
@@ -89,7 +88,7 @@ class Reader:
         put(None)
 
     def join(self) -> None:
-        """Wait for the end of the thread, after that of the process."""
+        """Wait for the receiving thread. Call this after the process has ended."""
         self._thread.join()
         self._pipe.close()
 
@@ -129,7 +128,7 @@ def reading(path: Path) -> Iterator[Reader | None]:
 def send(tables: Readable, into: IO[bytes]) -> None:
     """Send what `Reader` expects. Raises `CorruptBackend`, and `OSError` if nobody reads."""
     for found in read_revisions(tables):
-        encoded = marshal.dumps(found, 2)  # later versions look for repeated objects
+        encoded = marshal.dumps(found, 2)  # later formats are slower: they look for shared objects
         into.write(_SIZE.pack(len(encoded)))
         into.write(encoded)
     into.write(_SIZE.pack(0))

@@ -40,8 +40,6 @@ log = logging.getLogger("snapshot")
 
 @dataclass(frozen=True, slots=True)
 class Restore:
-    """Which snapshot to restore, and how."""
-
     path: str
     check_digest: bool = True
     """Require a digest, and check it."""

@@ -15,7 +15,7 @@ from dataclasses import replace
 from itertools import product, starmap
 from typing import Any, Final
 
-os.environ.setdefault("GRPC_VERBOSITY", "NONE")  # its lines would not be in the log's format
+os.environ.setdefault("GRPC_VERBOSITY", "NONE")  # gRPC's own log lines have another format
 
 from kvstore.api import errors
 from kvstore.client import (
@@ -48,9 +48,9 @@ REPEAT_S: Final = 10.0
 CONTACT_S: Final = 20.0
 """Time for the cluster to notice that a member has gone without closing its connections."""
 PEER_TIMEOUT_S: Final = 3.0
-"""Longest wait for a member's answer at its peer URL."""
+"""Longest wait for a member's response at its peer URL."""
 RESPONSE_TIMEOUT_S: Final = 2.0
-"""Longest wait of a member with data for an endpoint's answer."""
+"""Timeout for each ``--join`` endpoint when a member that already has data checks its cluster."""
 _REFUSED: Final = "--join: the cluster refuses: "
 _VOTER_ADVICE: Final = (
     "If `member add` has made this member a voter, start it without --join, and with"
@@ -66,18 +66,18 @@ _TRANSIENT_ERRORS: Final = frozenset(
 
 
 class _NotYet(Exception):
-    """The text says what the member waits for."""
+    """The join must be retried. The message says what the member waits for."""
 
 
 class _StillConnected(_NotYet):
-    """The member that is to be replaced is connected to another, or has only just gone."""
+    """The member to be replaced is still connected to a peer, or has only just stopped."""
 
 
 def join(config: Config, dir_incarnation: DirectoryIncarnation | None = None) -> tuple[int, Remote]:
     """Return this member's id and its cluster. It waits for as long as that takes.
 
     Args:
-        dir_incarnation: that of this directory, if an earlier attempt has left one.
+        dir_incarnation: set if an earlier attempt has already created the data directory.
 
     Raises:
         JoinError: waiting would not help; the text says what does.
@@ -127,12 +127,13 @@ def _step(
         return any(same_address(url, mine) for url in member.peer_urls for mine in own)
 
     try:
-        # This member is not running, so an answer proves that the others have a quorum.
+        # This member is not running, so a response proves that the others have a quorum.
         listed = client.call("Cluster/MemberList", rpc_pb2.MemberListRequest(linearizable=True))
     except Unreachable:
         raise
     except (Unavailable, OutcomeUnknown):
-        # After `member add`, they may need this voter for one. Starting it changes no list.
+        # After `member add`, the quorum may need this very voter. A stale list suffices to start
+        # it.
         listed = client.call("Cluster/MemberList", rpc_pb2.MemberListRequest())
         step = next_step(_members(listed), config.name, has_own_url)
         if step not in [Start(each.id) for each in _members(listed) if not each.is_learner]:
@@ -153,7 +154,7 @@ def _step(
         _require_same_cluster(config, members, cluster_id)
     if isinstance(step, Replace):
         _require_lost(config, step.old, members, cluster_id)
-    # Before anything is changed: a cluster that this member cannot work with must not wait for it.
+    # Check before any change, so that the cluster never waits for a member that cannot join.
     if remote is None:
         urls = ", ".join(url for each in others for url in each.peer_urls)
         raise _NotYet(
@@ -181,7 +182,7 @@ def _members(listed: rpc_pb2.MemberListResponse) -> list[MemberInfo]:
 
 
 def _views(config: Config, members: Iterable[MemberInfo], cluster_id: int) -> Iterator[Remote]:
-    """Ask members at their peer URLs, and yield the answers of those that are of this cluster."""
+    """Fetch the member list from each member's peer URLs, skipping members of other clusters."""
     for member in members:
         remote = fetch(member.peer_urls, PEER_TIMEOUT_S, config.peer_tls)
         if remote is not None and remote.cluster_id == cluster_id:
@@ -254,7 +255,7 @@ def _require_lost(
 
 
 def _require_same_cluster(config: Config, others: Sequence[MemberInfo], cluster_id: int) -> None:
-    """Raise JoinError if ``--initial-cluster`` names other members, and none is among these."""
+    """Raise JoinError if ``--initial-cluster`` names peers, and none of them is in `others`."""
     assert config.join is not None
     token, initial = config.initial_cluster_token, dict(config.initial_cluster)
     named = [url for name, urls in initial.items() if name != config.name for url in urls]
@@ -270,8 +271,8 @@ def _require_same_cluster(config: Config, others: Sequence[MemberInfo], cluster_
 
 
 def check_own_cluster(config: Config, cluster: Cluster, member_id: int, own: Identity) -> None:
-    """Raise JoinError if ``--join`` answers for another cluster than that of this member's data, or
-    knows this member by another directory."""
+    """Raise JoinError if the ``--join`` endpoints belong to a different cluster than this member's
+    data, or have recorded another directory for this member."""
     assert config.join is not None
     mismatches, cluster_incarnation = (
         [],
@@ -293,14 +294,14 @@ def check_own_cluster(config: Config, cluster: Cluster, member_id: int, own: Ide
         if remote is None or not cluster_incarnation or not remote.cluster_incarnation:
             return
         if remote.cluster_incarnation == cluster_incarnation:
-            # A member that needs others hears from them, and also which branch they are on.
+            # Check only a sole voter. Others learn this in the handshake, which detects forks too.
             alone = [info.id for info in cluster.voters()] == [member_id]
             info = remote.members.get(member_id)
             if alone and info is not None and own.is_superseded_by(info.dir_incarnation):
                 others_serve = remote.has_quorum_without(member_id)
                 raise JoinError(advice.superseded(member_id, config.directories, others_serve))
             return
-        # A peer that has begun again on an empty disk must not stop those that have the data.
+        # A peer that has bootstrapped again on an empty disk must not stop a member with data.
         if remote.seed or responder_id not in cluster.members or member_id in members:
             mismatches.append(f"{endpoint} is of history {remote.cluster_incarnation:016x}")
     if mismatches:
@@ -312,7 +313,7 @@ def check_own_cluster(config: Config, cluster: Cluster, member_id: int, own: Ide
 
 
 def _connect(config: Config, endpoints: tuple[str, ...], timeout_s: float | None = None) -> Client:
-    """Args: timeout_s: for a member that need not answer; it is then not dialed twice."""
+    """Connect to `endpoints`. With `timeout_s`, fail fast instead of dialing again."""
     join = config.join
     assert join is not None
     files = (join.cacert, join.cert, join.key)

@@ -24,8 +24,6 @@ from raft import SnapshotMeta
 
 @dataclass(slots=True)
 class State:
-    """The state from which a member starts."""
-
     member_id: int
     cluster: Cluster
     backend: Backend
@@ -34,9 +32,9 @@ class State:
     applied: SnapshotMeta
     fresh: bool
     contents: Contents | None = None
-    """What the store is made of, if it has been read already. The store takes it."""
+    """The store's contents, if the reader process has loaded them. The store takes ownership."""
     end_join: Callable[[], None] | None = None
-    """Set if the member has yet to be promoted; to be called once it is."""
+    """Set while a joining learner awaits its promotion. Call it after the promotion."""
     identity: Identity | None = None
     """None only in simulations, whose members cannot be mistaken for each other."""
 
@@ -65,7 +63,7 @@ def closed_on_error(state: State, wal: Wal) -> Iterator[None]:
 
 
 class Header(NamedTuple):
-    """The header of the log. See `Identity` for the last two, which earlier releases lack."""
+    """The WAL's metadata. Earlier releases omit `directory` and `seed` (see `Identity`)."""
 
     member_id: int
     cluster_id: int

@@ -1,14 +1,14 @@
-"""The cluster's side of giving a member id to a directory that is new or has moved.
+"""How the cluster gives a member id to a directory that is new or has moved.
 
-Such a directory may lack what an earlier holder of the id has acknowledged. So it takes no part
-until the others have committed its claim without it: they then have every acknowledged write among
-themselves, and any later quorum knows who has the id.
+Such a directory, the *applicant*, may lack writes that the id's previous directory acknowledged. So
+it stays out of Raft until the other members have committed its incarnation without its vote. They
+then hold every acknowledged write, and any later quorum knows which directory has the id.
 
-Among an even number of voters, the others may have no quorum without the claimant: think of one
-member that adds a second. But there any two quorums share two members, so one forgetful member does
-no harm. Each voter then grants the id by itself, and a new directory needs half of them. That does
-not hold across a change of the voters, so a pending change ends all grants. The first holder of an
-id does not depend on them (`provisional`).
+With an even number of voters, the others may have no quorum without the applicant, as when one
+member adds a second. But any two quorums then share two members, so one member with amnesia does no
+harm. Each voter therefore *grants* the id outside the log, and a new directory needs grants from
+half of the voters. The overlap does not hold across a conf change, so a pending change revokes all
+grants. The first directory of an id needs no grants (`provisional`).
 """
 
 from __future__ import annotations
@@ -26,7 +26,7 @@ from raft import CONF_CHANGE, Role
 
 
 class Admissions:
-    """The claims that wait at this member. `connected` follows the ids of the connected peers."""
+    """The directories that wait for admission. `connected` is a live view of the peers' ids."""
 
     def __init__(self, connected: Container[int]) -> None:
         self.pending: dict[int, tuple[Identity, float]] = {}
@@ -34,32 +34,32 @@ class Admissions:
         self._granted: dict[int, int] = {}
 
     def add(self, view: View, member_id: int, applicant: Identity) -> list[bytes]:
-        """Note a claim to an id that no other directory is known to have, and take a `step`."""
+        """Queue an applicant for an id that no other directory is known to have, and `step`."""
         self.pending[member_id] = applicant, view.now
         return self.step(view)
 
     def granted(self, view: View, member_id: int) -> int:
-        """Return the token to which this member has granted an id, or 0.
+        """Return the nonce of the directory to which this member has granted an id, or 0.
 
-        A grant counts only while it could be given again. Among an odd number of voters, a copy
+        A grant counts only while it could be given again. Among an odd number of voters, a clone
         and the members that lag could otherwise form a second quorum.
         """
         nonce = self._granted.get(member_id, 0)
         return nonce if nonce and _may_grant(view, member_id) else 0
 
     def has_lapsed(self, view: View, member_id: int, dir_incarnation: DirectoryIncarnation) -> bool:
-        """Return whether a claim has had a grant that no longer counts."""
+        """Return whether this member gave a directory a grant that is no longer valid."""
         return self._granted.get(member_id) == dir_incarnation.nonce and not self.granted(
             view, member_id
         )
 
     def step(self, view: View) -> list[bytes]:
-        """Grant the waiting claims if this member may. Return those that it must propose."""
+        """Give grants where that is safe. Return the incarnation entries to propose instead."""
         proposals = []
         for member_id, (applicant, seen_at) in list(self.pending.items()):
             info, dir_incarnation = view.cluster.members.get(member_id), applicant.dir_incarnation
-            # A claimant that still runs asks again. One that has stopped must not get the id at
-            # the next restart of a holder that is connected now.
+            # A running applicant keeps asking. Forget one that has stopped, or it would take over
+            # the id when the currently connected member restarts.
             stale = view.now > seen_at + INTRODUCTION_TTL_S or member_id in self._connected
             if info is None or info.dir_incarnation == dir_incarnation or stale:
                 del self.pending[member_id]
@@ -77,17 +77,17 @@ class Admissions:
 
 
 def effective_incarnation(view: View, member_id: int) -> DirectoryIncarnation | None:
-    """Return the claim to an id by which this member goes.
+    """Return the directory incarnation that this member treats as the owner of an id.
 
-    A candidate or leader counts its whole log, because any claim in it may be committed: the
-    earlier holder must neither elect this member nor help it to commit. Others count only what
-    they have applied, because that holder may be a leader that has yet to overwrite the claim.
+    A candidate or leader uses its whole log, because any entry may be committed: the previous owner
+    must neither elect this member nor help it to commit. A follower uses only applied entries,
+    because the previous owner may be a leader that has yet to overwrite the entry.
     """
     return last_logged(view, member_id) if view.counts_quorums else view.recorded(member_id)
 
 
 def last_logged(view: View, member_id: int) -> DirectoryIncarnation | None:
-    """Return the claim that the member list would have for an id with the whole log applied."""
+    """Return an id's directory incarnation as it would be with the whole log applied."""
     info, found = view.cluster.members.get(member_id), view.recorded(member_id)
     if info is not None:
         for dir_incarnation, new in dir_incarnations_in(view.unapplied(), member_id):
@@ -97,11 +97,11 @@ def last_logged(view: View, member_id: int) -> DirectoryIncarnation | None:
 
 
 def _may_grant(view: View, member_id: int) -> bool:
-    """Return whether both are among an even number of voters, which is not about to change."""
+    """Return whether this member and `member_id` vote in a stable configuration of even size."""
     raft, voters = view.raft, set(view.raft.conf_state.voters)
     if len(voters) % 2 or not voters >= {raft.id, member_id} or raft.log.snapshot_pending:
         return False
-    if view.own.provisional:  # it may have forgotten too, so it cannot vouch for another
+    if view.own.provisional:  # this directory may have amnesia too, so it cannot vouch for another
         return False
     return all(kind != CONF_CHANGE for _, kind, _ in view.unapplied())
 
@@ -113,9 +113,10 @@ def next_start(
     urls: tuple[str, ...],
     draw: Callable[[], int],
 ) -> Identity:
-    """Return a directory's identity for a start under `urls`. `logged` has its log's claims."""
+    """Return a directory's identity for a new start. `logged`: its incarnations in the log."""
     known, elsewhere = last.dir_incarnation == recorded, urls != last.urls
-    # A copy must not share a claim that may be recorded by now, unknown to this directory.
+    # A moved directory may be a clone, so it must not reuse the original's incarnation, which may
+    # have been recorded since.
     if (
         known
         or last.dir_incarnation in logged

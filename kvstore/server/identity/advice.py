@@ -1,8 +1,8 @@
-"""The messages for members that are kept apart or must wait: the cause, then the remedy.
+"""The messages for members that are refused or must wait: the cause, then the remedy.
 
-A remedy must work in the state that prints it, and destroy nothing. So it moves a directory aside,
-and it names a step that needs a quorum only where one is known to exist, or as a condition.
-`jepsen.sim.mistakes.advice` follows these texts.
+A remedy must work in the state that prints it, and destroy nothing. So it moves a directory aside
+instead of deleting it, and names a step that needs a quorum only where a quorum is known to exist,
+or as a condition. `jepsen.sim.mistakes.advice` follows these texts.
 """
 
 from __future__ import annotations
@@ -68,7 +68,7 @@ def if_lost(directories: str, others_serve: bool | None) -> str:
 
 _FIXED_MESSAGES: Final = {
     Decision.ACCEPT: "",
-    # A wait is only sent to the peer. If it lasts, the member without a leader logs a remedy.
+    # These texts only go to the peer. If the wait lasts, `Waiting` logs a remedy.
     Decision.WAIT_TO_REJOIN: "this member is not admitted yet",
     Decision.WAIT_FOR_ADMISSION: "this member is not admitted yet",
     Decision.WAIT_PEER_IS_NEW: "the cluster has yet to give its id to this directory",
@@ -85,7 +85,7 @@ _FIXED_MESSAGES: Final = {
 def explain(
     decision: Decision, view: View, theirs: Introduction, directories: str, has_quorum: bool
 ) -> str:
-    """Return the message for a decision. `has_quorum`: this side has one without the peer."""
+    """Return a decision's message. `has_quorum`: this member is in a quorum without the peer."""
     own_id, urls = view.raft.id, ",".join(theirs.identity.urls)
     if_obsolete = f"If the cluster at {urls} is obsolete, stop its members, and this one can run"
     match decision:
@@ -171,11 +171,11 @@ def _describe_incarnation(identity: Identity) -> str:
     return f"history {known:016x}" if known else "a history from an earlier release"
 
 
-# These also end a start, before the member runs. `directories` is `Config.directories`.
+# Bootstrap also uses the next three messages. `directories` is `Config.directories`.
 
 
 def bootstrapped(member_id: int, directories: str, others_serve: bool | None) -> str:
-    """Return why an empty directory cannot have an id. It begins with etcd's words."""
+    """Return why an empty directory cannot take a member id. The text begins like etcd's."""
     return (
         f"member {member_id:x} has already been bootstrapped with another data directory than"
         f" {directories}. Check that the disk is mounted, and that this command does not run on"
@@ -199,7 +199,7 @@ def removed(member_id: int, directories: str) -> str:
     )
 
 
-# What this member waits for.
+# Messages for a member that has no leader.
 
 OTHERS_SERVE: Final = (
     "other members have a quorum without this one. If no refusal has been logged, check the network"
@@ -212,7 +212,7 @@ OTHER_DATA: Final = (
 
 
 def left_behind(directories: str, urls: Iterable[str]) -> str:
-    """Args: urls: where the members of the other branch run."""
+    """Return the message for a member whose log has forked from the quorum at `urls`."""
     return (
         f"this member is on another branch than the members that serve at {', '.join(urls)}:"
         f" {_FORK_CAUSE}. It serves no client. To go on with their data,"
@@ -239,7 +239,7 @@ def no_quorum(
     new: Collection[int] = (),
     missing: Iterable[MemberInfo] = (),
 ) -> str:
-    """`term` and `index` are those of the last entry. They say nothing about a diverged log.
+    """Return how to regain a quorum. `term` and `index` identify this member's last entry.
 
     Args:
         new: the voters that run, but whose first start the cluster has not recorded.
@@ -268,7 +268,7 @@ def no_quorum(
 
 
 def not_admitted(own: Identity, cluster_exists: bool, others_serve: bool) -> str:
-    """Return what a directory without a history waits for."""
+    """Return the message for a directory that no cluster has admitted yet."""
     if own.seed is None or cluster_exists:
         text = (
             "waiting for the cluster to give this member's id to this data directory. That needs a"
@@ -319,7 +319,7 @@ def others_have_moved(members: Iterable[int]) -> str:
 
 
 def listed_elsewhere(listed: Sequence[str], update: str) -> str:
-    """Return the warning of a member that serves under other URLs than the member list has."""
+    """Return the warning for a member whose peer URLs differ from the member list."""
     return (
         f"the cluster knows this member at {','.join(listed)}, whatever"
         f" --initial-advertise-peer-urls says. If the flag is right, {update}"
@@ -327,11 +327,11 @@ def listed_elsewhere(listed: Sequence[str], update: str) -> str:
 
 
 def update_steps(member_id: int, urls: Sequence[str], members: Iterable[MemberInfo]) -> str:
-    """Return how a member's new URLs get into the member list. That needs a quorum."""
+    """Return the commands that put a member's new URLs into the list. They need a quorum."""
     text = f"run `kvstore member update {member_id:x} --peer-urls={','.join(urls)}`"
     for info in members:
         if info.id != member_id and not set(urls).isdisjoint(info.peer_urls):
-            # Any URL that no member has will do, and this kind needs no name lookup.
+            # Any unused URL frees the address, and a unix URL needs no name lookup.
             text += (
                 f". If that fails because {info.name or 'another member'} is still listed there,"
                 f" first run `kvstore member update {info.id:x} --peer-urls=unix://{info.id:x}:1`"

@@ -13,22 +13,22 @@ class Facts(NamedTuple):
 
     relation: Relation
     is_admitted: bool
-    is_empty: bool  # this directory began without data, and has got none since
+    is_empty: bool  # this directory began without data, and has received none since
     serves: bool
-    is_sole_voter: bool  # in its own member list
+    is_sole_voter: bool  # according to this member's own member list
     peer_is_admitted: bool
-    peer_has_quorum: bool  # without this member
+    peer_has_quorum: bool  # not counting this member
 
     # The peer's report on this member's id.
-    id_superseded: bool  # the claim of another directory is recorded
-    id_started: bool  # it has been published, and not by this start
+    id_superseded: bool  # the peer has recorded another directory for the id
+    id_started: bool  # another incarnation has already published under the id
     id_removed: bool
-    id_in_use: bool = False  # the peer keeps working with another process
+    id_in_use: bool = False  # the peer stays connected to another process with the id
 
     # This member's own findings.
-    peer_id_taken: bool = False  # by another directory, according to the member list
-    peer_id_in_use: bool = False  # by another process, which is connected
-    peer_id_reassigned: bool = False  # by another directory, in an entry that may be committed
+    peer_id_taken: bool = False  # the member list gives the peer's id to another directory
+    peer_id_in_use: bool = False  # another process is connected under the peer's id
+    peer_id_reassigned: bool = False  # a possibly committed entry gives the id away
     peer_may_be_a_clone: bool = False
     is_beside_original: bool = False  # this directory has moved, and another process has its id
 
@@ -43,7 +43,7 @@ class Action(Enum):
 
 
 class Decision(Enum):
-    """An action, and the reason for it. `advice.explain` has the words."""
+    """An action, and the reason for it. `advice.explain` returns the message."""
 
     ACCEPT = auto()
     WAIT_TO_REJOIN = auto()
@@ -79,16 +79,16 @@ def decide(facts: Facts) -> Decision:
     newcomer = peer_is_compatible and not facts.is_admitted
     # After a rollback, the peer may be the one with the outdated member list.
     trusts_peer = same_incarnation and relation is Relation.SAME_LOG and not facts.serves
-    # A copy from when this member was alone needs nobody, so only a stop keeps it from serving.
+    # A stale directory that lists itself as sole voter needs no peer to serve, so it must stop.
     outvoted = same_incarnation and facts.is_sole_voter and facts.peer_has_quorum
-    # A directory without data loses nothing when it yields to a history that is not its own.
+    # An empty directory loses nothing when it yields to another cluster incarnation.
     peer_prevails = facts.peer_is_admitted and (facts.peer_has_quorum or not facts.serves)
     yields = facts.is_empty and not same_incarnation and peer_prevails
     taken = facts.id_superseded or facts.id_started
     holder_never_started = facts.id_superseded and not facts.id_started
     other_cluster = relation is Relation.OTHER_CLUSTER
     rows = (
-        # Several founders are spared, because they may simply disagree on their list.
+        # Stop only a sole voter. Several founders may just disagree on --initial-cluster.
         (other_cluster and yields and taken and facts.is_sole_voter, Decision.STOP_OTHER_CLUSTER),
         (other_cluster, Decision.REFUSE_OTHER_CLUSTER),
         (facts.id_superseded and (trusts_peer or outvoted), Decision.STOP_SUPERSEDED),

@@ -1,9 +1,9 @@
-"""Compares this member's committed entries with those of a member that introduces itself.
+"""Detects forks by comparing this member's committed entries with a connecting peer's.
 
-When a majority of the directories goes back to copies, it commits other entries than the rest has:
-the history has two *branches*. Only the member that is further ahead has the entry to compare. So
-each introduction names the sender's last committed entry, and also its entry at the index that the
-receiver named last.
+If a majority of the data directories is rolled back, it commits other entries than the remaining
+members have: the log has forked. Of two members, only the one with the higher commit index holds
+both entries to compare. So each introduction carries the sender's last committed entry, and also
+the sender's entry at the commit index that the receiver reported last.
 """
 
 from __future__ import annotations
@@ -15,11 +15,11 @@ from kvstore.server.identity.view import View
 from kvstore.server.members.terms import Position, differ
 
 MAX_REMEMBERED: Final = 64
-"""Most members whose index is remembered: the ids are those that strangers give."""
+"""Maximum number of peers to remember, because any caller can make up member ids."""
 
 
 class ForkDetector:
-    """Remembers the index of the last committed entry that each peer has named."""
+    """Remembers the commit index that each peer reported last."""
 
     def __init__(self) -> None:
         self._peer_commit_index: dict[int, int] = {}
@@ -32,9 +32,9 @@ class ForkDetector:
         )
 
     def compare(self, view: View, peer: int, theirs: Introduction) -> Relation:
-        """Return UNKNOWN for a peer that is ahead and has yet to answer. That peer compares."""
+        """Compare the logs. Return UNKNOWN if the peer is ahead and sent no comparable entry."""
         if theirs.committed is None:
-            return Relation.SAME_LOG  # 0.5.0 does not say
+            return Relation.SAME_LOG  # release 0.5.0 sends no commit position
         self._peer_commit_index.pop(peer, None)
         self._peer_commit_index[peer] = theirs.committed.log_index
         if len(self._peer_commit_index) > MAX_REMEMBERED:

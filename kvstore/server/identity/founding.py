@@ -1,13 +1,13 @@
-"""How a directory gets its history before it runs Raft: a cluster admits it, or it founds one.
+"""How a new directory gets its cluster incarnation: a cluster admits it, or it founds a cluster.
 
-A founder that sees a majority of founders pledges itself to the one with the lowest id that has
-pledged to nobody. The one that collects a majority of pledges draws the history, and names all
-founders that it sees. A pledge is durable, and ends only when its receiver is seen to have given up
-or finished. So directories that could have had one history do not end up with two.
+A *pledge* is a durable vote among the initial members, the founders. A founder that sees a majority
+pledges to the unpledged founder with the lowest id. The founder that collects a majority of pledges
+draws the random incarnation, and lists all founders that it sees. A pledge ends only when its
+receiver is seen to have given up or finished, so the founders never draw two incarnations.
 
-Safety does not depend on this agreement: a directory has one history for good, and members of
-different ones refuse each other. The trade-off: if the receiver is lost between a pledge and the
-founding, which is a matter of milliseconds, the others wait for it.
+Safety does not depend on this agreement: a directory keeps its cluster incarnation, and members of
+different incarnations refuse each other. The trade-off: if the receiver of the pledges is lost in
+the milliseconds before it founds the cluster, the others wait for it.
 """
 
 from __future__ import annotations
@@ -29,7 +29,7 @@ from kvstore.server.members.incarnation import DirectoryIncarnation
 
 
 class Founding:
-    """A directory without a history. `founders` are the ids in its first member list."""
+    """The state of a directory before admission. `founders`: the ids in its first member list."""
 
     def __init__(self, own_id: int, founders: Collection[int], draw: Callable[[], int]) -> None:
         self.drawn: ClusterIncarnation | None = None
@@ -38,14 +38,14 @@ class Founding:
         self._draw = draw
         self._seen: dict[int, tuple[Identity, float]] = {}
         self._postponed_until = 0.0
-        self._level = TAGS_LEVEL  # a founder that is late must not keep tags from the first terms
+        self._level = TAGS_LEVEL  # tag the first terms too, even if a founder connects late
         self._grants: dict[int, tuple[int, int]] = {}
-        """Member that has granted this one's id -> its history and its number of voters."""
+        """Voter that has granted this member's id -> (its cluster incarnation, voter count)."""
 
     def note_decision(
         self, own: Identity, peer: int, theirs: Introduction, decision: Decision, now: float
     ) -> Identity:
-        """Enter the peer's history if that admits this directory, or else take a `step`."""
+        """Join the peer's cluster incarnation if it admits this directory, or else `step`."""
         cluster_incarnation = theirs.identity.cluster_incarnation
         if cluster_incarnation is not None and decision.action is Action.WAIT:
             if self._is_admitted_by(own, theirs, cluster_incarnation):
@@ -53,11 +53,11 @@ class Founding:
             if self._is_admitted_provisionally_by(own, peer, theirs, cluster_incarnation):
                 return replace(own, cluster_incarnation=cluster_incarnation, provisional=True)
             self.postpone(now)
-        # A restored directory is meant to replace a running history, but an empty one is not.
+        # A restored directory is meant to replace a running cluster, but an empty one is not.
         if decision is Decision.REFUSE_OTHER_SEED and own.seed == NO_DATA:
             self.postpone(now)
         if theirs.has_quorum is None and peer in self._founders:
-            self._level = INCARNATIONS_LEVEL  # it runs 0.5.0, which does not say
+            self._level = INCARNATIONS_LEVEL  # only release 0.5.0 omits `has_quorum`
         return self.step(own, now)
 
     def _is_admitted_by(
@@ -78,16 +78,16 @@ class Founding:
         if theirs.granted == own.dir_incarnation.nonce and peer in self._founders:
             self._grants[peer] = grant
         granted_by_half = 0 < theirs.voters <= 2 * list(self._grants.values()).count(grant)
-        # A claim with a higher number would displace a recorded holder, so it needs the grants.
+        # A later incarnation would displace the recorded directory, so it needs the grants.
         return granted_by_half or own.dir_incarnation == DirectoryIncarnation(1, theirs.offered)
 
     def note_introduction(self, peer: int, identity: Identity, now: float) -> None:
-        """Note how another member has introduced itself."""
+        """Remember the identity that another founder has sent."""
         if peer in self._founders:
             self._seen[peer] = identity, now
 
     def postpone(self, now: float) -> None:
-        """Found nothing for a while, because another member has data that this cluster may need."""
+        """Postpone the founding, because a peer has data that this cluster may need."""
         self._postponed_until = now + INTRODUCTION_TTL_S
 
     def is_postponed(self, now: float) -> bool:
@@ -116,7 +116,7 @@ class Founding:
         lowest = min(member for member, each in present.items() if each.pledge is None)
         pledge = lowest, present[lowest].dir_incarnation.nonce
         if lowest != self._own_id:
-            self._seen.clear()  # those who pledged to this one are about to choose again
+            self._seen.clear()  # the founders that pledged to this member will choose again
             return replace(own, pledge=pledge)
         if 1 + sum(each.pledge == pledge for each in peers.values()) < majority:
             return own
@@ -128,7 +128,7 @@ class Founding:
 
 
 def _is_binding(pledge: tuple[int, int], seen: dict[int, Identity]) -> bool:
-    """Return whether the receiver of a pledge may still count on it."""
+    """Return whether the founder that received a pledge may still rely on it."""
     member, nonce = pledge
     found = seen.get(member)
     return found is None or (

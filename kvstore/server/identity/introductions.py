@@ -1,4 +1,4 @@
-"""One member's side of the introductions: gather the facts, ask the table, and note the result."""
+"""One member's side of the identity handshake: gather the facts, decide, and record the result."""
 
 from __future__ import annotations
 
@@ -23,13 +23,13 @@ class Outcome:
     """A decision, and the effects that go with it."""
 
     decision: Decision
-    own: Identity  # it must be durable before the decision takes effect
-    hang_up: bool = False  # on the connections that this id has so far
-    proposals: Sequence[bytes] = ()  # claims, for a leader to append
+    own: Identity  # this directory's identity, to be stored before the decision takes effect
+    hang_up: bool = False  # close the existing connections with the peer's id
+    proposals: Sequence[bytes] = ()  # directory incarnation entries, for a leader to append
 
 
 class Introductions:
-    """The state machines of one member. `process` is the random token of this start."""
+    """One member's state for identity handshakes. `process` is the nonce of this process."""
 
     def __init__(
         self, process: int, processes: Processes, founding: Founding, waiting: Waiting
@@ -45,7 +45,7 @@ class Introductions:
         self.accepted: dict[int, Identity] = {}
 
     def introduce(self, view: View, peer: int, *, removed: bool) -> Introduction:
-        # The member list of a branch that has been left behind must not stop anybody.
+        # A member on an abandoned fork has an outdated member list, which must not stop a peer.
         is_current = self.waiting.reason is not Reason.FORKED
         info = view.cluster.members.get(peer) if is_current else None
         applicant, _ = self.admissions.pending.get(peer, (None, 0.0))
@@ -92,8 +92,8 @@ class Introductions:
         facts = view.facts(theirs, view.own.relation_to(theirs.identity))
         decision, own = decide(self._gather_facts(view, peer, theirs, facts)), view.own
         if decision is Decision.WAIT_TO_REJOIN:
-            # The others commit this claim without either directory, and so keep whatever the
-            # earlier one has acknowledged.
+            # The other members commit this incarnation without a vote from either directory, so
+            # they keep all writes that the earlier directory acknowledged.
             earlier = view.reported_incarnation(theirs)
             assert earlier is not None
             own = replace(
@@ -107,7 +107,7 @@ class Introductions:
         return own
 
     def decide_on_earlier_release(self, view: View, theirs: Introduction) -> Decision:
-        """Decide on a peer without an identity. It fits only a history without an id."""
+        """Decide on a peer too old to send an identity. It can only be in an `UNNAMED` cluster."""
         fits = view.own.cluster_incarnation == UNNAMED or (
             view.own.cluster_incarnation is None and view.is_empty
         )
@@ -145,25 +145,25 @@ class Introductions:
             self.accepted[peer] = theirs.identity
             self.provisional.accept(view, peer, theirs.identity)
             self.moves.note_urls(view, theirs)
-        elif decision is Decision.REFUSE_FORKED:  # it may have connected before the fork
+        elif decision is Decision.REFUSE_FORKED:  # the peer may have connected before the fork
             outcome.hang_up = processes.may_be_running(peer) == theirs.process
         elif requests_admission and processes.is_preferred(peer, theirs.process):
             outcome.proposals = self.admissions.add(view, peer, theirs.identity)
         return outcome
 
     def revoke(self, view: View) -> Iterator[int]:
-        """Yield the accepted peers whose facts have changed, so that they must be met again."""
+        """Yield the accepted peers that must repeat the handshake, as their facts have changed."""
         for peer, identity in list(self.accepted.items()):
             superseded = identity.is_superseded_by(effective_incarnation(view, peer))
             lapsed = self.admissions.has_lapsed(view, peer, identity.dir_incarnation)
-            # An upgraded member learns the id of its history while it is connected.
+            # An upgraded member learns its cluster incarnation's id while already connected.
             incompatible = not view.own.relation_to(identity).may_share_cluster
             if superseded or incompatible or (lapsed and view.has_moved(peer, identity)):
                 del self.accepted[peer]
                 yield peer
 
     def tick(self, view: View) -> list[bytes]:
-        """Forget the peers that have left. Return the claims that this member must propose."""
+        """Forget the peers that have left. Return the incarnation entries to propose."""
         self.processes.tick(view.cluster.members)
         self.accepted = {i: each for i, each in self.accepted.items() if i in view.cluster.members}
         return self.admissions.step(view)

@@ -1,8 +1,8 @@
-"""Members whose directories have started under other peer URLs than the member list has.
+"""Handles members that start under peer URLs that differ from the member list.
 
-Such a directory may be a stale copy, so it usually waits until the others have committed its claim
-without it (`admissions`). If a majority has moved, nobody can do that, and they all go on at once.
-Should they be copies after all, they begin a branch (`forks`).
+Such a directory may be a stale clone, so it usually waits until the others have committed its
+incarnation (`admissions`). If a majority has moved, no quorum can commit that, so the moved members
+proceed at once. If they are clones after all, the log forks, which `forks` detects.
 """
 
 from __future__ import annotations
@@ -21,7 +21,7 @@ from kvstore.server.members.incarnation import DirectoryIncarnation
 
 MAX_RELAYED_URLS: Final = 16
 MAX_URL_BYTES: Final = 300
-"""Limits on the URLs that an introduction passes on, because it must stay below 64 KiB."""
+"""Limits on the URLs that an introduction relays, because it must stay below 64 KiB."""
 
 
 class Moves:
@@ -31,25 +31,25 @@ class Moves:
         self._processes = processes
         self._admissions = admissions
         self._moved: dict[int, tuple[DirectoryIncarnation, float]] = {}
-        """Member id -> the claim of its moved directory, and when that was seen last."""
+        """Member id -> the incarnation of its moved directory, and when it was last seen."""
         self._relayed_urls: dict[int, str] = {}
-        """Member id -> the URL under which another member works with it."""
+        """Member id -> the URL at which a third member reports to reach it."""
 
     def must_wait(self, view: View, peer: int, theirs: Introduction) -> bool:
-        """Return whether another member may take part only once its claim is committed."""
+        """Return whether a moved peer must wait until its directory incarnation is committed."""
         if not self._may_be_a_clone(view, peer, theirs):
             return False
         return self._original_may_run(peer, theirs) or not self._completes_majority(view, peer)
 
     def note_introduction(self, view: View, peer: int, theirs: Introduction) -> None:
-        """Count a peer that was not refused towards the majority, if it has moved."""
+        """Count a peer towards the majority of moved members. The peer was not refused."""
         if self._may_be_a_clone(view, peer, theirs) and not self._original_may_run(peer, theirs):
             self._moved = self._still_moved(view) | {
                 peer: (theirs.identity.dir_incarnation, view.now)
             }
 
     def _may_be_a_clone(self, view: View, peer: int, theirs: Introduction) -> bool:
-        """Return whether a directory has moved, and nothing shows that it is the member's own."""
+        """Return whether the peer's directory has moved, with no proof that it is the original."""
         can_be_recorded = peer in view.cluster.members and view.cluster.level >= INCARNATIONS_LEVEL
         moved = theirs.identity.cluster_incarnation is not None and view.has_moved(
             peer, theirs.identity
@@ -81,12 +81,12 @@ class Moves:
         }
 
     def note_urls(self, view: View, theirs: Introduction) -> None:
-        """Note the URLs that an accepted member passes on."""
+        """Remember the URLs of third members that an accepted peer relays."""
         self._relayed_urls |= {i: url for i, url in theirs.elsewhere if i in view.cluster.members}
 
     def other_urls(self, view: View, config: Config) -> dict[int, list[str]]:
-        """Return further URLs at which to dial each member, which may have moved too. A member
-        that has not moved needs none, because the others dial it."""
+        """Return further URLs at which to dial each peer, which may have moved too. If this member
+        has not moved, it needs none, because its peers can dial it."""
         own, members, initial = view.own, view.cluster.members, dict(config.initial_cluster)
         if view.is_listed_at(view.raft.id, own.urls) or own.urls == (DEFAULT_LISTEN_PEER_URL,):
             self._relayed_urls.clear()
@@ -105,11 +105,11 @@ class Moves:
 
 
 def urls_to_relay(accepted: Mapping[int, Identity]) -> tuple[tuple[int, str], ...]:
-    """Return (member id, URL) of the accepted members. The receiver's list may be older."""
+    """Return (member id, URL) of the accepted peers, for a receiver with an older member list."""
     found = (
         (peer, identity.urls[0])
         for peer, identity in accepted.items()
-        # A restart need not have the flag.
+        # Skip the default URL: a restart may omit --initial-advertise-peer-urls.
         if identity.urls and identity.urls[0] != DEFAULT_LISTEN_PEER_URL
         if len(identity.urls[0].encode()) <= MAX_URL_BYTES
     )

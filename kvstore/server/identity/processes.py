@@ -1,4 +1,4 @@
-"""Which process speaks for each member id. A command that was copied makes two of them."""
+"""Tracks which process runs each member id. Starting the same command twice creates duplicates."""
 
 from __future__ import annotations
 
@@ -9,17 +9,17 @@ from kvstore.server.identity.values import INTRODUCTION_TTL_S
 from kvstore.server.peer.stats import Stats
 
 SILENT_S: Final = 3.0
-"""Silence after which a connected process no longer keeps a successor out. It probes each second,
-and its machine may have gone without closing anything."""
+"""Seconds of silence after which a new process may replace a connected one. A live peer pings every
+second, and a machine can vanish without closing its connections."""
 HEAD_START_S: Final = 3.0
 """Time for which a process at a member's listed URL is preferred to one that only dials in."""
 DUPLICATE_S: Final = 10.0
-"""Time for which a peer must go on working with another process of this member's id before that
-counts. It takes a moment to notice that a predecessor has died."""
+"""Seconds for which a peer must keep reporting another process with this member's id before the
+report is trusted. The peer needs a moment to notice that a predecessor has died."""
 
 
 class Processes:
-    """The processes that have introduced themselves to this member, by their random tokens."""
+    """The processes that have introduced themselves to this member, identified by nonces."""
 
     def __init__(self, stats: Stats, clock: Callable[[], float]) -> None:
         self.stats = stats
@@ -29,12 +29,12 @@ class Processes:
         self._listed: dict[int, tuple[int, float]] = {}
         """Member id -> the process that last answered at its listed URL, and when."""
         self._unlisted: dict[int, tuple[int, float]] = {}
-        """Member id -> the last other process, and when it was first seen."""
+        """Member id -> the last process seen away from the listed URL, and since when."""
         self._duplicates: dict[int, tuple[float, float]] = {}
-        """Member id -> when it first and last said that another process has this member's id."""
+        """Peer -> when it first and last reported another process with this member's id."""
 
     def note_introduction(self, peer: int, process: int, listed: bool) -> bool:
-        """Note an introduction. Return whether it is the first of a process that has dialed in."""
+        """Note an introduction. Return whether it comes from a new process that has dialed in."""
         if listed:
             self._listed[peer] = process, self._clock()
             return False
@@ -47,7 +47,7 @@ class Processes:
         return self._listed.get(peer, (0,))[0] == process
 
     def is_preferred(self, peer: int, process: int) -> bool:
-        """Return whether a process is at the listed URL, or nobody has been there for a while."""
+        """Return whether a process is at the listed URL, or that URL has long been vacant."""
         if self.is_at_listed_url(peer, process):
             return True
         other, since = self._unlisted.get(peer, (0, 0.0))
@@ -55,7 +55,7 @@ class Processes:
         return other == process and self._clock() >= max(since, listed_at) + HEAD_START_S
 
     def accept(self, peer: int, process: int) -> bool:
-        """Let a process speak for a member. Return whether it succeeds another one."""
+        """Make a process the current one of a member. Return whether it replaces another."""
         before = self.stats.processes.get(peer, process)
         self.stats.processes[peer] = process
         self.stats.ended.discard(peer)
@@ -63,7 +63,7 @@ class Processes:
         return before != process
 
     def live_process(self, peer: int) -> int:
-        """Return the process that is connected for a member and not silent, or 0."""
+        """Return the nonce of a member's process if it is connected and not silent, or else 0."""
         if peer not in self.stats.connected or peer not in self._last_traffic:
             return 0
         received, at = self._last_traffic[peer]
@@ -75,7 +75,7 @@ class Processes:
         return 0 if peer in self.stats.ended else self.stats.processes.get(peer, 0)
 
     def note_duplicate_report(self, peer: int, reported: bool) -> bool:
-        """Note whether a peer reports a duplicate of this member. Return whether that counts."""
+        """Note whether a peer reports a duplicate of this member. Return whether to trust it."""
         now = self._clock()
         first, last = self._duplicates.pop(peer, (now, now))
         since = first if now < last + DUPLICATE_S else now
@@ -89,7 +89,7 @@ class Processes:
         )
 
     def tick(self, members: Container[int]) -> None:
-        """Note which processes have sent something, and forget the strangers that have gone."""
+        """Note which processes have sent data, and forget non-members that have disconnected."""
         stats, now = self.stats, self._clock()
         for peer, (received, at) in list(self._last_traffic.items()):
             if peer not in stats.processes:

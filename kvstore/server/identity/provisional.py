@@ -1,15 +1,16 @@
-"""Lets the first directory of a member id vote before its claim is committed, with half a vote.
+"""Gives the first directory of a member id half a vote until its incarnation is committed.
 
 The others may need that vote to commit anything. Yet they cannot know that the directory is the
 first: an earlier one may have worked with members that are now out of reach, and been wiped. So it
-is *provisional*, and counts half until the member that counts has applied its claim.
+is *provisional*, and counts half until the candidate or leader has applied its incarnation.
 
 No id then votes twice. Count in halves: a quorum of n voters has more than n, so two quorums have
 more than 2n together, and more than 2n + 2 if one of them has a further voter. Some id therefore
 gives them more than two halves, which means that it is in both and counts in full in one. So its
-claim was committed before. The other quorum's candidate or leader has that claim in its log too
-(Raft's Leader Completeness), and accepts no other directory (`admissions.effective_incarnation`).
-The two quorums thus share a directory, which is all that Raft's proof asks of them.
+incarnation was committed before. The other quorum's candidate or leader has that entry in its log
+too (Raft's Leader Completeness), and accepts no other directory
+(`admissions.effective_incarnation`). The two quorums thus share a directory, which is all that
+Raft's proof asks of them.
 
 A later directory is provisional too, but its predecessor may count in full, so this argument does
 not cover it. It needs the grants of `admissions`.
@@ -28,14 +29,14 @@ from raft import Role
 
 
 def offer(view: View, member_id: int, applicant: Identity) -> int:
-    """Return the token of a new directory if it may take part provisionally, or else 0.
+    """Return the nonce of a new directory if it may join provisionally, or else 0.
 
-    Where half a vote cannot complete a quorum, it waits for the commit of its claim instead.
+    If half a vote cannot complete a quorum, the directory waits to be committed instead.
     """
     cluster_incarnation, voters = view.own.cluster_incarnation, view.raft.conf_state.voters
     if cluster_incarnation is None or applicant.cluster_incarnation is not None:
         return 0
-    # A founder counts in full before its claim is committed.
+    # A founder has a full vote even before its directory incarnation is committed.
     known = {member for member, _ in cluster_incarnation.founders}
     known |= {
         info.id for info in view.cluster.members.values() if info.dir_incarnation or info.started
@@ -50,7 +51,7 @@ def offer(view: View, member_id: int, applicant: Identity) -> int:
 
 
 class Provisional:
-    """The provisional directories with which this member works."""
+    """Tracks which of the accepted directories have only half a vote."""
 
     def __init__(self) -> None:
         self._accepted: dict[int, Identity] = {}
@@ -59,11 +60,11 @@ class Provisional:
         """Note a directory that this member has accepted."""
         if identity.provisional:
             self._accepted[peer] = identity
-        elif not view.counts_quorums:  # or the vote of the last directory would count in full
+        elif not view.counts_quorums:  # else the previous directory's vote would count in full
             self._accepted.pop(peer, None)
 
     def members(self, view: View) -> dict[int, Identity]:
-        """Return the ids that count half, this member's included, with their directories."""
+        """Return the identities of the members with half a vote, which may include this member."""
         for peer, identity in list(self._accepted.items()):
             if identity.is_recorded_by(view.recorded(peer)) or peer in view.cluster.removed:
                 del self._accepted[peer]
@@ -72,7 +73,7 @@ class Provisional:
         return self._accepted | ({own_id: own} if counts_half else {})
 
     def pending_proposals(self, view: View) -> list[bytes]:
-        """Return the claims that a leader lacks. It appends them before their votes count."""
+        """Return the incarnation entries that a leader must append before half votes count."""
         if view.raft.role is not Role.LEADER or view.cluster.level < INCARNATIONS_LEVEL:
             return []
         return [

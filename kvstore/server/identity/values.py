@@ -1,4 +1,4 @@
-"""The identity of a data directory: the history of its data, and its claim to a member id.
+"""The identity of a data directory: its cluster's incarnation, and its own incarnation.
 
 The data directory and the peer protocol both hold these values as UTF-8 JSON. The `decode`
 functions raise ValueError for anything else.
@@ -22,24 +22,25 @@ from kvstore.server.members.terms import Position
 from raft import EntryTerm
 
 NO_DATA: Final = ""
-"""The seed of a cluster that begins empty."""
+"""The seed (digest of the initial data) of a cluster that begins empty."""
 FORCED: Final = "forced"
-"""The seed of a history that ``--force-new-cluster`` began. No founder has it."""
+"""The seed after ``--force-new-cluster``. It matches the seed of no new directory."""
 MAX_EARLIER_NONCES: Final = 64
-"""How many of its claims a directory remembers, besides the latest."""
+"""How many of its previous incarnations a directory remembers."""
 INTRODUCTION_TTL_S: Final = 3.0
-"""How long an introduction counts. Members that are not connected repeat it ten times a second."""
+"""How long an introduction stays valid. Unconnected members resend theirs ten times a second."""
 
 
 class Relation(Enum):
-    """How the data of a peer relates to that of this member."""
+    """How a peer's data relates to this member's data."""
 
-    SAME_LOG = auto()  # the committed entries of one begin with those of the other
+    SAME_LOG = auto()  # one member's committed log is a prefix of the other's
     UNKNOWN = auto()  # nothing shows a difference so far
     FORKED = auto()
-    OTHER_SEED = auto()  # one has no history yet, and they began with different data
+    OTHER_SEED = auto()  # one member is not admitted yet, and their initial data differs
     OTHER_CLUSTER_INCARNATION = auto()
-    EARLIER_RELEASE = auto()  # it has no identity, and this member needs it to have one
+    # The peer is too old to send an identity, and this cluster requires one.
+    EARLIER_RELEASE = auto()
     OTHER_CLUSTER = auto()
 
     @property
@@ -49,15 +50,14 @@ class Relation(Enum):
 
 @dataclass(frozen=True, slots=True)
 class ClusterIncarnation:
-    """Everything that one founding has led to.
+    """One bootstrap of a cluster. It tells apart clusters whose flags give the same cluster id.
 
     Attributes:
-        id: random.
-        inherited: it was founded by a release without identities.
-        seed: a digest of the data with which it began.
-        founders: (member id, token) of the directories that need no further permission to take
-            part.
-        level: the cluster level that every member of a named history supports.
+        id: a random number.
+        inherited: the cluster was founded by a release without identities.
+        seed: a digest of the cluster's initial data.
+        founders: (member id, nonce) of the directories that are admitted from the start.
+        level: the cluster level that every member supports, unless `id` is 0.
     """
 
     id: int
@@ -68,24 +68,23 @@ class ClusterIncarnation:
 
 
 UNNAMED: Final = ClusterIncarnation(0, inherited=True)
-"""The history of a cluster from an earlier release, until all its members are upgraded."""
+"""The incarnation of a cluster from an earlier release, until all its members are upgraded."""
 
 
 @dataclass(frozen=True, slots=True)
 class Identity:
-    """A data directory's record of itself.
+    """The identity that a data directory stores.
 
     Attributes:
-        directory: random, and also in the log's header; 0 if an earlier release created the log.
-        cluster_incarnation: None until the directory has been admitted. It takes no part in Raft
-            before.
-        seed: a digest of the data with which it would found a cluster; None if it joins one.
-        pledge: (member id, token) of the founder that it waits for; see `identity.founding`.
+        directory: a random id, also in the WAL's header; 0 if an earlier release created the WAL.
+        cluster_incarnation: None until the directory is admitted. It stays out of Raft until then.
+        seed: a digest of the data with which it would found a cluster; None if it joins a cluster.
+        pledge: (member id, nonce) of the founder that it has voted for; see `identity.founding`.
         urls: the peer URLs that it advertises.
-        moved: they have changed since its last recorded start, as those of a copy do.
-        earlier: the tokens of its previous claims, the latest first. A copy that is the only voter
-            in its own list can record claims by itself, and so overtake the original's number.
-        provisional: it was admitted with half a vote, and has yet to apply its own claim.
+        moved: the URLs have changed since its last recorded start, so it may be a clone.
+        earlier: the nonces of its previous incarnations, latest first. Numbers would not suffice: a
+            clone that is a sole voter can commit incarnations alone, and overtake the original.
+        provisional: it was admitted with half a vote, and has yet to apply its own incarnation.
     """
 
     directory: int
@@ -99,27 +98,27 @@ class Identity:
     provisional: bool = False
 
     def is_superseded_by(self, recorded: DirectoryIncarnation | None) -> bool:
-        """Return whether a recorded claim is that of another directory."""
+        """Return whether the recorded incarnation shows that another directory has taken over."""
         age = self.dir_incarnation.number - recorded.number if recorded else 0
         if recorded is not None and 0 < age <= len(self.earlier):
             return self.earlier[age - 1] != recorded.nonce
         return self.dir_incarnation.is_superseded_by(recorded)
 
     def is_recorded_by(self, recorded: DirectoryIncarnation | None) -> bool:
-        """Return whether a claim is this directory's or a later one's, and not a predecessor's."""
+        """Return whether `recorded` belongs to this directory or a successor, not a predecessor."""
         return recorded is not None and recorded.number >= self.dir_incarnation.number - len(
             self.earlier
         )
 
     def is_id_taken(self, recorded: DirectoryIncarnation | None, started: bool) -> bool:
-        """Return whether a member id, as a member list has it, belongs to another directory."""
+        """Return whether the member list gives this directory's member id to another directory."""
         started_elsewhere = (
             started and self.cluster_incarnation is None and recorded != self.dir_incarnation
         )
         return started_elsewhere or self.is_superseded_by(recorded)
 
     def relation_to(self, other: Identity) -> Relation:
-        """Return why two directories can never be of one cluster, or else UNKNOWN."""
+        """Return why two directories can never be in the same cluster, or else UNKNOWN."""
         if self.cluster_incarnation is None or other.cluster_incarnation is None:
             seeds = {
                 each.cluster_incarnation.seed if each.cluster_incarnation else each.seed
@@ -127,7 +126,7 @@ class Identity:
             }
             return Relation.OTHER_SEED if len(seeds - {None}) > 1 else Relation.UNKNOWN
         if UNNAMED in (self.cluster_incarnation, other.cluster_incarnation):
-            # One has yet to learn the id.
+            # One of the two has yet to learn the incarnation's id.
             same = self.cluster_incarnation.inherited and other.cluster_incarnation.inherited
         else:
             same = self.cluster_incarnation.id == other.cluster_incarnation.id
@@ -136,23 +135,23 @@ class Identity:
 
 @dataclass(frozen=True, slots=True)
 class Introduction:
-    """The first message between two members: the sender's identity, and its view of the other id.
+    """The identity handshake's message: the sender's identity, and its view of the receiver.
 
     Attributes:
-        process: random, drawn at the sender's start.
-        recorded: the claim that the sender's member list has for that id.
-        granted: the token to which the sender has granted that id outside the log, or 0.
-        voters: how many the sender knows.
-        started: a member with that id has published itself.
-        removed: that id was removed for good.
-        connected: the process with that id that the sender is working with, or 0.
-        committed: the sender's last committed entry. 0.5.0 sends neither this nor the rest.
-        requested_entry: its committed entry at the index that the other member named last.
-        has_quorum: it has a leader, and is connected to a quorum without that id.
-        elsewhere: (member id, URL) of members that it works with, for a receiver that has moved.
-        offered: the token that the sender admits to that id provisionally, or 0. Releases up to
-            0.7.0 send neither this nor the next.
-        logged: the last claim to that id in the sender's log, if it has not been published.
+        process: the nonce of the sender's process.
+        recorded: the directory incarnation that the sender's member list has for the receiver's id.
+        granted: the nonce to which the sender has granted that id outside the log, or 0.
+        voters: the number of voters in the sender's configuration.
+        started: a member with the receiver's id has published its name and URLs.
+        removed: the receiver's id was permanently removed.
+        connected: the nonce of the process that is connected to the sender under that id, or 0.
+        committed: the sender's last committed entry. Release 0.5.0 omits the fields from here on.
+        requested_entry: the sender's entry at the commit index that the receiver reported last.
+        has_quorum: the sender has a leader, and is connected to a quorum without the receiver.
+        elsewhere: (member id, URL) of the sender's accepted peers, for a receiver that has moved.
+        offered: the nonce of the directory that the sender admits provisionally, or 0. Releases up
+            to 0.7.0 omit this field and the next.
+        logged: the last incarnation of the receiver's id in the sender's log, unless `started`.
     """
 
     identity: Identity
@@ -172,7 +171,7 @@ class Introduction:
 
 
 WITHOUT_IDENTITY: Final = Introduction(Identity(0, DirectoryIncarnation(0, 0), UNNAMED), process=0)
-"""Stands for a peer that sends no introduction: one of an earlier release or another cluster."""
+"""Stands in for the introduction of a peer from an earlier release or another cluster."""
 
 
 _JSON_KEYS: Final = {

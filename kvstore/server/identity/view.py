@@ -1,4 +1,4 @@
-"""This member at one moment. The state machines of this package read it, and never change it."""
+"""A read-only view of this member at one moment, for the state machines of this package."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ class View(NamedTuple):
     raft: Raft
     cluster: Cluster
     applied_index: int
-    has_data: bool  # it was written to, or its log has yet to be replayed
+    has_data: bool  # the store has been written to, or the log has yet to be replayed
 
     def facts(self, theirs: Introduction, relation: Relation) -> Facts:
         """Return the facts that need no memory of earlier introductions."""
@@ -44,9 +44,10 @@ class View(NamedTuple):
         if cluster_incarnation is None:
             return False
         if not relation.may_share_cluster:
-            # A leftover member keeps dialing, and would hit the next election or restart.
+            # Ignore the current leader: an obsolete peer keeps dialing, and would otherwise stop
+            # this member during its next election or restart.
             return has_served
-        # Claims begin when that is over.
+        # Directory incarnations are only recorded once the upgrade is complete.
         is_upgrading = cluster_incarnation.inherited and not has_served
         return bool(self.raft.leader) and (self.is_recorded or is_upgrading)
 
@@ -59,7 +60,7 @@ class View(NamedTuple):
 
     @property
     def is_recorded(self) -> bool:
-        """Whether the member list has the claim of this start."""
+        """Whether the member list has this directory's current incarnation."""
         return self.recorded(self.raft.id) == self.own.dir_incarnation
 
     @property
@@ -72,10 +73,10 @@ class View(NamedTuple):
         return self.raft.role in (Role.CANDIDATE, Role.LEADER)
 
     def reported_incarnation(self, theirs: Introduction) -> DirectoryIncarnation | None:
-        """Return the claim to this member's id with which this directory must compare its own.
+        """Return the directory incarnation that the peer reports for this member's id.
 
-        An empty directory also minds a claim that may be uncommitted, because a candidate that has
-        it in its log would refuse this directory, and may need its vote.
+        An empty directory also heeds an uncommitted incarnation: a candidate with that entry in its
+        log would refuse this directory, and yet may need its vote.
         """
         is_unused = self.own.cluster_incarnation is None and self.is_empty
         return (theirs.logged if is_unused else None) or theirs.recorded
@@ -89,7 +90,7 @@ class View(NamedTuple):
         return info is not None and not set(urls).isdisjoint(info.peer_urls)
 
     def has_moved(self, member_id: int, identity: Identity) -> bool:
-        """Return whether a directory has new peer URLs, and the member list does not know of it."""
+        """Return whether a directory has new peer URLs that the cluster has not yet accepted."""
         recorded = self.recorded(member_id) == identity.dir_incarnation
         return identity.moved and not recorded and not self.is_listed_at(member_id, identity.urls)
 

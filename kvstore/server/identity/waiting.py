@@ -13,23 +13,23 @@ from kvstore.server.problems import REPEAT_S
 from raft import untagged
 
 ADVICE_DELAY_S: Final = 5.0
-"""Time without a leader after which a member says what it waits for."""
+"""Seconds without a leader after which a member logs what it waits for."""
 ADVICE_DELAY_ELECTIONS: Final = 4
-"""The same in election timeouts, if that is longer: enough for a split vote and a second try."""
+"""The minimum of that delay in election timeouts: enough for a split vote and a second try."""
 REINTRODUCE_S: Final = INTRODUCTION_TTL_S * 2 / 3
-"""Time between new introductions while there is no leader. Each comes before the last expires."""
+"""Seconds between introductions while there is no leader, so that the last one never expires."""
 
 
 class Reason(StrEnum):
-    """Why a member does not take part in full. The values are labels of a metric."""
+    """Why a member is not a full participant. The values are labels of a metric."""
 
     NEW = "new"
-    """Its directory has yet to be admitted."""
+    """The member's directory has yet to be admitted."""
     PROVISIONAL = "provisional"
-    """It takes part, but with half a vote."""
+    """The member takes part in Raft, but with half a vote."""
     MOVED = "moved"
     FORKED = "branch"
-    """The members that have a quorum are on another branch."""
+    """The member's log has forked from the log of the quorum."""
 
 
 _REASONS: Final = {
@@ -44,12 +44,12 @@ _OTHER_DATA: Final = {
 
 
 class Waiting:
-    """Draws its conclusions from the recent decisions on all peers.
+    """Diagnoses a missing leader from the recent decisions on all peers.
 
     Attributes:
-        reason: why this member waits, if it does so for more than a quorum.
-        others_serve: whether it waits beside members that have a quorum.
-        advice: the step that helps now; empty while there is a leader.
+        reason: why this member waits; None if it has a leader or merely lacks a quorum.
+        others_serve: whether other members have a quorum while this member waits.
+        advice: what the operator should do now; empty while there is a leader.
     """
 
     def __init__(self, directories: str, election_s: float, now: float) -> None:
@@ -67,7 +67,7 @@ class Waiting:
     ) -> None:
         if peer in view.cluster.members:
             self._recent_decisions[peer] = theirs, decision, view.now
-        elif theirs.has_quorum:  # strangers share one place, because any number of them may come
+        elif theirs.has_quorum:  # all non-members share id 0, to bound the memory
             self._recent_decisions[0] = theirs, decision, view.now
 
     def members(self, own_id: int) -> dict[int, Reason]:
@@ -81,7 +81,7 @@ class Waiting:
         return provisional | {i: reason for i, reason in found.items() if i and reason}
 
     def take_due_reintroduction(self, now: float) -> bool:
-        """Return whether to meet the connected peers again, which may have found a quorum."""
+        """Return whether to repeat the handshakes, to learn if the peers have found a quorum."""
         if due := now > max(self._had_leader_at, self._introduced_at) + REINTRODUCE_S:
             self._introduced_at = now
         return due
@@ -90,7 +90,7 @@ class Waiting:
         """Update the attributes. Return whether the advice is due to be logged.
 
         Args:
-            cluster_exists: this directory has no history, and has met data that it may need.
+            cluster_exists: this directory is not admitted, and a peer has data that it may need.
         """
         now, self._provisional = view.now, view.raft.tracker.provisional
         self._recent_decisions = {
@@ -106,7 +106,7 @@ class Waiting:
         if now < self._had_leader_at + self._advice_delay_s and reason is not Reason.FORKED:
             return False
         if text != self.advice:
-            # A change may be progress, such as a member's return. Give the election its time.
+            # The change may be progress, such as a member's return, so allow time for an election.
             at_once = not self.advice or reason is Reason.FORKED
             self._log_at = now + (0 if at_once else self._advice_delay_s / 2)
         self.reason, self.others_serve, self.advice = reason, others_serve, text
@@ -126,7 +126,7 @@ class Waiting:
             return Reason.FORKED, advice.left_behind(self._directories, urls)
         other_data = [each for each, decision, _ in recent if decision in _OTHER_DATA]
         own_data_served = any(each.has_quorum for each, _, _ in recent if each not in other_data)
-        # A member with data that sees no quorum at all needs the advice on regaining one.
+        # An admitted member that sees no quorum anywhere gets `advice.no_quorum` instead.
         if other_data and not own_data_served and (others_serve or own.cluster_incarnation is None):
             return None if own.cluster_incarnation else Reason.NEW, advice.OTHER_DATA
         if own.cluster_incarnation is None:

@@ -1,6 +1,6 @@
-"""Whether clients use a member's keys. If none does, it can get the leader's entries in batches.
+"""Detects whether a member has clients. An idle follower can receive its entries in batches.
 
-Open connections do not tell: health checks and clients that have gone idle keep theirs.
+Open connections prove nothing, because health checks and idle clients keep theirs open.
 """
 
 from __future__ import annotations
@@ -13,11 +13,11 @@ from kvstore.server.node.member import Member
 from kvstore.server.watch.hub import WatchHub
 
 IDLE_S: Final = 0.3
-"""Time without a call of the KV service after which a member without watches is quiet, seconds."""
+"""Seconds without a KV call after which a member without watches counts as idle."""
 
 
 class ClientActivity:
-    """See above. Heartbeats make sure that it is asked several times a second."""
+    """Samples the call counters. Heartbeats trigger `has_clients` several times a second."""
 
     def __init__(self, router: GrpcRouter, hub: WatchHub, member: Member) -> None:
         self._methods = [m for m in router.methods.values() if m.service == "etcdserverpb.KV"]

@@ -1,7 +1,7 @@
-"""Keep memory that large requests and answers have used.
+"""Keep the heap memory that large requests and responses have freed, for reuse.
 
-By default, the C library returns it to the system after each of them. The next one then pays for
-new pages: a tenth of the time of a put of 1 MiB, and more of a range of 1,000 keys.
+By default, malloc returns it to the system each time. The next request then pays for page faults: a
+tenth of the time of a 1 MiB put, and an even larger share of a range of 1,000 keys.
 """
 
 from __future__ import annotations
@@ -13,9 +13,9 @@ from kvstore.system.libc import set_malloc_thresholds
 KEPT_BYTES: Final = 64 << 20
 """Maximum of free memory at the end of the heap."""
 LARGE_BYTES: Final = 4 << 20
-"""Size from which memory is returned at once: larger than a request may be."""
+"""Blocks from this size on go back to the system at once. It exceeds the default request limit."""
 
 
 def keep_freed_memory() -> bool:
-    """Set this for the whole process. Returns False if the C library has no such settings."""
+    """Set malloc's thresholds for the process. Returns False if the C library has none."""
     return set_malloc_thresholds(KEPT_BYTES, LARGE_BYTES)

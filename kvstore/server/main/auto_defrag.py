@@ -32,15 +32,15 @@ log = logging.getLogger("server")
 ROUND_ELECTIONS: Final = 5
 """Time between two rounds, in election timeouts."""
 RETRY_ROUNDS: Final = 60
-"""A member whose defragmentation has failed, as on a full disk, sits out so many."""
+"""Rounds that a member skips after a failed defragmentation, for example on a full disk."""
 MIN_FREED_BYTES: Final = 64 * 1024 * 1024
 MIN_FREED_SHARE: Final = 0.1
-"""The lesser of these two must be freed. Well below the quota, it must also be half of the file."""
+"""A defragmentation must free the lesser of these two; see `is_worthwhile`."""
 WELL_BELOW: Final = 0.75
-"""Share of the quota."""
+"""A database up to this share of its quota counts as well below the quota."""
 
 _ROUND: Final = struct.Struct(">QQ")
-"""The leader's term, and a number that grows within it."""
+"""A round's id: the leader's term, and a counter."""
 _SPACE: Final = struct.Struct(">????")
 
 
@@ -48,7 +48,7 @@ class Space(NamedTuple):
     """A member's report on the space in its database.
 
     Attributes:
-        freed: a defragmentation has shrunk it under the present alarm, or just before.
+        freed: a defragmentation has shrunk the file during the current alarm, or just before.
     """
 
     wants: bool
@@ -58,14 +58,14 @@ class Space(NamedTuple):
 
 
 def is_worthwhile(size: int, in_use: int, quota: int) -> bool:
-    """Return whether a defragmentation would free enough. All are bytes."""
+    """Return whether a defragmentation would free enough. All arguments are in bytes."""
     free = size - in_use
     enough = free >= min(MIN_FREED_BYTES, MIN_FREED_SHARE * quota)
     return enough and (2 * free >= size or size > WELL_BELOW * quota)
 
 
 class AutoDefrag:
-    """Both sides. A member without the flag answers, but never wants a defragmentation."""
+    """Runs and serves the rounds. Without the flag, a member reports but never volunteers."""
 
     def __init__(
         self, core: Core, calls: PeerCalls, backend: Backend, defragmenter: Defragmenter, on: bool
@@ -88,7 +88,7 @@ class AutoDefrag:
     def _alarms(self) -> list[tuple[int, int]]:
         return self._core.member.applier.alarms.active(rpc_pb2.NOSPACE)
 
-    # Each member.
+    # Handlers on every member.
 
     def _note_freed(self, size_before: int) -> None:
         # The alarm of a file that was nearly full may still be on its way through the log.
@@ -121,12 +121,12 @@ class AutoDefrag:
     async def _serve_defragment(self, round_: bytes) -> bytes:
         if round_ != self._newest_round:
             raise EtcdError(LEADER_CHANGED)
-        # The leader may stop waiting, but the outcome must be noted.
+        # Shield the task: its outcome must be recorded even if the leader stops waiting.
         self._defrag_task = asyncio.ensure_future(self._defragment())
         return await asyncio.shield(self._defrag_task)
 
     async def _defragment(self) -> bytes:
-        """Return b"" unless it has freed space."""
+        """Defragment this member. Return b"" if that has freed no space."""
         before = self._backend.size()
         try:
             await self._defragmenter.defragment()
@@ -137,10 +137,10 @@ class AutoDefrag:
             return b""
         return b"freed"
 
-    # The leader.
+    # The leader's rounds.
 
     async def run(self) -> None:
-        """Hold a round now and then, while this member leads."""
+        """Run rounds periodically while this member leads."""
         while True:
             await asyncio.sleep(self._interval_s)
             while self._core.member.is_leader and await self._round():
@@ -166,7 +166,7 @@ class AutoDefrag:
         return False
 
     async def _ask(self, member_id: int, method: PeerMethod, round_: bytes) -> bytes:
-        """Call a member and return its answer, or b"" if the call fails."""
+        """Call a member and return its response, or b"" if the call fails."""
         core = self._core
         try:
             if member_id == core.member.raft.id:

@@ -6,8 +6,8 @@ and the moment when a received snapshot is handed to Raft, because its installat
 file. The trade-off: while a defragmentation copies, applied writes pile up in the pending buffer
 (the quota counts them there) and the log is not compacted.
 
-Writes also wait while a nearly full disk has borrowers (`reclaimable`), so that a backup or a
-snapshot does not make the file grow. Once too many wait, the borrowers are aborted.
+Commits also wait while a backup or a snapshot occupies a nearly full disk (`reclaimable_space`), so
+that the file does not grow. Once too many writes are pending, that work is aborted.
 """
 
 from __future__ import annotations
@@ -33,13 +33,13 @@ T = TypeVar("T")
 INSTALL_POLL_S = 0.01
 """How often to check whether Raft's pending snapshot has been installed, seconds."""
 YIELD_S = 0.002
-"""Time that the event loop leaves to a commit after a batch, once the next commit is due."""
+"""Seconds for which the event loop yields the GIL to a running commit, once the next is due."""
 GROWTH = 2
-"""Most bytes of the file for one byte written: a value above half a page takes a whole one."""
+"""Worst-case file growth per byte written: a value above half a page takes a whole page."""
 
 
 class BackendThread:
-    """See the module docstring. Call all methods on the event loop.
+    """Runs the backend's blocking work. Call all methods on the event loop.
 
     Attributes:
         lock: held while the backend's file is written or replaced.
@@ -76,11 +76,10 @@ class BackendThread:
         self._thread.submit(lambda: None).result()
 
     def shutdown(self) -> None:
-        """Stop the thread."""
         self._thread.shutdown()
 
     def close_later(self, file: OldFile) -> asyncio.Task[None]:
-        """Close the backend's old file after its last reader. Its space is a loan until then."""
+        """Close the backend's old file after its last reader. A reclaim waits for that."""
         closing = asyncio.ensure_future(close_after_readers(file))
         self.reclaimable.until_done(closing)
         return closing
@@ -102,7 +101,7 @@ class BackendThread:
                 await self.commit()
 
     def _is_short_of_space(self) -> bool:
-        """Return whether there are borrowers, and a commit would leave the disk nearly full."""
+        """Return whether reclaimable space is in use, and a commit would nearly fill the disk."""
         backend = self._backend
         return (
             bool(self.reclaimable)
@@ -132,8 +131,7 @@ class BackendThread:
 
     @asynccontextmanager
     async def reading_commit(self, failure: Failure) -> AsyncIterator[None]:
-        """Commit, then let the caller keep that commit or a later one
-        (`ReclaimableSpace.until_reclaimed`)."""
+        """Commit, then run a reader that pins a commit. Cancel it if the disk space is needed."""
         await self.commit()
         async with self.reclaimable.until_reclaimed(failure):
             yield
@@ -196,5 +194,5 @@ class BackendThread:
                 old = self._backend.switch()
                 self._member.quota.measure()
                 closing = self.close_later(old)
-                if not old.in_use:  # else a backup or a snapshot may keep it for long
+                if not old.in_use:  # do not wait for a backup or a snapshot, which may take long
                     await closing

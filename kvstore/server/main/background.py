@@ -106,7 +106,6 @@ class Ticker:
             self._quota_warning.check()
 
     def _report_late_tick(self, late_s: float) -> None:
-        """Report late heartbeats."""
         core = self._core
         if not core.member.is_leader:
             return
@@ -138,7 +137,7 @@ async def compact_forever(
                 break
             done = store.scanned_revisions + store.removed_revisions - before
             left -= done
-            is_waiting = not done  # for a reader, a half-applied entry or a commit
+            is_waiting = not done  # blocked by a reader, a half-applied entry or a commit
             if is_waiting or left <= 0:
                 await asyncio.sleep(config.compaction_sleep_s)
                 left = batch

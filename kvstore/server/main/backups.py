@@ -1,13 +1,13 @@
-"""Take images of the store for Maintenance.Snapshot: database files that etcd can read.
+"""Take backups of the store for Maintenance.Snapshot: database files that etcd can read.
 
 A separate process (`conversion`) does the work, so neither requests nor commits wait for it. Only
 while it opens the backend's file, no commit may run.
 
-If the disk has room, the image is an unnamed file in the data directory: the client can take its
-time, and nothing is left behind however this process ends. Otherwise the client receives the image
-while it is being made. The trade-off there: the store keeps an old commit until the client has
-everything, so the database grows with everything written meanwhile. Either kind is aborted if the
-member needs the space (`reclaimable`).
+If the disk has enough space, the backup is an unnamed file in the data directory: the client can
+take its time, and nothing is left behind however this process ends. Otherwise the client receives
+the backup while it is being made. The trade-off there: the store keeps an old commit until the
+client has everything, so the database grows with everything written meanwhile. Either kind is
+aborted if the member needs the space (`reclaimable`).
 """
 
 from __future__ import annotations
@@ -36,7 +36,7 @@ log = logging.getLogger("snapshot")
 
 @dataclass(slots=True)
 class FileBackup:
-    """A complete image. See `rpc.snapshot.Backup`."""
+    """A complete backup. See `rpc.snapshot.Backup`."""
 
     file: BinaryIO
     size: int
@@ -56,7 +56,7 @@ class FileBackup:
 
 @dataclass(slots=True)
 class PipedBackup:
-    """An image that is still being made. See `rpc.snapshot.Backup`."""
+    """A backup that is still being made. See `rpc.snapshot.Backup`."""
 
     conversion: Conversion
     pipe: asyncio.StreamReader
@@ -78,7 +78,7 @@ class PipedBackup:
 
 
 class Backups:
-    """Takes images, one at a time."""
+    """Takes backups, one at a time."""
 
     def __init__(
         self,
@@ -89,10 +89,10 @@ class Backups:
         observe: Callable[[float], None],
     ) -> None:
         """Args:
-        directory: the backend's folder, which gets the image files.
+        directory: the backend's folder, which gets the backup files.
         reading_commit: see `BackendThread.reading_commit`.
         commits: lock that keeps commits from starting while it is held.
-        observe: gets the duration of each image, seconds.
+        observe: gets the duration of each backup, seconds.
         """
         self._directory = directory
         self._backend = backend
@@ -103,10 +103,10 @@ class Backups:
 
     @asynccontextmanager
     async def open(self) -> AsyncIterator[Backup]:
-        """Take an image of everything applied so far and keep it while the context is open.
+        """Take a backup of everything applied so far and keep it while the context is open.
 
         Raises:
-            EtcdError: the image cannot be taken, for example because a value is damaged.
+            EtcdError: the backup cannot be taken, for example because a value is damaged.
         """
         file: BinaryIO | None = None
         async with AsyncExitStack() as held:
@@ -160,7 +160,7 @@ class Backups:
         return PipedBackup(conversion, reader, await conversion.read_field("size"))
 
     async def _convert(self, target: int, held: AsyncExitStack) -> Conversion:
-        """Start writing an image. The store keeps the image's state until `held` closes."""
+        """Start writing a backup. The store keeps the backup's state until `held` closes."""
         async with self._commits:
             source = held.enter_context(self._backend.pinned_file())
             try:

@@ -21,11 +21,11 @@ THRESHOLDS: Final = (10_000, 2, 3000)
 
 INTERVAL_S: Final = 1.0
 SURVIVORS: Final = 10_000
-"""Objects that are examined again in the next collection, at most."""
+"""Maximum number of surviving objects that stay unfrozen, and so are examined again."""
 
 
 class Collector:
-    """See above."""
+    """Runs the garbage collector once a second."""
 
     def __init__(self) -> None:
         self._promotions = _promotions()
@@ -35,11 +35,11 @@ class Collector:
         while True:
             await asyncio.sleep(INTERVAL_S)
             await scheduler.turn(Work.BACKGROUND)
-            if gc.isenabled():  # else a snapshot is being loaded
+            if gc.isenabled():  # the collector is disabled while a snapshot is loaded
                 self.collect()
 
     def collect(self) -> None:
-        """Collect all objects that are not frozen, unless they may have become too many."""
+        """Run a full collection, or only a young one if the oldest generation has grown."""
         grown = self._promotions != _promotions()
         gc.collect(1 if grown else 2)
         if grown or len(gc.get_objects()) > SURVIVORS:

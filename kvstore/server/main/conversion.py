@@ -26,7 +26,7 @@ class Conversion:
 
     @classmethod
     async def start(cls, source: int, target: int, path: str) -> Conversion:
-        """Start it on the descriptors of a backend's file and of a file or pipe to write.
+        """Start the process. `source` and `target` are descriptors of the backend and the output.
 
         Args:
             path: opens `source` in the new process; LMDB takes no descriptor.
@@ -88,6 +88,6 @@ class Conversion:
 
 
 def failed(reason: str) -> EtcdError:
-    """Log why there is no image and return the error for the client."""
+    """Log why there is no backup and return the error for the client."""
     log.error("could not take a snapshot: %s", reason)
     return EtcdError(Status(Code.UNKNOWN, f"could not take a snapshot: {reason}"))

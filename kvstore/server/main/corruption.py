@@ -54,8 +54,6 @@ class CorruptionChecker:
         """Member id -> proposal of its alarm, in flight."""
         calls.register(PeerMethod.HASH_KV, self._serve_hash)
 
-    # Asking and answering.
-
     async def _serve_hash(self, payload: bytes) -> bytes:
         """Hash for another member; wait up to `CATCH_UP_S` until the revision is applied."""
         store, loop = self._core.store, self._core.loop
@@ -185,8 +183,6 @@ class CorruptionChecker:
                     )
                 break
         return checked
-
-    # The alarm.
 
     def damaged(self, error: Exception) -> None:
         """Raise the alarm for this member if the error means damaged data."""

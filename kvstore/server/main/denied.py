@@ -53,13 +53,13 @@ def _find_denial(error: BaseException | None) -> tuple[int, Path] | None:
 
 
 def _backend_file(path: str) -> Path:
-    """Return the database or its lock file, whichever is denied. LMDB names only the first."""
+    """Return the database or its lock file, whichever is denied. LMDB's error does not tell."""
     is_denied = os.path.exists(path) and not os.access(path, os.R_OK | os.W_OK)
     return Path(path if is_denied else f"{path}-lock").absolute()
 
 
 def _obstacle(path: Path) -> Path:
-    """Return the file, or the directory that hides it or in which it cannot be created."""
+    """Return the path itself if it is visible, or else its nearest visible ancestor."""
     return next(each for each in (path, *path.parents) if os.path.exists(each))
 
 
@@ -71,7 +71,7 @@ def _permission_remedy(obstacle: Path, directory: Path | None) -> str:
     )
     if directory is None or not obstacle.is_relative_to(directory):
         return f"{state}. Give that user access to it, or use another path"
-    # By number, because a container's host does not know the name.
+    # Use the numeric uid, because a container's host does not know the user's name.
     command = "chmod -R u+rwX" if found.st_uid == user else f"chown -R {user}"
     return f"{state}. If the directory is this member's: {command} {shlex.quote(str(directory))}"
 

@@ -65,7 +65,7 @@ def warn_of_expiry(files: Mapping[str, Path]) -> None:
 
 
 async def warn_daily(files: Mapping[str, Path]) -> None:
-    """Log these lines now and every day."""
+    """Run `warn_of_expiry` now and once a day."""
     while True:
         warn_of_expiry(files)
         await asyncio.sleep(DAY_S)

@@ -1,4 +1,4 @@
-"""Say at start who may do what: a warning for each kind of port that strangers could use.
+"""Warn at startup about each kind of port that unauthenticated outsiders could use.
 
 Ports on loopback addresses and unix sockets get none. A wider address may be safe, too, behind a
 firewall, which this server cannot see. So it warns and starts, as etcd does.
@@ -14,7 +14,7 @@ from kvstore.server.members.urls import is_tls, is_unix, split_host_port
 
 
 def peer_warnings(config: Config) -> list[str]:
-    """Return what strangers can do by the peer ports."""
+    """Return a warning for each way in which the peer ports are unprotected."""
     plain, secure = _open_addresses(config.listen_peer_urls)
     danger = "whoever reaches it controls the cluster"
     found = []
@@ -29,7 +29,7 @@ def peer_warnings(config: Config) -> list[str]:
 
 
 def client_warnings(config: Config, *, checks_users: bool) -> list[str]:
-    """Return what strangers can do by the client ports.
+    """Return a warning for each way in which the client ports are unprotected.
 
     Args:
         checks_users: whether authentication is on.

@@ -1,8 +1,8 @@
 """Frees large files and tables on worker threads, so that the event loop never waits for it.
 
-Whoever drops the last reference to a file without a name waits while the kernel frees its pages and
-blocks, for up to a second per gigabyte. Whoever drops the last reference to a large `dict` holds
-the GIL until all its items are freed.
+The thread that closes an unlinked file blocks while the kernel frees its pages and blocks, for up
+to a second per gigabyte. The thread that drops a large `dict` holds the GIL until all items are
+freed.
 """
 
 from __future__ import annotations
@@ -22,7 +22,7 @@ Container = MutableMapping[Any, Any] | MutableSequence[Any]
 async def in_thread(free: Callable[[], None]) -> None:
     """Call `free` on a worker thread.
 
-    A cancellation takes effect afterwards, so the caller's loan lasts until the space is free.
+    Cancellation is deferred until `free` returns, so a reclaim waits until the space is free.
     """
     done = asyncio.get_running_loop().run_in_executor(None, free)
     cancelled = False

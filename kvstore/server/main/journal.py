@@ -29,8 +29,6 @@ _PRIORITIES: Final = (
 
 
 class JournalHandler(logging.Handler):
-    """Sends each line to the journal."""
-
     def __init__(self, path: str = JOURNAL_SOCKET) -> None:
         """Connect. Raises OSError if there is no journal."""
         super().__init__()
@@ -59,13 +57,11 @@ class JournalHandler(logging.Handler):
             self.handleError(record)
 
     def close(self) -> None:
-        """Close the socket."""
         self._socket.close()
         super().close()
 
 
 def _priority(level: int) -> int:
-    """Return the syslog priority of a level."""
     return next((priority for least, priority in _PRIORITIES if level >= least), 7)
 
 

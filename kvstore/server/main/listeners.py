@@ -2,7 +2,8 @@
 
 Client ports serve everything, unless --listen-client-http-urls moves HTTP to separate ports; then
 they serve gRPC only. Metrics ports serve /metrics and the health paths, without access control.
-They open before the client ports, so that probes get an answer while the cluster has no leader yet.
+They open before the client ports, so that probes get a response while the cluster has no leader
+yet.
 """
 
 from __future__ import annotations
@@ -40,7 +41,7 @@ from kvstore.tls.contexts import ServerTls, with_own_certificate
 from kvstore.tls.settings import TlsSettings
 
 METRICS_CONNECTIONS: Final = 50
-"""Most connections that one metrics port accepts."""
+"""Maximum number of connections that one metrics port accepts."""
 
 log = logging.getLogger("server")
 
@@ -63,7 +64,6 @@ class Sites:
 def build_sites(
     config: Config, core: Core, router: GrpcRouter, health: HealthChecks, metrics: ServerMetrics
 ) -> Sites:
-    """Build the sites around the router of the gRPC services."""
     monitoring = {
         **metrics_routes(metrics.scrape),
         **health_routes(health.health),
@@ -154,7 +154,7 @@ def check_addresses(config: Config) -> None:
 
 @dataclass(frozen=True, slots=True)
 class Service:
-    """What the ports of one kind have in common; see `Listener`."""
+    """The settings that all ports of one kind share; see `Listener`."""
 
     site: Site
     http1: bool
@@ -184,7 +184,7 @@ def _listeners(
 
 
 def _addresses(urls: tuple[str, ...]) -> dict[str, list[str]]:
-    """Group URLs by what is behind their scheme."""
+    """Group URLs by address, ignoring the scheme."""
     found: dict[str, list[str]] = {}
     for url in urls:
         found.setdefault(url.partition("://")[2], []).append(url)
@@ -199,7 +199,7 @@ def _tls_settings(config: Config) -> TlsSettings:
 
 
 def _warn_of_plain(urls: tuple[str, ...], config: Config) -> None:
-    """Name what is ignored on ports without TLS, in etcd's words."""
+    """Warn, in etcd's words, of TLS settings that plaintext ports ignore."""
     for url in urls:
         if is_tls(url) or url in config.listen_metrics_urls:
             continue
@@ -221,5 +221,5 @@ def _bind(url: str, config: Config) -> socket.socket:
     if is_unix(url):
         return listen_unix(unix_path(url))
     bound = listen_tcp(*split_host_port(url), config.client_sockets)
-    limit_unsent(bound, BUFFER_BYTES)  # its connections inherit this
+    limit_unsent(bound, BUFFER_BYTES)  # accepted connections inherit this limit
     return bound

@@ -71,8 +71,6 @@ def _to_json(value: object) -> str:
 
 
 class JsonFormatter(logging.Formatter):
-    """Formats each record as one line with a JSON object."""
-
     def format(self, record: logging.LogRecord) -> str:
         line: dict[str, object] = {
             "level": _NAMES.get(record.levelno, "info"),

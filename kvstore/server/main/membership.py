@@ -47,7 +47,7 @@ class Membership:
 
     Attributes:
         retirement: progress of this member's own removal.
-        removal: what it says then.
+        removal: the message to log when this member is removed.
         end_service: called when this member, once removed, must stop serving clients.
         stop: called when it must shut down.
     """
@@ -106,11 +106,11 @@ class Membership:
             self._core.member.wake()
 
     def cluster_incarnation(self) -> int:
-        """Return the id of this member's history, 0 while it has none."""
+        """Return the id of the cluster incarnation; 0 while this member has none."""
         return self._identities.cluster_incarnation if self._identities else 0
 
     def decide_level(self) -> None:
-        """As the leader, raise the cluster level if all members are there and support more."""
+        """As leader, raise the cluster level if all members are connected and support that."""
         member = self._core.member
         if member.is_leader:
             supported = {**self._transport.stats.levels, self._own_id: LEVEL}
@@ -140,7 +140,7 @@ class Membership:
             self.end_service()
 
     def standing(self, peer: int) -> Standing:
-        """Return how this member regards another."""
+        """Return a peer's membership status."""
         if peer in self._cluster.members:
             return Standing.MEMBER
         if peer not in self._cluster.removed:
@@ -152,7 +152,7 @@ class Membership:
         return {"/members": self._members, "/version": self._version}
 
     async def _members(self) -> Page:
-        # A member that was just added asks, and this one may not have applied the addition yet.
+        # The caller may have just been added, and this member may not have applied that yet.
         with contextlib.suppress(EtcdError, TimeoutError):
             if self._core.member.raft.leader:
                 async with asyncio.timeout(FRESH_S):

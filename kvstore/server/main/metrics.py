@@ -65,7 +65,7 @@ class ServerMetrics:
         self._cached_scrape: bytes | None = None
 
     def scrape(self) -> bytes:
-        """Return the text of one scrape. Those of one turn of the event loop share it."""
+        """Return the text of a scrape. Scrapes in the same event loop iteration share it."""
         if self._cached_scrape is not None:
             self._scrapes["200"] += 1
             return self._cached_scrape

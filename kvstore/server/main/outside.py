@@ -54,7 +54,7 @@ class Transport(Network, Protocol):
     """Set once, before `set_peers`."""
     gather: Callable[[Callable[[], object]], object]
     quick_call: Callable[[int, int, bytes], bytes | None]
-    """See `PeerTransport` for these two."""
+    """`PeerTransport` describes `gather` and `quick_call`."""
 
     def listen(self, urls: Sequence[str]) -> Awaitable[None]:
         """Open the peer ports. Raises OSError naming the address that cannot be bound."""
@@ -68,7 +68,7 @@ class Transport(Network, Protocol):
     def start_call(
         self, peer: int, method: int, payload: bytes, done: Replied
     ) -> Callable[[], None]:
-        """Do the same without a timeout. Return a function that cancels the call."""
+        """Start a call without a timeout. Return a function that cancels it."""
 
     def send_snapshot(self, message: Message, source: Source) -> Awaitable[bool]:
         """Stream a snapshot to `message.to`; return whether it was installed there."""

@@ -17,7 +17,6 @@ _UNLIMITED: Final = float(2**64 - 1)
 
 
 def process_metrics() -> dict[str, Value]:
-    """Return the process_* and os_fd_* values."""
     max_fds = _limit(resource.RLIMIT_NOFILE)
     values: dict[str, Value] = {
         "os_fd_limit": max_fds,

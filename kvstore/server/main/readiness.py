@@ -14,7 +14,7 @@ from typing import Final
 log = logging.getLogger("server")
 
 NOTIFY_TIMEOUT_S: Final = 0.5
-"""Time allowed for room in the launcher's socket. The event loop is blocked meanwhile."""
+"""Timeout for sending to the launcher's socket. The event loop is blocked meanwhile."""
 
 
 def announce_ready() -> None:

@@ -1,4 +1,4 @@
-"""Disk space that backups, snapshots and defragmentations borrow from the member.
+"""Disk space that the member can reclaim by aborting backups, snapshots and defragmentations.
 
 A copy takes space directly. A reader of an old commit takes it too, because later commits cannot
 reuse that commit's pages. Nobody knows in advance whether the member will need the space, and
@@ -16,26 +16,26 @@ from typing import Final
 RECLAIMED: Final = "no space left on device: the member needs the rest for its writes"
 
 RECLAIM_TIMEOUT_S: Final = 10.0
-"""Longest wait for borrowed space, seconds. The member then tries to write without it."""
+"""Maximum seconds to wait for reclaimed space. The member then tries to write anyway."""
 
 Failure = Callable[[str], Exception]
-"""Makes the borrower's error from a reason."""
+"""Builds the error that aborted work raises, given the reason."""
 
 
 class ReclaimableSpace:
-    """The borrowers at work. True if there are any."""
+    """Tracks the running work that occupies reclaimable space. True if there is any."""
 
     def __init__(self) -> None:
         self._loop = asyncio.get_running_loop()
         self._open: dict[asyncio.Future[None], Callable[[], None]] = {}
-        """The end of each loan, and the function that aborts its work."""
+        """Future that is done when some work has freed its space -> function that aborts it."""
 
     def __bool__(self) -> bool:
         return bool(self._open)
 
     @contextmanager
     def occupy(self, abort: Callable[[], None]) -> Iterator[None]:
-        """Borrow while the context is open. After `abort`, free the space and leave it."""
+        """Register work for the context's duration. On `abort`, it must free its space and exit."""
         ended: asyncio.Future[None] = self._loop.create_future()
         self._open[ended] = abort
         try:
@@ -45,13 +45,13 @@ class ReclaimableSpace:
             ended.set_result(None)
 
     def until_done(self, freeing: asyncio.Future[None]) -> None:
-        """Borrow space that is already being freed. A recall only waits for that."""
+        """Register space that is already being freed, so that `reclaim` waits for it."""
         self._open[freeing] = lambda: None
         freeing.add_done_callback(self._open.pop)
 
     @asynccontextmanager
     async def until_reclaimed(self, failure: Failure) -> AsyncIterator[None]:
-        """Borrow for work that can be cancelled. A recall cancels it and raises `failure`."""
+        """Register cancellable work. `reclaim` cancels it, and the context raises `failure`."""
         limit = asyncio.timeout(None)
 
         def abort() -> None:
@@ -68,7 +68,7 @@ class ReclaimableSpace:
             raise failure(RECLAIMED) from None
 
     async def reclaim(self) -> None:
-        """Abort all borrowers, and wait until they have freed their space."""
+        """Abort all registered work, and wait until it has freed its space."""
         if self._open:
             for abort in self._open.values():
                 abort()

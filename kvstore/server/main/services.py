@@ -74,7 +74,6 @@ def register_services(
     defragmenter: Defragmenter,
     thread: BackendThread,
 ) -> Services:
-    """Create all services of a member and register them."""
     services = Services(
         KVService(core),
         LeaseService(core, calls),
@@ -102,7 +101,7 @@ def register_services(
     register(router, "v3lockpb.Lock", LockService(core, queues))
     register(router, "v3electionpb.Election", ElectionService(core, queues))
     register(router, "grpc.health.v1.Health", services.health)
-    # This parser counts the operations on the wire, before it builds anything from them.
+    # This parser counts the operations in the raw bytes, before it builds any messages.
     router.methods[TXN_PATH].parse = partial(parse_txn, max_txn_ops=core.max_txn_ops)
     router.methods[TXN_PATH].fast_path = services.kv.fast_txn
     router.methods[RANGE_PATH].fast_path = services.kv.fast_get

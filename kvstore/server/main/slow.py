@@ -1,8 +1,8 @@
 """Log slow unary calls, in etcd's words and with its fields.
 
 There are two thresholds. ``--warning-unary-request-duration`` is for any call, from its arrival to
-its answer. ``--warning-apply-duration`` is for reads, including their wait for the read index; etcd
-counts them as slow applies. With ``--log-level=debug`` every call is logged.
+its response. ``--warning-apply-duration`` is for reads, including their wait for the read index;
+etcd counts them as slow applies. With ``--log-level=debug`` every call is logged.
 """
 
 from __future__ import annotations

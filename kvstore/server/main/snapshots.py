@@ -2,8 +2,8 @@
 
 Sending streams one commit straight out of the backend's file: nothing is copied, and commits go on.
 Receiving prepares everything on worker threads, including the store's index and the leases, because
-the installation blocks the event loop. That only swaps in what is ready, and threads free what it
-replaces. The trade-off: during that time the old and the new index are both in memory.
+the installation blocks the event loop. The installation only swaps the objects, and threads free
+the old ones. The trade-off: during that time the old and the new index are both in memory.
 """
 
 from __future__ import annotations
@@ -88,7 +88,7 @@ class MemberSnapshots:
         self._accepted: Prepared | None = None
         """The snapshot that Raft has accepted but that is not installed yet."""
 
-    # Out.
+    # Sending.
 
     def send(self, message: Message) -> None:
         """Start sending a snapshot to the recipient of a SNAPSHOT message."""
@@ -132,7 +132,7 @@ class MemberSnapshots:
             log.info("sent database snapshot", extra=fields)
         return sent
 
-    # In.
+    # Receiving.
 
     async def receive(self, message: Message, chunks: Chunks) -> None:
         """Store a snapshot, hand its message to Raft, and wait until it is installed.
@@ -144,7 +144,7 @@ class MemberSnapshots:
         path = received_snapshot(self._folder, meta.index)
         abortable = self.thread.reclaimable.until_reclaimed(partial(CopyFailed, str(path)))
         async with self._receiving, abortable:
-            await self._installed()  # the last sender may have gone before that
+            await self._installed()  # an earlier snapshot may still await its installation
             file = self._backend.new_file(str(path), chunks.size)
             try:
                 prepared = await self._store(meta, chunks, file)
@@ -177,7 +177,7 @@ class MemberSnapshots:
         given_up = Event()
 
         def prepare() -> Prepared:
-            # One job for both, so that the event loop never holds the open file.
+            # Finish and read back in one job, so that the event loop never holds the open file.
             started = time.perf_counter()
             commit = incoming.finish(digest)
             self._measured.received_sync.observe(time.perf_counter() - started)

@@ -46,7 +46,6 @@ def encode_id(member_id: int) -> bytes:
 
 
 def decode_id(body: bytes) -> int:
-    """Decode the result of `encode_id`."""
     return _id(json.loads(body))
 
 
@@ -77,7 +76,7 @@ def encode_dir_incarnation(
 
 
 def decode_dir_incarnation(body: bytes) -> tuple[int, DirectoryIncarnation, bool]:
-    """Return id, claim, and whether the directory has yet to be admitted."""
+    """Return member id, directory incarnation, and whether the directory awaits admission."""
     record = json.loads(body)
     return _id(record), parse_dir_incarnation(record["claim"]), bool(record["new"])
 

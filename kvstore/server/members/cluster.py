@@ -1,7 +1,7 @@
 """The members of the cluster as of the applied log, stored in the backend's MEMBERS table.
 
 Value format: one UTF-8 JSON object per member, under its id (8 bytes, big-endian). JSON is used
-because a record is written only a few times in a cluster's life, and is useful to read when
+because a record is written only a few times in a cluster's lifetime, and is useful to read when
 something went wrong. A removed member's record becomes ``{"removed": true}`` and stays, so its id
 is barred forever (CLU-05). Raft's ``ConfState`` says who votes; this module has names and addresses
 (CLU-01).
@@ -51,11 +51,10 @@ class MemberInfo:
 
     @property
     def started(self) -> bool:
-        """Whether the member has published itself."""
+        """Whether the member has published its name and client URLs."""
         return bool(self.name)
 
     def to_pb(self) -> rpc_pb2.Member:
-        """Return the member as a protobuf message of the Cluster service."""
         return rpc_pb2.Member(
             ID=self.id,
             name=self.name,
@@ -88,7 +87,7 @@ def load_level(backend: Readable) -> int | None:
 
 
 def load_removed(backend: Readable) -> set[int]:
-    """Read the barred ids from a backend."""
+    """Read the ids that may never be used again."""
     return {member_id for member_id, record in _records(backend) if "removed" in record}
 
 
@@ -106,8 +105,9 @@ class Cluster:
         removed: ids of former members, and of refused additions.
         decided: whether a leader has decided on a level yet.
         level: the cluster level (`formats`). It never goes back.
-        first_nonce: that of the first recorded claim, or 0. It names an inherited history.
-        terms: those of the applied entries.
+        first_nonce: the nonce of the first recorded directory incarnation, or 0. A cluster from an
+            earlier release takes it as the id of its incarnation.
+        terms: the terms of the applied entries.
     """
 
     def __init__(self, backend: Backend, cluster_id: int) -> None:
@@ -188,7 +188,6 @@ class Cluster:
         self._backend.put(MEMBERS, member_id.to_bytes(8, "big"), json.dumps(record).encode())
 
     def voters(self) -> list[MemberInfo]:
-        """Return the members that are not learners."""
         return [info for info in self.members.values() if not info.is_learner]
 
     # Changes from log entries.
@@ -269,10 +268,10 @@ class Cluster:
     def record_dir_incarnation(
         self, member_id: int, dir_incarnation: DirectoryIncarnation, new: bool
     ) -> None:
-        """Apply a directory's claim to an id, unless another directory has the id.
+        """Apply a directory's new incarnation, unless another directory has the member id.
 
         Args:
-            new: the directory has yet to be admitted, so it cannot be the one that has published.
+            new: the directory has yet to be admitted, so it must not take a started member's id.
         """
         info = self.members.get(member_id)
         if (
@@ -295,8 +294,8 @@ class Cluster:
         """Return the level on which the leader should decide now, None if it need not.
 
         Args:
-            supported: member id -> highest level that it supports, for all members that are there.
-                Any other may come back with an older version, so it holds the level down.
+            supported: member id -> highest level that it supports, for the connected members. An
+                absent member may come back with an older version, so it holds the level down.
         """
         lowest = min(supported.get(member, FIRST_LEVEL) for member in self.members)
         return lowest if lowest > self.level or not self.decided else None

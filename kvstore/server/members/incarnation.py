@@ -1,4 +1,4 @@
-"""The claim that the member list records for each id (`server.identity`), and its JSON form."""
+"""The directory incarnation that the member list records for each id, and its JSON form."""
 
 from __future__ import annotations
 
@@ -6,23 +6,22 @@ from typing import Any, NamedTuple
 
 
 class DirectoryIncarnation(NamedTuple):
-    """One start of a data directory. The log records the latest of each member.
+    """One start of a data directory. The log records each member's latest (`server.identity`).
 
-    A directory takes the next number only once the last one is in its log. So of two copies, only
-    one can get a number, and the other one is recognised from then on.
+    A directory takes the next number only once its current number is in its log. So if a directory
+    is cloned, only one of the two can record the next number, which fences off the other.
     """
 
     number: int
     nonce: int
-    """Random."""
 
     def is_superseded_by(self, recorded: DirectoryIncarnation | None) -> bool:
-        """Return whether the recorded claim is that of another directory."""
+        """Return whether the recorded incarnation shows that another directory has taken over."""
         return recorded is not None and recorded != self and recorded.number >= self.number
 
 
 def parse_dir_incarnation(value: Any) -> DirectoryIncarnation:
-    """Return the claim in a JSON value. Raises ValueError, TypeError."""
+    """Parse a JSON value. Raises ValueError, TypeError."""
     return DirectoryIncarnation(*parse_pair(value))
 
 

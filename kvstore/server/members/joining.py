@@ -1,7 +1,7 @@
 """Decides the next step of a member without data that joins by itself (``--join``).
 
-The step follows from the member list alone. So after a lost answer, or a kill at any moment, the
-member simply looks again.
+The step follows from the member list alone. So after a lost response, or a kill at any moment, the
+member simply reads the list again.
 """
 
 from __future__ import annotations
@@ -27,7 +27,7 @@ class Start:
 
 @dataclass(frozen=True, slots=True)
 class Replace:
-    """Remove a member that has run under this name or URL. Its votes are lost, so is its id."""
+    """Remove the member that has run under this name or URL. An id must not outlive its votes."""
 
     old: MemberInfo
 
@@ -46,7 +46,7 @@ def next_step(
     """Return what the member with this name has to do.
 
     Args:
-        dir_incarnation: that of its directory, if an earlier attempt has left one.
+        dir_incarnation: set if an earlier attempt has already created the data directory.
     """
     members = list(members)
     for each in members:

@@ -24,7 +24,7 @@ HEALTH_INTERVAL_S = 5.0
 LEARNER_READY = 0.9
 """Fraction of the leader's log that a learner needs to be promoted (CLU-13)."""
 MAX_PEER_URLS_BYTES = 16_384
-"""Maximum size of one member's peer URLs, joined by one byte each. Each handshake has them."""
+"""Maximum size of one member's peer URLs, with separators. Every peer handshake carries them."""
 
 
 def check_peer_urls(urls: Collection[str]) -> tuple[str, ...]:
@@ -33,7 +33,7 @@ def check_peer_urls(urls: Collection[str]) -> tuple[str, ...]:
     Raises MEMBER_BAD_URLS if there are none, if one is not a URL with a port and without a path, or
     if they exceed MAX_PEER_URLS_BYTES.
     """
-    # Check the number first: a request has room for a million empty URLs.
+    # Check the count first: a million empty URLs fit into one request.
     if not 0 < len(urls) <= MAX_PEER_URLS_BYTES:
         raise EtcdError(MEMBER_BAD_URLS)
     if len("\n".join(urls).encode()) > MAX_PEER_URLS_BYTES:

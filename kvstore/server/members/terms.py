@@ -1,11 +1,11 @@
 """The terms of the applied entries, which outlast the log's compaction.
 
-With tags (`raft.rollbacks`), an index and a term name an entry and all before it. So one entry
-tells whether two members are on the same *branch* of their history, however far apart they are.
+With tagged terms (`raft.rollbacks`), an index and a term identify an entry and all before it. So
+one entry shows whether two members' logs have forked, however far one of them lags.
 
-The META table has a row for each leader from the first tagged term on: the key is ``term/`` and
-the index of its first entry, the value is its term (both 8 bytes, big-endian). No row is ever
-dropped, because a directory can be put back to a copy of any age.
+The META table has a row for each leader from the first tagged term on: the key is ``term/`` and the
+index of its first entry, the value is its term (both 8 bytes, big-endian). No row is ever dropped,
+because a directory can be rolled back to a backup of any age.
 """
 
 from __future__ import annotations
@@ -19,18 +19,18 @@ from raft import EntryTerm, untagged
 _PREFIX: Final = b"term/"
 _END: Final = b"term0"
 SOME_UNTAGGED: Final = EntryTerm(0)
-"""Stands for the term of a compacted entry from before the first row."""
+"""Placeholder for the term of a compacted entry from before the first tagged term."""
 
 
 class Position(NamedTuple):
-    """An entry of the log."""
+    """The index and term of a log entry."""
 
     log_index: int
     term: EntryTerm
 
 
 class AppliedTerms:
-    """See the module docstring."""
+    """Maps each applied index to the term of its entry."""
 
     def __init__(self, backend: Backend) -> None:
         self._backend = backend
@@ -49,7 +49,7 @@ class AppliedTerms:
 
     def begin(self, index: int, term: EntryTerm) -> None:
         """Apply a leader's first entry of a term."""
-        # Before the first tag there may be members of 0.5.0, whose databases must stay the same.
+        # Store nothing before the first tag: the database must match members of release 0.5.0.
         if self._terms or _is_tagged(term):
             self._first_indexes.append(index)
             self._terms.append(term)

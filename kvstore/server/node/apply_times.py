@@ -70,13 +70,13 @@ class ApplyTimes:
         warning_s: slower applies are logged (``--warning-apply-duration``).
         slow_count: number of slower applies.
         log_limit: limits their log lines.
-        ok, failed: durations by kind. As in etcd, the answer "compacted" counts as success.
+        ok, failed: durations by kind. As in etcd, the response "compacted" counts as success.
     """
 
     __slots__ = ("failed", "log_limit", "ok", "slow_count", "warning_s")
 
     def __init__(self, warning_s: float, clock: Callable[[], float]) -> None:
-        """`clock`: seconds of any steady clock."""
+        """`clock` returns monotonic seconds."""
         self.warning_s = warning_s
         self.log_limit = LogRateLimit(clock)
         self.slow_count = 0
@@ -99,7 +99,7 @@ class ApplyTimes:
         self.warn(took, "", request, "" if error is None else error.message)
 
     def observe(self, kind: int, data: bytes, count: int, took: float) -> None:
-        """Count requests of one kind that were applied in a row; `data` are the last entry's."""
+        """Count consecutive requests of one kind. `data` is the last request's entry."""
         took /= count
         if took > self.warning_s:
             self.slow(data, took)

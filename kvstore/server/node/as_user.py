@@ -1,13 +1,13 @@
-"""Log entries that name who has asked for them (AUT-19).
+"""Log entries that carry the user who sent the request (AUT-19).
 
 While authentication is on, every request of a client is checked twice: when it arrives, and when
-its entry is applied. Permissions may have changed in between, on this member or before it knew. So
-the entry has another one inside:
+its entry is applied. Permissions may have changed in between, or this member may have lagged
+behind. So an AS_USER entry wraps the request:
 
     kind AS_USER | auth revision u64 | length of the name u16 | name | kind u8 | body
 
-The server's own requests, such as a compaction by schedule, have an empty name. An entry without
-any name comes from a member that does not know yet that authentication is on, and is refused.
+The server's own requests, such as a compaction by schedule, have an empty name. An unwrapped entry
+comes from a member that does not know yet that authentication is on, and is refused.
 """
 
 from __future__ import annotations
@@ -30,14 +30,14 @@ _USER: Final = struct.Struct(">QH")
 _NAME_AT: Final = HEADER_SIZE + _USER.size
 
 UNCHECKED: Final = (1 << 64) - 1
-"""Stands for the auth revision of a request that came while authentication was off. It is checked
-if that is on once the entry is applied."""
+"""The auth revision of a request that arrived while authentication was off. Such a request is
+checked if authentication is on by the time that its entry is applied."""
 
 SERVER: Final = Identity("", 0)
-"""Stands for the server itself."""
+"""The identity of the server's own requests."""
 
 _SKIP_PARSING: Final[Callable[[bytes], Any]] = lambda body: None  # noqa: E731
-"""For rules that do not look at the request."""
+"""The parser for RPCs whose permission check ignores the request's content."""
 
 AUTHORIZED_KINDS: Final[dict[int, tuple[str, Callable[[bytes], Any]]]] = {
     Kind.PUT: ("/etcdserverpb.KV/Put", rpc_pb2.PutRequest.FromString),
@@ -50,10 +50,10 @@ AUTHORIZED_KINDS: Final[dict[int, tuple[str, Callable[[bytes], Any]]]] = {
     Kind.MEMBER_UPDATE: ("/etcdserverpb.Cluster/MemberUpdate", _SKIP_PARSING),
     Kind.AUTH: ("", _SKIP_PARSING),
 }
-"""Kinds of requests that clients send, with the RPC whose rule holds and the parser for it."""
+"""Kind of client request -> (the RPC whose permission rule applies, the request's parser)."""
 
 _WRAPPED_KINDS: Final = frozenset((*AUTHORIZED_KINDS, Kind.PUBLISH))
-"""Kinds that may be inside. A member publishes itself, with an empty name, at each start."""
+"""Kinds that an AS_USER entry may wrap. PUBLISH is wrapped with the identity `SERVER`."""
 
 
 def encode_as(identity: Identity, kind: int, body: bytes) -> bytes:
@@ -68,8 +68,8 @@ def _encode_prefix(identity: Identity, kind: int) -> bytes:
 
 
 def find_request(data: bytes, revision: int) -> int:
-    """Return where the body inside an AS_USER entry begins if its user was found at an auth
-    revision. The kind is the byte before. Returns 0 for all other entries, and for odd names."""
+    """Return the offset of the wrapped body in an AS_USER entry with auth revision `revision`. The
+    kind is the byte before. Returns 0 for other entries, and for empty or non-ASCII user names."""
     if data[0] != Kind.AS_USER or len(data) < _NAME_AT:
         return 0
     found, size = _USER.unpack_from(data, HEADER_SIZE)
@@ -80,12 +80,12 @@ def find_request(data: bytes, revision: int) -> int:
 
 
 def user_of(data: bytes, start: int) -> str:
-    """Return the name in an entry for which `find_request` has returned `start`."""
+    """Return the user name in an entry for which `find_request` has returned `start`."""
     return data[_NAME_AT : start - 1].decode()
 
 
 def decode_as(data: bytes) -> tuple[Identity, bytes]:
-    """Return who has asked, and the entry's data as they would be without a name.
+    """Return the user who sent an AS_USER entry, and the unwrapped entry.
 
     Raises:
         EtcdError: UNREADABLE_ENTRY.
@@ -106,8 +106,8 @@ def decode_as(data: bytes) -> tuple[Identity, bytes]:
 def check(users: Users, identity: Identity | None, data: bytes, request: Any = None) -> None:
     """Refuse an entry that its user may not send. Call this only while authentication is on.
 
-    At the same auth revision the answer is the same as when the request arrived. Only the keys of
-    a lease may have changed, so the usual writes, which have none, are not looked at again.
+    At an unchanged auth revision, the check on arrival still holds, except that a lease may have
+    gained keys. So common writes without a lease skip the second check.
 
     Args:
         identity: from `decode_as`; None if the entry names nobody.
@@ -126,7 +126,7 @@ def check(users: Users, identity: Identity | None, data: bytes, request: Any = N
     path, parse = AUTHORIZED_KINDS[kind]
     body = data[HEADER_SIZE:]
     if identity is None:
-        # Members raise alarms of their own without knowing of users.
+        # Members raise their own alarms without a user.
         if kind == Kind.ALARM and _activates_alarm(body):
             return
         if kind == Kind.AUTH and path_of(body).endswith("/Authenticate"):

@@ -1,12 +1,12 @@
-"""Gathers proposals, so that one write of the log takes those of all clients.
+"""Batches proposals, so that one write of the log serves all clients.
 
 A round of replication costs the members about as much as 30 small writes, whatever it carries. The
 clients that one round answers come back at almost the same time with their next requests. If the
 leader began the next round at the first of them, clients would split into groups, each with rounds
-of its own. So it waits a moment until most have come.
+of its own. So the leader waits briefly until most requests have arrived.
 
-Clients may be far away, slow, or have nothing more to say. After a wait in vain the leader does not
-wait for some rounds, and for more of them each time. A lone client never waits.
+Clients may be far away, slow or finished. After a wasted wait, the leader backs off exponentially:
+it skips the wait for a growing number of rounds. A lone client never waits.
 """
 
 from __future__ import annotations
@@ -16,30 +16,29 @@ from functools import partial
 from typing import Final
 
 WAIT_S: Final = 0.003
-"""Longest wait for the clients that a round has answered."""
+"""Maximum wait for the next requests of the clients that a round has answered."""
 ESTIMATE_DECAY: Final = 1 / 16
-"""Share of the clients seen in earlier rounds that each round forgets."""
+"""Fraction by which the estimated number of clients decays in each round."""
 TARGET_SHARE: Final = 0.95
 """Share of the expected requests that ends the wait."""
 MIN_USEFUL_SHARE: Final = 0.5
-"""A wait that brings less than this share of them was in vain."""
+"""A wait was wasted if less than this share of the expected requests arrived."""
 MIN_CLIENTS: Final = 1.6
-"""Minimum estimate of the clients that is worth a wait. Two stay above it for three rounds."""
+"""Minimum estimate of clients that is worth a wait. An estimate of 2 lasts for three rounds."""
 SMALL_BATCH: Final = 7
-"""Below this number of expected requests, a wait is also in vain if it lacks one of them, or holds
-the first for longer than the rounds that it saves would take. Else a slow client would set the pace
-of a fast one."""
+"""With fewer expected requests, a wait also counts as wasted if any request is missing, or if it
+takes longer than the rounds that it saves. Otherwise a slow client would throttle a fast client."""
 MAX_ROUNDS_SAVED: Final = 2
 """Maximum number of rounds that a wait saves, because requests that miss a round share the next."""
 MAX_PAUSE: Final = 64
-"""Maximum number of rounds without a wait, after many in vain."""
+"""Maximum number of rounds for which the leader backs off from waiting."""
 
 
 class ProposalBatching:
     """Decides whether a leader waits for more requests.
 
     Attributes:
-        expected: number of queued requests that end the wait; 0 without one.
+        expected: number of queued requests that end the wait; 0 if the leader is not waiting.
     """
 
     def __init__(
@@ -63,7 +62,7 @@ class ProposalBatching:
         self._round = 0
         self._pause = 0
         self._penalty = 0
-        """Length of the last pause. A wait in vain doubles it, and a useful one shortens it."""
+        """Rounds of the last back-off. A wasted wait doubles it, and a useful wait shortens it."""
         self._clients = 0.0
         """Estimate of how many clients there are, each with one request."""
         self._in_flight = 0
@@ -71,16 +70,16 @@ class ProposalBatching:
         self._held_since: float | None = None
 
     def began(self, count: int) -> None:
-        """Note that a leader has begun a round with so many requests."""
+        """Note that the leader has begun a round with `count` requests."""
         if not self._in_flight:
             self._began_at = self._clock()
         self._in_flight += count
 
     def committed(self, entries: int) -> None:
-        """Begin to wait if a round that commits so many entries makes that worthwhile.
+        """Note that a round has committed `entries` entries, and begin a wait if it is worthwhile.
 
-        A wait that is under way goes on, and ends in time. Where members are far apart, many rounds
-        are in flight, and one ends every moment.
+        A running wait keeps its deadline. With distant members many rounds are in flight, and their
+        commits would otherwise extend the wait again and again.
         """
         count = min(entries, self._in_flight)  # a leader also writes entries of its own
         self._in_flight -= count

@@ -82,13 +82,10 @@ def read(data: bytes) -> ConfChange | None:
 
 
 def request_id_of(change: ConfChange) -> int:
-    """Return the request id of a change."""
     return int(HEADER.unpack_from(change.context)[3])
 
 
 class ChangeQueue:
-    """The queue of changes; see the module docstring."""
-
     def __init__(self) -> None:
         self._own: dict[int, _LocalChange] = {}
         self._leader_queue: dict[int, ConfChange] = {}
@@ -149,7 +146,7 @@ class ChangeQueue:
                 if dropped.reason is not DropReason.CONF_CHANGE_INVALID:
                     return  # retry later: another change is pending, or the leadership is moving
                 # Only removing the last voter is invalid. `finish` answers a caller on this member;
-                # one on another member gets no answer from here.
+                # one on another member gets no response from here.
                 del self._leader_queue[request_id]
                 self.finish(request_id, MEMBER_NOT_ENOUGH_STARTED)
                 continue
@@ -158,7 +155,7 @@ class ChangeQueue:
                 self._own[request_id].ever_sent = True
 
     def applied(self, request_id: int) -> Done | None:
-        """Remove a change that was applied, or refused then. Return its waiting callback."""
+        """Remove a change whose entry was applied or refused. Return its caller's callback."""
         self._leader_queue.pop(request_id, None)
         if request_id == self._proposed[1]:
             self._proposed = (0, 0)

@@ -17,7 +17,7 @@ WHOLE_CLUSTER: Final = 0
 
 
 class HashResponse(NamedTuple):
-    """A member's answer to the hash request."""
+    """A member's response to the hash request."""
 
     hash: HashKV
     revision: int
@@ -25,12 +25,10 @@ class HashResponse(NamedTuple):
 
 
 HashResponses = Mapping[int, HashResponse | None]
-"""Member id -> answer. None if it cannot be compared (member unreachable, behind, compacted)."""
+"""Member id -> response. None if it cannot be compared (member unreachable, behind, compacted)."""
 
 
 class Verdict(NamedTuple):
-    """The result of a comparison."""
-
     suspects: list[int]
     """Members to raise CORRUPT for, ascending; only `WHOLE_CLUSTER` if there is no majority."""
     complete: bool

@@ -1,4 +1,4 @@
-"""Finds the claims (`identity.values`) in log entries that may not be applied yet."""
+"""Finds the directory incarnations in log entries that may not be applied yet."""
 
 from __future__ import annotations
 
@@ -15,14 +15,14 @@ _KIND = bytes([Kind.DIR_INCARNATION])
 def dir_incarnations_in(
     entries: Iterable[Entry], member_id: int
 ) -> list[tuple[DirectoryIncarnation, bool]]:
-    """Return the claims to an id in log order, each with whether its directory was new."""
+    """Return an id's incarnations in log order, each with whether its directory was new."""
     found = []
     for _, kind, data in entries:
         if kind != CONF_CHANGE and data[:1] == _KIND:
             try:
                 entry_member_id, dir_incarnation, new = decode_dir_incarnation(data[HEADER_SIZE:])
             except (ValueError, KeyError, TypeError, RecursionError):
-                continue  # no member applies it
+                continue  # applying skips an unreadable entry too
             if entry_member_id == member_id:
                 found.append((dir_incarnation, new))
     return found

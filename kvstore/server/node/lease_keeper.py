@@ -30,7 +30,7 @@ from kvstore.server.node.request import HEADER_SIZE, Kind
 from raft import NORMAL
 
 BACKLOG: Final = MAX_APPLY_LAG // 2
-"""Unapplied entries from which on revocations are limited to one batch a tick."""
+"""With this many unapplied entries, revocations are limited to one batch per tick."""
 
 Renewed = Callable[[list[int] | Status], None]
 """Gets the results of `Lessor.renew`, or the reason why it could not be called."""
@@ -80,7 +80,8 @@ class LeaseKeeper:
             body = encoding.encode_expiry(lease_id, lessor.grant_of(lease_id))
             member.propose_as_leader(Kind.LEASE_EXPIRE, body)
             self.expired += 1
-        # With many due at once, do not wait for the next tick, but leave room for clients' writes.
+        # If more leases are due, do not wait for the next tick, unless clients' writes would
+        # starve.
         if lessor.has_due(expired_by) and member.raft.last_index - member.applied_index < BACKLOG:
             member.confirm_leadership(partial(self._revoke, expired_by))
 
@@ -96,8 +97,9 @@ class LeaseKeeper:
     def renew(self, lease_ids: Sequence[int], done: Renewed) -> None:
         """Confirm the leadership, then renew leases (LSE-09).
 
-        A lease whose answer depends on an entry that is not applied yet gets RENEW_EXPIRED, so that
-        the caller asks again and the other leases need not wait. Its TTL restarts all the same.
+        A lease whose response depends on an entry that is not applied yet gets RENEW_EXPIRED, so
+        that the caller asks again and the other leases need not wait. Its TTL restarts all the
+        same.
         """
         lessor, arrived = self._lessor, self._now()
 
@@ -110,8 +112,8 @@ class LeaseKeeper:
         self._member.confirm_leadership(confirmed)
 
     def renew_for(self, follower: int, lease_ids: Sequence[int]) -> list[int] | None:
-        """Renew leases at once if the member that forwards them confirms the leadership, as it
-        does for its reads. Return None if that takes `renew`."""
+        """Renew leases at once if the forwarding follower and this leader form a quorum, which
+        confirms the leadership. Otherwise return None: the caller must use `renew`."""
         if self._lessor.is_primary and self._member.raft.is_confirmed_by(follower):
             return self._renew_confirmed(lease_ids, self._now())
         return None
@@ -130,8 +132,8 @@ class LeaseKeeper:
     def _renew_unpromoted(self, lease_ids: Sequence[int]) -> list[int] | Status:
         """Answer renewals on a new leader that still applies the entries of earlier terms.
 
-        Those may take seconds, and clients give up after one TTL. The promotion restarts every TTL
-        anyway, unless a checkpoint shortens it or one of those entries ends the lease.
+        Applying may take seconds, and clients give up after one TTL. The promotion restarts every
+        TTL anyway, unless a checkpoint shortens it or one of those entries ends the lease.
         """
         lessor, raft = self._lessor, self._member.raft
         if not self._member.is_leader or raft.commit_index < raft.term_start:

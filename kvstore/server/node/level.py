@@ -1,8 +1,8 @@
 """What the cluster level means for log entries: who may propose one, and who may apply it.
 
-A member proposes only what the cluster level allows, so no member should meet an entry that it does
-not support. It happens to a member that runs an older version than before. It must not guess what
-the entry does: it ends before it applies anything of the batch, and a newer version goes on there.
+A member proposes only what the cluster level allows, so no member should receive an entry that it
+does not support. A downgraded member can, and must not guess what the entry does: it exits before
+applying any of the batch, and a newer version resumes there.
 """
 
 from __future__ import annotations
@@ -40,7 +40,7 @@ def check_entries(first: int, entries: Sequence[Entry]) -> None:
     """Raise EntryTooNew unless this version supports all entries.
 
     Args:
-        first: index of the first one.
+        first: index of the first entry.
     """
     for index, (_, kind, data) in enumerate(entries, first):
         if kind == NORMAL and len(data) > LEVEL_AT and data[LEVEL_AT] <= LEVEL:

@@ -1,10 +1,11 @@
 """Serializable reads and new watches, which a member serves from its own state as it is.
 
 A follower without clients gets its entries in batches (`raft.thrifty`). Its first client must not
-notice that: it would miss its own write, or keep a permission that was just revoked. So that client
-waits for a read index, which also tells the leader to send everything at once from then on.
+notice the lag, or it could miss its own write, or keep a permission that was just revoked. So that
+client waits for a read index, which also tells the leader to send everything at once from then on.
 
-The wait ends after the time in which a batch would have come, because these reads need no leader.
+The wait ends after one batch interval at the latest, because these reads must work without a
+leader.
 """
 
 from __future__ import annotations
@@ -16,16 +17,16 @@ from kvstore.server.node.reads import ReadDone
 
 
 class LocalReads:
-    """Holds such reads while a follower that was quiet catches up.
+    """Delays serializable reads and new watches while an idle follower catches up.
 
     Attributes:
-        behind: whether the leader may be keeping entries from this member. The member sets it.
+        behind: whether the leader may be delaying this member's entries. `Member` sets it.
     """
 
     def __init__(
         self, read_index: Callable[[ReadDone], None], later: Callable[[Callable[[], None]], object]
     ) -> None:
-        """`later` calls a function after the time of a batch."""
+        """`later` calls a function after one batch interval."""
         self.behind = False
         self._read_index = read_index
         self._later = later
@@ -47,4 +48,4 @@ class LocalReads:
             self.behind, self._waiting = False, []
             for done in waiting:
                 done(None)
-            waiting.clear()  # The read index may take seconds more.
+            waiting.clear()  # free the callbacks now: the read index may take seconds more

@@ -1,7 +1,7 @@
 """A limit for log lines that clients can cause.
 
 An overloaded member has thousands of slow requests a second. A line for each costs more than the
-requests, so it would fall further behind.
+requests, so the member would fall further behind.
 """
 
 from __future__ import annotations
@@ -10,16 +10,16 @@ from collections.abc import Callable
 from typing import Final
 
 BURST_LINES: Final = 100
-"""Lines that may come at once."""
+"""Maximum number of lines in a burst."""
 LINES_PER_S: Final = 10.0
-"""How fast that number grows back."""
+"""Sustained rate of lines."""
 
 
 class LogRateLimit:
-    """Counts lines, and those that were left out."""
+    """A token bucket for log lines, which also counts the suppressed lines."""
 
     def __init__(self, clock: Callable[[], float]) -> None:
-        """`clock`: seconds of any steady clock."""
+        """`clock` returns monotonic seconds."""
         self._clock = clock
         self._tokens = float(BURST_LINES)
         self._counted_at = clock()
@@ -38,6 +38,6 @@ class LogRateLimit:
         return True
 
     def left_out(self) -> dict[str, int]:
-        """Return a field for the next line that tells of those before, or nothing."""
+        """Return a log field with the number of lines suppressed since the last call, if any."""
         count, self._suppressed = self._suppressed, 0
         return {"similar-lines-left-out": count} if count else {}

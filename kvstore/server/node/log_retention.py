@@ -52,7 +52,7 @@ def _needed_by_followers(raft: Raft, max_bytes: int) -> list[int]:
     snapshot.
 
     A follower that needs more than `max_bytes`, or entries already dropped, gets another snapshot
-    anyway, so it keeps nothing.
+    anyway, so no entries are kept for it.
     """
     if raft.role is not Role.LEADER:
         return []

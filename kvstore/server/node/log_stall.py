@@ -1,4 +1,4 @@
-"""Takes a member whose disk hangs out of the others' way.
+"""Keeps a member whose disk hangs from blocking the cluster.
 
 Writes of the log do not block this member, so it would go on with heartbeats. As leader, it would
 then never apply an entry again: it would renew no new lease, and reach no new member. As follower,
@@ -18,20 +18,20 @@ _LIVENESS_MESSAGES = {
     MessageKind.PRE_VOTE,
     MessageKind.PRE_VOTE_RESPONSE,
 }
-"""Messages that promise a working member, and do not wait for its disk."""
+"""Messages that make this member look healthy, and are sent without waiting for its disk."""
 
 
 class LogStall:
     """Counts the ticks for which the log has finished no write.
 
     Attributes:
-        ticks: their number. The member resets it whenever a write ends.
+        ticks: the current count. The member resets it whenever a write ends.
     """
 
     def __init__(self, raft: Raft, request_timeout_s: float, election_s: float) -> None:
         self.ticks = 0
         self._raft = raft
-        # By then, all requests that waited for the write have failed, so an election costs nothing.
+        # After this time all waiting requests have timed out, so an election delays none of them.
         self._limit_s = request_timeout_s
         self._limit = max(1, round(raft.config.election_tick * request_timeout_s / election_s))
 

@@ -22,7 +22,7 @@ class LogWriter(Protocol):
     """Makes batches durable in the order of their tokens, and reports each one to the member."""
 
     def submit(self, token: int, batch: Batch) -> bool | None:
-        """Take a batch. Return True in place of a report if all batches are written by now."""
+        """Queue a batch. Return True, and report nothing later, if it is already written."""
 
     def release(self, index: int) -> None:
         """Allow the log to drop entries up to ``index``."""

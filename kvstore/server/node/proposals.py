@@ -38,9 +38,9 @@ MAX_BATCH_BYTES: Final = 16 * 1024 * 1024
 grew while there was no leader can exceed what the log accepts at once."""
 
 MAX_WAITING_BYTES: Final = 256 * 1024 * 1024
-"""Bytes of requests without an answer after which new ones are refused."""
+"""Total size of unanswered requests above which new requests are refused."""
 RECOUNT_BYTES: Final = 16 * 1024 * 1024
-"""Bytes of new requests after which all are counted again; so many more than allowed may wait."""
+"""Bytes of new requests between two recounts. `MAX_WAITING_BYTES` can be exceeded by this much."""
 LARGE_BYTES: Final = 1024
 """Size above which a request counts in `Proposals.backlog`."""
 PARSED_TXNS: Final = 256
@@ -54,24 +54,23 @@ Done = Callable[[Result], None]
 IsCancelled = Callable[[], bool]
 """Returns whether a caller has stopped waiting."""
 Waiter = tuple[Done, float, float, bytes, IsCancelled | None]
-"""(callback, deadline and time of the request in seconds, entry, has the caller left). The entry is
-empty if the request must not be handed over again."""
+"""(callback, deadline, arrival time, entry, cancellation check), with times in seconds. The entry
+is empty if the request must not be proposed again."""
 
 
 class Proposals:
     """The queue of requests, and the callers waiting for them.
 
-    Requests are numbered in their order. Those with numbers from `_unsent` on were never handed to
-    Raft.
+    Requests are numbered in order of arrival. `_unsent` is the first that Raft has never seen.
 
     Attributes:
         waiting: number of the request -> `Waiter`.
         parsed: number of a transaction -> its content, so that applying need not parse it again.
         failed: number of requests answered with an error before they were applied here.
         repeated: number of requests handed to Raft again.
-        session: this process's life in the log, or NO_LIFE until it has begun.
-        nonce: identifies this process in the entry that begins its life.
-        full: whether requests should be refused because those that wait take too much memory.
+        session: this process's deduplication session, or NO_SESSION until it has begun.
+        nonce: identifies this process in the entry that begins its session.
+        full: whether requests should be refused because the waiting ones take too much memory.
     """
 
     __slots__ = (
@@ -104,7 +103,7 @@ class Proposals:
         self._added_bytes = 0
         """Bytes of the requests that came since the last `count`."""
         self._large: deque[tuple[int, int]] = deque()
-        """(number, bytes) of large requests, from the oldest that may still wait."""
+        """(number, bytes) of the large requests that may still be waiting, oldest first."""
         self._large_bytes = 0
         self.failed = 0
         self.repeated = 0
@@ -114,11 +113,11 @@ class Proposals:
         self._queued: list[bytes] = []
         self._next = self._unsent = 1
         self._oldest = 1
-        """No waiting request that was handed over has a lower number."""
+        """A lower bound on the numbers of the proposed requests that still wait."""
         self._proposed_to = (0, 0)
         """(term, leader) that requests were last handed to."""
         self._begun_at = -math.inf
-        """When the entry that begins this life was proposed."""
+        """When the entry that begins this session was proposed."""
         self._timeout_s = timeout_s
         self._election_s = election_s
         self._lead_lost_at = -math.inf
@@ -147,25 +146,24 @@ class Proposals:
         return number
 
     def keep_parsed(self, number: int, request: TxnRequest | SimpleTxn, size: int) -> None:
-        """Keep a waiting transaction as parsed, which takes `size` bytes, if there is room."""
+        """Cache the parsed form of a waiting transaction, of `size` bytes, if the limits allow."""
         if size <= PARSED_BYTES and len(self.parsed) < PARSED_TXNS:
             self.parsed[number] = request
 
     def backlog(self) -> int:
-        """Return the bytes of the large requests from the oldest unanswered one on."""
+        """Return the total size of the large requests, starting at the oldest unanswered one."""
         large, waiting = self._large, self.waiting
         while large and not (large[0][0] in waiting and waiting[large[0][0]][3]):
             self._large_bytes -= large.popleft()[1]
         return self._large_bytes
 
     def count(self) -> None:
-        """Find out whether there is room for more requests. Answers leave without being counted, as
-        there are thousands of them in a moment."""
+        """Recompute `full`. A running total would add work to each of thousands of responses."""
         self._added_bytes = 0
-        self._drop_cancelled(self._unsent)  # the others take their room in the log
+        self._drop_cancelled(self._unsent)  # proposed requests occupy memory in the log anyway
         self.full = sum(len(waiter[3]) for waiter in self.waiting.values()) > MAX_WAITING_BYTES
 
-    # To Raft.
+    # Proposing to Raft.
 
     @property
     def queued(self) -> int:
@@ -181,10 +179,10 @@ class Proposals:
         )
 
     def hand_over(self, raft: Raft, reaches: Callable[[int], bool], now: float) -> bool:
-        """Propose queued requests, up to the limit of a turn. Returns True if more can follow.
+        """Propose one batch of queued requests. Returns True if more can follow.
 
         Args:
-            reaches: whether the connection to a member has room for a message.
+            reaches: whether the connection to a member can take a message.
         """
         if raft.leader != raft.id and not reaches(raft.leader):
             return False
@@ -208,8 +206,8 @@ class Proposals:
         return bool(self._queued)
 
     def _begin_session(self, raft: Raft, now: float) -> None:
-        """Propose the entry that begins this life, unless one is on its way. It may come twice.
-        `follow` notes when it is applied."""
+        """Propose the entry that begins this process's session, unless it is in flight. A duplicate
+        is harmless. `follow` is called once the entry is applied."""
         if (
             self._proposed_to == (raft.term, raft.leader)
             and now < self._begun_at + self._election_s
@@ -221,21 +219,21 @@ class Proposals:
             self._proposed_to, self._begun_at = (raft.term, raft.leader), now
 
     def _requeue(self) -> None:
-        """Queue everything again that was handed over and is still awaited, in its order."""
+        """Queue all proposed requests again whose callers still wait, in their original order."""
         self._drop_cancelled(0)
         entries = {number: waiter[3] for number, waiter in self.waiting.items() if waiter[3]}
         self._queued = list(entries.values())
         self.repeated += sum(number < self._unsent for number in entries)
 
     def _next_batch(self, raft: Raft) -> list[bytes]:
-        """Return the first queued requests: as many as the limits of this turn allow."""
+        """Return as many of the first queued requests as fit into one batch."""
         queued = self._queued
         max_bytes = MAX_BATCH_BYTES if raft.leader == raft.id else raft.config.max_message_bytes
         count = len(queued)
         if sum(map(len, queued)) > max_bytes:
             count = bisect_right(list(accumulate(map(len, queued))), max_bytes) or 1
         if count and _number(queued[count - 1]) >= self._oldest + DEDUP_WINDOW:
-            # A request that falls out of the window could not be repeated.
+            # A request that falls out of the deduplication window could not be retried.
             pending_numbers = (n for n, w in self.waiting.items() if w[3] and not _is_cancelled(w))
             self._oldest = next(pending_numbers, self._next)
             count = min(
@@ -244,23 +242,22 @@ class Proposals:
         return queued[:count]
 
     def _drop(self, batch: list[bytes]) -> None:
-        """Refuse requests that exceed what a leader may have uncommitted. Earlier copies of some
-        may be in the log: those stay queued."""
+        """Fail the new requests of a batch that exceeds the leader's limit on uncommitted bytes.
+        Retried requests stay queued, because they may already be in the log."""
         numbers = [number for number in map(_number, batch) if number >= self._unsent]
         self._queued = self._queued[: len(batch) - len(numbers)] + self._queued[len(batch) :]
         for number in numbers:
             self.fail(number, RAFT_PROPOSAL_DROPPED)
 
     def lost(self) -> None:
-        """Note that requests on their way to the leader may have been lost: hand them over
-        again."""
+        """Note that requests to the leader may have been lost, and must be proposed again."""
         self._proposed_to = (0, 0)
 
-    # This process's life.
+    # This process's session.
 
     def follow(self, begun: tuple[int, DedupWindow] | None) -> None:
-        """Follow the replicated state: this process's life has begun, or another start has ended
-        it. Requests handed over in an ended life are never repeated."""
+        """Follow the replicated state: this process's session has begun, or another start has ended
+        it. Requests handed over in an ended session are never repeated."""
         session = begun[0] if begun is not None else NO_SESSION
         if session == self.session:
             return
@@ -275,15 +272,15 @@ class Proposals:
         self._queued = [waiter[3] for waiter in self.waiting.values() if waiter[3]]
 
     def installed(self, begun: tuple[int, DedupWindow] | None) -> None:
-        """Follow a snapshot that replaced the log. If it includes a request, no entry will ever
-        answer the caller, and the response is not known."""
+        """Catch up with an installed snapshot. A request that the snapshot may include fails with
+        OUTCOME_UNKNOWN, because no entry will ever answer its caller."""
         window = begun[1] if begun is not None else None
         for number in [n for n in self.waiting if n < self._unsent]:
             if window is None or not window.is_open(number):
                 self.fail(number, OUTCOME_UNKNOWN)
         self.follow(begun)
 
-    # Answers.
+    # Responses.
 
     def fail(self, number: int, status: Status) -> None:
         """Answer a request with an error, if a caller is waiting for it."""
@@ -333,7 +330,7 @@ class Proposals:
             )
 
     def _timeout_status(self, since: float, has_leader: bool) -> Status:
-        """Return the time-out error that fits, one of three (RFT-06)."""
+        """Return the time-out error that names the likely cause (RFT-06)."""
         if self._lead_lost_at >= since - self._election_s:
             return TIMEOUT_DUE_TO_LEADER_FAIL
         return TIMEOUT if has_leader else TIMEOUT_DUE_TO_CONNECTION_LOST

@@ -23,7 +23,7 @@ from kvstore.server.storage.backend.contract import Backend
 UNLIMITED: Final = sys.maxsize
 
 Propose = Callable[[Kind, bytes, Callable[[bytes | Status], None]], object]
-"""``Member.propose``."""
+"""The signature of ``Member.propose``."""
 
 
 class Quota:

@@ -15,10 +15,11 @@ from kvstore.api.errors import TIMEOUT, Status
 from raft import Raft, ReadIndexDropped
 
 STEP_READS = 64
-"""Reads in one step. Without time, those that cost much only join the `Reader`'s queue. They must
-get there soon, because only there do clients take turns."""
+"""Reads to serve between two checks of the time slice. Once it has ended, expensive reads only move
+to the `Reader`'s queue. They must get there soon, because only that queue is fair to all
+clients."""
 RETRY_S = 0.5
-"""Time after which a round without an answer is sent again (RFT-03)."""
+"""Time after which a round without a response is sent again (RFT-03)."""
 
 ReadDone = Callable[[Status | None], None]
 _Waiting = list[tuple[ReadDone, float]]
@@ -84,7 +85,7 @@ class ReadQueue:
 
     def answered(self, context: int, index: int, applied: int) -> None:
         """Handle a read index from Raft. The reads may be served once it is applied."""
-        # An answer to any copy of this round is valid: all its reads arrived before the first copy
+        # A response to any copy of this round is valid: all its reads arrived before the first copy
         # was sent.
         if not self._round or not self._first <= context <= self._context:
             return
@@ -105,7 +106,7 @@ class ReadQueue:
             self.servable.extend(ready.popleft()[1])
 
     def serve(self, has_time: Callable[[], bool] = lambda: True) -> bool:
-        """Serve the reads that need not wait any longer, step by step while there is time.
+        """Serve the reads whose index is applied, until the time slice ends.
 
         Returns whether some are left.
         """

@@ -2,7 +2,7 @@
 
 Byte layout of an entry's data::
 
-    kind u8 | level u8 | life u64 | number u64 | body          (big-endian)
+    kind u8 | level u8 | session u64 | number u64 | body          (big-endian)
 
 For Put, DeleteRange, Txn, Compact, LeaseGrant and LeaseRevoke the body is the client's protobuf
 message, once it has been checked. Membership changes are JSON objects
@@ -11,7 +11,7 @@ same layout.
 
 `level` is the lowest cluster level at which all members can apply the entry. `session` and `number`
 identify a request, so that a repeated one is applied only once (`apply.sessions`), and the
-proposing member finds the waiting caller. Entries that are never repeated have life 0. Conf
+proposing member finds the waiting caller. Entries that are never repeated have session 0. Conf
 changes, too: their numbers only serve to find the caller.
 """
 
@@ -49,11 +49,11 @@ class Kind(IntEnum):
     LEASE_EXPIRE = 11
     """The leader's own revocation of an expired lease (`lease.encoding`)."""
     LEASE_CHECKPOINT = 12
-    """10 was an older checkpoint format that did not identify the grant of the lease."""
+    """Replaces kind 10, an older format that did not identify the lease's grant."""
     BEGIN_SESSION = 13
     """The proposer starts to number its requests (`apply.sessions`)."""
     CLUSTER_LEVEL = 14
-    """8 was the cluster version, which follows from the level now."""
+    """Replaces kind 8, the cluster version, which now follows from the level."""
     MIGRATED_LEASE_GRANT = 15
     """A grant from a log of version 0.1.0. Its lease does not record the entry's index."""
     MEMBER_UPDATE = 16
@@ -64,7 +64,7 @@ class Kind(IntEnum):
     AUTH = 20
     """A change of users or roles, or a login (`apply.users`)."""
     AS_USER = 21
-    """Another request, and who has sent it (`node.as_user`)."""
+    """Wraps another request together with its user (`node.as_user`)."""
     DIR_INCARNATION = 22
     """A start of a member's data directory (`identity.values`)."""
 
@@ -75,14 +75,14 @@ NEEDS: Final[dict[int, int]] = {
     Kind.MIGRATED_LEASE_GRANT: MIGRATED_LEVEL,
     Kind.DIR_INCARNATION: INCARNATIONS_LEVEL,
 }
-"""Kind -> the cluster level that it needs, for kinds that came after `FIRST_LEVEL`. A request that
-means something new to the members that apply it takes a new kind."""
+"""Kind -> the cluster level that it needs, for kinds that came after `FIRST_LEVEL`. Any change in
+how a request is applied needs a new kind."""
 
 
 def encode(
     kind: int, body: bytes, session: int = NO_SESSION, number: int = 0, level: int | None = None
 ) -> bytes:
-    """Return the data of a log entry. By default, its level is that of its kind."""
+    """Return the data of a log entry. `level` defaults to the level that its kind needs."""
     needs = NEEDS.get(kind, FIRST_LEVEL) if level is None else level
     return HEADER.pack(kind, needs, session, number) + body
 
@@ -97,7 +97,7 @@ def first_change_id(member_id: int, random: RandomBits) -> int:
 
     It has 16 bits of the member's id, 0, and 47 random bits, so a change that is still in the log
     does not answer a caller of the next start. Random bits are used instead of the time, because a
-    machine without a battery-backed clock starts at the same time again. The zero leaves room to
-    count up.
+    machine without a battery-backed clock starts at the same time again. The zero bit keeps the
+    counter from overflowing.
     """
     return (member_id & 0xFFFF) << 48 | random.getrandbits(47)

@@ -17,7 +17,7 @@ from __future__ import annotations
 from collections.abc import Collection
 
 STAY_S = 1.0
-"""Seconds that a member stays after applying its removal, so that callers get their answers."""
+"""Seconds that a member stays after applying its removal, so that callers get their responses."""
 STAY_LIMIT_S = 30.0
 """Maximum seconds to wait for the other voters, once one has refused this member."""
 REFUSED_LIMIT_S = 5.0
@@ -50,9 +50,9 @@ class Retirement:
             self._refused_at = now
 
     def note_leader(self, leader: int, voters: Collection[int]) -> None:
-        """Drop the report of a minority while a leader works with this member.
+        """Ignore a minority's report of this member's removal while another leader serves it.
 
-        After a rollback, the removal may be on a discarded branch. A true report is repeated.
+        After a rollback, the removal may be on a discarded fork. A true report will be repeated.
         """
         if leader and leader not in self._refusing_voters and not self._majority_knows(voters):
             self._refused_at = None

@@ -17,8 +17,8 @@ from kvstore.server.storage.errors import CodecError
 from raft import ConfState, Message, MessageKind, SnapshotMeta
 
 MAX_FRAME_BYTES = MAX_REQUEST_BYTES + 4 * 1024 * 1024
-"""Longest frame accepted, bytes. It has room for one entry of the largest size that a member may
-accept, or for as many as Raft's max_message_bytes (1 MiB) allows, each with a length and a term."""
+"""Longest frame accepted, bytes. It fits one entry of the largest size that a member may accept, or
+for as many as Raft's max_message_bytes (1 MiB) allows, each with a length and a term."""
 MAX_NUMBER = (1 << 63) - 1
 """Highest term and index accepted, so that their successors still fit in 64 bits."""
 MIN_PROGRESS_BYTES = 256 * 1024

@@ -75,7 +75,7 @@ async def connect(
     try:
         raise error or refused
     finally:
-        del error, refused  # the exception refers to this frame
+        del error, refused  # break a cycle: the exception refers to this frame
 
 
 async def _secure(

@@ -29,18 +29,18 @@ if TYPE_CHECKING:
 log = logging.getLogger("peer")
 
 MAX_DIALS: Final = 4
-"""Most dials in progress for one member. It needs two: for its stream and for a snapshot."""
+"""Maximum concurrent dials for one member, which needs two: a stream and a snapshot."""
 
 _REQUEST: Final = codec.FRAME_HEAD.pack(1, codec.FrameType.DIAL_BACK)
 _Opened = tuple[asyncio.Transport, Outgoing]
 
 
 class Interrupted(ConnectionError):
-    """The connections of the member that was asked have changed: try again."""
+    """The peer's connections changed while it was asked to dial back. The caller should retry."""
 
 
 class DialBack:
-    """Both sides of the exchange, for one member."""
+    """Asks peers to dial back, and dials back when they ask."""
 
     def __init__(self, owner: PeerTransport, connect: Connect, tls: PeerTls) -> None:
         self._owner = owner
@@ -73,7 +73,7 @@ class DialBack:
         return opened
 
     def arrived(self, transport: asyncio.Transport, peer: int) -> None:
-        """Give a connection to the oldest request for it. Close it if there is none."""
+        """Give a dialed-back connection to the oldest request for that peer, or else close it."""
         waiters = self._waiters(peer)
         if not waiters:
             transport.abort()
@@ -92,7 +92,7 @@ class DialBack:
     def _waiters(self, peer: int) -> list[asyncio.Future[_Opened | None]]:
         return [each for each, asked in self._waiting.items() if asked == peer and not each.done()]
 
-    # The side that can.
+    # The side that dials back.
 
     def serve(self, peer: int, url: str) -> None:
         """Open a connection for the member that was reached at `url`."""

@@ -13,8 +13,9 @@ Support is ``oldest u8 | newest u8 | level u8``: the minor versions of the proto
 speaks, and the highest cluster level. Both sides then speak the newest version that both know.
 Whatever else a later version has to say follows the handshake, so this layout can stay.
 
-In minor version 1, that answer is provisional, and the receiver's introduction follows its support
-(`identity.values`). The dialing side sends its own in the same form, and gets the final answer.
+In minor version 1, that response is provisional, and the receiver's introduction follows its
+support (`identity.values`). The dialing side sends its own in the same form, and gets the final
+response.
 """
 
 from __future__ import annotations
@@ -37,38 +38,33 @@ _MAX_TEXT_BYTES = 1000
 
 NOT_OUR_PROTOCOL = "this is not the protocol of a peer port"
 PEER_PROTOCOL_HEADER = "X-Kvstore-Peer-Protocol"
-"""Header of the answer to ``/members``. It marks our members: etcd's cannot be joined."""
+"""Header of the response to ``/members``. It marks our members: etcd's cannot be joined."""
 CLUSTER_LEVEL_HEADER = "X-Kvstore-Cluster-Level"
-"""Header of the same answer: the level that a joining member must support."""
+"""Header of ``/members`` with the cluster level that a joining member must support."""
 CLUSTER_INCARNATION_HEADER = "X-Kvstore-History"
-"""The id of the member's history, in hexadecimal; 0 while it has none."""
+"""Header with the id of the cluster incarnation, in hexadecimal; 0 before admission."""
 SEED_HEADER = "X-Kvstore-Seed"
-"""The seed of that history; empty if it began without data."""
+"""Header with the digest of the cluster's initial data; empty if it began without data."""
 DIR_INCARNATIONS_HEADER = "X-Kvstore-Claims"
-"""``id:number:token`` of each recorded claim, in hexadecimal and separated by blanks."""
+"""Header with ``id:number:nonce`` of each directory, in hexadecimal and separated by blanks."""
 CONNECTED_HEADER = "X-Kvstore-Connected"
-"""The ids of the members that are connected to this one, in the same notation."""
+"""Header with the ids of the connected peers, in hexadecimal and separated by blanks."""
 
 
 class Purpose(IntEnum):
-    """Purpose of a connection."""
-
     STREAM = 1
     SNAPSHOT = 2
     DIAL_BACK = 3
-    """The receiver asked for it, and answers with a handshake of its own: see `peer.dialback`."""
+    """The receiver asked for this connection, and sends its own handshake (`peer.dialback`)."""
 
 
 class Verdict(IntEnum):
-    """Answer to a dialing member."""
-
     ACCEPTED = 0
     REFUSED = 1
     REMOVED = 2
-    """The member was removed from the cluster forever, and the answering voter will not forget
-    it."""
+    """The dialing member was permanently removed, and the responding voter has stored that."""
     NOT_ADMITTED = 3
-    """The introductions do not allow it, or not yet. Each side logs what it has to say."""
+    """The identity check refuses the connection, at least for now. Each side logs its reason."""
 
 
 class Introducer(Protocol):
@@ -78,7 +74,7 @@ class Introducer(Protocol):
         """Return this member's introduction to another."""
 
     def meet(self, peer: int, introduction: bytes, *, listed: bool) -> str:
-        """Take note of another member; return why it may not connect, "" if it may.
+        """Check a peer's introduction. Return why it may not connect, or "" if it may.
 
         Args:
             introduction: empty if its release has none.
@@ -87,13 +83,13 @@ class Introducer(Protocol):
 
 
 class Standing(Enum):
-    """How this member regards one that dials it."""
+    """The membership status of a dialing peer, as far as this member knows."""
 
     MEMBER = "member"
     STRANGER = "stranger"
     """Unknown. It may have been added while this member was away, so it is accepted."""
     BARRED = "barred"
-    """Removed, but this member may not say so: see `node.retirement`."""
+    """Removed, but this member may not report the removal (yet); see `node.retirement`."""
     REMOVED = "removed"
 
 
@@ -108,7 +104,6 @@ class Support(NamedTuple):
 
 
 OWN_SUPPORT: Final = Support(PEER_PROTOCOL.oldest, PEER_PROTOCOL.newest, LEVEL)
-"""What this program supports."""
 WITHOUT_INTRODUCTIONS: Final = OWN_SUPPORT._replace(newest=0)
 
 
@@ -172,19 +167,19 @@ def take_handshake(data: bytes) -> tuple[Handshake, int] | None:
 def encode_response(
     status: Verdict, text: str = "", support: Support = OWN_SUPPORT, introduction: bytes = b""
 ) -> bytes:
-    """Return the answer to a handshake. `text` is the reason of a refusal; long ones are cut."""
+    """Return the response to a handshake. `text` is the reason of a refusal; long ones are cut."""
     accepted = status is Verdict.ACCEPTED
     content = bytes(support) + introduction if accepted else text.encode()[:_MAX_TEXT_BYTES]
     return _RESPONSE.pack(status, len(content)) + content
 
 
 class HandshakeResponse(NamedTuple):
-    """The answer to a handshake.
+    """The response to a handshake.
 
     Attributes:
         text: why it was refused; "" if it was accepted.
         support: of the member that accepted it.
-        size: length of the answer in bytes.
+        size: length of the response in bytes.
     """
 
     status: int
@@ -195,7 +190,7 @@ class HandshakeResponse(NamedTuple):
 
 
 def take_response(data: bytes) -> HandshakeResponse | None:
-    """Parse the answer at the start of `data`; return None while it is incomplete.
+    """Parse the response at the start of `data`; return None while it is incomplete.
 
     Raises CodecError if it accepts without the versions.
     """
@@ -220,7 +215,7 @@ def problem_with(member_id: int, support: Support, level: int) -> str:
 
     Args:
         support: what that member supports.
-        level: the cluster's, as far as this member knows.
+        level: the cluster level, as far as this member knows.
     """
     if support.oldest > PEER_PROTOCOL.newest or support.newest < PEER_PROTOCOL.oldest:
         return (

@@ -1,8 +1,8 @@
 """Minimal HTTP for the peer port: bytes only, no sockets (HTP-15).
 
 Joining members request ``/members``, and people request ``/version``. That is all, so each
-connection serves one request head of limited size, gets one answer and ends. No server library runs
-on the port that carries Raft.
+connection serves one request head of limited size, gets one response and ends. No server library
+runs on the port that carries Raft.
 """
 
 from __future__ import annotations
@@ -49,7 +49,7 @@ def may_begin(data: bytes) -> bool:
 
 
 def take_request(data: bytes) -> Request | bytes | None:
-    """Parse a request head. Return None while it is incomplete, or the answer if it is bad."""
+    """Parse a request head. Return None while it is incomplete, or the response if it is bad."""
     if b"\r\n\r\n" not in data[:MAX_HEAD_BYTES]:
         return _response(431, b"", _TEXT) if len(data) >= MAX_HEAD_BYTES else None
     words = data.partition(b"\r\n")[0].decode("latin-1").split(" ")
@@ -59,7 +59,7 @@ def take_request(data: bytes) -> Request | bytes | None:
 
 
 async def respond(request: Request, pages: Pages) -> bytes:
-    """Return the whole answer to a request. Raises what the page raises."""
+    """Return the whole response to a request. Raises what the page raises."""
     page = pages.get(request.path)
     if page is None:
         return _response(404, b"404 page not found\n", _TEXT)
@@ -70,7 +70,7 @@ async def respond(request: Request, pages: Pages) -> bytes:
 
 
 def failed() -> bytes:
-    """Return the answer for a page that could not be made."""
+    """Return the response for a page that could not be made."""
     return _response(500, b"Internal Server Error\n", _TEXT)
 
 

@@ -18,17 +18,17 @@ from kvstore.server.problems import Problems
 log = logging.getLogger("peer")
 
 MAX_INCOMING = PEER_CONNECTIONS
-"""Most incoming connections: descriptors are reserved for so many. One more pushes out the oldest
-one without a handshake."""
+"""Maximum incoming connections, for which descriptors are reserved. A further connection evicts the
+oldest one that has not completed its handshake."""
 ACCEPTS_PER_ITERATION = 10
-"""Most connections accepted in one turn of the event loop. Those of four turns can be open before
-`PeerLimits` has pushed out others: with asyncio's 100, strangers could use up all descriptors."""
+"""Maximum accepts per event loop iteration. Eviction lags by up to four iterations, so with
+asyncio's default of 100, a flood of connections could use up all descriptors."""
 MAX_STREAMS = 8
-"""Most incoming streams from one member. One more pushes out the oldest, which is dead if the
-network was broken; this side notices that late."""
+"""Maximum incoming streams from one member. A further stream evicts the oldest, which is probably
+left over from a network failure that this side has not noticed yet."""
 MAX_HELD_BYTES = codec.MAX_FRAME_BYTES + 64 * 1024 * 1024
-"""Most bytes of unfinished frames on all connections together. Above that, the connection that
-holds the most is closed."""
+"""Maximum number of bytes of unfinished frames on all connections together. Above that, the
+connection that holds the most is closed."""
 STALL_S = 10.0
 """How often to check for frames that have stopped growing, seconds."""
 
@@ -89,6 +89,5 @@ class PeerLimits:
         self._timer = asyncio.get_running_loop().call_later(STALL_S, self.watch)
 
     def stop(self) -> None:
-        """Stop `watch`."""
         if self._timer is not None:
             self._timer.cancel()

@@ -1,7 +1,7 @@
 """Measure round trips to a peer on the connection that also carries Raft's messages.
 
 etcd probes with separate requests. Here a probe waits in the same queue as heartbeats, so it shows
-the delay that they suffer. The answer comes from the peer's event loop and includes the time for
+the delay that they suffer. The response comes from the peer's event loop and includes the time for
 which that loop was busy.
 """
 
@@ -19,7 +19,7 @@ PROBE_TIMEOUT_S: Final = 5.0
 async def measure_round_trips(
     ping: Callable[[float], Awaitable[object]], observe: Callable[[float], None]
 ) -> None:
-    """Probe until cancelled or disconnected. Raises TimeoutError if there is no answer.
+    """Probe until cancelled or disconnected. Raises TimeoutError if there is no response.
 
     Args:
         ping: returns once the peer has answered. Takes a timeout in seconds; raises TimeoutError

@@ -13,7 +13,7 @@ import threading
 from collections.abc import Callable
 
 MAX_LOOKUPS = 16
-"""Most lookups at a time; each has its own thread."""
+"""Maximum number of lookups at a time; each has its own thread."""
 
 _Found = list[str] | OSError
 _LookUp = Callable[[str], _Found]

@@ -1,7 +1,7 @@
 """TLS between members: who may connect, and with which files.
 
-A connection on an https URL first meets the `IncomingTls`. Only when its certificate has been
-checked does `streams.Incoming` hear of it, so a stranger learns nothing, not even the member list.
+A connection on an https URL is first handled by `IncomingTls`. It reaches `streams.Incoming` only
+after its certificate is checked, so an outsider learns nothing, not even the member list.
 
 As in etcd, a certificate with names in it must belong to the address that the member calls from.
 """
@@ -51,12 +51,12 @@ class PeerTls:
 
     @cached_property
     def server(self) -> ServerTls:
-        """For incoming connections. Raises TlsError."""
+        """The TLS configuration for incoming connections. Raises TlsError."""
         return ServerTls(self._settings)
 
     @cached_property
     def client(self) -> ClientTls:
-        """For connections to other members. Raises TlsError."""
+        """The TLS configuration for outgoing connections. Raises TlsError."""
         return ClientTls(self._settings)
 
     def load(self) -> None:
@@ -64,10 +64,10 @@ class PeerTls:
         _ = self.server, self.client
 
     async def check(self, chain: Sequence[bytes], host: str) -> None:
-        """Decide about a member that calls from the address `host`. Raises Refused.
+        """Check the certificate of a peer that connects from `host`. Raises Refused.
 
         Args:
-            chain: its certificate and those of its authorities (`contexts.peer_chain`).
+            chain: the peer's certificate chain (`contexts.peer_chain`).
         """
         self.server.check(chain, host)
         if not chain or self._settings.skip_client_san:
@@ -79,7 +79,7 @@ class PeerTls:
             raise Refused(f'tls: "{host}" does not match any of DNSNames [{listed}]')
 
     def check_dialed(self, transport: asyncio.Transport) -> None:
-        """Apply the rules for callers to a dialed member that wants to send. Raises Refused.
+        """Check a dialed peer's certificate as for an incoming connection. Raises Refused.
 
         Otherwise a peer that may not call would get in by asking to be dialed back.
         """
@@ -89,10 +89,9 @@ class PeerTls:
             self.server.check(verified, None)
 
     async def _matches_address(self, identity: Identity, names: Iterable[str], host: str) -> bool:
-        """Return whether a name in a certificate is one of an address.
+        """Return whether any DNS name in a certificate belongs to the address `host`.
 
-        Both directions are looked up at a time: networks often have no names for addresses, and
-        some take long to say so.
+        Forward and reverse lookups run concurrently, because reverse DNS is often missing or slow.
         """
 
         async def reverse_lookup() -> bool:
@@ -140,7 +139,7 @@ class IncomingTls(asyncio.Protocol):
             async with asyncio.timeout(HANDSHAKE_S):
                 await tls.handshake()
                 await self._tls.check(peer_chain(tls.session), _host(address))
-            self._owner.guard.incoming.pop(plain, None)  # from here on, the secured one counts
+            self._owner.guard.incoming.pop(plain, None)  # `Incoming` registers the TLS transport
             tls.open(Incoming(self._owner))
         except (OSError, Refused) as error:
             self._report(address, error)

@@ -25,8 +25,8 @@ MAX_CHUNK_BYTES = codec.MAX_FRAME_BYTES + 64 * 1024
 MAX_MESSAGE_BYTES = 32 * 1024 * 1024
 """Longest SNAPSHOT message, bytes. It holds a position and the ids of the members."""
 IDLE_S = 30.0
-"""How long nothing may move before either side gives up on a snapshot, seconds. The other side may
-be paused, cut off or gone, and the next snapshot must not wait for it."""
+"""Seconds without progress after which either side gives up on a snapshot. The other side may be
+paused, cut off or gone, and the next snapshot must not wait for it."""
 BUSY_S = IDLE_S / 6
 """Time between two ``busy`` lines of the receiver, seconds."""
 
@@ -156,7 +156,7 @@ async def send_snapshot(
         await kept
     finally:
         if not kept.cancel() and not kept.cancelled():
-            kept.exception()  # another error came first
+            kept.exception()  # mark it as retrieved: an earlier error is being raised
     return sent
 
 
@@ -194,7 +194,7 @@ async def _send_chunks(
 
 
 async def _drained(transport: asyncio.Transport, outcome: asyncio.Future[None]) -> None:
-    """Wait until there is room for more. Raises TimeoutError."""
+    """Wait until the write buffer has drained to `BUFFER_BYTES`. Raises TimeoutError."""
     clock = asyncio.get_running_loop().time
     waiting, progress_at = transport.get_write_buffer_size(), clock()
     while waiting > BUFFER_BYTES and not outcome.done():

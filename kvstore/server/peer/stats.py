@@ -16,7 +16,7 @@ SNAPSHOT_S = exponential(0.1, 2, 10)
 REFUSED_S = 2.0
 """How long a refusal is reported. A refused member that still runs tries again much sooner."""
 MAX_REFUSED = 64
-"""Most refusals that are remembered: the ids are those that strangers give."""
+"""Maximum number of refusals to remember, because any caller can make up member ids."""
 
 _Count = Counter[int]
 
@@ -29,7 +29,7 @@ class SnapshotStats:
     failures: _Count = field(default_factory=Counter)
     inflight: _Count = field(default_factory=Counter)
     seconds: dict[int, Histogram] = field(default_factory=dict)
-    """Durations of the successful ones."""
+    """Durations of the successful transfers, by peer."""
 
     def all_seconds(self) -> Histogram:
         """Return the durations for all peers together."""
@@ -54,9 +54,9 @@ class Stats:
 
     sent: _Count = field(default_factory=Counter)
     received: _Count = field(default_factory=Counter)
-    """Bytes, as in `sent`."""
+    """`sent` and `received` count bytes."""
     send_failures: _Count = field(default_factory=Counter)
-    """Messages dropped for lack of a connection or of room in its buffer, and failed snapshots."""
+    """Messages dropped for lack of a connection or of buffer space, and failed snapshots."""
     receive_failures: _Count = field(default_factory=Counter)
     """Streams that this member closed because of invalid data."""
     connected: dict[int, float] = field(default_factory=dict)
@@ -66,9 +66,9 @@ class Stats:
     unreachable: dict[int, str] = field(default_factory=dict)
     """Connected peer -> why it cannot be dialed at its URLs in the member list."""
     processes: dict[int, int] = field(default_factory=dict)
-    """Peer -> the token of its process that was accepted last (`identity.processes`)."""
+    """Peer -> the nonce of its process that was accepted last (`identity.processes`)."""
     ended: set[int] = field(default_factory=set)
-    """The peers whose addresses have all refused a connection since then."""
+    """Peers whose addresses have all refused a connection since their process was accepted."""
     _refused: dict[tuple[int, str], float] = field(default_factory=dict)
     disconnects: _Count = field(default_factory=Counter)
     round_trips: dict[int, Histogram] = field(default_factory=dict)
@@ -81,7 +81,6 @@ class Stats:
         self.levels[peer] = level
 
     def disconnect(self, peer: int) -> None:
-        """Count the loss of a connection, if there was one."""
         if peer in self.connected:
             del self.connected[peer], self.levels[peer]
             self.unreachable.pop(peer, None)
@@ -103,7 +102,7 @@ class Stats:
         return next((peer for peer in self.connected if peer in peers), None)
 
     def forget(self, peer: int) -> None:
-        """Drop the counters of a stranger that has left, because any number of them may come."""
+        """Drop the counters of a non-member that has disconnected, to bound the memory."""
         snapshots = (self.snapshots_sent, self.snapshots_received)
         for figures in (
             *(self.sent, self.received, self.send_failures, self.receive_failures),
@@ -114,7 +113,6 @@ class Stats:
         self.ended.discard(peer)
 
     def round_trip(self, peer: int, seconds: float) -> None:
-        """Count one measured round trip."""
         _histogram(self.round_trips, peer, ROUND_TRIP_S).observe(seconds)
 
 

@@ -38,10 +38,11 @@ log = logging.getLogger("peer")
 HANDSHAKE_S = 10.0
 """Time allowed for the handshake before a connection is closed."""
 MAX_CALLS = 4096
-"""Most calls in flight on one connection; further ones are refused."""
+"""Maximum number of calls in flight on one connection; further ones are refused."""
 CALL_WINDOW = 512
-"""Most calls of one method that a member has in flight to another. The rest wait at the caller, so
-they never reach `MAX_CALLS`, and a flood of one method does not delay lease renewals."""
+"""Maximum number of calls of one method that a member has in flight to another. The rest wait at
+the caller, so they never reach `MAX_CALLS`, and a flood of one method does not delay lease
+renewals."""
 KEEPALIVE_S = 2.0
 """Time without a probe after which the receiver of a backlog reports that it is still reading. On a
 slow link, the sender's probe waits behind that backlog."""
@@ -52,7 +53,7 @@ class Removed(ConnectionRefusedError):
 
 
 class NotAdmitted(ConnectionRefusedError):
-    """The introductions keep two members apart. The `Introducer` logs why."""
+    """The identity check has refused the connection. The `Introducer` logs why."""
 
 
 def _tune(transport: asyncio.Transport, options: SocketOptions) -> None:
@@ -61,7 +62,7 @@ def _tune(transport: asyncio.Transport, options: SocketOptions) -> None:
 
 
 def close(transport: asyncio.Transport) -> None:
-    """Close a connection once what waits has been sent."""
+    """Close a connection once its buffered data has been sent."""
     if not transport.is_closing():
         transport.close()
 
@@ -81,7 +82,7 @@ class Connection(asyncio.Protocol):
         _tune(self._transport, self._owner.options)
 
     def connection_lost(self, exc: Exception | None) -> None:
-        self.reader = codec.FrameReader()  # an unfinished frame must not count against others
+        self.reader = codec.FrameReader()  # release an unfinished frame from the shared limit
 
     def feed(self, data: bytes) -> list[tuple[int, memoryview]]:
         """Return the frames that `data` completes. Raises CodecError."""
@@ -112,7 +113,7 @@ class Incoming(Connection):
         self._timer: asyncio.TimerHandle | None = None
         self._calls: dict[int, asyncio.Future[None]] = {}
         self._blocked = False
-        """Whether the other end does not read its answers."""
+        """Whether the other end does not read its responses."""
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         super().connection_made(transport)
@@ -172,7 +173,7 @@ class Incoming(Connection):
             self._transport.write(codec.encode_reply(0, 0, b""))  # no call has this id
 
     def _update_reading(self) -> None:
-        """Read further frames, unless answers wait."""
+        """Pause reading while the write buffer is full, and resume afterwards."""
         assert self._transport is not None
         if self._transport.is_closing():
             return
@@ -186,7 +187,7 @@ class Incoming(Connection):
         super().give_up(problem)
 
     def pause_writing(self) -> None:
-        """Stop reading calls while the other end does not read its answers."""
+        """Stop reading calls while the other end does not read its responses."""
         self._blocked = True
         self._update_reading()
 
@@ -247,7 +248,7 @@ class Incoming(Connection):
         return self._accept(handshake)
 
     def _accept(self, handshake: Handshake) -> bytes:
-        """Give the final answer to a handshake; return the bytes that have followed it."""
+        """Give the final response to a handshake; return the bytes that have followed it."""
         assert self._transport is not None
         status, problem = self._owner.check_handshake(handshake)
         if status is not Verdict.ACCEPTED:
@@ -408,7 +409,8 @@ class Outgoing(Connection):
             self.give_up(error)
 
     def _reply_to_introduction(self, response: HandshakeResponse) -> bool:
-        """Return whether an answer is the provisional one. Even a refused member gets a reply."""
+        """If the response carries the peer's introduction, send ours, even when refusing the peer.
+        Return whether it did."""
         introducer = self._owner.introducer
         if introducer is None or self._introduction or not response.introduction:
             return False
@@ -423,8 +425,8 @@ class Outgoing(Connection):
         if self.accepted.done():
             return
         introducer, objection = self._owner.introducer, self._objection
-        # Ask again: another process with this id may have connected meanwhile. And a member of
-        # another history cannot remove this one.
+        # Check again: another process with this id may have connected meanwhile. Also, a peer from
+        # another cluster incarnation must not be able to remove this member.
         if introducer and not objection and response.status in (Verdict.ACCEPTED, Verdict.REMOVED):
             objection = introducer.meet(self._peer, self._introduction, listed=self.listed)
         if objection or response.status == Verdict.NOT_ADMITTED:

@@ -42,8 +42,6 @@ Load = Callable[[Backend, bytes, bytes], None]
 
 
 class Loaded(NamedTuple):
-    """Facts about the loaded data."""
-
     revision: int
     compact_revision: int
     """-1 if never compacted."""

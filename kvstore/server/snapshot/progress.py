@@ -1,4 +1,4 @@
-"""How long operations on snapshots report their progress."""
+"""Progress reports for long operations on snapshots."""
 
 from __future__ import annotations
 

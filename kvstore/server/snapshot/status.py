@@ -29,8 +29,6 @@ _VERSION: Final = re.compile(rb"\d+\.\d+\.\d+")
 
 @dataclass(frozen=True, slots=True)
 class Status:
-    """The facts about one snapshot file."""
-
     hash: int
     """CRC-32C over all buckets: each name, then all its keys and values."""
     revision: int

@@ -15,7 +15,7 @@ from kvstore.server.storage.backend.contract import Readable
 
 
 class _HeadCapture:
-    """Keeps the beginning of a file, which is written in one go."""
+    """An output file that keeps only the write at offset 0."""
 
     def __init__(self) -> None:
         self.content = b""

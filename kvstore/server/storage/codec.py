@@ -34,7 +34,7 @@ def encode_entries(first_index: int, entries: Sequence[Entry]) -> bytes:
     `struct.error` or `ValueError`, which means a bug in the caller.
     """
     count = len(entries)
-    if count == 1:  # the writes of a lone client
+    if count == 1:  # fast path for a lone client's writes
         ((term, kind, data),) = entries
         return _ONE.pack(first_index, 1, 1, term, 1, len(data), kind) + data
     if not count:
@@ -63,7 +63,6 @@ class Blocks:
         self._known: dict[int, tuple[Sequence[Entry], int, bytes]] = {}
 
     def add(self, first_index: int, entries: Sequence[Entry], block: bytes) -> None:
-        """Remember the encoding of a batch."""
         self._known[id(entries)] = entries, first_index, block
 
     def encode(self, first_index: int, entries: Sequence[Entry]) -> bytes:
@@ -76,7 +75,6 @@ class Blocks:
         return block
 
     def clear(self) -> None:
-        """Forget all batches."""
         self._known.clear()
 
 

@@ -25,7 +25,7 @@ class WalError(StorageError):
 
 
 class WalCorrupt(WalError):
-    """The log is damaged in a place that a torn write cannot explain. The member must not start.
+    """The log is damaged in a way that a torn write cannot explain. The member must not start.
 
     Attributes:
         file: path of the damaged (or missing) segment file.

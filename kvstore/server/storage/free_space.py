@@ -12,7 +12,7 @@ import os
 from kvstore.server.storage.wal.log import SEGMENT_BYTES
 
 COMMITS_BYTES = 16 << 20
-"""Space for some commits, and the most writes that wait because of a nearly full disk."""
+"""Space for a few commits. It also limits the writes that are deferred on a nearly full disk."""
 SPARE_BYTES = SEGMENT_BYTES + COMMITS_BYTES
 """Space for the log's next segment (allocated as a whole) and some commits. A disk with less is
 nearly full."""
@@ -41,7 +41,7 @@ def require_free_space(directory: str | os.PathLike[str], need: int) -> None:
 
 
 def fitting_map(wanted: int, least: int) -> int:
-    """Return the size for a database's map: `wanted`, or down to `least` if addresses are scarce.
+    """Return the size of a database's map: `wanted`, or down to `least` if address space is short.
 
     It must fit three times: for the file, for a snapshot or packed copy that replaces the file, and
     for the rest of the process.

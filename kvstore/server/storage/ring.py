@@ -1,8 +1,8 @@
 """Durable writes that need no thread of this process, through Linux's io_uring.
 
 `Ring.start` returns at once. Workers of the kernel write and sync, and a descriptor becomes
-readable when they have finished. A thread of this process that did the same would take the
-interpreter away from the event loop at each write.
+readable when they have finished. A thread of this process that did the same would take the GIL away
+from the event loop at each write.
 
 This is only what the log needs: one write at a time, out of one buffer. The standard library has no
 binding, so the kernel is called through ctypes. Many container runtimes forbid these calls, and
@@ -26,17 +26,17 @@ _SETUP, _ENTER = 425, 426
 """Numbers of the system calls."""
 
 _NATIVE_WORKERS: Final = 1 << 9
-"""Feature of Linux 5.12 and later: workers count as threads of this process, and all that is used
-here works."""
+"""Feature flag of Linux 5.12 and later. It means that io_uring's workers are threads of this
+process, and implies all other features that this module needs."""
 _SQ_RING, _SQES = 0, 0x10000000
-"""Where the descriptor's memory has the two rings, and the queued operations."""
+"""The mmap offsets of the two rings, and of the submission queue's entries."""
 _WRITE, _BY_WORKER, _SYNC_DATA = 23, 1 << 4, 0x2
-"""The operation, the flag that no part of it runs in `start`, and RWF_DSYNC: what is written is
+"""IORING_OP_WRITE; IOSQE_ASYNC, so that `start` never blocks; and RWF_DSYNC, which makes the data
 durable before the operation ends."""
 _OPERATION = struct.Struct("<BBHiQQII32x")
 _RESULT = struct.Struct("<i")
 
-_libc = ctypes.PyDLL(None, use_errno=True)  # keeps the interpreter: the calls do not wait
+_libc = ctypes.PyDLL(None, use_errno=True)  # keeps the GIL, because these calls do not block
 
 
 def _call(number: int, *arguments: int) -> int:
@@ -85,7 +85,7 @@ class Ring:
             os.close(self._fd)
             raise
         self._address = ctypes.addressof(ctypes.c_char.from_buffer(self._buffer))
-        # The kernel writes these counters, too, so each must be read and written in one piece.
+        # The kernel shares these counters, so each must be accessed as one 32-bit word.
         self._counters = memoryview(self._rings).cast("I")
         self._sq_tail, self._cq_head, self._cq_tail = sq_tail // 4, cq_head // 4, cq_tail // 4
         self._results, self._result_mask = cq_results, settings[1] - 1
@@ -121,7 +121,7 @@ class Ring:
         try:
             _call(_ENTER, self._fd, 1)
         except OSError:
-            self._counters[self._sq_tail] = tail  # the kernel has not taken it
+            self._counters[self._sq_tail] = tail  # the kernel has not consumed the entry
             raise
         self._busy = True
 

@@ -29,7 +29,6 @@ Pairs = Sequence[tuple[bytes, bytes]]
 
 
 def encode_chunk(table: str, pairs: Pairs) -> bytes:
-    """Encode pairs of a table as one chunk."""
     count = len(pairs)
     keys, values = zip(*pairs, strict=True)
     sizes = struct.pack(f">{count}H{count}I", *map(len, keys), *map(len, values))

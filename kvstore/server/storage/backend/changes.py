@@ -14,13 +14,14 @@ from typing import Final
 from sortedcontainers import SortedList
 
 PART_KEYS: Final = 40_000
-"""Keys after which those above them go to a new part."""
+"""Size of the last part at which higher keys start a new part."""
 
 Part = dict[bytes, bytes | None]
 
 
 def in_order(changes: Part, known: SortedList[bytes]) -> SortedList[bytes]:
-    """Return the keys of `changes` in order. `known` has those of the last call; none leave."""
+    """Return the sorted keys of `changes`, by adding the new keys to the previous result
+    `known`."""
     if len(known) < len(changes):
         known.update(islice(reversed(changes), len(changes) - len(known)))
     return known
@@ -30,7 +31,7 @@ class ManyChanges(MutableMapping[bytes, bytes | None]):
     """Changes in parts, each for one interval of keys. Keys cannot be removed."""
 
     def __init__(self, first: Part, known: SortedList[bytes]) -> None:
-        """Go on from a dict. `known`: see `in_order`."""
+        """Start with the changes in `first`. For `known`, see `in_order`."""
         self._starts = [b""]
         self._parts = [first]
         self._known = [known]
@@ -51,7 +52,6 @@ class ManyChanges(MutableMapping[bytes, bytes | None]):
         return sum(map(len, self._parts))
 
     def put_many(self, keys: Sequence[bytes], values: Sequence[bytes]) -> None:
-        """Set a value for each key."""
         if len(self._parts[-1]) >= PART_KEYS:
             self._starts.append(max(self._parts[-1]) + b"\0")
             self._parts.append({})

@@ -42,7 +42,6 @@ Writes = dict[str, Changes]
 
 
 def never() -> bool:
-    """Return False: do not stop."""
     return False
 
 
@@ -108,7 +107,7 @@ class OldFile(Protocol):
 
     @property
     def in_use(self) -> bool:
-        """Whether a scan, a commit or a pin that began in it is still open."""
+        """Whether a scan, a `Commit` or a `pinned_file` still reads this file."""
 
     def close(self) -> None:
         """Free its pages and its disk space. This takes up to a second per gigabyte.
@@ -210,7 +209,8 @@ class Backend(Readable, Protocol):
         """Return the number of open reads, each of which keeps an old commit."""
 
     def pinned_file(self) -> AbstractContextManager[int]:
-        """Keep the last commit in the file. Yield a descriptor for another process to read it."""
+        """Pin the last commit's pages. Yield a descriptor through which another process can
+        read."""
 
     def close(self) -> None:
         """Close the file. Uncommitted writes are lost."""
@@ -236,7 +236,6 @@ class WriteBuffer:
         self._frozen_keys = _no_keys()
 
     def put(self, table: str, key: bytes, value: bytes | None) -> None:
-        """Record a change."""
         size = len(key)
         if not 0 < size <= MAX_KEY_BYTES:
             raise ValueError(f"key of {size} bytes in table {table}: 1 to {MAX_KEY_BYTES}")
@@ -245,7 +244,6 @@ class WriteBuffer:
         self.bytes += size if value is None else size + len(value)
 
     def put_many(self, table: str, keys: Sequence[bytes], values: Sequence[bytes]) -> None:
-        """Record a new value for each key."""
         sizes = list(map(len, keys))
         if sizes and (0 in sizes or max(sizes) > MAX_KEY_BYTES):
             raise ValueError(f"a key in table {table} is empty or above {MAX_KEY_BYTES} bytes")

@@ -26,10 +26,10 @@ DAMAGED: Final = (
 """Errors that LMDB raises for a damaged file."""
 
 _UNKNOWN_FORMAT: Final = "LMDB data format"
-"""py-lmdb reads a file's format version itself, and has only this text for one that it lacks."""
+"""py-lmdb reports an unknown format version only by this text, without an error class."""
 
 _DAMAGED_TREE: Final = (lmdb.CursorFullError, lmdb.IncompatibleError, lmdb.BadTxnError)
-"""A tree is endless, a table is not a tree, or an earlier read of the transaction met damage."""
+"""Errors for a cyclic tree, a table that is not a tree, or a transaction that hit damage before."""
 
 PROBE_BYTES: Final = 4 << 20
 """Size of a trial write. After a short write, a file system may still accept a small one."""

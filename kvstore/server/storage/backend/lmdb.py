@@ -61,18 +61,18 @@ MAP_BYTES = 1 << 40
 """Default size of the memory map: the maximum size of the file until the next start."""
 
 MIN_MAP_BYTES = 1 << 26
-"""Size to which the map shrinks at most if address space is limited (``ulimit -v``)."""
+"""Minimum size of the map when address space is limited (``ulimit -v``)."""
 
 _MAX_MAP_SHARE = 2
-"""At open, the map is doubled until the file takes at most one part in this many."""
+"""At open, the map is doubled until it is at least this many times the file's size."""
 
 _SPARE_MAP_SHARE = 8
-"""One part in this many of the map is reserved for what a full backend still accepts: deletions,
+"""An eighth of the map is reserved for the writes that a full backend still accepts: deletions,
 alarms and requests in flight."""
 
 _META_PAGES = 2
 _OVERHEAD_PAGES = 16
-"""Each table has a page of its own, and each commit copies those that it changes."""
+"""Pages of an empty backend: one for each table, plus the copies that commits make."""
 
 MAX_READS = 126
 """Reads that may be open at once, LMDB's default. One more raises `BackendFailed`."""
@@ -204,21 +204,21 @@ class LmdbBackend:
             and (buffer.frozen is None or buffer.frozen[table].keys().isdisjoint(keys))
         ):
             return [self.get(table, key) for key in keys]
-        # All are in the file, if they are anywhere.
+        # None of the keys is buffered, so read them all from the file.
         db, seed = self._tables[table]
         try:
             with self._snapshot.cursor(db) as cursor:
                 pairs = cursor.getmulti(keys)
         except lmdb.Error:
             pairs = []
-        if len(pairs) != len(keys):  # some are missing or too long, or the error names a key
+        if len(pairs) != len(keys):  # `get` handles missing and long keys, and names a damaged key
             return [self.get(table, key) for key in keys]
         raws = [raw for _, raw in pairs]
         values: list[bytes | None] = [raw[CRC_BYTES:] for raw in raws]
         sums = b"".join([raw[:CRC_BYTES] for raw in raws])
         found = map(crc32, values, map(crc32, keys, repeat(seed)))  # type: ignore[arg-type]
         if sums != struct.pack(f">{len(keys)}I", *found):
-            return [self.get(table, key) for key in keys]  # names the damaged one
+            return [self.get(table, key) for key in keys]  # `get` raises for the damaged key
         return values
 
     def put(self, table: str, key: bytes, value: bytes) -> None:
@@ -258,7 +258,7 @@ class LmdbBackend:
             raise RuntimeError("the frozen writes are not committed yet")
         self._committed = False
         self._buffer.thaw()
-        self._end_snapshot()  # first, so that its slot is free for the next one
+        self._end_snapshot()  # first, to free a reader slot for the next snapshot
         self._take_snapshot(begin_read(self._env, self._path))
 
     def open_reads(self) -> int:
@@ -358,7 +358,7 @@ class LmdbBackend:
         return self._reopen()
 
     def _reopen(self) -> OldLmdbFile:
-        """Open the file that now has the name."""
+        """Open the new file at the backend's path, and return the old file."""
         map_size = int(self._env.info()["map_size"])
         self._end_snapshot()
         # The old file keeps its lock file, but without a name, because the two files must not share
@@ -387,7 +387,7 @@ class LmdbBackend:
             with self._env.begin(write=True) as txn:
                 write_changes(txn, self._tables, frozen)
         except BaseException as error:
-            # Raise this again at every later attempt: the caller of this one may have caught it.
+            # Raise this again at every later commit, in case the current caller catches it.
             self._failure = BackendFailed("commit", self._path, write_cause(self._path, error))
             raise self._failure from error
         self._committed = True
@@ -405,7 +405,7 @@ class OldLmdbFile:
         return self._env is not None and _open_reads(self._env) > 0
 
     def close(self) -> None:
-        # The traceback of an earlier error may still refer to it, and so keep its disk space.
+        # Close explicitly: an old traceback may refer to the environment, and pin its disk space.
         if self._env is not None and not self.in_use:
             self._env.close()
         self._tables.clear()
@@ -417,7 +417,8 @@ def _open(path: str, map_size: int, least: int, *, syncs: bool) -> lmdb.Environm
     used = os.path.getsize(path) if os.path.exists(path) else 0
     while used * _MAX_MAP_SHARE > map_size:
         map_size *= 2
-    version: dict[str, Any] = {} if used else {"lib_version": LIB_VERSION}  # a file keeps its own
+    # An existing file keeps its format.
+    version: dict[str, Any] = {} if used else {"lib_version": LIB_VERSION}
     # LMDB writes its lock file through a map. On a full disk, that would end in SIGBUS.
     lock = os.open(f"{path}-lock", os.O_RDWR | os.O_CREAT, 0o600)
     try:
@@ -425,10 +426,10 @@ def _open(path: str, map_size: int, least: int, *, syncs: bool) -> lmdb.Environm
     finally:
         os.close(lock)
     return lmdb.open(
-        os.fsencode(path),  # as text, lmdb takes UTF-8 only
+        os.fsencode(path),  # py-lmdb accepts a `str` path only if it is valid UTF-8
         subdir=False,
         map_size=fitting_map(map_size, max(least, used + used // 4)),
-        max_dbs=len(SEEDS) + 1,  # and `ALL_SUMS`
+        max_dbs=len(SEEDS) + 1,  # one more for `ALL_SUMS`
         max_readers=MAX_READS,
         mode=0o600,
         sync=syncs,

@@ -42,9 +42,9 @@ class MemoryBackend:
         self._committed = False
         self._closed = False
         self.free_bytes = sys.maxsize
-        """Space on its disk, which whoever simulates the disk sets. Nothing here uses any."""
+        """Free space on the simulated disk. The simulation sets it, and writes do not reduce it."""
         self.peak_bytes: int | None = None
-        """If set, `size` is the most that it has held since it was packed, as with a file."""
+        """If set, `size` returns this high-water mark since the last `pack`, like a real file."""
 
     @property
     def pending_bytes(self) -> int:
@@ -148,7 +148,7 @@ class MemoryBackend:
         yield -1
 
     def pack(self, stop: Callable[[], bool] = never) -> None:
-        """Only check the room, because no space is really wasted here. See `LmdbBackend.pack`."""
+        """Only check the free space, because memory needs no packing. See `LmdbBackend.pack`."""
         if self.free_bytes < MARGIN_BYTES:
             raise CopyFailed("db", "no space left on device")
 

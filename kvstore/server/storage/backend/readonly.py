@@ -35,9 +35,9 @@ SUM: Final = struct.Struct(">Q")
 SEEDS: Final = {table: crc32(table.encode()) for table in (*TABLES, SUMS)}
 """The CRC-32 of each table's name: the start value for the CRCs in that table."""
 ALL_SUMS: Final = b"all sums"
-"""An empty table, which says that every table has a sum. Otherwise a table gets one at its first
-write, and old pages that hide both would pass for a table that was never written. They cannot hide
-this table, because LMDB's meta page counts the tables."""
+"""An empty marker table, which means that every table has a sum. Without it, a table gets its sum
+at its first write, and stale pages that hide both data and sum would look like an unwritten table.
+Stale pages cannot hide the marker, because LMDB's meta page counts the tables."""
 LIB_VERSION: Final = 0
 """New files get the format of LMDB 0.9, which `pages` can check, whatever the environment says."""
 _MISMATCH: Final = "the value does not match its checksum"
@@ -170,7 +170,7 @@ def scan_pairs(
 
 
 def check_sums(txn: _Transaction, sums: lmdb._Database) -> None:
-    """Raise `CorruptBackend` unless the table of sums is intact, and has all that it promises."""
+    """Raise `CorruptBackend` if the table of sums is damaged, or incomplete despite `ALL_SUMS`."""
     found = {key.decode() for key, _ in scan_pairs(txn, sums, SUMS, b"", None, None)}
     if txn.get(ALL_SUMS) and not found.issuperset(TABLES):
         raise CorruptBackend(SUMS, b"", "sums are missing: a write was lost")

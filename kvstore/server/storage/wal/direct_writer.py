@@ -17,7 +17,7 @@ class DirectWriter(LoopWriter):
 
     def submit(self, token: int, batch: Batch) -> bool | None:
         """Write a batch and return True, or queue it for the thread and for `on_done`."""
-        # A snapshot is installed once it is written, which needs an event of its own.
+        # Queue a snapshot too: it is installed once written, which must be a separate event.
         if self._busy or batch.size > LOOP_BYTES or batch.snapshot is not None:
             return super().submit(token, batch)
         try:

@@ -10,7 +10,7 @@ Pure functions on bytes; no file is touched here. A frame starts at a multiple o
     ..  1 to 8 footer bytes 0xA5 up to the next multiple of 8
 
 None of the three 8-byte header units is ever all zero, and neither is the footer. A payload with a
-run of 256 zero bytes is stored guarded, with a 0xA5 after every 511 bytes. So in every 512-byte
+run of 256 zero bytes is byte-stuffed, with a 0xA5 after every 511 bytes. So in every 512-byte
 sector that a frame touches, at least one byte of the frame is not zero, and a single flipped bit
 cannot make all of them zero.
 
@@ -65,13 +65,13 @@ def frame_bytes(stored_length: int) -> int:
 
 
 def largest_frame(payload_length: int) -> int:
-    """Return the maximum size of a frame with this payload length, guarded or not."""
+    """Return the maximum size of a frame with this payload length, including stuffing."""
     return frame_bytes(payload_length + payload_length // _PIECE)
 
 
 @dataclass(frozen=True, slots=True)
 class Frame:
-    """A valid frame: its payload (without guards), its crc, and where the next frame starts."""
+    """A valid frame: its payload (without stuffing), its crc, and where the next frame starts."""
 
     kind: int
     payload: bytes

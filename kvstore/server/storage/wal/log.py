@@ -73,7 +73,7 @@ ZERO_AHEAD_BYTES = 256 << 10
 139 µs without them and 90 µs with them. Larger values gain nothing more."""
 
 LARGE_FRAME_BYTES = 128 << 10
-"""Size of a frame that no zeros follow: with it, they would cost more than they save."""
+"""From this frame size on, no zeros are written ahead, as they would cost more than they save."""
 
 MAX_PAYLOAD_BYTES = 1 << 30
 """Maximum bytes of encoded batches in one `append`."""
@@ -118,12 +118,11 @@ class Write(NamedTuple):
 
     @property
     def fd(self) -> int:
-        """The file to write to."""
         return self.tail.fd
 
     @property
     def offset(self) -> int:
-        """Where the parts belong, one after the other."""
+        """The file offset at which to write the concatenated parts."""
         return self.tail.offset
 
 
@@ -202,7 +201,7 @@ class Wal:
 
         A torn write at the very end is cut off and noted. The last frame is written and synced
         is_retry: before a SIGKILL it may have been written but not synced, or its sync may have
-        failed. From now on it counts.
+        failed. From now on, the member relies on it.
 
         Raises `WalNotInitialised`, `WalLocked`, `WalCorrupt` (refuse to start), `WalFailed`.
         """
@@ -226,7 +225,7 @@ class Wal:
         return wal, recovered
 
     def stop_syncing(self) -> None:
-        """From now on, what the methods call durable survives only the end of the process.
+        """Stop syncing. Later writes survive a crash of the process, but not a power cut.
 
         After a power cut, `open` then finds the log as it was at some earlier time, or refuses it.
         """
@@ -345,7 +344,7 @@ class Wal:
     def _prepare(
         self, tail: _Tail, kind: int, payload: bytes, state: LogState | None = None
     ) -> Write:
-        """Build the next frame, and zeros behind it if those written so far end."""
+        """Build the next frame. Append more zeros if it passes the end of the zeroed region."""
         parts, crc = build_frame(kind, payload, tail.number, tail.previous, tail.salt)
         size = frame_bytes(len(parts[1]))
         end = tail.offset + size
@@ -355,7 +354,7 @@ class Wal:
         return Write(tail, (*parts, zeros), size, crc, state)
 
     def _advance(self, write: Write, written: int) -> None:
-        """Continue after a frame. If only a part was written, make the rest durable first."""
+        """Move the tail past a frame. After a short write, make the rest durable first."""
         tail, zeros = write.tail, len(write.parts[-1])
         if written != write.size + zeros:
             try:
@@ -456,7 +455,7 @@ class Wal:
         except OSError as error:
             if fd >= 0:
                 os.close(fd)
-                with suppress(OSError):  # it may hold the last free space
+                with suppress(OSError):  # the temporary file may occupy the last free space
                     os.unlink(path + _TEMPORARY)
             full = error.errno in (errno.ENOSPC, errno.EDQUOT)
             if full and self.make_room and not is_retry and not os.path.exists(path):
@@ -529,7 +528,7 @@ class Wal:
 
 
 def _fits(tail: _Tail, payload: bytes) -> bool:
-    """Whether a segment has room for a frame and for the seal behind it."""
+    """Whether a frame and the seal after it fit into a segment."""
     return tail.offset + largest_frame(len(payload)) + SEAL_BYTES <= tail.size
 
 

@@ -1,7 +1,7 @@
-"""Writes the log from the event loop, and leaves to a thread what would keep the loop for long.
+"""Writes the log from the event loop, and leaves slow work to a thread.
 
-That is large groups, new segments, and removing old ones. Only one of the two uses the log at a
-time. While one group is written, the next batches queue up and become one group.
+The thread handles large groups, new segments and the removal of old segments. Loop and thread never
+use the log at once. While one group is written, the next batches queue up and form the next group.
 """
 
 from __future__ import annotations
@@ -46,7 +46,7 @@ class LoopWriter:
         self._group_bytes = group_bytes
         self._loop = asyncio.get_running_loop()
         self._thread = ThreadPoolExecutor(1, thread_name_prefix="wal-writer")
-        # Start it now: when it is needed, there may be too many threads.
+        # start now: the thread limit may be reached later
         self._thread.submit(lambda: None)
         self._waiting: list[tuple[int, Batch] | _Release] = []
         self._busy = False
@@ -115,7 +115,7 @@ class LoopWriter:
         future.add_done_callback(partial(self._on_thread_done, token))
 
     def _on_thread_done(self, token: int, work: asyncio.Future[Any]) -> None:
-        """Continue after a work of the thread."""
+        """Continue after the thread has finished a job."""
         error = work.exception()
         if error is not None:
             self._fail(error)
@@ -123,7 +123,7 @@ class LoopWriter:
             self._ended(token, work.result() if token else None)
 
     def _ended(self, token: int, appended: Appended | None) -> None:
-        """Start the next work before this one is reported: the disk should not wait for that."""
+        """Start the next write before reporting the finished one, to keep the disk busy."""
         self._busy = False
         if self._waiting:
             self._start_next()

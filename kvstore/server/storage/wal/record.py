@@ -121,7 +121,6 @@ def decode_batches(data: bytes) -> list[Batch]:
 
 
 def encode_segment(header: SegmentHeader) -> bytes:
-    """Return the payload of a segment's first frame."""
     return b"".join(
         (
             _SEGMENT.pack(

@@ -61,7 +61,7 @@ class Recovered:
 
     `entries` start at `snapshot.index + 1`. The log starts after `snapshot`: that is the last
     installed snapshot, or the last entry that was released or not retained, if that came later. Its
-    `conf_state` is always that of the last installed snapshot, so it may be older than its index;
+    `conf_state` always comes from the last installed snapshot, so it may be older than its index;
     the backend has the configuration as of the applied index. `notes` are for the server's log:
     what was cut off, and why.
     """
@@ -153,7 +153,6 @@ class Replay:
     """The last valid frame of the last segment, as it is stored."""
 
     def add(self, batch: Batch) -> None:
-        """Add the next batch. Raises `ValueError` if it cannot follow."""
         self.state.check(batch)
         self.state.follow(batch)
         if batch.snapshot is not None:

@@ -1,8 +1,8 @@
 """Writes the log through io_uring (`storage.ring`), where the system has it.
 
 The event loop prepares each group of batches, and workers of the kernel write and sync it. A thread
-of our own would fight with the loop for the interpreter at each write; see `wal.writer`, which does
-so on other systems.
+of our own would compete with the loop for the GIL at each write; see `wal.writer`, which does so on
+other systems.
 """
 
 from __future__ import annotations
@@ -22,7 +22,7 @@ log = logging.getLogger("server")
 LOOP_BYTES = 256 << 10
 """Maximum bytes of entries that the event loop prepares. It takes about 0.1 ms for them."""
 FRAME_BYTES = 2 * LOOP_BYTES
-"""Maximum size of a frame in the ring. Only a mass of tiny entries makes such a group larger."""
+"""Maximum size of a frame in the ring. Only a group of very many tiny entries exceeds it."""
 CAPACITY = FRAME_BYTES + ZERO_AHEAD_BYTES
 """Capacity of the ring: a frame fits, with the zeros that follow it."""
 
@@ -40,9 +40,7 @@ class RingWriter(LoopWriter):
         metrics: Callable[[int, float, float], None] | None = None,
         group_bytes: int = GROUP_BYTES,
     ) -> None:
-        """Args:
-        ring: has the capacity of this module.
-        """
+        """`ring` must hold `CAPACITY` bytes."""
         super().__init__(wal, on_done, on_error, metrics, group_bytes)
         self._ring = ring
         self._refused = False
@@ -50,7 +48,7 @@ class RingWriter(LoopWriter):
         self._has_workers = True
         """False from the first `NoWorker` on, because the kernel takes 45 ms to give up."""
         self._writing: tuple[int, list[Batch], Write, float, float] | None = None
-        """The write under way: last token, batches, frame, starts of its preparation and of it."""
+        """The write in flight: last token, batches, frame, start of encoding, start of I/O."""
         self._loop.add_reader(ring, self._written)
 
     async def close(self) -> None:
