@@ -48,7 +48,10 @@ from kvstore.pb import rpc_pb2
 
 
 class AsyncClient(AsyncAdmin, AsyncUsers, Resource):
-    """A client of one cluster, for the tasks of one event loop. Calls raise ClientError."""
+    """A client of one cluster, for the tasks of one event loop.
+
+    It has the methods of `Client`, whose docstrings give the details.
+    """
 
     _runtime: ClassVar[Callable[[], Runtime]] = Tasks
 
@@ -63,18 +66,20 @@ class AsyncClient(AsyncAdmin, AsyncUsers, Resource):
         dial_timeout_s: float = UNSET,
         options: Options = (),
     ) -> None:
-        """Check the settings. The first call connects.
+        """The constructor only checks the settings; the first call connects.
 
         Args:
-            endpoints: a list or a comma-separated string. Without it, etcdctl's variables supply
-                the endpoints and every other argument that is not given.
-            timeout_s: time allowed for a call, by default 5. None: no limit.
-            dial_timeout_s: time after which a silent member is skipped, by default 2.
-            options: grpcio channel options, which override the client's.
+            endpoints: a list or a comma-separated string. If you omit it, the ``ETCDCTL_*``
+                variables supply the endpoints and the defaults of the other arguments.
+            tls: the certificate files, as a `Tls`.
+            user: log in as this user. The client renews its token as needed.
+            timeout_s: the time allowed for a request, by default 5 s. None means no limit.
+            dial_timeout_s: the time after which an unresponsive member is skipped, by default 2 s.
+            options: grpcio channel options, which override the client's own.
 
         Raises:
-            InvalidSetting: an endpoint, a variable or a file of `tls` is malformed.
-            OSError: a file of `tls` cannot be read.
+            InvalidSetting: an endpoint, a variable or a certificate file is malformed.
+            OSError: a certificate file cannot be read.
         """
         base = from_environment(os.environ) if endpoints is None else Settings(endpoints)
         if timeout_s is None:
@@ -93,11 +98,11 @@ class AsyncClient(AsyncAdmin, AsyncUsers, Resource):
     def _use(self, connection: Connection) -> None:
         self._origin, self._first_leases = connection, Leases(connection)
         self._inner_leases: WeakKeyDictionary[Leases, None] = WeakKeyDictionary()
-        """Those of its namespaces, at any depth."""
+        """The leases of this client's namespaces, at any depth."""
         self._outer: tuple[AsyncClient, ...] = ()
 
     def namespace(self, prefix: Data) -> Self:
-        """Return a client that sees only the keys under a prefix, and sees them without it."""
+        """Return a client that adds a prefix to every key, and strips it from the results."""
         if not encode(prefix, "prefix"):
             raise ValueError("the prefix must not be empty")
         inner = copy.copy(self)
@@ -117,9 +122,14 @@ class AsyncClient(AsyncAdmin, AsyncUsers, Resource):
         return self._first_leases.in_this_process()
 
     async def call(self, name: str, request: Any, timeout_s: float | None = None) -> Any:
-        """Call a unary RPC such as ``Auth/UserAdd``, or ``Lease/LeaseKeepAlive`` once.
+        """Send a message from `kvstore.pb.rpc_pb2` to an RPC such as ``KV/Put``.
 
-        Other streaming calls return grpcio's own iterator, which does not fail over.
+        Returns:
+            the response. Streaming RPCs other than ``Lease/LeaseKeepAlive`` return grpcio's own
+            iterator, which does not fail over.
+
+        Raises:
+            KeyError: no RPC has this name.
         """
         try:
             rpc, connection = find_rpc(name), self._connection
@@ -164,9 +174,10 @@ class AsyncClient(AsyncAdmin, AsyncUsers, Resource):
     async def watch(
         self, /, key: Data, *, prefix: bool = False, **fields: Unpack[WatchFields]
     ) -> AsyncGenerator[rpc_pb2.WatchResponse, None]:
-        """Yield etcd's responses, from ``created`` until ``canceled``. Most callers want `events`.
+        """Yield etcd's raw watch responses. Most callers want `events` instead.
 
-        It starts with the first iteration, and moves between members as `events` does.
+        The watch starts at the first iteration, and resumes after outages. If the server cancels
+        the watch, the last response has `canceled` set, and the client logs a warning.
         """
         watch = Watch(self._connection, **with_range(key, prefix, fields))
         try:
@@ -174,7 +185,7 @@ class AsyncClient(AsyncAdmin, AsyncUsers, Resource):
             yield response
             while not response.canceled:
                 response = await watch.read()
-                if response.watch_id != -1 or response.canceled:  # not the progress it asked for
+                if response.watch_id != -1 or response.canceled:  # skip requested progress
                     yield response
         finally:
             watch.close()
@@ -189,8 +200,15 @@ class AsyncClient(AsyncAdmin, AsyncUsers, Resource):
         return mirror
 
     async def history(self, key: AnyStr, *, timeout_s: float = 30) -> list[Event[AnyStr]]:
-        """Return a key's values and deletions, oldest first, back to the last compaction."""
-        # On an old server it watches all keys, which a namespace would prevent.
+        """Return a key's values and deletions, oldest first, back to the last compaction.
+
+        Before etcd 3.5.13, the history of a missing key needs permission to watch all keys. Through
+        ``etcd grpc-proxy``, it times out.
+
+        Raises:
+            Unavailable: the history was not complete after `timeout_s`.
+        """
+        # On an old server this watches all keys, which a namespace would prevent.
         connection, whole_key = self._connection.outermost(encode(key))
         events = await read_history(connection, decode(whole_key, key), timeout_s)
         return [replace(event, key=key) for event in events] if self._outer else events
@@ -227,10 +245,16 @@ class AsyncClient(AsyncAdmin, AsyncUsers, Resource):
         ttl: float = TTL_S,
         timeout_s: float | None = None,
     ) -> None:
-        """Wait until `parties` callers have arrived. Raises BarrierBroken, LockTimeout.
+        """Wait until `parties` callers have arrived. The next caller then begins a new round.
 
         Args:
-            party: the caller's own name. Without it, a restarted process may count twice.
+            party: a name that is unique to this caller. Without a name, a process that restarts
+                within `ttl` seconds counts twice.
+
+        Raises:
+            BarrierBroken: another waiting caller died or gave up, or this caller lost its lease.
+            LockTimeout: too few callers arrived within `timeout_s`.
+            ValueError: the other callers passed a different number of `parties`.
         """
         await barrier.wait(self, name, parties, party, ttl, timeout_s)
 
@@ -247,27 +271,34 @@ class AsyncClient(AsyncAdmin, AsyncUsers, Resource):
         return await AsyncRegistration(self, key, value, ttl)._start()
 
     async def status(self) -> rpc_pb2.StatusResponse:
-        """Return the status of the member in use."""
+        """Return the connected member's status, with `leader`, `version` and `dbSize`."""
         request = rpc_pb2.StatusRequest()
         response: rpc_pb2.StatusResponse = await self._send("Maintenance/Status", request)
         return response
 
     async def members(self) -> list[rpc_pb2.Member]:
-        """Return the cluster's members, as far as the member in use knows them."""
+        """Return the connected member's list of all members, each with `ID`, `name` and URLs."""
         return list((await self._send("Cluster/MemberList", rpc_pb2.MemberListRequest())).members)
 
     async def compact(self, revision: int, *, physical: bool = False) -> None:
-        """Discard the history before a revision, if that is not done yet.
+        """Discard the history before a revision. Repeating a compaction is not an error.
 
         Args:
-            physical: return only once the old versions have left the database.
+            physical: return only after the old versions have been removed from the database.
+
+        Raises:
+            InvalidRequest: the revision is in the future.
         """
         request = rpc_pb2.CompactionRequest(revision=revision, physical=physical)
         with contextlib.suppress(Compacted):
             await self._send("KV/Compact", request)
 
     def snapshot(self) -> AsyncGenerator[rpc_pb2.SnapshotResponse, None]:
-        """Yield the parts of a member's snapshot."""
+        """Yield a member's snapshot as messages. To save it, write each `blob` to one file.
+
+        Raises:
+            Unavailable: the download broke off, so the file is incomplete.
+        """
         return read_snapshot(self._connection)
 
     async def close(self) -> None:

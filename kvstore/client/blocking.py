@@ -74,7 +74,7 @@ def _iterate(items: AsyncGenerator[T, None]) -> Generator[T, None, None]:
 
 
 def _acquire(wrap: Callable[[R], T], opening: Coroutine[Any, Any, R]) -> T:
-    """Return a resource. If an interrupt keeps it from the caller, its leases end."""
+    """Return a resource. If the call is interrupted, revoke the leases that it obtained."""
     granted: list[AsyncLease] = []
     context = contextvars.copy_context()
     context.run(GRANTED.set, granted)
@@ -90,7 +90,7 @@ class _Resource:
     _async: Resource
 
     def close(self) -> None:
-        """Release what this holds, as the end of a ``with`` block does."""
+        """Release the resource, as the end of a ``with`` block does."""
         run(self._async.close())
 
     def __enter__(self) -> Self:
@@ -112,7 +112,7 @@ class _Resource:
 
 
 class Json:
-    """The methods of a client or lock whose values are JSON."""
+    """The `json` attribute of a lock, which encodes and decodes values as JSON."""
 
     def __init__(self, json: AsyncJson) -> None:
         self._async = json
@@ -145,17 +145,22 @@ class KV:
 
 
 class Loss:
-    """Like an event that is set, for good, once a lease or lock can no longer be relied on."""
+    """A flag that is set permanently once a lease or lock can no longer be relied on.
+
+    The flag is set when 90% of the TTL has passed since the last successful renewal was sent. A
+    revoked lease is noticed at its next renewal, and a deleted lock at once.
+    """
 
     def __init__(self, loss: AsyncLoss) -> None:
         self._async = loss
 
     @property
     def reason(self) -> str:
-        """Why it is set, or an empty string."""
+        """The cause of the loss, or an empty string."""
         return self._async.reason
 
     def is_set(self) -> bool:
+        """Return whether the lease or lock is lost."""
         return self._async.is_set()
 
     __bool__ = is_set
@@ -163,7 +168,13 @@ class Loss:
 
 
 class Lease(_Resource):
-    """A granted lease. Pass it as ``lease=`` to attach keys to it."""
+    """A granted lease. Pass it as ``lease=`` to attach keys to it.
+
+    Attributes:
+        id: the lease's ID.
+        ttl: the granted TTL in seconds, which may be more than you asked for.
+        lost: a `Loss`, which is set when the lease can no longer be relied on.
+    """
 
     def __init__(self, lease: AsyncLease) -> None:
         self._async = lease
@@ -177,7 +188,17 @@ class Lease(_Resource):
 
 
 class Lock(KV, _Resource):
-    """A lock that is held. Writes through it are applied only while it is, or raise LockLost."""
+    """A held lock. It has the client's methods for keys, from `Client.put` to `Client.transact`.
+
+    Writes through the lock, including those through its `json`, are *fenced*: the cluster applies
+    them only while the lock is held. Otherwise, they raise `LockLost`.
+
+    Attributes:
+        key: the key that represents this holder.
+        revision: a fencing token for other systems. Every later holder has a higher one.
+        lease: the `Lease` that keeps the lock alive.
+        lost: a `Loss`, which is set when the lock can no longer be relied on.
+    """
 
     def __init__(self, lock: AsyncLock) -> None:
         self._async = lock
@@ -188,14 +209,20 @@ class Lock(KV, _Resource):
 
 
 class Leadership(Lock):
-    """A won election. It is a lock, so its writes are fenced."""
+    """A won election. It is a `Lock`, so its writes are fenced."""
 
     proclaim = _blocking(AsyncLeadership.proclaim)
     resign = _blocking(AsyncLeadership.resign)
 
 
 class Job(Lock, Generic[T]):
-    """A claimed job. It is a lock, so its writes are fenced. `release` returns it to the queue."""
+    """A claimed job. It is a `Lock`, and releasing it returns the job to the queue.
+
+    Attributes:
+        number: the job's position in the queue, from 0.
+        attempt: how often the job has been claimed, including cancelled claims. A job that always
+            fails returns forever, so complete it yourself when this number gets too high.
+    """
 
     def __init__(self, job: AsyncJob[T]) -> None:
         super().__init__(job)
@@ -203,43 +230,66 @@ class Job(Lock, Generic[T]):
 
     @property
     def payload(self) -> T:
+        """The value that was passed to `Queue.put`."""
         return self._job.payload
 
     complete = _blocking(AsyncJob.complete)
 
 
 class Queue(Generic[T]):
-    """Jobs in order. The job of a worker that dies returns after `ttl` seconds."""
+    """A queue of jobs, which workers claim oldest first.
+
+    A job that is not completed returns to the front, so its code may run twice. Only the writes
+    passed to `Job.complete` happen at most once. Share one queue object within a process.
+    """
 
     def __init__(self, queue: AsyncQueue[T]) -> None:
         self._async = queue
 
     def put(self, payload: T, *, id: Data | None = None) -> int:  # noqa: A002
-        """Add a job and return its number. With an `id` that was used before, add nothing."""
+        """Add a job, and return its number.
+
+        Args:
+            id: makes the call safe to repeat. If the ID was used before, the call only returns the
+                earlier job's number. The ID is kept until you delete the key ``NAME/ids/ID``.
+
+        Raises:
+            OutcomeUnknown: the job may have been added.
+        """
         return run(self._async.put(payload, id=id))
 
     def claim(self, *, timeout_s: float | None = None) -> Job[T]:
-        """Wait for the oldest job that nobody has claimed. Raises LockTimeout."""
+        """Wait for the oldest unclaimed job, and return it as a `Job`.
+
+        Each claim writes the payload again, which counts toward the quota until a compaction.
+
+        Raises:
+            LockTimeout: no job was claimed within `timeout_s`.
+        """
         return _acquire(Job, self._async.claim(timeout_s=timeout_s))
 
     count = _blocking(AsyncQueue.count)
 
 
 class Registration(_Resource):
-    """Keeps a key under a lease, and writes it again whenever it is gone."""
+    """Keeps a key in the store until you close the registration."""
 
     def __init__(self, registration: AsyncRegistration) -> None:
         self._async = registration
 
 
 class Election(Generic[AnyStr]):
-    """An election, to take part in or to observe."""
+    """An election, in which you can campaign or observe the leader."""
 
     def __init__(self, election: AsyncElection[AnyStr]) -> None:
         self._async: AsyncElection[AnyStr] = election
 
     def campaign(self, value: Data, *, timeout_s: float | None = None) -> Leadership:
-        """Wait until elected. Raises LockTimeout."""
+        """Wait until elected, and return the `Leadership`. Observers then see `value`.
+
+        Raises:
+            LockTimeout: the caller was not elected within `timeout_s`.
+        """
         return _acquire(Leadership, self._async.campaign(value, timeout_s=timeout_s))
 
     def leader(self) -> AnyStr | None:
@@ -247,12 +297,12 @@ class Election(Generic[AnyStr]):
         return run(self._async.leader())
 
     def observe(self) -> Generator[AnyStr | None, None, None]:
-        """Yield what `leader` returns, now and after each change. Outdated values are skipped."""
+        """Yield the leader's value or None, now and after each change. Stale values are skipped."""
         return _iterate(self._async.observe())
 
 
 class Watcher(_Resource, Generic[AnyStr]):
-    """An iterator of events. It ends only after `close`; anything else raises a ClientError."""
+    """An iterator of `Event` objects, which ends only when you close it."""
 
     def __init__(self, watcher: AsyncWatcher[AnyStr]) -> None:
         self._async: AsyncWatcher[AnyStr] = watcher
@@ -263,7 +313,12 @@ class Watcher(_Resource, Generic[AnyStr]):
         return self._async.connected
 
     def poll(self, timeout_s: float | None = None) -> Event[AnyStr] | None:
-        """Return the next event, or None if there is none in time."""
+        """Return the next event, or None after `timeout_s`. Iteration raises the same errors.
+
+        Raises:
+            Compacted: events were compacted before they could be delivered.
+            RolledBack: the cluster was restored or replaced.
+        """
         return run(self._async.poll(timeout_s))
 
     def __iter__(self) -> Self:
@@ -277,10 +332,14 @@ class Watcher(_Resource, Generic[AnyStr]):
 
 
 class Mirror(MirrorBase[AnyStr]):
-    """The mapping that `Client.mirror` returns."""
+    """A read-only mapping from full keys to values, which a watch keeps current.
+
+    Each read or loop sees one revision. During an outage, the mirror keeps its last state. After a
+    compaction or a restore, it lists the keys again.
+    """
 
     def wait_for(self, predicate: Callable[[], object], timeout_s: float | None = None) -> bool:
-        """Wait until ``predicate()`` is true, checking after each change; False on timeout."""
+        """Wait until ``predicate()`` is true and return True, or return False on timeout."""
         return run(self._wait_for(predicate, timeout_s))
 
     def _resume(self, inherited: Replica[AnyStr]) -> Replica[AnyStr]:
@@ -298,21 +357,21 @@ class Mirror(MirrorBase[AnyStr]):
 
 
 class ClientJson(Json):
-    """The methods of a client whose values are JSON."""
+    """The `json` attribute of a client, which encodes and decodes values as JSON."""
 
     def __init__(self, client: Client) -> None:
         self._async: AsyncClientJson = client._async.json
         self._client = client
 
     def mirror(self, prefix: Data) -> Mirror[Any]:
-        """Return a mapping of the keys under a prefix, which stays current until it is closed."""
+        """Return a `Mirror` whose values are decoded from JSON."""
         like: Any = prefix
         mirror: Mirror[Any] = self._client.mirror(like)
         mirror._load = json_values.load
         return mirror
 
     def queue(self, name: Data, *, ttl: float = TTL_S) -> Queue[Any]:
-        """Return a queue of jobs. The job of a worker that dies returns after `ttl` seconds."""
+        """Return a `Queue` whose payloads are stored as JSON."""
         return Queue(self._async.queue(name, ttl=ttl))
 
 
@@ -336,7 +395,10 @@ _CALL: Final = _blocking(AsyncClient.call)
 
 
 class Client(KV, _Resource):
-    """A client of one cluster, for any number of threads. Calls raise ClientError."""
+    """A client of one cluster, which threads may share.
+
+    Closing the client releases its locks and self-renewing leases, and ends its watches.
+    """
 
     def __init__(
         self,
@@ -362,14 +424,108 @@ class Client(KV, _Resource):
 
     __init__.__doc__ = AsyncClient.__init__.__doc__
 
-    call = _CALL
+    def events(
+        self,
+        key: AnyStr,
+        *,
+        prefix: bool = False,
+        start_revision: int = 0,
+        **fields: Unpack[EventFields],
+    ) -> Watcher[AnyStr]:
+        """Watch a key, prefix or range from now on, or from `start_revision`.
+
+        Returns:
+            a `Watcher`, which resumes after outages without missing or repeating an event.
+
+        Raises:
+            WatchCanceled: the server refused the watch.
+        """
+        opening = self._async.events(key, prefix=prefix, start_revision=start_revision, **fields)
+        return Watcher(run(opening))
+
+    def mirror(self, prefix: AnyStr) -> Mirror[AnyStr]:
+        """Return a `Mirror` of the keys under a prefix, which stays current until it is closed."""
+        mirror = Mirror(self._async._connection, prefix)
+        run(mirror._start())
+        return mirror
+
+    def lease(self, ttl: float = TTL_S, *, renew: bool = True) -> Lease:
+        """Grant a lease, and return it as a `Lease`.
+
+        Args:
+            ttl: seconds that the lease lasts without a renewal. A TTL under 5 s may not survive a
+                leader election.
+            renew: renew the lease until you close it or the client. With False, the lease outlives
+                the client.
+        """
+        return _acquire(Lease, self._async.lease(ttl, renew=renew))
+
+    def lock(self, name: Data, *, ttl: float = TTL_S, timeout_s: float | None = None) -> Lock:
+        """Wait for a lock, and return it as a `Lock`.
+
+        The lock works together with ``etcdctl lock``, and is not reentrant. It waits for every
+        older key under ``name/``, so keep your data elsewhere.
+
+        Args:
+            ttl: seconds after which a dead holder loses the lock.
+            timeout_s: how long to wait. None waits forever, and 0 tries once.
+
+        Raises:
+            LockTimeout: the lock was not acquired in time.
+        """
+        return _acquire(Lock, self._async.lock(name, ttl=ttl, timeout_s=timeout_s))
+
+    def election(self, name: AnyStr, *, ttl: float = TTL_S) -> Election[AnyStr]:
+        """Return an `Election`. A leader that dies is replaced after `ttl` seconds."""
+        return Election(self._async.election(name, ttl=ttl))
+
+    def semaphore(
+        self, name: Data, limit: int, *, ttl: float = TTL_S, timeout_s: float | None = None
+    ) -> Lock:
+        """Wait for a `Lock` that up to `limit` callers may hold at once, and return it.
+
+        Raises:
+            LockTimeout: the lock was not acquired within `timeout_s`.
+            ValueError: another caller passed a different `limit`.
+        """
+        return _acquire(Lock, self._async.semaphore(name, limit, ttl=ttl, timeout_s=timeout_s))
+
+    def queue(self, name: AnyStr, *, ttl: float = TTL_S) -> Queue[AnyStr]:
+        """Return a `Queue`. If a worker dies, its job returns to the queue after `ttl` seconds."""
+        return Queue(self._async.queue(name, ttl=ttl))
+
+    def register(self, key: Data, value: Data = b"", *, ttl: float = TTL_S) -> Registration:
+        """Keep a key in the store while this process lives, and return the `Registration`.
+
+        The key is deleted `ttl` seconds after a crash. If it disappears earlier, as in an outage,
+        the client writes it again. Another client can overwrite it.
+        """
+        return _acquire(Registration, self._async.register(key, value, ttl=ttl))
+
+    def namespace(self, prefix: Data) -> Self:
+        """Return a client that adds a prefix to every key, and strips it from the results.
+
+        The prefix also applies to watches, locks and queues, but not to permissions. Closing the
+        new client ends only its own leases and watches.
+        """
+        inner = copy.copy(self)
+        vars(inner).pop("call", None)  # a patched one would send the keys without the prefix
+        inner._async = self._async.namespace(prefix)
+        inner._async.client = weakref.ref(inner)
+        return inner
+
+    @property
+    def json(self) -> ClientJson:
+        """A `ClientJson`, which has `put`, `value`, `update`, `mirror` and `queue` for JSON."""
+        return ClientJson(self)
+
+    barrier = _blocking(AsyncClient.barrier)
     watch = _iterating(AsyncClient.watch)
     history = _blocking(AsyncClient.history)
     status = _blocking(AsyncClient.status)
     members = _blocking(AsyncClient.members)
     compact = _blocking(AsyncClient.compact)
     snapshot = _iterating(AsyncClient.snapshot)
-    barrier = _blocking(AsyncClient.barrier)
 
     add_member = _blocking(AsyncClient.add_member)
     promote_member = _blocking(AsyncClient.promote_member)
@@ -403,59 +559,4 @@ class Client(KV, _Resource):
     disable_auth = _blocking(AsyncClient.disable_auth)
     auth_status = _blocking(AsyncClient.auth_status)
 
-    def events(
-        self,
-        key: AnyStr,
-        *,
-        prefix: bool = False,
-        start_revision: int = 0,
-        **fields: Unpack[EventFields],
-    ) -> Watcher[AnyStr]:
-        """Watch a key or range from now on, or from `start_revision`."""
-        opening = self._async.events(key, prefix=prefix, start_revision=start_revision, **fields)
-        return Watcher(run(opening))
-
-    def mirror(self, prefix: AnyStr) -> Mirror[AnyStr]:
-        """Return a mapping of the keys under a prefix, which stays current until it is closed."""
-        mirror = Mirror(self._async._connection, prefix)
-        run(mirror._start())
-        return mirror
-
-    def lease(self, ttl: float = TTL_S, *, renew: bool = True) -> Lease:
-        """Grant a lease of `ttl` seconds. With `renew`, it lives until it or the client closes."""
-        return _acquire(Lease, self._async.lease(ttl, renew=renew))
-
-    def lock(self, name: Data, *, ttl: float = TTL_S, timeout_s: float | None = None) -> Lock:
-        """Wait for a lock and return it. Raises LockTimeout; ``timeout_s=0`` tries once."""
-        return _acquire(Lock, self._async.lock(name, ttl=ttl, timeout_s=timeout_s))
-
-    def election(self, name: AnyStr, *, ttl: float = TTL_S) -> Election[AnyStr]:
-        """Return an election. A leader that dies is replaced after `ttl` seconds."""
-        return Election(self._async.election(name, ttl=ttl))
-
-    def semaphore(
-        self, name: Data, limit: int, *, ttl: float = TTL_S, timeout_s: float | None = None
-    ) -> Lock:
-        """Like `lock`, but `limit` callers may hold it at once."""
-        return _acquire(Lock, self._async.semaphore(name, limit, ttl=ttl, timeout_s=timeout_s))
-
-    def queue(self, name: AnyStr, *, ttl: float = TTL_S) -> Queue[AnyStr]:
-        """Return a queue of jobs. The job of a worker that dies returns after `ttl` seconds."""
-        return Queue(self._async.queue(name, ttl=ttl))
-
-    def register(self, key: Data, value: Data = b"", *, ttl: float = TTL_S) -> Registration:
-        """Write a key that exists until this is closed, or until `ttl` seconds after a crash."""
-        return _acquire(Registration, self._async.register(key, value, ttl=ttl))
-
-    def namespace(self, prefix: Data) -> Self:
-        """Return a client that sees only the keys under a prefix, and sees them without it."""
-        inner = copy.copy(self)
-        vars(inner).pop("call", None)  # a patched one would send the keys without the prefix
-        inner._async = self._async.namespace(prefix)
-        inner._async.client = weakref.ref(inner)
-        return inner
-
-    @property
-    def json(self) -> ClientJson:
-        """`put`, `value`, `update`, `mirror` and `queue` with JSON values."""
-        return ClientJson(self)
+    call = _CALL

@@ -17,9 +17,9 @@ _UNARY: Final = "unary"
 
 
 class _Cancelling:
-    """Stands for a stub's channel, and gives the current job the means to cancel a blocking call.
+    """Wraps a stub's channel, so that the current job can cancel a blocking call.
 
-    The public way is a future, for which grpcio starts a thread with each call.
+    grpcio's public API can cancel only futures, and starts a thread for each of them.
     """
 
     def __init__(self, channel: Any) -> None:
@@ -37,7 +37,7 @@ class _Cancelling:
 def call_unary(stub: Any, request: Any, metadata: Any, timeout_s: float) -> Any:
     """Return the response. Cancelling the current job cancels the call."""
     if (job := worker.CURRENT.job) is None:
-        if green.in_greenlet():  # futures share one thread of its pool, and may be abandoned
+        if green.in_greenlet():  # futures share one of gevent's threads, and may be abandoned
             return stub.future(request, timeout=timeout_s, metadata=metadata).result()
         return stub(request, timeout=timeout_s, metadata=metadata)
     channel = getattr(stub, "_channel", None)

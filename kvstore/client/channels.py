@@ -1,6 +1,6 @@
 """Plain grpcio channels to one member.
 
-Tests and fault injection must see every answer of a member unaltered: they use `Rpcs` on a channel
+Tests and fault injection must see every response unaltered, so they use `Rpcs` on a channel
 of their own, synchronous or asyncio.
 """
 
@@ -24,7 +24,7 @@ OPTIONS: Final[Sequence[tuple[str, int]]] = (
     ("grpc.max_receive_message_length", -1),
     ("grpc.max_send_message_length", -1),
     ("grpc.initial_reconnect_backoff_ms", 50),
-    ("grpc.min_reconnect_backoff_ms", 5000),  # in truth, the time allowed for one attempt
+    ("grpc.min_reconnect_backoff_ms", 5000),  # despite its name, the time allowed for one attempt
     ("grpc.max_reconnect_backoff_ms", 200),
     ("grpc.use_local_subchannel_pool", 1),  # no connection or back-off shared between channels
 )
@@ -40,9 +40,9 @@ class Rpcs(dict[str, Any]):
 
     def __missing__(self, name: str) -> Any:
         rpc = find_rpc(name)
-        asked = "stream" if rpc.client_streaming else "unary"
-        answered = "stream" if rpc.server_streaming else "unary"
-        self[name] = getattr(self._channel, f"{asked}_{answered}")(
+        request_kind = "stream" if rpc.client_streaming else "unary"
+        response_kind = "stream" if rpc.server_streaming else "unary"
+        self[name] = getattr(self._channel, f"{request_kind}_{response_kind}")(
             rpc.path,
             request_serializer=rpc.request.SerializeToString,
             response_deserializer=rpc.response.FromString,

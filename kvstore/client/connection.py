@@ -1,6 +1,6 @@
 """Send a request to whichever member can serve it, with a valid token.
 
-All calls use one member until it fails. A write moves on only if it certainly had no effect.
+All calls use one member until it fails. A write fails over only if it certainly had no effect.
 """
 
 from __future__ import annotations
@@ -20,7 +20,7 @@ from kvstore.api.errors import AUTH_NOT_ENABLED, NOT_SUPPORTED_FOR_LEARNER
 from kvstore.client import errors, worker
 from kvstore.client.channels import Tls, uses_tls
 from kvstore.client.credentials import TlsFiles
-from kvstore.client.dialer import FRESH_S, MIN_AGE_S, Dialer, Member, NoAnswer
+from kvstore.client.dialer import FRESH_S, MIN_AGE_S, Dialer, Member, NoResponse
 from kvstore.client.endpoints import parse_endpoints
 from kvstore.client.errors import INHERITED, ClientError, Closed, OutcomeUnknown
 from kvstore.client.policy import Policy
@@ -33,7 +33,7 @@ T = TypeVar("T")
 log: Final = logging.getLogger("kvstore.client")
 
 MAX_LOGINS: Final = 4
-"""For one call. Each change of users or roles outdates a JWT, so one login may not be enough."""
+"""Logins per call. Each change of users or roles invalidates a JWT, so one may not be enough."""
 _CHECK: Final = "grpc.health.v1.Health/Check"
 _CHECK_REQUEST: Final = health_pb2.HealthCheckRequest()
 _NEEDS_LEADER: Final = (("hasleader", "true"),)
@@ -54,14 +54,17 @@ class Connection:
     def __init__(self, settings: Settings, runtime: Runtime, tls: TlsFiles | None = None) -> None:
         self.settings, self.runtime, self._tls = settings, runtime, tls
         endpoints = parse_endpoints(settings.endpoints)
-        self._several = len(endpoints) > 1
-        self._skips = self._several or settings.dial_timeout_s > 0
-        """Whether a silent member is given up before the call's time is over."""
+        self._has_alternatives = len(endpoints) > 1
+        self._skips_silent = self._has_alternatives or settings.dial_timeout_s > 0
+        """Whether a silent member is skipped before the call's deadline."""
         self._dialers: list[Dialer] = []
         for endpoint in endpoints:
             if secure := uses_tls(endpoint, settings.tls):
                 self._tls = self._tls or TlsFiles(settings.tls or Tls())
-            files, parallel = self._tls if secure else None, self._skips and not self._several
+            files, parallel = (
+                self._tls if secure else None,
+                self._skips_silent and not self._has_alternatives,
+            )
             self._dialers.append(
                 Dialer(endpoint.target, files, settings, runtime, parallel=parallel)
             )
@@ -82,7 +85,7 @@ class Connection:
         return self._pid != os.getpid()
 
     def in_this_process(self) -> Connection:
-        """Return this connection, or in a forked child the one that takes its place."""
+        """Return this connection, or its replacement in a forked child."""
         pid = os.getpid()
         if pid == self._pid:
             return self
@@ -117,50 +120,52 @@ class Connection:
         attempt_s: float,
     ) -> T:
         # Every call passes here, so `Retries` exists only after a failure.
-        retries, logins, owed_s = None, 0, 0.0
+        retries, logins, extra_s = None, 0, 0.0
         timeout_s = timeout_s or self.settings.timeout_s
         limit_s = timeout_s if timeout_s < attempt_s else attempt_s
-        # A read does not wait long for the first member while others may be well.
-        read_s = self._check_s if self._skips and self._check_s < limit_s else limit_s
+        # A read does not wait long for the first member while others may be healthy.
+        read_s = self._check_s if self._skips_silent and self._check_s < limit_s else limit_s
         while True:
             dialer, token, sent, began = self._current, self._token, False, monotonic()
             member = dialer.take()
             try:
                 if member is None or began > member.fresh_until:
-                    wait_s = min(self._check_s, attempt_s) if self._several else limit_s
+                    wait_s = min(self._check_s, attempt_s) if self._has_alternatives else limit_s
                     if member is None:
                         member = await self._connect(dialer, wait_s)
                     elif dialer.has_old_credentials(member):
                         dialer.replace(member)
                         continue
-                    elif self._skips:
+                    elif self._skips_silent:
                         await self.check(member, min(self._check_s, wait_s))
                 if token is None:
-                    token = await self._log_in(member, read_s + owed_s)
+                    token = await self._log_in(member, read_s + extra_s)
                 metadata, sent = token.needs_leader if policy.needs_leader else token.plain, True
-                send_s = read_s + owed_s if policy.repeatable else limit_s
+                send_s = read_s + extra_s if policy.repeatable else limit_s
                 worker.raise_if_cancelled()
                 result = await attempt(member, metadata, send_s)
             except grpc.RpcError as error:
-                worker.raise_if_cancelled()  # then the member is not to blame
+                worker.raise_if_cancelled()  # a cancelled call is not the member's failure
                 if self.needs_login(error) and (logins := logins + 1) <= MAX_LOGINS:
-                    self._forget(token)
+                    self._drop_token(token)
                     continue
                 retries = retries or self._retries(began, timeout_s)
                 if timed_out := error.code() is grpc.StatusCode.DEADLINE_EXCEEDED:
                     attempt_s *= 1.25
                     if sent and retries.time_left() <= MIN_ATTEMPT_S:
-                        self._forget(token)  # a restored cluster waits for its index (AUT-13)
+                        self._drop_token(token)  # a restored cluster waits for its index (AUT-13)
                 if errors.is_transient(error):
                     self._leave(dialer, member, error)
                 self._raise_if_final(error, dialer, wrote=sent and not policy.repeatable)
-                silent = isinstance(error, NoAnswer) or (self._several and timed_out and not sent)
-                reached = dialer.has_answered if silent else not errors.never_sent(error)
+                silent = isinstance(error, NoResponse) or (
+                    self._has_alternatives and timed_out and not sent
+                )
+                reached = dialer.has_responded if silent else not errors.never_sent(error)
                 refund_s = 0 if sent and retries.failures else monotonic() - began
-                if timed_out and read_s < limit_s and not self._several:
-                    owed_s = read_s  # if the endpoint answers again, the read was only slow
+                if timed_out and read_s < limit_s and not self._has_alternatives:
+                    extra_s = read_s  # if the endpoint answers again, the read was only slow
                 elif sent:
-                    owed_s = 0
+                    extra_s = 0
                 pause_s = retries.failed(error, refund_s, reached=reached, secure=dialer.secure)
             else:
                 member.fresh_until = monotonic() + FRESH_S
@@ -179,7 +184,7 @@ class Connection:
         self.require_open()
         check = partial(self.check, timeout_s=max(timeout_s, self._check_s))
         member = await dialer.connect(check, timeout_s)
-        dialer.has_answered = True
+        dialer.has_responded = True
         return member
 
     def _raise_if_final(self, error: grpc.RpcError, dialer: Dialer, *, wrote: bool) -> None:
@@ -190,7 +195,7 @@ class Connection:
         self.require_open()
         if isinstance(error, ClientError) and not transient:
             raise error
-        only_learner = not self._several and details == NOT_SUPPORTED_FOR_LEARNER.message
+        only_learner = not self._has_alternatives and details == NOT_SUPPORTED_FOR_LEARNER.message
         if only_learner or not transient:
             raise errors.refusal(error) from error
 
@@ -206,7 +211,7 @@ class Connection:
             member.orders_progress = None
             if monotonic() >= member.opened_at + MIN_AGE_S:
                 member.dialer.replace(member)
-        if self._current is dialer:  # or another call has moved on already
+        if self._current is dialer:  # otherwise another call has already failed over
             worker.log_in_caller(log.debug, "%s failed: %s", dialer.target, error.details())
             self._current = self._dialers[(self._dialers.index(dialer) + 1) % len(self._dialers)]
 
@@ -216,13 +221,13 @@ class Connection:
         """Call one member once. Raises grpc.RpcError."""
         return self.runtime.unary(member.stub(name), request, metadata, timeout_s)
 
-    # A `Namespace` overrides the next four.
+    # A `Namespace` overrides the next four methods.
 
     def require_confined(self, name: str) -> None:
         """Raise ValueError for an RPC whose keys cannot be confined."""
 
     def outermost(self, key: bytes) -> tuple[Connection, bytes]:
-        """Return the connection to all keys, and what it calls this key."""
+        """Return the connection outside all namespaces, and the key with their prefixes."""
         return self, key
 
     def to_server(self, request: T) -> T:
@@ -238,10 +243,10 @@ class Connection:
         try:
             await self.unary(_CHECK, _CHECK_REQUEST, member, (), timeout_s)
         except grpc.RpcError as error:
-            if self._several:
+            if self._has_alternatives:
                 learner = error.details() == NOT_SUPPORTED_FOR_LEARNER.message
                 failed = errors.is_transient(error) and not learner
-            else:  # the request itself gets the more telling error
+            else:  # the request itself gets the more specific error
                 timed_out = error.code() is grpc.StatusCode.DEADLINE_EXCEEDED
                 failed = timed_out or errors.never_sent(error)
             if failed:
@@ -251,20 +256,20 @@ class Connection:
         """Return whether a new token may cure the error."""
         return bool(self.settings.user) and error.details() in errors.NEEDS_LOGIN
 
-    def _forget(self, token: _Token | None) -> None:
+    def _drop_token(self, token: _Token | None) -> None:
         if self.settings.user and self._token is token:
             self._token = None
 
     async def _log_in(self, member: Member, timeout_s: float) -> _Token:
         """Return a token. Concurrent calls share one login, as each costs the server a bcrypt."""
-        mine = await self._changed.wait_for(partial(self._logging_in.acquire, False), timeout_s)
+        acquired = await self._changed.wait_for(partial(self._logging_in.acquire, False), timeout_s)
         try:
             token = self._token
             if token is None:
                 token = self._token = await self._authenticate(member, timeout_s)
             return token
         finally:
-            if mine:
+            if acquired:
                 self._logging_in.release()
                 self._changed.notify()
 
@@ -273,12 +278,12 @@ class Connection:
             name=self.settings.user, password=self.settings.password
         )
         try:
-            answer = await self.unary("Auth/Authenticate", login, member, _NEEDS_LEADER, timeout_s)
+            granted = await self.unary("Auth/Authenticate", login, member, _NEEDS_LEADER, timeout_s)
         except grpc.RpcError as error:
             if error.details() != AUTH_NOT_ENABLED.message:
                 raise
             return _Token(self.runtime)
-        return _Token(self.runtime, answer.token)
+        return _Token(self.runtime, granted.token)
 
     async def sleep(self, seconds: float) -> None:
         """Wait. Raises Closed as soon as the client is closed."""

@@ -30,14 +30,14 @@ FRESH_S: Final = 1.0
 MIN_AGE_S: Final = 0.5
 """A younger channel is not replaced, or an election would cause a storm of handshakes."""
 PARALLEL: Final = 5
-"""Connections that a sole endpoint gets within one dial timeout, while none of them answers."""
+"""Connection attempts per dial timeout, while the only endpoint does not respond."""
 CONNECTING_S: Final = 1.0
 HANDOVER_S: Final = 0.02
-"""A fork leaves a channel this long to connect, and then to get its first call. Otherwise a series
+"""A fork lets a new channel connect and get its first call within these times. Otherwise a series
 of forks could keep leases from being renewed."""
 
 
-class NoAnswer(Unavailable):
+class NoResponse(Unavailable):
     """An attempt to connect has failed slowly: the server is silent rather than absent."""
 
 
@@ -52,9 +52,9 @@ class Member:
         self._holds: list[None] = [None]
         """An item for each user of the channel. Unlike a counter, a list needs no lock."""
         self.opened_at, self.under_gevent = monotonic(), green.under_gevent()
-        self.spared_until = self.opened_at + CONNECTING_S
+        self.keep_open_until = self.opened_at + CONNECTING_S
         self.fresh_until = self.current_at = -math.inf
-        """`current_at` is when it last served a watch's linearizable read."""
+        """`current_at` is when the member last served a watch's linearizable read."""
         self.orders_progress: bool | None = None
         """See `watch.orders_progress`."""
         self.watches: dict[object, Callable[[], None]] = {}
@@ -71,7 +71,7 @@ class Member:
     def wind_down(self) -> None:
         if self.asynchronous:
             self.dialer.runtime.call(self._wind_down)
-        elif monotonic() >= self.spared_until:
+        elif monotonic() >= self.keep_open_until:
             worker.call(self._wind_down)  # waits, so that the fork finds no worker busy
 
     def _wind_down(self) -> None:
@@ -111,7 +111,7 @@ class Dialer:
         parallel: open further connections while the first is silent, and use the quickest.
         """
         self.target, self.runtime, self._tls = target, runtime, tls
-        self.secure, self.has_answered = tls is not None, False
+        self.secure, self.has_responded = tls is not None, False
         self._options = settings.channel_options()
         self._slow_s = settings.dial_timeout_s / 2 or math.inf
         attempt_s = settings.dial_timeout_s or DIAL_TIMEOUT_S
@@ -119,7 +119,7 @@ class Dialer:
         """Time from one attempt to the next, if the first has not ended."""
         self._lock, self._changed = threading.RLock(), runtime.condition()
         self.member: Member | None = None
-        """Gets the next call."""
+        """The channel for the next call."""
         self._channels: dict[Member, Any] = {}
         self._pending: set[Member] = set()
         self._next_at = self._failed_at = -math.inf
@@ -156,7 +156,7 @@ class Dialer:
                 if allowed:
                     self.runtime.prepare()
                     if candidate := self._open_if_due():
-                        self.runtime.start(self._try(candidate, check))
+                        self.runtime.start(self._check_candidate(candidate, check))
             if not allowed:
                 await self._changed.wait_for(lambda: self._closed, POLL_S)
                 continue
@@ -185,18 +185,20 @@ class Dialer:
     def _credentials(self) -> Any:
         return self._tls.credentials() if self._tls else None
 
-    async def _try(self, member: Member, check: Callable[[Member], Awaitable[None]]) -> None:
+    async def _check_candidate(
+        self, member: Member, check: Callable[[Member], Awaitable[None]]
+    ) -> None:
         try:
             await check(member)
         except Exception as error:
             slow = monotonic() - member.opened_at > self._slow_s
             with self._lock:
                 if member in self._pending:
-                    self._failure = _copier(error, slow=slow)
+                    self._failure = _error_factory(error, slow=slow)
                     self._failed_at = monotonic()
         else:
             now = monotonic()
-            member.fresh_until, member.spared_until = now + FRESH_S, now + HANDOVER_S
+            member.fresh_until, member.keep_open_until = now + FRESH_S, now + HANDOVER_S
             with self._lock:
                 if member in self._pending:
                     self.member, self._failed_at = member, -math.inf
@@ -252,10 +254,10 @@ class Dialer:
         return channels
 
 
-def _copier(error: Exception, *, slow: bool) -> Callable[[], Exception]:
+def _error_factory(error: Exception, *, slow: bool) -> Callable[[], Exception]:
     """Return a function that gives each waiting call an exception of its own."""
     if not isinstance(error, grpc.RpcError):
         return lambda: error
     details, code = str(error.details()), error.code()
-    kind = NoAnswer if slow and never_sent(error) else Unavailable
+    kind = NoResponse if slow and never_sent(error) else Unavailable
     return lambda: kind(details, code)

@@ -19,7 +19,11 @@ class AsyncLeadership(AsyncLock):
     """A won election. It is a lock, so its writes are fenced."""
 
     async def proclaim(self, value: Data) -> None:
-        """Publish another value without a new election. Raises LockLost."""
+        """Publish another value without a new election.
+
+        Raises:
+            LockLost: the caller is no longer the leader.
+        """
         await self.put(self.key, value, lease=self.lease)
 
     async def resign(self) -> None:
@@ -47,17 +51,17 @@ class AsyncElection(Generic[AnyStr]):
 
     async def observe(self) -> AsyncGenerator[AnyStr | None, None]:
         """Yield what `leader` returns, now and after each change. Outdated values are skipped."""
-        connection, shown = self._connection.in_this_process(), None
+        connection, last_yielded = self._connection.in_this_process(), None
         while True:
             try:
                 leader, revision = await find_contender(connection, self._name, "ASCEND")
             except Unavailable:
-                if shown is None:
+                if last_yielded is None:
                     raise
                 await connection.sleep(MAX_PAUSE_S)
                 continue
-            if shown != [leader]:
-                shown = [leader]
+            if last_yielded != [leader]:
+                last_yielded = [leader]
                 yield None if leader is None else decode(leader.value, self._name)
             keys = with_range(leader.key if leader else encode(self._name) + b"/", not leader, {})
             await wait_for_event(Watch(connection, start_revision=revision + 1, **keys))

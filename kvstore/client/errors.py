@@ -13,7 +13,7 @@ INHERITED: Final = "it belongs to the process that forked this one; create it af
 
 
 class ClientError(grpc.RpcError, grpc.Call):  # type: ignore[misc]
-    """The base of all errors here. If a server sent it, `details` is etcd's text."""
+    """The base of all client errors. A refusal without its own class is raised as this one."""
 
     default_code: ClassVar[StatusCode] = StatusCode.UNKNOWN
 
@@ -29,7 +29,7 @@ class ClientError(grpc.RpcError, grpc.Call):  # type: ignore[misc]
         return self._code
 
     def details(self) -> str:
-        """Return the status message."""
+        """Return the status message, which is etcd's text if a server sent the error."""
         return self._details
 
     # The rest of grpc.Call, which grpcio's own errors implement.
@@ -67,11 +67,11 @@ class Unreachable(Unavailable):
 
 
 class OutcomeUnknown(ClientError):
-    """A write got no definite answer. It may have been applied, or may still be."""
+    """A write got no definite response. It may have been applied, or may be applied later."""
 
 
 class InvalidRequest(ClientError):
-    """The server refused the request as malformed or too large, or its revision as too new."""
+    """The request is malformed, is too large, or names a future revision."""
 
 
 class AuthenticationFailed(ClientError):
@@ -127,13 +127,13 @@ class BarrierBroken(ClientError):
 
 
 class Closed(ClientError, ValueError):
-    """The client or watch was closed."""
+    """The client or watch was closed, or belongs to the parent of this forked process."""
 
     default_code = StatusCode.CANCELLED
 
 
 class InvalidSetting(ClientError, ValueError):
-    """An endpoint or an ``ETCDCTL_`` variable is malformed."""
+    """An endpoint, an ``ETCDCTL_*`` variable or a certificate file is malformed."""
 
     default_code = StatusCode.INVALID_ARGUMENT
 
@@ -175,13 +175,13 @@ _SHARED_CODES: Final = (
     StatusCode.DATA_LOSS,
     StatusCode.ABORTED,
 )
-"""Also given by grpcio or a proxy for a reset stream, an HTTP status or an unusable answer."""
+"""Codes that grpcio and proxies also use, for a reset stream, an HTTP status or a bad response."""
 _REFUSALS: Final = (
     *("etcdserver: ", "unknown method ", "unknown service "),
     *("grpc: received message ", "grpc: Decompressor is not installed"),
     *("Sent message larger", "CLIENT: Sent message larger"),  # grpcio has not sent it
 )
-"""How a text with one of those codes begins if the request was refused."""
+"""Message prefixes that show that a request with one of `_SHARED_CODES` was refused."""
 _CLASSES: Final[dict[str, type[ClientError]]] = {
     etcd.COMPACTED.message: Compacted,
     etcd.FUTURE_REV.message: InvalidRequest,
@@ -245,7 +245,7 @@ def tls_hint(error: grpc.RpcError, secure: bool) -> str:
 
 
 def refusal(error: grpc.RpcError) -> ClientError:
-    """Return the exception for a server's definite answer."""
+    """Return the exception for a request that the server definitely refused."""
     details, code = str(error.details()), error.code()
     invalid = code is StatusCode.INVALID_ARGUMENT or "received message larger" in details
     hint = "the cluster may need user= and password=" if details == etcd.USER_EMPTY.message else ""

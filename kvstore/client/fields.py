@@ -1,4 +1,4 @@
-"""The further fields of each request, so that a type checker finds a misspelt one."""
+"""The optional fields of each request, typed so that a type checker finds a misspelt name."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ class PutFields(TypedDict, total=False):
 
 
 class ReadFields(TypedDict, total=False):
-    """The fields of a read that leave the type of its result as it is."""
+    """The fields of a read that do not affect the type of its result."""
 
     limit: int | None
     revision: int | None

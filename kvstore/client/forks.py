@@ -1,4 +1,4 @@
-"""Keep grpcio usable in a forked child, or say that it is not.
+"""Keep grpcio usable in a forked child, or raise an error that says why it is not.
 
 A child hangs or crashes if a thread was inside grpcio at the fork, or if it closes grpcio's file
 descriptors, as daemons and `subprocess` do. So a fork first closes all channels, each after its
@@ -25,9 +25,9 @@ from kvstore.system import procfs
 DRAIN_S: Final = 3.0
 """The longest time that a fork waits for calls."""
 ENDING_S: Final = 1.0
-"""The longest time that it then waits for grpcio's threads."""
+"""The longest time that a fork then waits for grpcio's threads."""
 BRIEF_S: Final = 0.02
-"""Replaces either where the wait is likely to be in vain."""
+"""Replaces `DRAIN_S` or `ENDING_S` where waiting is unlikely to help."""
 POLL_S: Final = 0.001
 _RESTARTS: Final = tuple(map(int, grpc.__version__.split(".")[:2])) >= (1, 56)
 """An older grpcio can crash after it has shut down and started again, so it is kept running."""
@@ -35,13 +35,13 @@ _ASYNC: Final = "was using AsyncClient or grpc.aio: fork before its first call o
 _BUSY: Final = "had a gRPC call or stream under way: fork before it starts or after it ends"
 _DISABLED: Final = "had a gRPC channel open with GRPC_ENABLE_FORK_SUPPORT off: unset that variable"
 _POLLERS: Final = {"(_poll_wrapper)": _ASYNC, "(channel_spin)": _BUSY, "(_serve)": _BUSY}
-"""How the names of grpcio's threads end. They reveal the program's own use of it."""
+"""Name suffixes of grpcio's threads, which reveal that the program itself uses grpcio."""
 _CORE_THREADS: Final = ("event_engine", "lifeguard", "grpc_", "default-executo", "resolver-execut")
-"""How the names of the threads of grpcio's C core begin."""
+"""Name prefixes of the threads of grpcio's C core."""
 
 
 class Channel(Protocol):
-    """A channel, as a fork sees it."""
+    """The part of a channel that the fork hooks use."""
 
     @property
     def active(self) -> bool:
@@ -65,7 +65,7 @@ class Forks:
         self._pid = os.getpid()
         self._channels: weakref.WeakValueDictionary[int, Channel] = weakref.WeakValueDictionary()
         self._overdue: weakref.WeakSet[Channel] = weakref.WeakSet()
-        """The channels for which a fork has waited in vain."""
+        """The channels that were still active after a fork's wait."""
         self._inherited: list[Channel] = []
         """Keeps the parent's channels from the garbage collector, which would close them."""
         self.async_clients: weakref.WeakSet[object] = weakref.WeakSet()
@@ -161,13 +161,13 @@ class Forks:
         return next(iter(_pollers()), "")
 
     def _shut_down_grpcio(self) -> None:
-        """Wait for its threads to end: a child that is forked meanwhile inherits a locked mutex."""
+        """Wait for grpcio's threads to end: a child forked earlier inherits a locked mutex."""
         while self._spare and _RESTARTS:
             worker.call(lambda: self._spare.pop().close())
         worker.stop()  # Python warns of a fork with threads
         green.wait_for_helper()
         if _pollers() and not self._used_elsewhere:
-            gc.collect()  # grpc.aio's runs until the last of its objects is freed
+            gc.collect()  # grpc.aio's poller runs until the last of its objects is freed
         in_vain = self._used_elsewhere or not _RESTARTS
         deadline = time.monotonic() + (BRIEF_S if in_vain else ENDING_S)
         while (running := bool(_pollers()) or _core_is_running()) and time.monotonic() < deadline:
@@ -182,7 +182,7 @@ def _core_is_running() -> bool:
 
 
 def _pollers() -> list[str]:
-    """Return the obstacle that each of grpcio's Python threads is."""
+    """Return, for each of grpcio's Python threads, why it would break a forked child."""
     kinds = (thread.name.rpartition(" ")[2] for thread in threading.enumerate())
     return [_POLLERS[kind] for kind in kinds if kind in _POLLERS]
 

@@ -62,7 +62,7 @@ def interruptible() -> bool:
 
 
 def acquire(lock: threading.Lock, timeout_s: float) -> bool:
-    """Acquire a lock of real threads. Unless that is quick, other greenlets go on meanwhile."""
+    """Acquire a lock of real threads. During a long wait, other greenlets keep running."""
     if not blocks_greenlets():
         return lock.acquire(timeout=timeout_s)
     # The hub handles signals, so a longer wait does no harm, and it blocks less often.
@@ -124,7 +124,7 @@ def _spawn_indirectly(function: Callable[[], None], name: str) -> None:
     def start() -> None:
         try:
             spawn(function, name)
-        except RuntimeError:  # this thread was the last that could start
+        except RuntimeError:  # no more threads can start, so use this one
             started.release()
             function()
         else:

@@ -14,12 +14,12 @@ if TYPE_CHECKING:
 
 
 def dump(value: object) -> bytes:
-    """Raises TypeError or ValueError for what other languages could not read."""
+    """Encode strict JSON. Raises TypeError or ValueError for values such as sets and NaN."""
     return json.dumps(value, ensure_ascii=False, allow_nan=False, separators=(",", ":")).encode()
 
 
 def load(key: Data, value: Data) -> Any:
-    """Raises ValueError, which names the key."""
+    """Decode a JSON value. Raises a ValueError that names the key."""
     try:
         return json.loads(encode(value))
     except (ValueError, RecursionError) as error:
@@ -40,20 +40,34 @@ class AsyncJson:
         lease: SupportsIndex | None = None,
         ttl: float | None = None,
     ) -> rpc_pb2.PutResponse:
-        """Write one key."""
+        """Write a value as JSON, and return etcd's response.
+
+        Raises:
+            TypeError: JSON cannot represent the value's type.
+            ValueError: the value contains NaN or infinity.
+        """
         return await self._kv.put(key, dump(value), lease=lease, ttl=ttl)
 
     async def value(self, key: Data, default: Any = None) -> Any:
-        """Return a key's value, or `default` if the key is missing."""
+        """Return a key's decoded value, or `default` if the key is missing.
+
+        Raises:
+            ValueError: the stored value is not JSON.
+        """
         value = await self._kv.value(encode(key))
         return default if value is None else load(key, value)
 
     async def update(
         self, key: Data, function: Callable[[Any], object], default: Any = None
     ) -> Any:
-        """Replace a value with ``function(value)``, and return the new one.
+        """Atomically replace a value with ``function(value)``, and return the new value.
 
-        A missing key gives the function a copy of `default`. After a conflict, it is called again.
+        If the key is missing, the function gets a copy of `default`. After a conflict with another
+        writer, the function is called again.
+
+        Raises:
+            ValueError: the stored value is not JSON.
+            TypeError: the function returned None.
         """
 
         def change(old: bytes | None) -> bytes:

@@ -37,11 +37,11 @@ PAGE_BYTES: Final = 4 << 20
 FIRST_BACKOFF_S: Final = 0.002
 MAX_BACKOFF_S: Final = 0.1
 _JITTER: Final = random.SystemRandom()
-"""Leaves the application's seeded generator alone."""
+"""A separate generator, so that retries do not advance the application's seeded one."""
 
 
 class AsyncKV:
-    """The methods for keys. `fields` are further fields of the request, by their protobuf names."""
+    """The methods for keys, which clients and locks share."""
 
     def __init__(self, connection: Connection) -> None:
         self._origin = connection
@@ -60,7 +60,7 @@ class AsyncKV:
         attempt = partial(connection.unary, name, request)
         return connection.fail_over(attempt, policy_of(name, request))
 
-    def _ask(self, name: str, request: Any, _: type[T]) -> Awaitable[T]:
+    def _unary(self, name: str, request: Any, _: type[T]) -> Awaitable[T]:
         """Like `_send`, with the type of the response."""
         return self._send(name, request)
 
@@ -74,7 +74,17 @@ class AsyncKV:
         ttl: float | None = None,
         **fields: Unpack[PutFields],
     ) -> rpc_pb2.PutResponse:
-        """Write one key. `lease` is a lease or its ID. With `ttl`, it lasts so many seconds."""
+        """Write one key, and return etcd's response.
+
+        Args:
+            lease: a lease or its ID. The key is deleted when the lease ends.
+            ttl: delete the key after this many seconds. The key gets its own lease, which is never
+                renewed. The server may raise a TTL that is under two seconds.
+
+        Raises:
+            LeaseLost: the lease has expired or was revoked.
+            NoSpace: the store is over its quota.
+        """
         request = put_request(key, value, lease, fields)
         if ttl is not None:
             if request.lease or request.ignore_lease:
@@ -88,7 +98,14 @@ class AsyncKV:
     async def get(
         self, /, key: Data, *, prefix: bool = False, **fields: Unpack[RangeFields]
     ) -> rpc_pb2.RangeResponse:
-        """Read one key, a prefix, or a range with ``range_end``, in one request."""
+        """Read one key, a prefix, or a range up to `range_end`, in one request.
+
+        Returns:
+            etcd's response. Its `kvs` lists the keys and values as bytes.
+
+        Raises:
+            Compacted: `revision` is older than the last compaction.
+        """
         request = rpc_pb2.RangeRequest(**with_range(key, prefix, fields))
         response: rpc_pb2.RangeResponse = await self._send("KV/Range", request)
         return response
@@ -96,18 +113,33 @@ class AsyncKV:
     async def delete(
         self, /, key: Data, *, prefix: bool = False, **fields: Unpack[DeleteFields]
     ) -> rpc_pb2.DeleteRangeResponse:
-        """Delete one key, a prefix, or a range with ``range_end``."""
+        """Delete one key, a prefix, or a range up to `range_end`.
+
+        Returns:
+            etcd's response. Its `deleted` is the number of deleted keys.
+        """
         request = rpc_pb2.DeleteRangeRequest(**with_range(key, prefix, fields))
         response: rpc_pb2.DeleteRangeResponse = await self._send("KV/DeleteRange", request)
         return response
 
     async def value(self, key: AnyStr, *, revision: int = 0) -> AnyStr | None:
-        """Return a key's value, or None if the key is missing."""
+        """Return a key's value, or None if the key is missing.
+
+        Args:
+            revision: read the key as it was at this revision. 0 means now.
+
+        Raises:
+            Compacted: `revision` is older than the last compaction.
+        """
         kvs = (await self.get(key, revision=revision)).kvs
         return decode(kvs[0].value, key) if kvs else None
 
     async def entry(self, key: AnyStr, *, revision: int = 0) -> Entry[AnyStr] | None:
-        """Return a key's value and metadata, or None if the key is missing."""
+        """Return a key's value and metadata, or None if the key is missing.
+
+        Raises:
+            Compacted: `revision` is older than the last compaction.
+        """
         kvs = (await self.get(key, revision=revision)).kvs
         return entry_of(kvs[0], key) if kvs else None
 
@@ -120,10 +152,14 @@ class AsyncKV:
         keys_only: bool = False,
         page_size: int = 0,
     ) -> AsyncGenerator[Entry[AnyStr], None]:
-        """Yield the keys under a prefix (or from it up to `range_end`) in order, at one revision.
+        """Yield the entries under a prefix in key order, reading all pages at one revision.
+
+        Args:
+            range_end: treat `prefix` as the first key of a range that ends before this key.
+            page_size: keys per request. By default, pages grow to about 4 MiB.
 
         Raises:
-            Compacted: that revision was compacted before the last page was read.
+            Compacted: the revision was compacted before the last page was read.
         """
         keys = with_range(prefix, range_end is None, {"range_end": range_end})
         pages = Pages(self, page_size, revision=revision, keys_only=keys_only, **keys)
@@ -134,7 +170,16 @@ class AsyncKV:
     async def txn(
         self, *conditions: Condition, then: Operations[R] = (), otherwise: Operations[R] = ()
     ) -> TxnResult[R]:
-        """Atomically run `then` if all conditions hold, or else `otherwise`."""
+        """Atomically run `then` if all conditions hold, and `otherwise` if they do not.
+
+        Build the conditions with `Key`. The operations are `Put`, `Get`, `Delete` and `Txn`.
+
+        Returns:
+            a `TxnResult`, which is true if all conditions held.
+
+        Raises:
+            InvalidRequest: the transaction has too many operations, or writes a key twice.
+        """
         txn = Txn(*conditions, then=then, otherwise=otherwise)
         response = await self._send("KV/Txn", txn.request.request_txn)
         return txn.outcome(response, response.header.revision)
@@ -142,15 +187,19 @@ class AsyncKV:
     async def compare_and_swap(
         self, key: Data, old: Data | None, new: Data | None, *, lease: SupportsIndex | None = None
     ) -> bool:
-        """Write `new` if the value is `old`, and return whether it was. None is a missing key."""
+        """Write `new` only if the current value is `old`, and return whether it was written.
+
+        With ``old=None``, the key must be missing. With ``new=None``, the key is deleted.
+        """
         condition = Key(key).missing if old is None else Key(key).value == old
         change: Operation[object] = Delete(key) if new is None else Put(key, new, lease=lease)
         return bool(await self.txn(condition, then=change))
 
     async def update(self, key: AnyStr, function: Callable[[AnyStr | None], Data]) -> AnyStr:
-        """Replace a value (None if missing) with ``function(value)``, and return the new one.
+        """Atomically replace a value with ``function(value)``, and return the new value.
 
-        After a conflict with another writer, the function is called again. The key keeps its lease.
+        The function gets None if the key is missing, and is called again after a conflict with
+        another writer. The key keeps its lease, and an unchanged value is not written.
         """
 
         def change(values: dict[AnyStr, AnyStr]) -> AnyStr:
@@ -162,9 +211,13 @@ class AsyncKV:
     async def transact(
         self, keys: Iterable[AnyStr], function: Callable[[dict[AnyStr, AnyStr]], T]
     ) -> T:
-        """Let a function change a dict of these keys, commit atomically, and return its result.
+        """Change several keys atomically, and return the function's result.
 
-        After a conflict with another writer, the function is called again. Keys keep their leases.
+        The function gets a dict of the keys that exist, and changes it in place. It is called again
+        after a conflict with another writer. Keys keep their leases.
+
+        Raises:
+            ValueError: the function set a key that is not in `keys`.
         """
         if isinstance(keys, str | bytes):
             raise TypeError("keys must be a list of keys, not one key")

@@ -41,7 +41,7 @@ TRUSTED: Final = 0.9
 """Share of the TTL that the client relies on. The rest covers clock drift and time to react."""
 RENEW_AFTER: Final = 1 / 4
 ATTEMPT: Final = 1 / 10
-"""Shares of the TTL. They leave time for an election and for trying several members."""
+"""Fractions of the TTL, small enough to allow for an election and for trying several members."""
 WAKE_S: Final = 1.0
 """Waiters check the deadline this often, because timers stand still while a machine sleeps."""
 GRANTED: Final[ContextVar[list[AsyncLease]]] = ContextVar("granted")
@@ -59,22 +59,22 @@ def require_ttl(ttl: float) -> None:
 
 
 class AsyncLoss:
-    """Like an event that is set, for good, once a lease or lock can no longer be relied on.
+    """A flag that is set permanently once a lease or lock can no longer be relied on.
 
-    It reads the clock itself, so it is right immediately after a pause of this process.
+    It reads the clock itself, so it is correct immediately after a pause of this process.
     """
 
     def __init__(self, connection: Connection, deadline: float) -> None:
         self._deadline = deadline
         self._changed = connection.runtime.condition()
         self._reasons: list[str] = []
-        """The first one counts. A list needs no lock, which a signal handler could find held."""
+        """Only the first counts. A list needs no lock, on which a signal handler could hang."""
         self._renewer: Connection | None = None
-        """Renews the lease in the background, but not in a forked child."""
+        """The connection that renews the lease. A forked child does not renew it."""
 
     @property
     def reason(self) -> str:
-        """Why it is set, or an empty string."""
+        """The cause of the loss, or an empty string."""
         if self._renewer is not None and self._renewer.inherited:
             return self._reasons[0] if self._reasons else INHERITED
         if not self._reasons and uptime() >= self._deadline:
@@ -87,7 +87,7 @@ class AsyncLoss:
     __bool__ = is_set
 
     async def wait(self, timeout: float | None = None) -> bool:
-        """Wait for the loss. Return False after `timeout` seconds without it."""
+        """Wait for the loss and return True, or return False after `timeout` seconds."""
         end = math.inf if timeout is None else uptime() + timeout
         while not self.is_set() and (now := uptime()) < end:
             await self._changed.wait_for(self.is_set, min(end, self._deadline, now + WAKE_S) - now)
@@ -120,14 +120,22 @@ class AsyncLease(Resource):
         return self.id
 
     async def renew(self) -> None:
-        """Renew the lease once. Raises LeaseLost."""
+        """Renew the lease once.
+
+        Raises:
+            LeaseLost: the lease has expired or was revoked.
+        """
         if not self.lost:
             await self._leases.in_this_process().renew(deque([self]))
         if self.lost:
             raise LeaseLost(self.lost.reason)
 
     async def revoke(self) -> None:
-        """End the lease and delete its keys. After Unavailable, the client keeps trying."""
+        """End the lease and delete its keys.
+
+        Raises:
+            Unavailable: no member served the request. The client keeps trying in the background.
+        """
         if not self._revoked:
             await self._leases.in_this_process().revoke(self)
             self._revoked = True
@@ -162,14 +170,14 @@ class Leases:
         self._in_children: dict[Connection, Leases] = {}
 
     def in_this_process(self) -> Leases:
-        """Return this object, or in a forked child the one that takes its place."""
+        """Return this object, or its replacement in a forked child."""
         connection = self.connection.in_this_process()
         if connection is self.connection:
             return self
         return self._in_children.setdefault(connection, Leases(connection))
 
     async def grant(self, ttl: float, *, renew: bool = True) -> AsyncLease:
-        """Return a new lease. If an answer is lost, it asks for another: the first has no keys."""
+        """Return a new lease. Retrying is safe, because an orphaned lease has no keys."""
         require_ttl(ttl)
         return await self.connection.runtime.shield(self._grant, ttl, renew)
 
@@ -178,7 +186,7 @@ class Leases:
             require_streams()
         connection, request = self.connection, rpc_pb2.LeaseGrantRequest(TTL=math.ceil(ttl))
         sent_at, granted = await self._timed(partial(connection.unary, "Lease/LeaseGrant", request))
-        if uptime() > sent_at + RENEW_AFTER * granted.TTL:  # it waited, perhaps for an election
+        if uptime() > sent_at + RENEW_AFTER * granted.TTL:  # a slow grant, as in an election
             again = rpc_pb2.LeaseKeepAliveRequest(ID=granted.ID)
             attempt = partial(first_response, connection, _RENEW, again)
             sent_at, renewal = await self._timed(attempt)
@@ -208,7 +216,7 @@ class Leases:
         return await self.connection.fail_over(timed, READ)
 
     async def renew(self, pending: deque[AsyncLease]) -> None:
-        """Renew leases of one TTL. Each leaves `pending` when it is answered (LSE-05)."""
+        """Renew leases of one TTL, removing each from `pending` on its response (LSE-05)."""
 
         async def attempt(member: Member, metadata: Metadata, timeout_s: float) -> None:
             first, *rest = (rpc_pb2.LeaseKeepAliveRequest(ID=lease.id) for lease in pending)
@@ -218,7 +226,7 @@ class Leases:
                     stream.send(request)
                 response = await stream.start(timeout_s, time_out, timeout_s)
                 while response is not None:
-                    # etcd's proxy may change the order.
+                    # etcd's proxy may reorder the responses.
                     if lease := next((x for x in pending if x.id == response.ID), None):
                         pending.remove(lease)
                         lease.lost._renewed(sent_at, response.TTL)
@@ -252,12 +260,12 @@ class Leases:
                 await self.renew(pending)
             except ClientError as error:
                 log.info("lease %x was not renewed: %s", pending.popleft().id, error)
-                if not isinstance(error, PermissionDenied):  # which concerns only that lease
+                if not isinstance(error, PermissionDenied):  # a denial affects only one lease
                     return not isinstance(error, Unavailable)
         return True
 
     async def revoke(self, lease: AsyncLease) -> None:
-        """Revoke a lease. After an interruption or in an outage, a task takes over."""
+        """Revoke a lease. After an interrupt or in an outage, a background task keeps trying."""
         first = lease not in self._revoking
         self._revoking[lease] = None
         try:
@@ -270,7 +278,7 @@ class Leases:
         lease.lost._set("it was released")
         request = rpc_pb2.LeaseRevokeRequest(ID=lease.id)
         attempt = partial(self.connection.unary, "Lease/LeaseRevoke", request)
-        with contextlib.suppress(LeaseLost):  # so a repetition changes nothing
+        with contextlib.suppress(LeaseLost):  # makes the call safe to repeat
             await self.connection.fail_over(attempt, READ)
         self._revoking.pop(lease, None)
 

@@ -80,7 +80,7 @@ class AsyncLock(AsyncKV, Resource):
             await self._delete_own_key()
 
     async def _delete_own_key(self) -> None:
-        """Delete the key if a put has taken it off the lease. Otherwise it would block for good."""
+        """Delete the key if a put has detached it from the lease, or it would block forever."""
         kv, ours = AsyncKV(self._connection), Key(self.key).create_revision == self.revision
         try:
             if await kv.txn(ours):
@@ -129,7 +129,7 @@ class AsyncLock(AsyncKV, Resource):
         timeout_s: float | None,
         new: Callable[[AsyncLease], Self] | None = None,
     ) -> Self:
-        """Queue up and wait. A contender that loses its place in an outage queues up again."""
+        """Queue up and wait. A contender that loses its key in an outage queues up again."""
         if not encode(name, "name"):
             raise ValueError("the name must not be empty")
         value = encode(value, "value")

@@ -19,7 +19,7 @@ _UNCONFINED: Final = ("v3lockpb.", "v3electionpb.", "Watch/", "KV/RangeStream")
 
 
 class Namespace(Connection):
-    """Shares the channels and the login of the outer connection, but is closed by itself."""
+    """Shares the channels and the login of the outer connection, but is closed separately."""
 
     def __init__(self, outer: Connection, prefix: bytes) -> None:
         self._outer, self._prefix = outer, prefix

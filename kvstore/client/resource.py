@@ -1,4 +1,4 @@
-"""What leases, locks, watchers and mirrors share: they start at once and end with their block."""
+"""The base of leases, locks, watchers and mirrors, which start at once and end with their block."""
 
 from __future__ import annotations
 
@@ -11,13 +11,13 @@ P = ParamSpec("P")
 
 
 class Resource(ABC):
-    """Is closed at the end of ``async with``."""
+    """An object that is closed at the end of ``async with``."""
 
     @abstractmethod
     async def close(self) -> None: ...
 
     def _abandon(self) -> None:  # noqa: B027
-        """After an interrupt, release in the background what would block other clients."""
+        """After an interrupt, release any leases in the background, so others need not wait."""
 
     async def __aenter__(self) -> Self:
         return self

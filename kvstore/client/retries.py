@@ -15,7 +15,7 @@ MAX_PAUSE_S: Final = 0.5
 MIN_ATTEMPT_S: Final = 0.5
 """A write that is sent with less time left would needlessly end with an unknown outcome."""
 MAX_ATTEMPT_S: Final = 1e8
-"""grpcio takes an infinite timeout for one that has passed."""
+"""Stands for no limit, because grpcio treats an infinite timeout as already expired."""
 
 
 class Retries:
@@ -27,7 +27,7 @@ class Retries:
         self._timeout_s, self._dial_timeout_s = timeout_s, dial_timeout_s
         self._started, self._targets = started, targets
         self._deadline = self._started + timeout_s
-        self._answer: grpc.RpcError | None = None
+        self._server_error: grpc.RpcError | None = None
         self.failures = 0
 
     def time_left(self) -> float:
@@ -49,14 +49,16 @@ class Retries:
         if self.failures < len(self._targets):
             self._deadline += refund_s
         if reached:
-            self._answer = error
+            self._server_error = error
         tried_all = self.failures % len(self._targets) == 0
-        if self._answer is None:
-            over = tried_all and now >= self._started + self._dial_timeout_s
+        if self._server_error is None:
+            expired = tried_all and now >= self._started + self._dial_timeout_s
         else:
-            over = now >= self._deadline
-        if over:
-            kind, cause = (Unavailable, self._answer) if self._answer else (Unreachable, error)
+            expired = now >= self._deadline
+        if expired:
+            kind, cause = (
+                (Unavailable, self._server_error) if self._server_error else (Unreachable, error)
+            )
             hint = f"endpoints: {', '.join(self._targets)}{tls_hint(cause, secure)}"
             raise kind(str(cause.details()), cause.code(), hint) from cause
         return min(PAUSE_S + (now - self._started) / 20, MAX_PAUSE_S) if tried_all else 0

@@ -1,4 +1,4 @@
-"""All that differs between threads and asyncio.
+"""The operations that differ between threads and asyncio.
 
 The client's logic is written once, as coroutines that wait only through a `Runtime`. On `Threads`
 every wait blocks instead of suspending, so `run` finishes such a coroutine without an event loop.
@@ -58,7 +58,7 @@ class Runtime(Protocol):
         """Call a function where no signal handler runs. All use of grpcio or a lock needs this."""
 
     def call(self, function: Callable[[], None]) -> None:
-        """Call a function from any thread: at once, or else soon in the thread that may."""
+        """Call a function from any thread: at once if that is safe, else in the right thread."""
 
     def condition(self) -> Condition: ...
 
@@ -325,7 +325,7 @@ def _usable(response: T | None) -> T:
 def _detached(error: BaseException) -> BaseException:
     """Return the error of a grpc.aio call without its traceback.
 
-    That refers to the call, which would keep the connection open after its channel is closed.
+    The traceback refers to the call, and would keep the connection of a closed channel open.
     """
     task = asyncio.current_task()
     if isinstance(error, asyncio.CancelledError) and task is not None and not task.cancelling():

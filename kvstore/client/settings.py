@@ -1,4 +1,4 @@
-"""What a client needs in order to connect, and etcdctl's variables for it."""
+"""A client's connection settings, and the etcdctl variables that supply them."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ UNSET: Final[Any] = ...
 _KEEPALIVE: Final = (("grpc.keepalive_time_ms", 30_000), ("grpc.http2.max_pings_without_data", 0))
 """Replaces a connection that the network has dropped without a reset."""
 _SHUFFLE: Final = '{"loadBalancingConfig": [{"pick_first": {"shuffleAddressList": true}}]}'
-"""Otherwise each new channel to a name returns to its first address, even if that is cut off."""
+"""Without shuffling, each new channel picks the first address of a name, even a cut-off one."""
 
 
 @dataclass(frozen=True, slots=True)

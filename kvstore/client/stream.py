@@ -75,8 +75,8 @@ class Stream:
             self._connection.require_open()
             raise
         finally:
-            del self._begin  # or it would keep its connection open
-        if self._closed:  # by another thread meanwhile
+            del self._begin  # a reference would keep the connection open
+        if self._closed:  # another thread closed the stream meanwhile
             self.close()
 
     def read(self) -> Awaitable[Any]:
@@ -106,7 +106,7 @@ class Stream:
         return call
 
     def interrupt(self) -> None:
-        """End the call so that its channel can close. The member is not to blame."""
+        """End the call so that its channel can close. This is not a failure of the member."""
         self.interrupted = True
         self.close()
 
@@ -124,7 +124,7 @@ class Stream:
     def _cancel(self) -> None:
         self._connection.remove_closer(self.close)
         self._changed.notify()
-        call, self._call = self._call, None  # or it would keep its connection open
+        call, self._call = self._call, None  # a reference would keep the connection open
         if call is not None:
             call.cancel()
         self.send(None)

@@ -86,9 +86,10 @@ _Number = _Field[SupportsIndex]
 
 
 class Key:
-    """Makes conditions on a key, or on every key of a range.
+    """Builds conditions on a key, or on every key of a range: ``Key("a").value == "1"``.
 
-    The numbers of a missing key are 0, and every comparison of its value is false, even ``!=``.
+    You can compare `value`, `version`, `create_revision`, `mod_revision` and `lease`. If the key is
+    missing, the four numbers are 0, and every comparison of `value` is false, even ``!=``.
     """
 
     def __init__(self, key: Data, *, prefix: bool = False, range_end: Data | None = None) -> None:
@@ -101,10 +102,12 @@ class Key:
 
     @property
     def exists(self) -> Condition:
+        """The condition that the key exists."""
         return self.version > 0
 
     @property
     def missing(self) -> Condition:
+        """The condition that the key does not exist."""
         return self.version == 0
 
 
@@ -165,7 +168,7 @@ class Put(Operation[R]):
 
 
 class Get(Operation[R]):
-    """Reads a key. Its result is an `Entry` or None; for a range, a list of them."""
+    """Reads a key, which gives an `Entry` or None, or a range, which gives a list of entries."""
 
     @overload
     def __init__(
@@ -229,14 +232,14 @@ class TxnResult(Generic[R]):
     succeeded: bool
     revision: int
     results: list[R]
-    """One for each operation of the branch that ran."""
+    """The result of each operation in the branch that ran."""
 
     def __bool__(self) -> bool:
         return self.succeeded
 
 
 class Txn(Operation[TxnResult[R]]):
-    """A transaction, which may be an operation of another. Its result is a `TxnResult`."""
+    """A transaction nested in another one. Its result is a `TxnResult`."""
 
     def __init__(
         self, *conditions: Condition, then: Operations[R] = (), otherwise: Operations[R] = ()
@@ -262,7 +265,7 @@ class Txn(Operation[TxnResult[R]]):
         """Pair the responses with the operations. Nested responses have no revision."""
         branch = self._then if response.succeeded else self._otherwise
         pairs = zip(branch, response.responses, strict=True)
-        results = [operation.result(answer, revision) for operation, answer in pairs]
+        results = [operation.result(each, revision) for operation, each in pairs]
         return TxnResult(response.succeeded, revision, results)
 
 

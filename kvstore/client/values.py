@@ -37,10 +37,11 @@ class Event(Generic[AnyStr]):
     """None if the key was deleted."""
     revision: int
     previous: AnyStr | None = None
-    """The value before, if there was one and the watch has ``prev_kv=True``."""
+    """The previous value, if the key existed and the watch has ``prev_kv=True``."""
 
     @property
     def deleted(self) -> bool:
+        """Whether the change is a deletion."""
         return self.value is None
 
 
@@ -75,7 +76,7 @@ def event_of(event: kv_pb2.Event, like: AnyStr) -> Event[AnyStr]:
 
 
 def prefix_end(prefix: Data) -> bytes:
-    """Return the range_end of all keys that start with `prefix` (RNG-06)."""
+    """Return the `range_end` that selects all keys that start with `prefix`."""
     stem = encode(prefix).rstrip(b"\xff")
     return stem[:-1] + bytes([stem[-1] + 1]) if stem else b"\0"
 
@@ -96,7 +97,7 @@ def with_range(key: Data, prefix: bool, given: Any) -> dict[str, Any]:
 
 
 def finished(result: T) -> T:
-    """Return what a user's function returned, unless it was async and so has not run."""
+    """Return the result of a user's function. Raises TypeError if the function was async."""
     if inspect.iscoroutine(result):
         result.close()
         raise TypeError("the function must be a plain function, not async")

@@ -1,8 +1,8 @@
-"""The thread that works for the main thread, where a signal handler can run at any point.
+"""A thread that runs calls for the main thread, where a signal handler can run at any point.
 
 A handler may raise, which can leave a lock held for good, or call the client, which may need a lock
-that the interrupted code holds. So the main thread hands over all that calls grpcio or takes a
-lock. One worker lasts. While it is busy, as during a handler's call, a further one starts.
+that the interrupted code holds. So the main thread delegates all code that calls grpcio or takes a
+lock. One worker is kept. If it is busy, as during a call from a handler, another one starts.
 """
 
 from __future__ import annotations
@@ -94,7 +94,7 @@ class Job(Generic[T]):
     def _run(self) -> None:
         self._begun = True
         try:
-            if self.cancelled:  # its caller may have gone on, as it waits only for a begun job
+            if self.cancelled:  # the caller may have returned: it waits only for a started job
                 raise Cancelled
             self._results.append(self._context.run(self._function))
         except Cancelled:
@@ -114,7 +114,7 @@ class Job(Generic[T]):
 
 
 class _Worker:
-    """The right to give a thread its next job. The thread ends when this is freed.
+    """A handle to a worker thread. The thread ends when the handle is freed.
 
     So an interrupt between taking a worker and giving it a job leaks no thread.
     """

@@ -3,9 +3,9 @@
 Under its name, ``round`` has the number of parties and the round's ID, and its version counts the
 arrivals. Each party has three keys under its lease:
 
-- ``waiting/PARTY`` goes when the round ends. If one goes earlier, a party has died.
-- ``intact/ROUND/LEASE`` goes only if the round breaks. So a slow party can still read the outcome.
-- ``arrived/LEASE`` stays. It keeps an arrival whose answer was lost from counting twice.
+- ``waiting/PARTY`` is deleted when the round ends. If it vanishes earlier, its party has died.
+- ``intact/ROUND/LEASE`` is deleted only if the round breaks, so a slow party can read the outcome.
+- ``arrived/LEASE`` stays. It keeps an arrival whose response was lost from counting twice.
 """
 
 from __future__ import annotations
@@ -36,15 +36,15 @@ async def wait(
     client: AsyncClient,
     name: Data,
     parties: int,
-    own: Data | None,
+    party_name: Data | None,
     ttl: float,
     timeout_s: float | None,
 ) -> None:
     require_count("parties", parties)
-    prefix_of(name)  # a bad name costs no lease
+    prefix_of(name)  # validate the name before granting a lease
     deadline = deadline_of(timeout_s)
     async with client.lease(ttl) as lease:
-        party = _Party(client, name, parties, own, lease, deadline)
+        party = _Party(client, name, parties, party_name, lease, deadline)
         while True:
             try:
                 if await party.step():
@@ -65,7 +65,7 @@ class _Party:
         client: AsyncClient,
         name: Data,
         parties: int,
-        own: Data | None,
+        party_name: Data | None,
         lease: AsyncLease,
         deadline: float,
     ) -> None:
@@ -74,20 +74,22 @@ class _Party:
         self._lease, self._deadline = lease, deadline
         self._round, self._waiting = prefix + b"round", prefix + b"waiting/"
         self._id = b"%x" % lease.id
-        self._place = self._waiting + (self._id if own is None else encode(own, "party"))
+        self._waiter_key = self._waiting + (
+            self._id if party_name is None else encode(party_name, "party")
+        )
         self._arrived = prefix + b"arrived/" + self._id
         self._gave_up = False
 
     async def step(self) -> bool:
-        """Do the next thing. Return True once its round has passed."""
+        """Arrive, wait or break the round, as its state requires. Return True once it passed."""
         reads: list[Operation[Any]] = [
-            *map(Get, (self._round, self._arrived, self._place)),
+            *map(Get, (self._round, self._arrived, self._waiter_key)),
             Get(self._waiting, prefix=True, count_only=True),
         ]
         state = await self._client.txn(then=reads)
-        current, arrived, waits, alive = state.results
-        namesake = waits is not None and waits.lease != self._lease.id
-        if ended := arrived and (namesake or not waits):
+        current, arrived, waiter, alive = state.results
+        duplicate = waiter is not None and waiter.lease != self._lease.id
+        if ended := arrived and (duplicate or not waiter):
             if await self._client.entry(self._intact_prefix(arrived.value) + self._id):
                 return True
             if self._gave_up:
@@ -96,8 +98,8 @@ class _Party:
             raise LeaseLost(self._lease.lost.reason)
         if ended:
             raise BarrierBroken(f"a party of {self._name!r} has died or given up")
-        # A namesake is an earlier life of this party, whose lease has not ended yet.
-        if current and (alive < current.version or namesake):
+        # A duplicate is an earlier incarnation of this party, whose lease has not ended yet.
+        if current and (alive < current.version or duplicate):
             await self._break(current)
         elif not arrived:
             await self._arrive(current)
@@ -129,7 +131,7 @@ class _Party:
             Put(self._intact_prefix(value) + self._id, lease=lease),
         ]
         if (current.version if current else 0) + 1 < self._parties:
-            writes += [Put(self._round, value), Put(self._place, lease=lease)]
+            writes += [Put(self._round, value), Put(self._waiter_key, lease=lease)]
         else:
             writes += self._end()
         unchanged = Key(self._round).mod_revision == (current.mod_revision if current else 0)

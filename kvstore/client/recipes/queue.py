@@ -8,7 +8,8 @@ those from the oldest unfinished one to just after the last claimed one. Under t
 - ``claims/NUMBER`` is under its worker's lease. Completing the job writes it a second time.
 - ``head`` has the bounds of that read. It may lag behind.
 - ``ids/ID`` has the number of a job that was put with an ID.
-- ``idle`` is a lock. Only its holder watches for jobs, so a new job wakes one worker.
+- ``idle`` is a lock. Only its holder watches for jobs, so a new job wakes one worker. If
+  that worker dies, new jobs wait for its TTL, or for a busy worker to finish.
 """
 
 from __future__ import annotations
@@ -57,7 +58,7 @@ V = TypeVar("V")
 LOOK_AHEAD: Final = 16
 """Jobs that a claim reads beyond the last claimed one, as other workers may take some of them."""
 ATTEMPTS: Final = 3
-"""Of a write whose answer is lost."""
+"""How often a write is tried while its responses are lost."""
 _JITTER: Final = random.SystemRandom()
 
 
@@ -82,7 +83,7 @@ class AsyncJob(AsyncLock, Generic[V]):
         """Remove the job and run `then` in one transaction, and release the claim.
 
         Returns:
-            False if a condition does not hold. Nothing is written then, and the claim stays.
+            True, or False if a condition fails. Then nothing is written, and the claim stays.
 
         Raises:
             LockLost: the claim has ended, and nothing was written.
@@ -141,7 +142,7 @@ class AsyncQueue(Generic[V]):
         self._load, self._dump = load, dump
         self._count, self._head = self._prefix + b"count", self._prefix + b"head"
         self._next_number = 0
-        self._putting: dict[Connection, dict[Signal, bool]] = {}
+        self._pending_puts: dict[Connection, dict[Signal, bool]] = {}
         """The calls of `put` in their order, and whether each is the main thread's. A forked child
         has another connection."""
 
@@ -154,18 +155,21 @@ class AsyncQueue(Generic[V]):
             raise ValueError("the job's id must not be empty")
         ids = [] if id is None else [self._prefix + b"ids/" + encode(id)]
         data, connection = self._dump(payload), self._client._connection
-        # Only one put can win each number, so those of this process do not compete.
-        line, turn = self._putting.setdefault(connection, {}), connection.runtime.condition()
+        # Only one put can win each number, so the puts of this process run one at a time.
+        waiters, waiter = (
+            self._pending_puts.setdefault(connection, {}),
+            connection.runtime.condition(),
+        )
         in_main = connection.runtime.interruptible()
-        if in_main and any(line.copy().values()):  # a signal handler has interrupted that put
+        if in_main and any(waiters.copy().values()):  # a signal handler has interrupted that put
             return await self._append(data, ids)
         try:
-            line[turn] = in_main
-            await turn.wait_for(lambda: [*line][:1] == [turn], connection.settings.timeout_s)
+            waiters[waiter] = in_main
+            await waiter.wait_for(lambda: [*waiters][:1] == [waiter], connection.settings.timeout_s)
             return await self._append(data, ids)
         finally:
-            line.pop(turn, None)
-            for first in [*line][:1]:
+            waiters.pop(waiter, None)
+            for first in [*waiters][:1]:
                 first.notify()
 
     async def _append(self, data: Data, ids: list[bytes]) -> int:
@@ -185,7 +189,7 @@ class AsyncQueue(Generic[V]):
             self._next_number = count.version if count else 0
             if earlier and earlier[0]:
                 return int(earlier[0].value)
-            if unknown and not ids:  # the job with this number may be its own
+            if unknown and not ids:  # the job with this number may be this caller's
                 raise unknown
             await client._connection.sleep(_JITTER.uniform(0, backoff_s))
             backoff_s = min(2 * backoff_s or FIRST_BACKOFF_S, MAX_BACKOFF_S)
@@ -237,19 +241,19 @@ class AsyncQueue(Generic[V]):
         while True:
             bounds = await self._client.txn(then=[Get(self._head), Get(self._count)])
             head, count = bounds.results
-            oldest, fresh = map(int, head.value.split()) if head else (0, 0)
-            jobs, free = await self._read(oldest, fresh, count.version if count else 0)
+            oldest, next_unclaimed = map(int, head.value.split()) if head else (0, 0)
+            jobs, free = await self._read(oldest, next_unclaimed, count.version if count else 0)
             if not free:
                 return None, bounds.revision
             async with contextlib.AsyncExitStack() as undo:
                 lease = await undo.enter_async_context(self._client.lease(self._ttl))
                 for entry in free:
-                    if job := await self._claim(entry, lease, _number(jobs[0]), fresh):
+                    if job := await self._claim(entry, lease, _number(jobs[0]), next_unclaimed):
                         undo.pop_all()
                         return job, 0
 
     async def _read(
-        self, oldest: int, fresh: int, count: int
+        self, oldest: int, next_unclaimed: int, count: int
     ) -> tuple[list[Entry[bytes]], list[Entry[bytes]]]:
         """Return the first jobs, and those of them that are not claimed."""
         ahead = LOOK_AHEAD
@@ -257,7 +261,7 @@ class AsyncQueue(Generic[V]):
             ranges = [
                 Get(
                     self._key(kind, oldest),
-                    range_end=self._key(kind, fresh + ahead),
+                    range_end=self._key(kind, next_unclaimed + ahead),
                     keys_only=True,
                 )
                 for kind in (b"jobs", b"claims")
@@ -265,15 +269,15 @@ class AsyncQueue(Generic[V]):
             jobs, claims = (await self._client.txn(then=ranges)).results
             claimed = set(map(_number, claims))
             free = [entry for entry in jobs if _number(entry) not in claimed]
-            if free or fresh + ahead >= count:
+            if free or next_unclaimed + ahead >= count:
                 return jobs, free
             ahead *= 4
 
     async def _claim(
-        self, entry: Entry[bytes], lease: AsyncLease, oldest: int, fresh: int
+        self, entry: Entry[bytes], lease: AsyncLease, oldest: int, next_unclaimed: int
     ) -> AsyncJob[V] | None:
         job = AsyncJob(self, lease, _number(entry))
-        head = b"%d %d" % (oldest, max(fresh, job.number + 1))
+        head = b"%d %d" % (oldest, max(next_unclaimed, job.number + 1))
         steps: list[Operation[Any]] = [
             Get(entry.key),
             Put(entry.key, ignore_value=True),
@@ -307,10 +311,10 @@ async def _write_once(
     """Run a transaction whose writes make its conditions false, so that it may be repeated.
 
     Args:
-        is_pending: tells from the entries of `keys` that it has not been applied, and still can be.
+        is_pending: given the entries of `keys`, whether the transaction can still be applied.
 
     Returns:
-        None if it is known to be applied, or else the entries. Then an earlier unknown outcome.
+        The entries (None if the transaction was applied), and the last `OutcomeUnknown`, if any.
     """
     reads, unknown = [Get(key) for key in keys], None
     try:

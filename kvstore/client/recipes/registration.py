@@ -24,7 +24,7 @@ class AsyncRegistration(Resource):
         self._client, self._ttl = client, ttl
         self._key, self._value = encode(key), encode(value, "value")
         self._leases: list[AsyncLease] = []
-        """The last one is in use. The key may still be on an earlier one, which is lost."""
+        """The last lease is in use. The key may still be attached to an earlier, lost lease."""
         self._closed = False
 
     async def _start(self) -> Self:
@@ -34,9 +34,9 @@ class AsyncRegistration(Resource):
             while not revision:
                 try:
                     revision = await self._write()
-                except (OutcomeUnknown, LeaseLost):  # so the endpoints are right
+                except (OutcomeUnknown, LeaseLost):  # a member was reached, so retry
                     await self._client._connection.sleep(MAX_PAUSE_S)
-            self._client._connection.runtime.spawn(self._keep(revision))
+            self._client._connection.runtime.spawn(self._keep_registered(revision))
             undo.pop_all()
         return self
 
@@ -53,13 +53,14 @@ class AsyncRegistration(Resource):
         except LeaseLost:
             await lease.close()
             raise
-        # Revoking them earlier would delete the key, and later a delayed put could move it back.
+        # Revoke old leases now. Doing it before the put would delete the key, and leaving them
+        # would let a delayed put move the key back to one of them.
         for old in self._leases[:-1]:
             await old.close()
             self._leases.remove(old)
         return written.header.revision
 
-    async def _keep(self, revision: int) -> None:
+    async def _keep_registered(self, revision: int) -> None:
         client = self._client
         with contextlib.suppress(Closed):
             while not self._closed:
@@ -74,10 +75,10 @@ class AsyncRegistration(Resource):
                 except Closed:
                     raise
                 except ClientError as error:
-                    passing = isinstance(error, Unavailable | OutcomeUnknown | LeaseLost)
-                    say = log.info if passing else log.warning
-                    say("%r may not be registered, trying again: %s", self._key, error)
-                    await client._connection.sleep(MAX_PAUSE_S if passing else self._ttl)
+                    transient = isinstance(error, Unavailable | OutcomeUnknown | LeaseLost)
+                    report = log.info if transient else log.warning
+                    report("%r may not be registered, trying again: %s", self._key, error)
+                    await client._connection.sleep(MAX_PAUSE_S if transient else self._ttl)
 
     async def close(self) -> None:
         """Delete the key. In an outage, the client keeps trying in the background."""

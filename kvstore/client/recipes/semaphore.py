@@ -1,6 +1,6 @@
 """A lock with several holders: the `limit` oldest keys under its name.
 
-The first waiter watches for any deletion. Each other one watches the key before its own, which is
+The first waiter watches for any deletion. Every other one watches the key before its own, which is
 written again when its owner becomes a holder. So a release wakes two waiters, one after the other.
 """
 
@@ -21,7 +21,7 @@ if TYPE_CHECKING:
 
 
 class AsyncPermit(AsyncLock):
-    """One of a semaphore's places. Its key has the limit as its value."""
+    """One of a semaphore's slots. Its key has the limit as its value."""
 
     def __init__(self, client: AsyncClient, name: Data, lease: AsyncLease, limit: int) -> None:
         super().__init__(client._connection, name, lease)
@@ -31,7 +31,7 @@ class AsyncPermit(AsyncLock):
         self.revision = (await self._client.put(self.key, value, lease=self.lease)).header.revision
         while not self.lost:
             try:
-                if await self._look(value, deadline):
+                if await self._acquire_or_wait(value, deadline):
                     return not self.lost
             except Unavailable:
                 await self._connection.sleep(MAX_PAUSE_S)
@@ -39,8 +39,8 @@ class AsyncPermit(AsyncLock):
                 break
         return False
 
-    async def _look(self, value: bytes, deadline: float) -> bool:
-        """Return True if it holds a place, or else False once that may have changed."""
+    async def _acquire_or_wait(self, value: bytes, deadline: float) -> bool:
+        """Return True if this caller holds a slot. Otherwise wait for a change and return False."""
         client, limit = self._client, self._limit
         older = await client.get(
             self._prefix,
@@ -58,7 +58,7 @@ class AsyncPermit(AsyncLock):
                 raise ValueError(f"{other.key!r} has the limit {theirs}, not {limit}")
         revision = older.header.revision
         if len(older.kvs) < limit:
-            if revision != self.revision:  # or nobody can be waiting for it yet
+            if revision != self.revision:  # otherwise no waiter can be watching this key yet
                 await self.put(self.key, value, lease=self.lease)
             return True
         if monotonic() < deadline:
