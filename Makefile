@@ -6,6 +6,7 @@ SUITABLE := import ensurepip, sys; sys.exit(sys.version_info < (3, 11))
 PYTHON ?= $(shell /usr/bin/python3 -c '$(SUITABLE)' 2>/dev/null && echo /usr/bin/python3 || echo python3)
 VENV := .venv
 BIN := $(VENV)/bin
+SITE_VENV := build/site-venv
 # editable_mode: without it, a clone named kvstore hides the package from Python started above it.
 # --prefer-binary: the newest cryptography and bcrypt have no wheel for Intel Macs, and need Rust.
 PIP := PIP_DISABLE_PIP_VERSION_CHECK=1 PIP_CONFIG_SETTINGS=editable_mode=compat \
@@ -28,7 +29,7 @@ CORE := tests/raft $(addprefix tests/server/,storage mvcc apply auth lease membe
 unexport PYTHONDONTWRITEBYTECODE
 
 .DEFAULT_GOAL := help
-.PHONY: help cluster chaos tools quick test test-long test-upgrade test-kube test-patroni test-large docs conformance lint format proto sim days differential mutants drawn-mutants constraints hunts fuzz soak bench floods leaks restart-memory growth failover rolling scenarios clean
+.PHONY: help cluster chaos tools quick test test-long test-upgrade test-kube test-patroni test-large docs site conformance lint format proto sim days differential mutants drawn-mutants constraints hunts fuzz soak bench floods leaks restart-memory growth failover rolling scenarios clean
 
 help:
 	@echo "Use:"
@@ -66,6 +67,7 @@ help:
 	@echo
 	@echo "Generate:"
 	@echo "  make docs          all generated pages in docs/reference and jepsen/results"
+	@echo "  make site          the manual as a web site with search, in build/site/html"
 	@echo "  make conformance   only docs/reference/conformance.md"
 	@echo "  make scenarios     only the table of scenarios"
 	@echo "  make proto         kvstore/pb from proto/"
@@ -148,6 +150,17 @@ test-upgrade: $(VENV)/installed-test
 docs: $(VENV)/installed-test
 	$(BIN)/python -m tests.docs.generate
 
+# The generator gets an environment of its own, so the site needs none of kvstore's dependencies.
+$(SITE_VENV)/installed: $(CONSTRAINTS)
+	$(PYTHON) -m venv --clear $(SITE_VENV)
+	$(SITE_VENV)/bin/python -m pip install --quiet --disable-pip-version-check $(PINNED) zensical
+	@touch $@
+
+site: $(SITE_VENV)/installed
+	$(SITE_VENV)/bin/python -m tests.docs.website
+	$(SITE_VENV)/bin/python -m zensical build --strict --config-file build/site/mkdocs.yml
+	@echo "To read it, run: python3 -m http.server --bind 127.0.0.1 --directory build/site/html"
+
 conformance: $(VENV)/installed-test
 	$(BIN)/python -m tests.conformance.report
 
@@ -200,7 +213,7 @@ drawn-mutants: $(VENV)/installed-test
 # It installs nothing from the file, so it also works when the old versions no longer do.
 constraints: | $(VENV)/created
 	@$(PIP) uv
-	$(BIN)/uv pip compile --quiet --upgrade --universal --python-version 3.11 --extra test --group clients \
+	$(BIN)/uv pip compile --quiet --upgrade --universal --python-version 3.11 --extra test --group clients --group site \
 		--no-annotate --custom-compile-command 'make constraints' --output-file $(CONSTRAINTS) pyproject.toml
 
 hunts: $(VENV)/installed-test

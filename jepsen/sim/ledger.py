@@ -110,9 +110,11 @@ def read(ledger: Path) -> list[Line]:
 def table(lines: Iterable[Line]) -> str:
     """Return the sums as Markdown."""
     lines = list(lines)
-    days = sum(line.virtual_hours for line in lines) / 24
+    under_faults = sum(line.virtual_hours for line in lines if line.kind != "days") / 24
+    long_runs = sum(line.virtual_hours for line in lines if line.kind == "days") / 24
     rows = [
-        f"{days:.1f} cluster-days so far.",
+        f"{under_faults:.1f} cluster-days in short runs under faults, and {long_runs:.1f} in long"
+        " runs that are mostly fault-free.",
         "",
         "| Runs | Seeds | Cluster-days | Seeds that failed | Processor minutes | Commits |",
         "|:--|--:|--:|--:|--:|:--|",

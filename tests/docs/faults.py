@@ -36,8 +36,8 @@ in `_s`: `cluster.slow("leader", 0.2, jitter_s=0.1)`.
 
 ## Limits of faults on calls
 
-They sit in a proxy for gRPC and the JSON gateway, which
-[costs throughput](../performance.md#test-tools).
+These faults need a proxy for gRPC and the JSON gateway, which lowers throughput.
+`python -m tests.bench.local_faults` measures by how much.
 
 - The method `read` selects Range, RangeStream, and a Txn without a write in any branch. `Range`
   selects the first two.
@@ -49,9 +49,9 @@ They sit in a proxy for gRPC and the JSON gateway, which
 
 ## Faults in chaos
 
-Chaos chooses their targets and arguments from its seed. *Default* says whether a fault comes when
-it tests a [program](../chaos.md), with which options, and when it tests a
-[server](../reliability.md#chaos). For a program, `kill` and `pause` hit one member.
+Chaos chooses targets and arguments from its seed. The column *Default* lists the runs that include
+a fault without `--faults`: tests of a [program](../chaos.md), such tests with a certain option, and
+tests of a [server](../reliability.md#chaos). For a program, `kill` and `pause` hit one member.
 
 | Fault | Default | Effect |
 |:--|:--|:--|
@@ -61,8 +61,8 @@ it tests a [program](../chaos.md), with which options, and when it tests a
 
 These [test a controller](../kubernetes.md#test-a-controller). All but `etcd-cut-watch` come by
 default, except in a [sweep](kubernetes.md#the-sweep); `pause-holder` needs `--copies`.
-`--copies` and `--restartable` also add their faults from
-the table above, whose other faults can be named too. `rollback` stops kube-apiserver, and
+`--copies` and `--restartable` add faults from the table above, and `--faults` can name any fault in
+that table. `rollback` stops kube-apiserver, and
 [restores](../kubernetes.md#restore) with a bumped revision.
 
 | Fault | Effect |

@@ -6,10 +6,14 @@ from collections.abc import Callable, Mapping
 from pathlib import Path
 
 from tests.conformance import report as conformance
-from tests.docs import checks, commands, faults, flags, limits, metrics, results
+from tests.docs import api, checks, commands, faults, flags, limits, metrics, results
 
 ROOT = Path(__file__).parents[2]
 PAGES: Mapping[str, Callable[[], str]] = {
+    "docs/reference/client-api.md": api.render_client,
+    "docs/reference/fixtures-api.md": api.render_fixtures,
+    "docs/reference/simulation-api.md": api.render_simulation,
+    "docs/reference/chaos-options.md": commands.render_chaos,
     "docs/reference/checks.md": checks.render,
     "docs/reference/commands.md": commands.render,
     "docs/reference/conformance.md": conformance.render,

@@ -11,6 +11,11 @@ from pathlib import Path
 from typing import NamedTuple
 
 ROOT = Path(__file__).parents[2]
+DOCUMENTS = sorted(
+    path
+    for pattern in ("*.md", "docs/**/*.md", "jepsen/**/*.md", "raft/*.md", "tests/**/*.md")
+    for path in ROOT.glob(pattern)
+)
 OMITTED = "…"
 VARYING = {
     r"/tmp/[\w-]+": r"\S.*?",  # a temporary folder may have a space

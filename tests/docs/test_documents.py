@@ -9,13 +9,8 @@ from pathlib import Path
 import pytest
 
 from tests.docs.generate import PAGES
+from tests.docs.pages import DOCUMENTS, ROOT
 
-ROOT = Path(__file__).parents[2]
-DOCUMENTS = sorted(
-    path
-    for path in [*ROOT.glob("*.md"), *ROOT.glob("docs/**/*.md"), ROOT / "raft/README.md",
-                 ROOT / "tests/README.md", *ROOT.glob("jepsen/**/README.md")]
-)  # fmt: skip
 INDEX = ROOT / "docs/README.md"
 LINK = re.compile(r"\[([^\]]+)\]\(([^)\s]+)\)")
 NAME = re.compile(r"^`(?:(\w+)\.)?(\w+)`$")

@@ -174,7 +174,7 @@ FLAGS: Final[tuple[Flag, ...]] = (
         _on("grpc-keepalive-min-time", Kind.DURATION, "5s",
              "shortest ping gap allowed from clients, else GOAWAY too_many_pings"),
         _on("grpc-keepalive-interval", Kind.DURATION, "2h0m0s",
-             "probe a client after this much silence, but after 30s at the latest; 0 turns it off"),
+             "ping a client after this much silence (TCP probes: within 30s); 0 disables both"),
         _on("grpc-keepalive-timeout", Kind.DURATION, "20s",
              "close the connection if probes stay unanswered for this long; 0 turns it off"),
         _on("socket-reuse-port", Kind.BOOL, "false",

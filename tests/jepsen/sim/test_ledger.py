@@ -46,7 +46,7 @@ def test_virtual_time_is_summed_by_kind() -> None:
         ledger.Line("2026-01-03", "abc", "days", 10, 2, "3-5", 48.0, 0, 7.0),
     ]
     text = ledger.table(lines)
-    assert text.startswith("12.1 cluster-days so far.")
+    assert text.startswith("0.1 cluster-days in short runs under faults, and 12.0 in long runs")
     assert "| Days, mostly calm | 12 | 12.0 | 0 | 7 | abc |" in text
 
 

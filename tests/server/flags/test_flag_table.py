@@ -15,6 +15,7 @@ from kvstore.server.flags.table import BY_CONFIG_KEY, BY_ENV, FLAGS, REMOVED, Fl
 from kvstore.server.flags.unsupported import NotImplementedFlag, refuse_missing
 from kvstore.server.flags.values import Settings, default_value
 from tests.docs import flags as reference
+from tests.docs.pages import ROOT
 
 EXPECTED = Path(__file__).with_name("etcd_flags.txt").read_text().splitlines()[1:]
 CURRENT = [line for line in EXPECTED if not line.endswith(" renamed")]
@@ -129,4 +130,4 @@ def test_every_flag_is_in_the_help() -> None:
 
 
 def test_the_reference_is_up_to_date() -> None:
-    assert reference.DOCUMENT.read_text() == reference.render(), "python -m tests.docs.flags"
+    assert (ROOT / "docs/reference/flags.md").read_text() == reference.render(), "run `make docs`"
