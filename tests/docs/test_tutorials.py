@@ -16,21 +16,20 @@ DRAWN = r"^ +[\d.]+ s  .*\n|(?<=touched it: ).*|(?<=repeat: kvstore chaos ).*|\d
 
 
 def test_the_readme_starts_a_cluster_that_survives_its_leader(terminal):
-    start, output, install, use = blocks("README.md", "Start")
+    start, output, install, use, *_ = blocks("README.md")
     terminal.run(Command(start.text.partition("#")[0], f"…{output.text}"))
     # During the election, etcdctl may log a retry.
     terminal.follow([install, use._replace(text=use.text.replace("\ngreeting", "\n…greeting"))])
 
 
 def test_the_readmes_test_fails_as_shown(terminal):
-    *simulated, _chaos = blocks("README.md", "Find a bug")
     terminal.use_default_timeouts()
-    terminal.follow(simulated)
+    terminal.follow(blocks("README.md", "Test your program"))
 
 
-def test_chaos_finds_the_bug_in_etcd3gw_as_three_pages_show(terminal):
+def test_chaos_finds_the_bug_in_etcd3gw_as_shown(terminal):
     """The run is cut short by naming the fault."""
-    pages = ("README.md", "docs/chaos.md", "docs/library-bugs.md")
+    pages = ("docs/chaos.md", "docs/library-bugs.md")
     shown = [command(page, "etcd3gw_watch.py") for page in pages]
     [text] = {each.edited(" -- ", " --steps cut-watch@1 -- ").text for each in shown}
     terminal.shell(f"{text} >printed 2>&1 || [ $? = 1 ]")
@@ -89,9 +88,9 @@ def test_the_examples_of_the_fixture_reference_work(terminal):
 @pytest.mark.skipif(not shutil.which("openssl"), reason="openssl is not installed")
 def test_the_commands_for_tls_and_users_work(terminal):
     """openssl gets on its command line the password that it would ask for."""
-    terminal.follow(blocks("docs/security.md"))
-    [browser] = blocks("docs/reference/tls.md")
-    terminal.follow([Block("sh", browser.text.replace("-export", "-export -passout pass:a"))])
+    for block in blocks("docs/security.md"):
+        text = block.text.replace("-export", "-export -passout pass:a")
+        terminal.follow([Block(block.language, text)])
     client = "python -c 'from kvstore.client import Client; print(Client().value(\"greeting\"))'"
     assert terminal.shell(client) == "hello\n"
 
