@@ -39,7 +39,9 @@ def flags_of(actions, shared=SHARED):
     for action in actions:
         names = action.option_strings
         if names and names[0] not in shared and action.help != argparse.SUPPRESS:
-            value = "|".join(action.choices or ()) or action.metavar or action.dest.upper()
+            choices = ",".join(filter(None, action.choices or ()))
+            value = f"{{{choices}}}" if choices else action.metavar or action.dest.upper()
+            value = f"[{value}]" if action.nargs == "?" else value.replace("|", ",")
             written = ", ".join(names) + ("" if action.nargs == 0 else f" {value}")
             rows.append(f"| `{cell(written)}` | {cell((action.help or '') % vars(action))} |")
     return ["| Flag | Meaning |\n|:--|:--|\n" + "\n".join(rows)] if rows else []

@@ -25,7 +25,7 @@ _CONFIG = {
     "use_directory_urls": False,
     "theme": {
         "font": False,  # web fonts would come from another host
-        "features": ["navigation.sections", "content.code.copy", "search.highlight", "toc.follow"],
+        "features": ["navigation.sections", "content.code.copy", "toc.follow"],
     },
     "markdown_extensions": [
         "tables",
@@ -69,7 +69,9 @@ def _write(pages: Path, source: Path, text: str) -> None:
 
     def relink(match: re.Match[str]) -> str:
         target = Path(os.path.normpath(source.parent / match[2]))
-        if target.suffix == ".md" or not target.exists():  # the generator reports a broken link
+        if not target.exists():  # the generator checks only links to pages
+            raise SystemExit(f"{source} links to {match[2]}, which does not exist.")
+        if target.suffix == ".md":
             return match[0]
         location = _location(pages, target)
         if target.suffix in _SHOWN_AS_IS:
