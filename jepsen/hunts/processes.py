@@ -11,7 +11,7 @@ import re
 import time
 import urllib.request
 from collections.abc import Callable, Iterator, Sequence
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from pathlib import Path
 from typing import Any
 
@@ -24,7 +24,7 @@ from kvstore.testing.launch.processes import wait_until
 
 PATIENCE_S = 60.0
 """Timeout for any condition that must eventually hold."""
-MISSED = 200
+WRITES_PER_CHECK = 200
 """Writes between two checks whether the log was compacted."""
 _COMPACTED_LOG = re.compile(rb'"(?:kept_from|compact-index)":\s*(\d+)')
 FLAGS = (
@@ -38,29 +38,64 @@ class NotPossible(Exception):
     """The situation cannot be created here. The text says why."""
 
 
-class Processes(Cluster):
-    """A cluster with a full client for each member. Its flags are `FLAGS` unless given."""
+class ConnectedCluster(Cluster):
+    """A cluster that keeps a client for each member until `close`, and inspects the members."""
+
+    client_class = Client
+
+    def __init__(self, size: int, directory: Path, **options: Any) -> None:
+        self._clients: dict[int, Client] = {}
+        super().__init__(size, directory, **options)
+
+    def client(self, number: int) -> Client:  # type: ignore[override]
+        if number not in self._clients:
+            self._clients[number] = self.client_class(self.members[number].endpoint)
+        return self._clients[number]
+
+    def close(self) -> None:
+        while self._clients:
+            self._clients.popitem()[1].close()
+        super().close()
+
+    def first_log_index(self, number: int) -> int:
+        """Return the first index that a member's log compaction kept; for etcd, the one before."""
+        found = _COMPACTED_LOG.findall(self.members[number].log_path.read_bytes())
+        return max(map(int, found), default=0)
+
+    def wait_revision(self, number: int, revision: int, timeout_s: float = PATIENCE_S) -> None:
+        def is_applied() -> bool:
+            with suppress(grpc.RpcError):
+                response = self.client(number).get(b"-", serializable=True)
+                return bool(response.header.revision >= revision)
+            return False
+
+        wait_until(is_applied, timeout_s, f"member {number} is at revision {revision}")
+
+    def hashes_at(self, revision: int, timeout_s: float = PATIENCE_S) -> set[tuple[int, int]]:
+        """Return the members' (hash, compact revision), once they have caught up."""
+
+        def comparable() -> set[tuple[int, int]] | None:
+            responses = [self.client(i).hash_kv(revision) for i in range(len(self.members))]
+            hashes = {(each.hash, each.compact_revision) for each in responses}
+            # At a compaction's own revision, a member returns the hash that it has cached from
+            # before the compaction, unless it has restarted since (MNT-21, MNT-23).
+            return hashes if len({compacted for _, compacted in hashes} - {revision}) < 2 else None
+
+        for number in range(len(self.members)):
+            self.wait_revision(number, revision, timeout_s)
+        return wait_until(comparable, timeout_s, "all members have applied the last compaction")
+
+
+class Processes(ConnectedCluster):
+    """The cluster of a hunt or a scenario. Its flags are `FLAGS` unless given."""
 
     def __init__(self, size: int, directory: Path, **options: Any) -> None:
         super().__init__(size, directory, **{"flags": FLAGS, **options})
-        self._clients: dict[int, Client] = {}
         self.own_flags: dict[int, Sequence[str]] = {}
         """Member -> its own flags, which follow those of all members."""
 
     def command(self, number: int) -> list[str]:
         return [*super().command(number), *self.own_flags.get(number, ())]
-
-    def client(self, number: int) -> Client:  # type: ignore[override]
-        """Return the client of one member. It is kept until `close`."""
-        if number not in self._clients:
-            self._clients[number] = Client(self.members[number].endpoint)
-        return self._clients[number]
-
-    def close(self) -> None:
-        for client in self._clients.values():
-            client.close()
-        self._clients.clear()
-        super().close()
 
     def __exit__(self, kind: Any, error: BaseException | None, trace: Any) -> None:
         """Close quietly if a hunt is over or not possible: that is not a failure."""
@@ -77,17 +112,11 @@ class Processes(Cluster):
             needs = self.status(number, PATIENCE_S).raftIndex + 1
             deadline = time.monotonic() + PATIENCE_S
             until_answered(lambda: self.client(others[0]).put(key))  # wait until there is a leader
-            while min(map(self._log_begins, others)) <= needs:
+            while min(map(self.first_log_index, others)) <= needs:
                 assert time.monotonic() < deadline, "the log is not compacted"
-                last = max(self.client(others[0]).put_many([key] * MISSED))
+                last = max(self.client(others[0]).put_many([key] * WRITES_PER_CHECK))
             yield last
             self.links.reset(number)
-
-    def _log_begins(self, number: int) -> int:
-        """Return the first log index that a member kept at its last log compaction. etcd logs the
-        last index it dropped instead."""
-        found = _COMPACTED_LOG.findall(self.members[number].log_path.read_bytes())
-        return int(found[-1]) if found else 0
 
     def restart(self, number: int) -> None:  # type: ignore[override]
         """SIGKILL a member and start it again."""
@@ -102,26 +131,10 @@ class Processes(Cluster):
         found = [line for line in lines if line.startswith((f"{name} ", f"{name}{{"))]
         return sum(float(line.rpartition(" ")[2]) for line in found)
 
-    def wait_revision(self, number: int, revision: int) -> None:
-        """Wait until a member has applied a revision."""
-
-        def arrived() -> bool:
-            response = until_answered(lambda: self.client(number).get(b"-", serializable=True))
-            return bool(response.header.revision >= revision)
-
-        wait_until(arrived, PATIENCE_S, f"member {number} is at revision {revision}")
-
     def same_hash(self) -> bool:
-        """Return whether all members have the same hash at a new revision.
-
-        At the revision of a compaction, a member that has restarted since has another hash: only
-        the others remember theirs (MNT-23).
-        """
-        revision = int(self.client(0).put(b"-").header.revision)
-        for number in range(len(self.members)):
-            self.wait_revision(number, revision)
-        hashes = {self.client(i).hash_kv(revision).hash for i in range(len(self.members))}
-        return len(hashes) == 1
+        """Return whether all members have the same hash at a new, uncompacted revision."""
+        hashes = self.hashes_at(self.client(0).put(b"-").header.revision)
+        return len({value for value, _ in hashes}) == 1
 
 
 def until_answered(call: Callable[[], Any]) -> Any:

@@ -18,14 +18,6 @@ def program(name: str) -> tuple[str, ...]:
     return (sys.executable, "-m", "jepsen.mutants", name, "server")
 
 
-def broken_program(name: str) -> tuple[str, ...]:
-    """Like `program`, but raises Refused in an installed release or for an unknown name."""
-    require_source_checkout()
-    if name not in mutants():
-        raise Refused(f"{name!r} is not one of {', '.join(mutants())}")
-    return program(name)
-
-
 def main(arguments: Sequence[str]) -> int:
     """Break this process, then run ``kvstore`` with the arguments after the name."""
     try:

@@ -7,46 +7,39 @@ are bugs.
 
 from __future__ import annotations
 
+import sys
 from collections.abc import Callable, Iterator
 from dataclasses import replace
+from itertools import takewhile
+from typing import NamedTuple
 
 from jepsen.sim.draws import draw_contenders
 from jepsen.sim.faults import KINDS
 from jepsen.sim.plan import DAY_S, Plan
+from kvstore.testing.kinds import steps
 
 Fails = Callable[[Plan], "Failed | None"]
 """Run a plan; None when it keeps all promises."""
 
 
-class Failed:
-    """How a run failed: what the shrinking needs to know of it."""
+class Failed(NamedTuple):
+    """A run's failure, its virtual time, and the number of faults drawn until then."""
 
-    def __init__(self, text: str, at_s: float, faults: int) -> None:
-        """Args: at_s: virtual time of the failure. faults: how many were drawn until then."""
-        self.text = text
-        self.at_s = at_s
-        self.faults = faults
+    text: str
+    at_s: float
+    faults: int
 
 
 def shrink(
-    plan: Plan, failed: Failed, fails: Fails, more: Callable[[], bool]
+    plan: Plan, failed: Failed, fails: Fails, has_time: Callable[[], bool]
 ) -> tuple[Plan, Failed]:
-    """Return the smallest plan found that fails, and how.
-
-    Args:
-        more: whether there is time for another run.
-    """
-    progress = True
-    while progress:
-        progress = False
-        for candidate in _smaller(plan, failed):
-            if not more():
-                return plan, failed
-            outcome = fails(candidate)
-            if outcome is not None:
-                plan, failed, progress = candidate, outcome, True
-                break
-    return plan, failed
+    """Return the smallest failing plan that was found in time, and its failure."""
+    return steps.shrink(
+        (plan, failed),
+        lambda best: takewhile(lambda _: has_time(), _smaller(*best)),
+        lambda candidate: (candidate, failure) if (failure := fails(candidate)) else None,
+        max_runs=sys.maxsize,
+    )
 
 
 def _smaller(plan: Plan, failed: Failed) -> Iterator[Plan]:

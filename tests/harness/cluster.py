@@ -13,18 +13,16 @@ import subprocess
 from collections.abc import Sequence
 from pathlib import Path
 
-import grpc
 import pytest
 
 from jepsen.hunts.base import Server
-from kvstore import testing
+from jepsen.hunts.processes import ConnectedCluster
 from kvstore.testing.launch.processes import PROGRAM, START_S, wait_until
 from tests.harness.client import Client
 from tests.harness.etcdctl import EtcdctlStream, distro_binary, run_etcdctl
 
 WRITES_PER_CHECK = 50
 _LOG_LIMITS = re.compile(r"--snapshot-(?:count|catchup-entries)=(\d+)")
-_KEPT_FROM = re.compile(r'"kept_from":(\d+)')
 
 
 def reference_under_test() -> bool:
@@ -36,8 +34,10 @@ def _reference() -> str:
     return os.environ.get("ETCD_BIN") or distro_binary("etcd")
 
 
-class Cluster(testing.Cluster):
+class Cluster(ConnectedCluster):
     """A cluster without proxies. It runs the program under test, unless another is given."""
+
+    client_class = Client
 
     def __init__(
         self,
@@ -50,7 +50,6 @@ class Cluster(testing.Cluster):
         chosen = program or ((_reference(),) if reference_under_test() else PROGRAM)
         flags = (f"--initial-cluster-token={token}", *flags)
         super().__init__(size, directory, program=chosen, flags=flags, links=False)
-        self._clients: dict[int, Client] = {}
 
     def new_member(self) -> int:
         """Allocate a new member and return its number, without adding it to the member list."""
@@ -70,48 +69,14 @@ class Cluster(testing.Cluster):
         )
         return int(out.stdout)
 
-    def client(self, number: int) -> Client:
-        """Return a kept synchronous client of one member alone."""
-        if number not in self._clients:
-            self._clients[number] = Client(self.members[number].endpoint)
-        return self._clients[number]
-
-    def close(self) -> None:
-        for client in self._clients.values():
-            client.close()
-        self._clients.clear()
-        super().close()
-
     def wait_equal_hashes(self, timeout_s: float = 60.0) -> int:
         """Wait until all members stand at one revision, then demand equal HashKV there.
 
         Returns the revision. Different hashes at one revision fail at once: waiting heals a lag,
         never a divergence.
         """
-        clients = [self.client(i) for i in range(len(self.members))]
-        target = clients[0].get(b"health").header.revision
-
-        def arrived() -> bool:
-            try:
-                seen = [c.get(b"health", serializable=True).header.revision for c in clients]
-            except grpc.RpcError:
-                return False
-            return bool(min(seen) >= target)
-
-        def comparable() -> set[tuple[int, int]] | None:
-            """Hashes with their compact revisions, once all members have applied a compaction.
-
-            Right after one at this revision a member answers with its remembered hash, and one
-            that was restarted since without it: these two need not agree (MNT-21, MNT-23).
-            """
-            responses = [client.hash_kv(target) for client in clients]
-            compacted = {response.compact_revision for response in responses}
-            if len(compacted) > 1 and not (target in compacted and len(compacted) == 2):
-                return None
-            return {(response.hash, response.compact_revision) for response in responses}
-
-        wait_until(arrived, timeout_s, f"all members reach revision {target}")
-        hashes = wait_until(comparable, timeout_s, "all members have applied the last compaction")
+        target = self.client(0).get(b"health").header.revision
+        hashes = self.hashes_at(target, timeout_s)
         assert len(hashes) == len({compacted for _, compacted in hashes}), (
             f"members differ at revision {target}: {hashes}"
         )
@@ -135,8 +100,7 @@ class Cluster(testing.Cluster):
             lacking = enough - self.client(number).status().raftIndex
             for _ in range(WRITES_PER_CHECK if lacking > 0 else 1):
                 self.client(number).put(b"filler", b"")
-            log = self.members[number].log_path.read_text(errors="replace")
-            return max(map(int, _KEPT_FROM.findall(log)), default=0) > index
+            return self.first_log_index(number) > index
 
         wait_until(begins_later, START_S, f"the log begins after {index}", poll_s=0.05)
 
