@@ -58,6 +58,8 @@ class Links(Network):
     def change(self, pairs: Iterable[tuple[int, int]], change: Callable[[Link], None]) -> None:
         for pair in pairs:
             change(link := self._links[pair])
+            if link.loss or link.bytes_per_s:
+                raise NotImplementedError("simulated links have no loss and no bandwidth limit")
             ids = self.ids[pair[0]], self.ids[pair[1]]
             (self.cut if link.cut else self.mend)(*ids)
             self._faulty.pop(ids, None)

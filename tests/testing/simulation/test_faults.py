@@ -2,12 +2,13 @@
 
 import asyncio
 import time
+from dataclasses import fields
 
 import aetcd
 import pytest
 
 from kvstore.client import AsyncClient, Compacted, NoSpace, OutcomeUnknown, Unavailable
-from kvstore.testing import FaultMissed, simulate
+from kvstore.testing import FaultMissed, Link, simulate
 
 
 @simulate(seeds=2)
@@ -153,3 +154,19 @@ async def test_a_rollback_keeps_what_the_snapshot_had_and_loses_the_rest(sim):
     restored = sim.async_client(timeout_s=30)
     assert await restored.value("a") == "1"
     assert (await restored.put("b", "")).header.revision == kept.header.revision + 1
+
+
+@pytest.mark.parametrize("name", [f.name for f in fields(Link) if f.name not in ("held", "_open")])
+@simulate(seeds=1)
+async def test_each_setting_of_a_link_has_an_effect_or_is_refused(sim, name):
+    etcd, links, leader = sim.async_client(timeout_s=30), sim._cluster.links, sim.leader()
+    with sim.delay(0.1):
+        await etcd.put("a", "1")
+    pair = leader, (leader + 1) % 3
+    if name in ("loss", "bytes_per_s"):
+        with pytest.raises(NotImplementedError, match="no loss and no bandwidth limit"):
+            links.change([pair], lambda link: setattr(link, name, 1))
+    else:
+        links.change([pair], lambda link: setattr(link, name, 1))
+        await asyncio.sleep(1)
+        assert links.held()[pair] > 0
