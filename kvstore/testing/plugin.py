@@ -50,7 +50,7 @@ OPTIONS: Final = (
     "users",
     "environment",
 )
-"""Options of the marker. All but the last are those of `Cluster`."""
+"""Options of the marker. All but the last are passed to `Cluster`."""
 
 _REPORTS: Final = pytest.StashKey[dict[str, Callable[[], str]]]()
 """The reports of a test's clusters, by fixture name."""
@@ -87,13 +87,13 @@ def pytest_runtest_makereport(item: pytest.Item) -> Generator[None, Any, None]:
 
 @pytest.fixture
 def etcd(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[Cluster]:
-    """One serving node; ``etcd.endpoints[0]`` is its address."""
+    """A new, serving `Cluster` of one member. ``etcd.endpoints[0]`` is its address."""
     yield from _serving(request, tmp_path, 1)
 
 
 @pytest.fixture
 def etcd_cluster(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[Cluster]:
-    """Three serving nodes, with links that can be cut."""
+    """A new, serving `Cluster` of three members, with links that can be cut."""
     yield from _serving(request, tmp_path, 3)
 
 
@@ -117,7 +117,7 @@ def shared_etcd_cluster(request: pytest.FixtureRequest, _etcd_pool: Pool) -> Ite
 def control_plane(
     request: pytest.FixtureRequest, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> Iterator[ControlPlane]:
-    """Kubernetes on three members, with KUBECONFIG set. Its methods inject faults."""
+    """A running `ControlPlane` on three members, with KUBECONFIG set and request faults enabled."""
     from kvstore.testing.kube import programs
     from kvstore.testing.kube.control_plane import ControlPlane
 
@@ -145,7 +145,7 @@ def control_plane(
 
 @pytest.fixture(autouse=True)
 def _etcd_variables(request: pytest.FixtureRequest) -> None:
-    """Also protect the fixtures that are set up before a test's cluster, or torn down after it."""
+    """Set etcdctl's variables early, so that no other fixture reaches the developer's cluster."""
     # Another plugin or the project may have a fixture of the same name.
     definitions = getattr(getattr(request.node, "_fixtureinfo", None), "name2fixturedefs", {})
     for name in ("etcd", "etcd_cluster", "shared_etcd", "shared_etcd_cluster", "control_plane"):
@@ -172,7 +172,7 @@ def _serving(
 
     options = defaults | _options(request, size)
     directory = tmp_path / "etcd"
-    if directory.exists():  # the other fixture's, or the test's own
+    if directory.exists():  # another fixture or the test has created it
         directory = Path(tempfile.mkdtemp(prefix="etcd-", dir=tmp_path))
     failed = partial(request.node.stash.get, _FAILED, False)
     with temporary(directory, options, keep_data=failed) as cluster, _reporting(request, cluster):
@@ -190,7 +190,7 @@ def _export(request: pytest.FixtureRequest, cluster: Cluster | None) -> None:
     if cluster is not None:
         clusters.append(cluster)
         request.addfinalizer(partial(clusters.remove, cluster))
-    # The test's own instance: with two, the order of undoing could leave a variable behind.
+    # Share the test's monkeypatch: two instances could undo in the wrong order and leak a variable.
     patch: pytest.MonkeyPatch = request.getfixturevalue("monkeypatch")
     _set_variables(patch, exemptions(os.environ))
     marker = request.node.get_closest_marker("etcd")
@@ -199,7 +199,7 @@ def _export(request: pytest.FixtureRequest, cluster: Cluster | None) -> None:
     variables = variables_of(clusters)
     _set_variables(patch, variables)
     popen = subprocess.Popen
-    if isinstance(popen, type):  # or the test has replaced it with a mock
+    if isinstance(popen, type):  # the test may have replaced it with a mock
         patch.setattr(popen, "__init__", yielding_to_flags(popen.__init__, variables))
 
 

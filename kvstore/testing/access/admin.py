@@ -1,4 +1,4 @@
-"""Calls to single members of a test cluster, as root once authentication is enabled."""
+"""Calls individual members of a test cluster, as root once authentication is enabled."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ CALL_S: Final = 5.0
 """Default timeout of one call, seconds."""
 Metadata = tuple[tuple[str, str], ...]
 Send = Callable[[int, str, Any, float, Metadata], Any]
-"""Makes one call: to a member's number, with an RPC's name, a request and a timeout."""
+"""Makes one call. Takes a member's number, an RPC name, a request, a timeout and metadata."""
 
 
 class _Member(Protocol):
@@ -34,7 +34,7 @@ class _Cluster(Protocol):
 
 
 class Admin:
-    """Keeps one token for all members: a member without a majority accepts it but issues none."""
+    """Shares one token among all members, because a member without a quorum cannot issue one."""
 
     def __init__(self, cluster: _Cluster, users: Mapping[str, User], send: Send) -> None:
         self.users = users

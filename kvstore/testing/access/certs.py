@@ -1,13 +1,13 @@
 """The directory of a cluster's certificates, which ``kvstore certs`` and ``kvstore local`` make.
 
-One authority signs all: ``server`` for the client port, ``peer`` for the connections between
-members, and one certificate for each user. All members share the first two, so they are for all
-hosts. A user's certificate would also pass at the peer port, because the authority is the same:
+One CA signs all certificates: ``server`` for the client port, ``peer`` for the connections between
+members, and one certificate for each user. All members share the first two, which therefore list
+all hosts. A user's certificate would also pass at the peer port, because the authority is the same:
 ``--peer-cert-allowed-cn`` among the members' flags prevents that.
 
-What exists is kept, so the same command adds a user later. It is an error if something that exists
-does not serve the purpose any more; ``--force`` makes it anew. The authority is never replaced,
-and files that it did not sign are moved aside instead of being overwritten.
+Existing files are kept, so the same command can add a user later. An existing certificate that is
+no longer usable is an error, and ``--force`` reissues it. The CA is never replaced, and files that
+it did not sign are moved aside instead of being overwritten.
 """
 
 from __future__ import annotations
@@ -34,12 +34,12 @@ from kvstore.tls.certificates import (
 
 DEFAULT_HOSTS: Final = ("localhost", "127.0.0.1")
 MAX_YEARS: Final = 10
-"""The authority's own certificate ends then."""
+"""The lifetime of the CA's own certificate."""
 
 AUTHORITY: Final = "ca"
 SERVER: Final = "server"
 PEER: Final = "peer"
-"""Names of files, and of the members in their certificates."""
+"""Base names of the files. `SERVER` and `PEER` are also the certificates' common names."""
 
 
 class CertsError(Exception):
@@ -48,7 +48,7 @@ class CertsError(Exception):
 
 @dataclass(frozen=True, slots=True)
 class Folder:
-    """The directory of a cluster's certificates: where which file is, and the flags for them."""
+    """The directory of a cluster's certificates: their paths, and the flags that name them."""
 
     path: Path
 
@@ -88,7 +88,7 @@ class Folder:
         return [f"--cacert={files.cacert}", f"--cert={files.cert}", f"--key={files.key}"]
 
     def client_variables(self, user: str) -> list[str]:
-        """Return the same as variables, without their prefix ``ETCDCTL_``."""
+        """Return `client_flags` as environment variables, without the prefix ``ETCDCTL_``."""
         files = self.of_user(user)
         return [f"CACERT={files.cacert}", f"CERT={files.cert}", f"KEY={files.key}"]
 
@@ -98,7 +98,7 @@ class Entry:
     """A certificate of the folder."""
 
     name: str
-    """Of its files."""
+    """The base name of its two files."""
     owner: str
     """The hosts or the user that it is for."""
     pair: Pair
@@ -114,15 +114,15 @@ def make_certificates(
     years: int = 1,
     force: bool = False,
 ) -> list[Entry]:
-    """Make what is missing in a folder; return all that was asked for, the authority first.
+    """Create the missing certificates, and return all requested entries, the CA first.
 
-    Nothing is written if anything cannot be made or kept.
+    Nothing is written if any certificate cannot be created or reused.
 
     Args:
-        force: make everything but the authority anew.
+        force: reissue all certificates except the CA's.
 
     Raises:
-        CertsError: something that exists cannot be used, or cannot be read or written.
+        CertsError: an existing certificate is unusable, or a file cannot be read or written.
     """
     try:
         authority, new = _authority(folder, now)

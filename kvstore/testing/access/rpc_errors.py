@@ -1,4 +1,4 @@
-"""Which errors of a test cluster's own calls need a login, a retry, or nothing."""
+"""Classifies the errors of a test cluster's own calls: log in, retry or give up."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ _NEEDS_LOGIN: Final = tuple(
         errors.PERMISSION_DENIED,
         errors.INVALID_AUTH_TOKEN,
         errors.AUTH_OLD_REVISION,
-        errors.USER_NOT_FOUND,  # the name in a client certificate
+        errors.USER_NOT_FOUND,  # a client certificate names an unknown user
     )
 )
 _REFUSED: Final = (

@@ -84,7 +84,7 @@ class Certificates:
 
     Attributes:
         client: the files that a client needs.
-        authority: has signed them all.
+        authority: the CA that signs all certificates.
     """
 
     def __init__(self, directory: Path, *, mutual: bool) -> None:
@@ -97,7 +97,7 @@ class Certificates:
         self.client = Tls(str(cacert), *identity)
 
     def issue_to_member(self, name: str, host: str) -> list[str]:
-        """Write a member's certificate and return the flags that make it use it."""
+        """Write a member's certificate and return the server flags that name it."""
         cert, key = self._issue(name, (host, "localhost"))
         flags = [f"--cert-file={cert}", f"--key-file={key}"]
         if self.client.cert:

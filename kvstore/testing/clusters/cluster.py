@@ -7,9 +7,8 @@
             ...                                  # the application under test goes on
         cluster.kill(leader)
 
-Members are numbered from 0 and keep their numbers: a removed member keeps its own, and an added one
-gets the next. All waits have a deadline and raise `NotInTime`; nothing here sleeps for a fixed
-time.
+Members are numbered from 0. A removed member keeps its number, and an added member gets the next.
+All waits have a deadline and raise `NotInTime`; nothing here sleeps for a fixed time.
 
 The proxies of `links` stand between the members, so partitions and slow links need no privileges.
 The trade-off: every peer message passes through one more process, which costs throughput. Use
@@ -64,13 +63,16 @@ silence_grpc_forks()
 
 
 class Cluster:
-    """Members on this machine. Leaving the context kills them; their data stays in `directory`.
+    """A cluster of real processes. Leaving the context kills them, but keeps their data.
 
-    If the environment names a proxy, ``no_proxy`` exempts this machine from `start` to `close`.
+    Members are numbered from 0. A `Target` is a number, a name such as "m0", "leader" or
+    "follower". Methods raise ValueError for an unknown member. Each fault returns an `Injection`.
+    If the environment names an HTTP proxy, ``no_proxy`` exempts this machine from `start` to
+    `close`.
 
     Attributes:
         tls: the files that a client needs, or None without TLS.
-        root_password: for `client`, `status` and membership changes. Set it if the test enables
+        root_password: used by `client`, `status` and membership changes. Set it if the test enables
             authentication itself; the other methods need no password.
     """
 
@@ -98,15 +100,15 @@ class Cluster:
     ) -> None:
         """Args:
         size: number of members, 1 to 9.
-        directory: for the members' data and logs.
+        directory: holds the members' data and logs. It must not hold an earlier cluster's data.
         program: the command to start; it must accept etcd's flags.
-        flags: for every member. They come after the generated ones, so they win. With
-            ``--peer-cert-file`` or ``--peer-auto-tls`` among them, members connect over TLS.
-        links: put proxies between the members.
+        flags: passed to every member. They override the generated flags. With ``--peer-cert-file``
+            or ``--peer-auto-tls`` among them, members connect over TLS.
+        links: put proxies between the members, for `partition`, `cut` and `slow`.
         client_links: also put proxies between the members and clients that dial `endpoints` (this
             class itself bypasses them).
-        call_faults: put a proxy there that understands etcd's calls, for `lose_answer`, `fail`,
-            `delay`, `silence_watch`, `compact_watch` and `expire_tokens`.
+        call_faults: route clients through a proxy that understands etcd's calls, for `lose_answer`,
+            `fail`, `delay`, `silence_watch`, `compact_watch` and `expire_tokens`.
         network: "namespaces" gives each member its own address in a kernel network, which includes
             all links; this class then uses the links to clients, too. Needs root and
             `unshare.enter`; raises NamespaceError (see `kvstore.testing.net.namespaces`).
@@ -183,13 +185,14 @@ class Cluster:
     def client(self, *numbers: int, **options: Any) -> Client:
         """Return a new client of members (by default all), which is closed with the cluster.
 
-        `options` go to `Client`. With users it logs in as root; ``user="app"`` selects another
-        one, whose password is filled in, and ``user=""`` none.
+        `options` are passed to `Client`. If the cluster has users, the client logs in as root.
+        ``user="app"`` selects another user, and ``user=""`` none. Raises ValueError for an unknown
+        user without a password.
         """
         return self._clients_made.open(numbers, options)
 
     def async_client(self, *numbers: int, **options: Any) -> AsyncClient:
-        """Like `client`, for asyncio."""
+        """Return a new `AsyncClient`. The arguments are the same as for `client`."""
         return self._clients_made.open_async(numbers, options)
 
     def channel(self, number: int) -> grpc.Channel:
@@ -217,7 +220,11 @@ class Cluster:
     # Processes.
 
     def start(self, *numbers: Target, wait: bool = True, timeout_s: float = START_S) -> None:
-        """Start members (by default all that are not running) and wait until they serve."""
+        """Start members (by default all that are not running) and wait until they serve.
+
+        With ``wait=False``, return at once. Raises MemberEnded if a member exits, NotInTime after
+        `timeout_s`, and RuntimeError if a named member is running already.
+        """
         chosen = self.resolve(*numbers) or [i for i in self.numbers if not self.members[i].running]
         self._begin("start", *chosen)
         if self._sets_no_proxy:
@@ -233,14 +240,17 @@ class Cluster:
             self.wait_ready(*chosen, timeout_s=timeout_s)
 
     def stop(self, number: Target, timeout_s: float = STOP_S) -> int:
-        """Send SIGTERM to a member, wait until it ends and return its exit code."""
+        """Send SIGTERM to a member, wait until it ends and return its exit code.
+
+        Raises NotInTime after `timeout_s`, and RuntimeError if the member is not running.
+        """
         [chosen] = self.resolve(number)
         self._begin("stop", chosen)
         self.members[chosen].signal(signal.SIGTERM)
         return self.members[chosen].wait_exit(timeout_s)
 
     def resume(self, number: Target) -> None:
-        """Resume a paused member with SIGCONT."""
+        """Resume a paused member with SIGCONT. Raises RuntimeError if it has no process."""
         [chosen] = self.resolve(number)
         self._begin("resume", chosen)
         self.members[chosen].signal(signal.SIGCONT)
@@ -255,7 +265,7 @@ class Cluster:
         finally:
             self.resume(chosen)
 
-    # Members that come and go.
+    # Membership changes.
 
     def add_member(self, *, learner: bool = False, timeout_s: float = membership.CHANGE_S) -> int:
         """Add a member, start it and wait until it serves; return its number.
@@ -264,9 +274,8 @@ class Cluster:
             cluster.promote_member(number)
             cluster.remove_member(number)
 
-        etcd may refuse a change for up to 5 s after the previous one, until all members count as
-        healthy, so this method retries. Raises NotInTime, MemberEnded; the member is removed again
-        then.
+        etcd may refuse a change for up to 5 s after the previous change, so this method retries. If
+        it raises NotInTime or MemberEnded, it first tries to remove the new member again.
         """
         number = len(self.members)
         self.members.append(self._member(number))
@@ -284,7 +293,7 @@ class Cluster:
     def promote_member(self, number: int, timeout_s: float = membership.CHANGE_S) -> None:
         """Let a learner vote once it has caught up, and wait until it serves as a voter.
 
-        Raises NotInTime, MemberEnded.
+        Raises NotInTime after `timeout_s`, and MemberEnded if the member exits.
         """
         self._begin("promote", number)
         membership.promote(self, number, timeout_s)
@@ -303,8 +312,8 @@ class Cluster:
     ) -> None:
         """Replace a member as after a lost disk: kill it, remove it, and add it without data.
 
-        It gets a new id. This also brings back a removed member. Returns once the member serves.
-        Raises NotInTime, MemberEnded.
+        The member gets a new id. This also brings back a removed member. Returns once the member
+        serves. Raises NotInTime after `timeout_s`, and MemberEnded if the member exits.
         """
         self._begin("replace", number)
         self.members[number].kill()
@@ -345,14 +354,14 @@ class Cluster:
 
     @contextlib.contextmanager
     def partitioned(self, *groups: Iterable[Target]) -> Iterator[None]:
-        """Keep groups apart while the context is open, then `heal`; see `partition`."""
+        """Keep a `partition` in force while the context is open, then call `heal`."""
         self.partition(*groups)
         try:
             yield
         finally:
             self.heal()
 
-    # Questions.
+    # Status.
 
     def status(self, number: int, timeout_s: float = PROBE_TIMEOUT_S) -> Any:
         """Return a member's StatusResponse. Raises grpc.RpcError."""
@@ -370,17 +379,18 @@ class Cluster:
             return None
 
     def followers(self) -> list[int]:
-        """Return the leader's peers, except those that are down, paused or cut off from it."""
+        """Wait for a leader, and return the numbers of the active peers that it can reach."""
         return followers(self)
 
     def wait_ready(self, *numbers: int, timeout_s: float = START_S) -> None:
         """Wait until members (by default all running ones) answer a linearizable read.
 
-        Learners need to answer only a serializable one. Time in which the member computes, or waits
-        for a processor or its disk, counts a tenth.
+        Learners need to answer only a serializable read. While a member computes, or waits for a
+        CPU or its disk, only a tenth of the time counts towards `timeout_s`.
 
         Raises:
-            MemberEnded: one of them has ended. NotInTime.
+            MemberEnded: a member has exited.
+            NotInTime: a member does not serve within `timeout_s`.
         """
         self._require(*numbers)
         chosen = numbers or [i for i in self.numbers if self.members[i].running]
@@ -388,7 +398,7 @@ class Cluster:
             probes.wait_until_serving(self, number, timeout_s)
         if self._admin.users_pending and chosen:
             self._admin.add_users(chosen[0], timeout_s)
-            self.wait_ready(*chosen, timeout_s=timeout_s)  # until all have applied that
+            self.wait_ready(*chosen, timeout_s=timeout_s)  # until all have applied the users
         for proxy in (self.links, self.calls):
             if proxy is not None and not isinstance(proxy, Namespaces):
                 proxy.refresh()  # or it might refuse the caller's next connection
@@ -397,10 +407,10 @@ class Cluster:
         """Return the faults so far, in order, and the end of each member's log."""
         return self._journal.report()
 
-    # The end.
+    # Shutdown.
 
     def close(self) -> None:
-        """Kill all running members and close everything."""
+        """Kill all members, and close the cluster's clients and proxies. The data stays."""
         try:
             self._clients_made.close()
         finally:

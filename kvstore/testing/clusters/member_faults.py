@@ -24,7 +24,7 @@ if TYPE_CHECKING:
 
 _PROBE_S: Final = 0.25
 _SIGNAL_S: Final = 2.0
-"""Time for a signal to take effect. Until the thread that gets it runs, the others still answer."""
+"""Time for a signal to take effect. Until one thread handles it, the other threads still serve."""
 
 
 def kill(self: Cluster, *numbers: Target) -> Injection:
@@ -32,6 +32,8 @@ def kill(self: Cluster, *numbers: Target) -> Injection:
 
     Args:
         numbers: one or more members. From Python, none means all.
+
+    Returns once the processes have ended. Raises FaultMissed if a server outlives its wrapper.
     """
     chosen = list(dict.fromkeys(self.resolve(*numbers) or range(len(self.members))))
     killed = {i: self.members[i].process for i in chosen if self.members[i].running}
@@ -58,6 +60,9 @@ def restart(self: Cluster, *numbers: Target) -> Injection:
 
     Args:
         numbers: one or more members. From Python, none means all.
+
+    Returns once they serve, or only listen if other faults are in force. Raises NotInTime, or
+    MemberEnded if a member exits again.
     """
     chosen = list(dict.fromkeys(self.resolve(*numbers) or self.numbers))
     injection = self._injections.add("restart", chosen, unit="member", hits=lambda: len(chosen))
@@ -76,6 +81,8 @@ def pause(self: Cluster, number: Target) -> Injection:
 
     Args:
         number: the member.
+
+    Raises RuntimeError if the member is down, and FaultMissed if only its wrapper is frozen.
     """
     [chosen] = self.resolve(number)
     member = self.members[chosen]
@@ -88,7 +95,7 @@ def pause(self: Cluster, number: Target) -> Injection:
         if paused():
             member.signal(signal.SIGCONT)
 
-    # An earlier pause that `resume` ended must not come back to life with this one.
+    # An earlier pause that `resume` ended must not count as active again.
     self._injections.heal(lambda each: each.name == "pause" and not each.active)
     member.signal(signal.SIGSTOP)
     try:
@@ -106,7 +113,7 @@ def heal(self: Cluster, *, members: bool = False) -> None:
     self._begin("heal")
     self._injections.heal(lambda fault: fault.name not in ("kill", "pause", "nospace"))
     if self.links is not None:
-        self.links.heal()  # a test may have changed them directly
+        self.links.heal()  # a test may have changed the links directly
     if members:
         for number in self.numbers:
             if self.members[number].running:  # it may have been paused from outside
@@ -117,7 +124,7 @@ def heal(self: Cluster, *, members: bool = False) -> None:
 
 
 def kill_together(members: Sequence[Member]) -> None:
-    """Send SIGKILL to all, then wait until all have ended."""
+    """Send SIGKILL to all members first, then wait until all have ended."""
     for member in members:
         with contextlib.suppress(RuntimeError):  # it has ended, perhaps just now
             member.signal(signal.SIGKILL)

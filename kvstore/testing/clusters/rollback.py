@@ -26,7 +26,7 @@ _RESTORE_S: Final = 600.0
 
 def snapshot(self: Cluster) -> Path:
     """Save a snapshot in the cluster's directory, for `rollback`; return its path."""
-    endpoint = self.members[self.leader()].own_endpoint  # past any proxy and its faults
+    endpoint = self.members[self.leader()].own_endpoint  # bypasses proxies and their faults
     with (
         self.client(endpoints=[endpoint]) as client,
         tempfile.NamedTemporaryFile(
@@ -46,6 +46,8 @@ def rollback(self: Cluster, snapshot: Path) -> Injection:
 
     Args:
         snapshot: a file from `snapshot()`, `kvstore snapshot save` or `etcdctl snapshot save`.
+
+    Raises ValueError, and changes nothing, if the snapshot cannot be restored.
     """
     return restore(self, snapshot, ())
 

@@ -35,7 +35,7 @@ class Links(Protocol):
 
 
 class Backend(Protocol):
-    """A cluster. `Cluster` explains each part."""
+    """A real or simulated cluster. `Cluster` documents each attribute and method."""
 
     root_password: str
 
@@ -67,16 +67,16 @@ class Backend(Protocol):
 
 
 class Copy(Protocol):
-    """A process of the program. Each method returns the function that undoes it."""
+    """A process of the program. Each method returns the function that undoes its effect."""
 
     @property
     def name(self) -> str: ...
 
     def pause(self) -> Callable[[], None]:
-        """Freeze it."""
+        """Freeze the process."""
 
     def crash(self) -> Callable[[], None]:
-        """Kill it. It starts again afterwards."""
+        """Kill the process. Undoing this starts it again."""
 
     def cut(self) -> Callable[[], None]:
-        """Hold back all that it sends and gets."""
+        """Hold back all traffic to and from the process."""

@@ -91,7 +91,7 @@ class Injection:
                 self._undo = None
 
     def wait(self, timeout_s: float = HIT_S) -> Self:
-        """Wait for the first hit. Raises FaultMissed."""
+        """Wait for the first hit, and return this injection. Raises FaultMissed if none comes."""
         try:
             wait_until(lambda: self.hits > 0 or not self.active, timeout_s, str(self))
         except NotInTime:
@@ -135,8 +135,8 @@ class Injections:
         """Register a fault, and record it for the cluster's report.
 
         Args:
-            undo: heals it. Without one, the fault is over at once.
-            lasts: returns False once it has ended in another way. `undo` may still be called.
+            undo: heals the fault. Without `undo`, the fault is over at once.
+            lasts: returns False once the fault has ended otherwise. `undo` may still be called.
         """
 
         def heal() -> None:

@@ -22,6 +22,8 @@ def partition(self: Backend, *groups: Iterable[Target]) -> Injection:
 
     Args:
         groups: members that stay together. Members in no group form one more group.
+
+    Like `cut` and `slow`, it raises FaultUnavailable on a `Cluster` with ``links=False``.
     """
     if any(isinstance(group, int) for group in groups):
         raise TypeError("groups: each is a list of members, as in partition([0], [1, 2])")
@@ -87,7 +89,7 @@ class LinkFaults:
         self._lock = threading.Lock()
 
     def any(self) -> bool:
-        """Return whether there is one."""
+        """Return whether any link fault is in force."""
         return bool(self._changes)
 
     def add(

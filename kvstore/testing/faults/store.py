@@ -26,6 +26,8 @@ def expire_lease(self: Backend, *leases: int, prefix: str | bytes = "") -> Injec
     Args:
         leases: their ids. By default, all leases expire.
         prefix: expire only leases that have a key with this prefix.
+
+    Raises FaultMissed if no lease matches, or if there is no leader.
     """
     if wrong := [lease for lease in leases if not isinstance(lease, int)]:
         raise ValueError(f"leases: {wrong[0]!r} is not an id; use prefix= to select by key")

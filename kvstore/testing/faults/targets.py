@@ -19,8 +19,8 @@ ELECTION_S: Final = 15.0
 def resolve(self: Backend, *targets: Target) -> list[int]:
     """Return the number of each target: a number, a name, "leader" or "follower".
 
-    Each "follower" is a different one, and none that the other targets name. Raises ValueError for
-    an unknown member, and FaultMissed if no member has the role.
+    Each "follower" resolves to a member that no other target names. Raises ValueError for an
+    unknown member, and FaultMissed if no member has the role.
     """
     by_name = {member.name: number for number, member in enumerate(self.members)}
     leader = functools.cache(lambda: require_leader(self))

@@ -15,7 +15,7 @@ KINDS: Final = {
     for kind in vars(module).values()
     if isinstance(kind, Kind)
 }
-"""In the order of their definitions, on which the faults of a seed depend."""
+"""In definition order. Reordering the kinds changes which faults a seed draws."""
 CATALOGUE: Final = {name: kind.method for name, kind in KINDS.items() if kind.method}
 """The methods of `Cluster`. ``kvstore fault`` and the reference read their signatures."""
 

@@ -18,11 +18,11 @@ from kvstore.testing.recording.run import Reach
 T = TypeVar("T")
 
 RATE: Final = 0.5
-"""Share of the calls that a fault hits. The others let a program get further into its work."""
+"""Share of the calls that a fault hits. The other calls let the program make progress."""
 LINK_DELAY_S: Final = 0.1
 ATTEMPTS: Final = 10
 RETRY_S: Final = 0.1
-"""Clients may be reconnecting, so a fault looks several times for what it needs."""
+"""Clients may be reconnecting, so a fault retries until it finds something to hit."""
 ELECTION_S: Final = 5.0
 RECONNECT_S: Final = 3.0
 """Longest wait for a client to watch again."""
@@ -143,7 +143,7 @@ def delay(scene: Scene) -> Script:
     yield calls.delay(scene.cluster, delay_s, rate=RATE, seed=draw_seed(scene))
 
 
-# A program cannot tell a short silence from an election.
+# It lasts long, because a program cannot tell a short silence from an election.
 @_on_calls(
     method=calls.silence_watch,
     mixes=_EVERY_MIX,
@@ -237,7 +237,7 @@ def rollback(scene: Scene) -> Script:
 
 
 def roll_back(scene: Scene, restore: Callable[[Any], Injection]) -> Script:
-    """The script of rollback, with any way to restore a snapshot."""
+    """The script of rollback, with `restore` as the function that restores the snapshot."""
     cluster, hits = scene.cluster, 0
     snapshot = cluster.snapshot()
     if any(fault.name == "nospace" for fault in cluster.faults):

@@ -15,11 +15,11 @@ NAME: Final = "fail-write"
 FAILING_SHARE: Final = 0.5
 """How long a write fails, as a share of a fault's usual time. A queued reconcile must fail too."""
 MAX_NAMES: Final = 4
-"""For one verb and resource. Names that all differ would otherwise shield every later write."""
+"""Distinct names to fail per verb and resource. Unique names would starve later writes."""
 
 
 class FailingWrites(WriteRule):
-    """Writes are the same if their objects' names differ only in numbers or a generated suffix."""
+    """Treats writes as equal if their objects' names differ only in numbers or a random suffix."""
 
     def __init__(self, usual_s: float) -> None:
         self.hits, self.failing_until, self._linger_s = 0, time.monotonic(), FAILING_SHARE * usual_s

@@ -39,11 +39,11 @@ Script = Generator[Wait | Injection, None, None]
 
 
 class Exact(NamedTuple):
-    """How the simulation aims.
+    """The precise timing of faults that only the simulation offers.
 
     Attributes:
-        at_line: takes a test of a copy's name, what to do with that name and a line of its code,
-            and the lines to skip. It returns the function that ends the wait.
+        at_line: sets a trap on a line of the program; see `freezes.Trap` for its arguments. It
+            returns the function that removes the trap.
         recovering: the step follows a restart, and is aimed at the first writes after it.
     """
 
@@ -55,19 +55,19 @@ class Exact(NamedTuple):
 
 @dataclass(slots=True)
 class Scene:
-    """The target of one script.
+    """The context in which one script runs.
 
     Attributes:
-        random: draws the fault's arguments, which repeat with its step.
+        random: draws the fault's arguments. It is seeded by the step, so a replay draws the same.
         variant_random: chooses among moments that are equally good. A shrinker may vary it.
-        copies: returns the processes of the program that run.
+        copies: returns the running processes of the program.
         may_revoke: whether the run's faults include expire-lease.
-        exact: what only the simulation can do, where faults are cheap and runs repeat.
-        plane: the Kubernetes whose client the program is, if it is one.
+        exact: set only in the simulation, where faults are cheap and runs are deterministic.
+        plane: the control plane, if the program is a client of Kubernetes.
         targets: the names of the members that the script has chosen so far.
         usual_s: how long a fault of the usual length lasts, for a script that keeps its own time.
-        is_idle: the program only waits for its member, so no fault on another one reaches it.
-        on_incident: the script calls it before an incident, with a test of whether that has come.
+        is_idle: the program is only waiting, so only a fault on its own member can affect it.
+        on_incident: called before an incident, with a predicate for whether it has happened.
     """
 
     cluster: Backend
@@ -85,7 +85,7 @@ class Scene:
 
 
 class Requires(Enum):
-    """A requirement that a kind of fault has of a run."""
+    """The infrastructure that a kind of fault needs."""
 
     NOTHING = auto()
     LINKS = auto()
@@ -96,7 +96,7 @@ class Requires(Enum):
 
 
 class Mix(Flag):
-    """The sets of faults that come by default."""
+    """The default sets of faults, one for each type of run."""
 
     NONE = 0
     PROGRAM = auto()
@@ -112,19 +112,20 @@ class Kind:
 
     Attributes:
         meaning: what chaos does with it, in one sentence.
-        method: the one of `Cluster` that injects it with chosen arguments, if there is one.
+        method: the `Cluster` method that injects the fault with explicit arguments, if any.
         instant: that method leaves nothing to heal.
         as_root: that method calls the cluster as root.
-        needs: without this it has nothing to hit.
-        felt_with: without this it takes effect, but the program cannot notice.
-        idle_without: unless this keeps happening, it is in force and nothing meets it.
+        needs: the program activity without which the fault has nothing to hit.
+        felt_with: the activity without which the program cannot notice the fault.
+        idle_without: the activity that must continue during the fault, or it affects nothing.
         weight: how often the simulation draws it.
         length: how long it stays in force, as a multiple of the usual time.
-        aimed: it tries one place in the program, so it has to come more often.
-        after: the kind that must come before it in a round, as it may end what that one needs.
+        aimed: each injection tests one location in the program, so the fault is repeated more
+            often.
+        after: a kind that must run earlier in a round, as this kind may remove its targets.
         outlasts_leases: it stays in force until the program's leases have expired.
         repairs: it makes a program start afresh, which can hide what another fault has broken.
-        closing: its place among the faults that come once more at the end of chaos; 0 for none.
+        closing: its position among the faults that are repeated at the end of chaos; 0 for none.
     """
 
     name: str
@@ -138,7 +139,7 @@ class Kind:
     as_root: bool = False
     ends_members: bool = False
     misleads: tuple[str, ...] = ()
-    """The workloads whose checks would blame the server for it."""
+    """The workloads whose checkers would mistake this fault for a server bug."""
     needs: Need = Need.NOTHING
     felt_with: Need = Need.NOTHING
     idle_without: Need = Need.NOTHING
@@ -151,12 +152,12 @@ class Kind:
     closing: int = 0
 
     def lacking(self, activity: Activity) -> Need:
-        """Return what the program has yet to show before it can feel the fault, if anything."""
+        """Return the activity that the fault needs and the program has not shown, if any."""
         need = self.felt_with or self.needs
         return Need.NOTHING if need in activity.shown else need
 
     def seconds(self, usual_s: float, left_s: float, activity: Activity) -> float:
-        """Return how long it stays in force. A long kind is cut to the time that is left."""
+        """Return how long the fault stays in force. A long fault is cut to the remaining time."""
         seconds = min(self.length * usual_s, max(usual_s, left_s))
         if self.outlasts_leases and 0 < activity.ttl_s <= MAX_LEASE_S:
             return max(seconds, activity.ttl_s + LEASE_MARGIN_S)
@@ -164,7 +165,7 @@ class Kind:
 
 
 def kind(reach: Reach, **facts: Any) -> Callable[[Callable[[Scene], Script]], Kind]:
-    """Make a kind of a script, which gives it its name and its meaning."""
+    """Decorator that turns a script into a `Kind`, using the script's name and docstring."""
 
     def make(script: Callable[[Scene], Script]) -> Kind:
         name, meaning = script.__name__.replace("_", "-"), inspect.getdoc(script) or ""

@@ -25,7 +25,7 @@ if TYPE_CHECKING:
     from kvstore.testing.kube.control_plane import ControlPlane
 
 MAX_LEASE_S: Final = 60
-"""Faults do not last longer in order to outlast a Lease."""
+"""The longest Lease duration that a fault will outlast."""
 TAKEOVER_S: Final = 5.0
 """Longest time after a Lease's end until another copy has noticed, and has taken it."""
 RENEWAL_S: Final = 10.0
@@ -51,7 +51,7 @@ def past_lease_s(ttl_s: int) -> float:
 
 
 def _leader(scene: Scene) -> tuple[str, list[LeasedKey]]:
-    """Return the copy with the most Leases, since each may have one of its own, or any copy."""
+    """Return the copy with the most Leases, and its Leases. Non-leaders may hold some too."""
     held: dict[str, list[LeasedKey]] = {copy.name: [] for copy in scene.copies()}
     for leased in scene.activity.exclusive_first():
         held.get(leased.caller, []).append(leased)
@@ -59,7 +59,7 @@ def _leader(scene: Scene) -> tuple[str, list[LeasedKey]]:
 
 
 def _outage(scene: Scene, inject: Callable[[str], Injection]) -> Script:
-    """Begin just after a renewal: an earlier fault may have made the leader give up already."""
+    """Inject just after a renewal, since an earlier fault may have made the leader step down."""
     began = time.monotonic()
 
     def leads() -> bool:
@@ -95,7 +95,7 @@ def _pause_holder(scene: Scene) -> Script:
     return program_kinds.freeze_holder(scene, past_lease_s)
 
 
-# It comes only once in a round, because each try takes a whole Lease.
+# It runs only once per round, because each injection lasts a whole Lease duration.
 pause_holder = replace(
     program_kinds.pause_holder,
     meaning="Freeze the holder of a Lease at its next write, until it is replaced.",
@@ -184,7 +184,7 @@ partition = replace(cluster_kinds.partition, outlasts_leases=False)
 
 
 def _on_etcd_calls(on_calls: Kind, reach: Reach = Reach.MEMBERS) -> Kind:
-    """The proxy marks only kube-apiserver's calls, so the program's must show the effect."""
+    """Return the "etcd-" variant. It hits kube-apiserver, and so the program only indirectly."""
     name = on_calls.name
     meaning = f"Inject {name} between kube-apiserver and the members."
     return replace(on_calls, name=f"etcd-{name}", meaning=meaning, reach=reach, after="", closing=0)
@@ -194,7 +194,7 @@ IN_FRONT: Final = (
     *(cut_copy, refuse_copy, pause_holder, lose_answer),
     *(cut_watch, compact_watch, silence_watch, fail, delay),
 )
-"""They come first in each round of faults."""
+"""The faults between the program and kube-apiserver, which run first in each round."""
 KINDS: Final = {
     kind.name: kind
     for kind in (
@@ -206,4 +206,4 @@ KINDS: Final = {
         _on_etcd_calls(cluster_kinds.cut_watch, Reach.WATCHES),
     )
 }
-"""Those that differ from the catalogue's, or that it lacks."""
+"""The kinds that override or extend the catalogue for clients of Kubernetes."""

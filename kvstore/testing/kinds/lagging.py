@@ -24,14 +24,14 @@ if TYPE_CHECKING:
 
 NAME: Final = "silence-watch"
 MAX_RESOURCES: Final = 4
-"""The whole fault lasts as long as this many usual ones, however few turns it has."""
+"""Also the fault's length, in multiples of the usual time, however few resources it silences."""
 
 
 def order(watched: Iterable[str], written: Collection[str], seed: int) -> list[str]:
-    """Return the resources that get a turn.
+    """Return the resources to silence, in order.
 
-    Those that the program writes come first, since it may miss its own write. Each draws its own
-    rank, so neither the order in which watches opened nor one more watch reorders the others.
+    Resources that the program writes come first, since it may miss its own write. Each draws its
+    own rank, so neither the order in which watches opened nor one more watch reorders the others.
     """
 
     def rank(resource: str) -> tuple[bool, float]:
@@ -74,7 +74,7 @@ def _words(resources: Iterable[str]) -> str:
 
 
 class _Silence:
-    """Holds back one resource. `hits` counts the watches of all turns."""
+    """Holds back one resource. `hits` counts the watches silenced so far."""
 
     def __init__(self, proxy: RequestProxy) -> None:
         self._proxy, self.hits = proxy, 0

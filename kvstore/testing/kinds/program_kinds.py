@@ -20,25 +20,25 @@ from kvstore.testing.recording.run import Reach
 from kvstore.text.words import quoted
 
 AIM_S: Final = 2.0
-"""Longest wait for a write to stop."""
+"""Longest wait for a write that a breakpoint can intercept."""
 HOLDER_AIM_S: Final = 8.0
-"""The same for a program that has written under a claim. An abandoned claim can hold it up."""
+"""`AIM_S` for a program that writes under a lock, since an abandoned lock can delay it."""
 EXPIRY_S: Final = 3.0
 """Longest time by which a lease outlives its TTL, as after an election."""
 TAKEOVER_S: Final = 3.0
 """Longest wait for another copy to act, once the lease has ended."""
 SETTLE_S: Final = 0.3
-"""Time for that copy to finish its work, and then for the stopped write to be applied."""
+"""Time for the new holder to finish its work, and then for the held write to be applied."""
 JUST_NOW_S: Final = 0.03
-"""The stopped write arrives within this time of another one, if the other copy writes often."""
+"""The held write is released this soon after another copy's write, if that copy writes often."""
 CANDIDATE_WRITES: Final = 3
-"""An aimed fault stops one of so many next writes."""
+"""A timed fault intercepts a random write among this many upcoming writes."""
 KILL_CANDIDATE_WRITES: Final = (3, 12, 12, 40)
-"""The same for a kill in the simulation, which draws one of these: chains can be long."""
+"""A simulated kill draws its `CANDIDATE_WRITES` from these, as sequences of writes can be long."""
 CANDIDATE_LINES: Final = 6
-"""A freeze in the code hits one of so many next lines that read a clock or call the cluster."""
+"""A freeze picks among this many upcoming lines that read a clock or call the cluster."""
 AIMED_KILL_SHARE: Final = 0.8
-"""Share of the kills that wait for a write. The others can hit any place."""
+"""Share of the kills that wait for a write. The other kills come at any moment."""
 _on_copies = partial(
     kind, Reach.PROCESSES, requires=Requires.PROGRAM, needs=Need.COPY, repairs=True
 )
@@ -108,7 +108,7 @@ def pause_holder(scene: Scene) -> Script:
 
 
 def _proxy(scene: Scene) -> Interceptor[Interception]:
-    """Return the one that the program's writes pass."""
+    """Return the proxy that the program's writes pass through."""
     return (scene.plane and scene.plane._proxy) or calls.proxy(scene.cluster)
 
 
@@ -152,7 +152,7 @@ def freeze_holder(scene: Scene, expiry_s: Callable[[int], float]) -> Script:
         yield Wait(expiry_s(leased.ttl_s), lambda: leased.ended)
         yield Wait(TAKEOVER_S, lambda: activity.taken_over(leased))
         yield Wait(SETTLE_S)
-        if scene.exact is None:  # or a write that is under way might hide the stopped one
+        if scene.exact is None:  # otherwise a write in flight might overwrite the held write
             yield Wait(AIM_S / 2, lambda: activity.idle_s() < JUST_NOW_S)
     finally:
         release()
@@ -171,7 +171,7 @@ def kill_at_write(scene: Scene, at_work: Callable[[], bool]) -> Script:
     recovering = scene.exact is not None and scene.exact.recovering
 
     def recovered() -> list[Copy]:
-        """A program that starts slowly would otherwise never get to work."""
+        """Skip recently killed copies, or a program that starts slowly would never get to work."""
         return [c for c in scene.copies() if recovering or activity.has_recovered(c.name)]
 
     def kill(copy: Copy, detail: str = "") -> None:

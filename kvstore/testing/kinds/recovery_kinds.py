@@ -20,9 +20,9 @@ from kvstore.testing.kinds.kind import Kind, Mix, Requires, Scene, Script, Wait
 NOTICE_S: Final = 4.0
 """Longest wait for a program to begin its recovery. Many sleep for a second or two first."""
 RENEWAL_S: Final = 20.0
-"""Most that is added to it for a program that learns of an ended lease at its next renewal."""
+"""Maximum extra wait for a program that notices an expired lease only at its next renewal."""
 RECOVERY_S: Final = 8.0
-"""Longest time for which the steps of a recovery are refused after that."""
+"""Longest time for which the steps of a recovery are refused, once it has begun."""
 
 
 def _with_failing_recovery(
@@ -82,7 +82,7 @@ def _run_and_heal(script: Script) -> Script:
 
 
 fail_reload = _with_failing_recovery(cluster_kinds.compact_watch, "Watch", name="fail-reload")
-# Only a member that is going down refuses a watch, so a compaction is not followed by that.
+# Only a stopping member refuses new watches, so they are refused after a cut but not a compaction.
 after_cut = _with_failing_recovery(
     cluster_kinds.cut_watch, "Watch", refused=RECOVERING | {"Watch"}, error="stopped"
 )

@@ -1,4 +1,4 @@
-"""Tells when a controller has got over the faults so far.
+"""Tells when a controller has recovered from the faults so far.
 
 A new list reconciles every object again, and so does a new leader. If either is still to come, it
 repairs whatever the next fault breaks. So does a former leader that does the same work once more.
@@ -14,7 +14,7 @@ from kvstore.testing.calls.activity import Activity, Need
 from kvstore.testing.kube.proxy.ports import RequestProxy
 
 STABLE_S: Final = 1.0
-"""A younger watch may yet get 410, and client-go lists again if a watch ends this soon."""
+"""Age at which a watch counts as stable. Before that, it may get 410 and make client-go relist."""
 _Subject = tuple[bytes, str, str]
 """The first key of a watch, and its selectors."""
 
@@ -32,7 +32,7 @@ class Settling:
         self._overlap_until = time.monotonic() + self._activity.ttl_s
 
     def note_watches(self) -> None:
-        """Expect those that are open now to come back. Call it before each fault."""
+        """Expect the watches that are open now to be reopened. Call it before each fault."""
         self._expected |= self._open(0.0)
 
     def awaited(self, running: Collection[str], since: float) -> str:

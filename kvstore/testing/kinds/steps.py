@@ -16,7 +16,7 @@ _STEP: Final = re.compile(r"(?:([a-z][\w+-]*)@)?([0-9]{1,7})")
 class Step(NamedTuple):
     """One fault. The seed and its number decide its arguments.
 
-    Without a name, they decide its kind too, which changes whenever a release adds one.
+    If the step has no name, they also decide its kind, which changes whenever a release adds one.
     """
 
     number: int
@@ -42,7 +42,7 @@ def parse(text: str) -> tuple[Step, ...]:
 
 
 def unnamed_note(steps: Iterable[Step]) -> str:
-    """Tell what steps mean that were given only by their numbers."""
+    """Return a note that names the faults of steps which were given only by number."""
     return (
         f"These steps are now {spell(steps)}. If an earlier release printed this command, they"
         " may have been other faults."
@@ -59,7 +59,7 @@ def shrink(
 
     Args:
         smaller: yields the candidates for a failure, likely ones first.
-        attempt: runs one, and returns its failure if that is the same.
+        attempt: runs a candidate, and returns its failure if it fails in the same way.
     """
     tried: set[Candidate] = set()
     while len(tried) < max_runs:

@@ -54,10 +54,11 @@ class ControlPlane:
     """Kubernetes on 127.0.0.1. Leaving the context ends its programs.
 
     Attributes:
-        etcd: the cluster that stores its objects. Its `heal` and `faults` include those here.
-        url: that of kube-apiserver, or with `request_faults` that of the proxy.
+        etcd: the cluster that stores its objects. Its `heal` and `faults` cover this class's
+            faults.
+        url: kube-apiserver's URL, or with `request_faults` the proxy's.
         kubeconfig: the path of an administrator's configuration for `url`.
-        direct_kubeconfig: one that leads past the proxy and its faults.
+        direct_kubeconfig: the path of a configuration that bypasses the proxy and its faults.
         environment: the variables that lead kubectl and client libraries to `url`.
     """
 
@@ -98,7 +99,7 @@ class ControlPlane:
         self._copies: dict[str, Component] = {}
         self._proxy: RequestProxy | None = None
         self.kubeconfig = directory.with_name("kubeconfig")
-        # Without the second one, kubectl would write into ~/.kube.
+        # Without KUBECACHEDIR, kubectl would write into ~/.kube.
         self.environment = {
             "KUBECONFIG": str(self.kubeconfig),
             "KUBECACHEDIR": str(directory / "cache"),
@@ -153,19 +154,19 @@ class ControlPlane:
                 # Nothing else would create the account that a pod needs.
                 *["--disable-admission-plugins=ServiceAccount"] * (not self._has_accounts),
             ]
-        # With a leader election, they would end whenever a fault outlasts their lease.
+        # With leader election, these programs would end whenever a fault outlasts their lease.
         flags = [f"--kubeconfig={self.direct_kubeconfig}", "--secure-port=0"]
         flags += ["--leader-elect=false"]
         if name == CONTROLLER_MANAGER:
             flags += [
                 f"--service-account-private-key-file={self._credentials.signing_key}",
                 f"--root-ca-file={self._credentials.authority}",
-                f"--flex-volume-plugin-dir={self._directory / 'volumes'}",  # it creates that
+                f"--flex-volume-plugin-dir={self._directory / 'volumes'}",  # it creates the folder
             ]
         return flags
 
     def start(self) -> None:
-        """Start what is not running, and wait until it serves. Raises ControlPlaneError."""
+        """Start all stopped components, and wait until they serve. Raises ControlPlaneError."""
         self._start(stopped=never)
 
     def _start(self, stopped: Callable[[], bool]) -> None:
@@ -174,7 +175,7 @@ class ControlPlane:
         if self._egress_proxy is not None:
             self._egress_proxy.open()
         apiserver.start()
-        # kubectl validates objects with the second one, which comes late.
+        # kubectl validates objects against /openapi/v2, which is served later than /readyz.
         for path in ("/readyz", "/openapi/v2", "/api/v1/namespaces/default"):
             self._wait_for(path, [apiserver], stopped)
         if self._proxy is not None:
@@ -212,7 +213,7 @@ class ControlPlane:
             raise ControlPlaneError(f"the nodes cannot be registered: {error}") from None
 
     def _lacking(self) -> list[str]:
-        """Say what does not work without the programs that do not run."""
+        """Return a sentence on the effect of each missing component."""
         without = {CONTROLLER_MANAGER: "a Deployment gets no pods at all"}
         without |= {SCHEDULER: "a pod needs a nodeName"} if self._nodes else {}
         return [f"Without {k}, {what}." for k, what in without.items() if k not in self._components]
@@ -225,7 +226,7 @@ class ControlPlane:
         manifests.install(self._api, [each for path in paths for each in manifests.read(path)])
 
     def environment_of(self, name: str) -> dict[str, str]:
-        """Return `environment` with a port of its own, so that a fault can hit this copy alone."""
+        """Return `environment` with its own proxy port, so that faults can target `name` alone."""
         if not re.fullmatch(r"\w[\w .-]*", name):
             raise ValueError(
                 f"name: expected letters, digits, spaces, dots or dashes, not {name!r}"
@@ -238,7 +239,7 @@ class ControlPlane:
     def start_copy(self, *command: str | os.PathLike[str]) -> Component:
         """Start a program as "copy 1", "copy 2" ... with `environment_of` and KVSTORE_COPY.
 
-        It ends with the control plane. If it exits earlier, its `start` runs it again.
+        Returns its `Component`, whose `start` runs it again after an exit. `close` kills it.
         """
         if not command or not all(isinstance(word, str | os.PathLike) for word in command):
             raise ValueError('expected the words of a command: start_copy("python", "main.py")')
@@ -263,7 +264,7 @@ class ControlPlane:
             self._proxy.refresh()
 
     def kubectl(self, *arguments: str, stdin: str | None = None) -> str:
-        """Run kubectl past the proxy; return its output. Raises ControlPlaneError if it fails."""
+        """Run kubectl without faults; return its output. Raises ControlPlaneError if it fails."""
         direct = {"KUBECONFIG": str(self.direct_kubeconfig)} if self._proxy else {}
         done = subprocess.run(
             [require(KUBECTL), *arguments],
@@ -288,7 +289,7 @@ class ControlPlane:
         return "\n".join(parts)
 
     def close(self) -> None:
-        """End all its programs. The objects stay in the cluster."""
+        """Kill all components and copies. The objects stay in the cluster."""
         self._closed = True
         for component in (*self._copies.values(), *reversed(self._components.values())):
             component.kill()
@@ -305,8 +306,8 @@ class ControlPlane:
 
 
 def _port(record: Path, etcd: Cluster) -> int:
-    """Return the port of the last start if it is free, so that running clients go on."""
-    addresses = [member.place for member in etcd.members]  # which may not be listening yet
+    """Return the port of the last start if it is free, so that running clients can reconnect."""
+    addresses = [member.place for member in etcd.members]  # they may not be listening yet
     reserved = {port for address in addresses for port in (address.client_port, address.peer_port)}
     with contextlib.suppress(OSError, ValueError, OverflowError):
         if (last := int(record.read_text())) and last not in reserved:

@@ -36,7 +36,7 @@ _TUNING_FLAGS: Final = frozenset(
 )
 """The flags whose variables a member inherits. None names a file, address, peer or identity."""
 _NEEDED_TO_START: Final = ("ETCD_UNSUPPORTED_ARCH", "ETCD_BIN", "KVSTORE_BIN")
-"""They belong to no flag. Wrapper scripts find their server through the last two."""
+"""Variables that are not flags. Wrapper scripts find their server through the last two."""
 _SETTING_PREFIXES: Final = (
     *("ETCD_", "ETCDCTL_", "ETCDUTL_", "KVSTORE_"),
     *("KUBERNETES_", "KUBECONFIG", "NOTIFY_SOCKET"),
@@ -52,7 +52,7 @@ _CONFLICTING: Final = {
     # Many controllers prefer the cluster of the pod that they run in.
     "KUBECONFIG": ("KUBERNETES_SERVICE_HOST", "KUBERNETES_SERVICE_PORT", "KUBERNETES_MASTER"),
 }
-"""A variable that leads to a cluster -> the others that say which cluster to use, and as whom."""
+"""For a variable that selects a cluster, the variables that select another cluster or user."""
 
 
 def child_environment(
@@ -60,11 +60,11 @@ def child_environment(
 ) -> dict[str, str]:
     """Return `given`, and the variables of this process that a child may inherit.
 
-    Of their settings, servers and tools inherit only those known to tune, so a new flag is safe.
+    Servers and tools inherit only the settings in an allowlist, so a new flag cannot leak in.
 
     Args:
         under_test: the child is the user's program, which may have settings of its own with any
-            name. It loses only what would lead it away from the clusters in `given`.
+            name. It inherits all variables except those that conflict with `given`.
     """
     given = given or {}
     if under_test:

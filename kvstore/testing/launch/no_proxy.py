@@ -1,7 +1,7 @@
 """Keeps the proxy in a developer's environment from getting the calls to our clusters.
 
 Go's clients exempt loopback by themselves. curl, urllib, requests and gRPC's other libraries send
-it to the proxy, unless a variable lists it.
+loopback traffic to the proxy, unless ``no_proxy`` lists the host.
 """
 
 from __future__ import annotations
@@ -20,10 +20,10 @@ def exemptions(environment: Mapping[str, str]) -> dict[str, str]:
     # On macOS, a lone no_proxy would make Python ignore the proxy in the system's settings.
     if not any(value for name, value in environment.items() if name.lower() in PROXIES):
         return {}
-    # Clients prefer one spelling and fall back on the other, so a new one must not hide the old.
+    # Clients prefer one spelling, so a newly set spelling must include the other's hosts.
     lower, upper = environment.get("no_proxy", ""), environment.get("NO_PROXY", "")
     lists = {"no_proxy": lower or upper, "NO_PROXY": upper or lower}
-    # "*" means all hosts only if it stands alone, and never to gRPC, which prefers its own list.
+    # "*" matches all hosts only if it stands alone. gRPC ignores "*", and prefers no_grpc_proxy.
     wanted = {name: hosts if hosts == "*" else _extended(hosts) for name, hosts in lists.items()}
     if "no_grpc_proxy" in environment or wanted["no_proxy"] == "*":
         wanted["no_grpc_proxy"] = _extended(environment.get("no_grpc_proxy") or lists["no_proxy"])

@@ -1,4 +1,4 @@
-"""A command and its children as one process, which never outlives this one.
+"""Runs a command and its children as one unit, which never outlives the calling process.
 
 A server may run behind a wrapper script, so signals go to a whole process group, and on Linux to
 the groups that its descendants have opened, as ``timeout`` does. The group has ended once nothing
@@ -63,7 +63,7 @@ class ProcessGroup(subprocess.Popen[bytes]):
     def poll(self) -> int | None:
         with self._polling:
             if not self._ended and super().poll() is not None and not self._log_is_open():
-                self._signal_group(signal.SIGKILL)  # children that write elsewhere
+                self._signal_group(signal.SIGKILL)  # for children that closed the log
                 for group in self._groups:
                     WATCHDOG.discard(group)  # the id may be reused from now on
                 self._ended = True
@@ -93,7 +93,8 @@ class ProcessGroup(subprocess.Popen[bytes]):
 
     def _signal_group(self, number: int) -> None:
         for group in self._groups:
-            with contextlib.suppress(ProcessLookupError, PermissionError):  # macOS, for zombies
+            # MacOS: EPERM for zombies.
+            with contextlib.suppress(ProcessLookupError, PermissionError):
                 os.killpg(group, number)
 
     def _log_is_open(self) -> bool:

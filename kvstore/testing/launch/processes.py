@@ -45,7 +45,7 @@ PORTS_OF_A_PROCESS: Final = 400
 
 
 class NotInTime(AssertionError):
-    """Something did not happen in time."""
+    """A wait has timed out. The message says what was awaited."""
 
 
 class MemberEnded(AssertionError):
@@ -59,7 +59,10 @@ def never() -> bool:
 def wait_until(
     condition: Callable[[], T | None], timeout_s: float, what: str, poll_s: float = POLL_S
 ) -> T:
-    """Poll until `condition` returns neither None nor False. Raises NotInTime."""
+    """Poll until `condition` returns neither None nor False, and return that value.
+
+    Raises NotInTime after `timeout_s`, with `what` in its message.
+    """
     deadline = time.monotonic() + timeout_s
     while True:
         result = condition()
@@ -73,8 +76,8 @@ def wait_until(
 def free_ports(count: int) -> list[int]:
     """Return different free ports of 127.0.0.1, outside the range of outgoing connections.
 
-    They come from this process's own share. So tests that run at the same time never get the same
-    port, not even while its member is down.
+    They come from a block that this process has reserved. So tests that run at the same time never
+    get the same port, not even while its member is down.
     """
     ports = []
     for port in itertools.islice(_port_block(), PORTS_OF_A_PROCESS - 1):
@@ -90,27 +93,27 @@ def free_ports(count: int) -> list[int]:
 
 @functools.cache
 def _port_block() -> Iterator[int]:
-    """Claim a share of the ports until this process ends, and cycle through it forever."""
+    """Reserve a block of ports until this process ends, and cycle through it forever."""
     for first in _PORTS[::PORTS_OF_A_PROCESS]:
         with socket.socket() as reservation:
             try:
                 reservation.bind(("127.0.0.1", first))
             except OSError:
                 continue
-            reservation.detach()  # stays bound, so no other process takes the same share
+            reservation.detach()  # stays bound, so no other process takes the same block
         return itertools.cycle(range(first + 1, first + PORTS_OF_A_PROCESS))
     raise OSError(f"all shares of the ports {_PORTS[0]} to {_PORTS[-1]} are claimed")
 
 
 class Place(NamedTuple):
-    """Where a member runs.
+    """A member's host and ports.
 
     Attributes:
         host: the address on which it listens and is dialed.
         client_port, peer_port: the ports on which the process listens.
         advertised_port: the peer port that it announces to the others (a proxy's, or its own).
         dialed_port: the client port that clients dial (a proxy's, or its own).
-        inside: words before its command line that start it there.
+        inside: the command prefix that starts it in its network namespace, if any.
     """
 
     host: str
@@ -141,8 +144,7 @@ class Member:
     """One member: its fixed address and files, and its process if there is one.
 
     Attributes:
-        environment: variables for its process. Of this one's ``ETCD_*``, it inherits only those
-            that tune.
+        environment: extra variables for its process. It inherits only tuning ``ETCD_*`` variables.
         program: the command that starts it, if it is not the cluster's; see `Cluster`.
         joins: ``--initial-cluster`` if it joined a running cluster, else "".
         learner, removed: its state in the cluster; a removed member keeps its number.

@@ -65,7 +65,7 @@ def _write(pipe: int, data: bytes) -> None:
 
 
 def _spawn() -> int:
-    """Start the watchdog where signals for this process's group miss it; return its pipe."""
+    """Start the watchdog in its own process group, safe from our signals; return its pipe."""
     reader, writer = os.pipe()
     try:
         os.posix_spawn(

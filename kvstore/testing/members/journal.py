@@ -17,7 +17,7 @@ _LOG_BYTES: Final = 128 * 1024
 class _Event(NamedTuple):
     text: str
     log_sizes: dict[str, int]
-    """By member name. They place the event in logs of any format."""
+    """The size of each member's log at the event, which positions the event in that log."""
 
 
 class Journal:

@@ -27,10 +27,10 @@ class _SecureMember(Member):
 
 
 class Layout:
-    """Creates members in a directory and a network. The arguments are those of `Cluster`.
+    """Creates members in a directory and a network. `Cluster` documents the arguments.
 
     Attributes:
-        scheme: of the members' client URLs.
+        scheme: the scheme of the members' client URLs.
         links: the network, if there is one. The caller closes it.
         calls: the proxy for faults on calls, if there is one. The caller closes it.
     """

@@ -1,4 +1,4 @@
-"""Members that join and leave a running cluster, as an operator would do it.
+"""Adds and removes members of a running cluster, as an operator would.
 
 etcd checks whether the other members are healthy before it accepts a change, and refuses for some
 seconds after each change. So everything here retries until its deadline.
@@ -23,7 +23,7 @@ CHANGE_S: Final = 60.0
 
 
 def add(cluster: ClusterView, number: int, learner: bool, timeout_s: float) -> None:
-    """Announce a member without data to the cluster, and set how it will start."""
+    """Add a member to the member list, and set the ``--initial-cluster`` that it will join with."""
     member = cluster.members[number]
     request = rpc_pb2.MemberAddRequest(peerURLs=[member.peer_url], isLearner=learner)
 
@@ -33,7 +33,7 @@ def add(cluster: ClusterView, number: int, learner: bool, timeout_s: float) -> N
         return True
 
     retry(added, timeout_s, f"{member.name} is added")
-    # A joining etcd asks any member, and exits if that one does not know it yet.
+    # A joining etcd contacts any peer, and exits if that peer has not applied the addition yet.
     for other in cluster.numbers:
         if cluster.members[other].running:
             knows_member = partial(_knows, cluster, other, member.peer_url)
@@ -44,7 +44,7 @@ def add(cluster: ClusterView, number: int, learner: bool, timeout_s: float) -> N
 
 
 def update_initial_cluster(cluster: ClusterView, number: int) -> None:
-    """Let a member that has yet to join start with the list that the others have now."""
+    """Update a joining member's ``--initial-cluster`` to the current member list."""
     with contextlib.suppress(grpc.RpcError):
         listed = _call_other_member(
             cluster, number, "MemberList", rpc_pb2.MemberListRequest()
@@ -131,7 +131,7 @@ def _call_other_member(cluster: ClusterView, excluded: int, method: str, request
 
 
 def _listed(cluster: ClusterView, number: int) -> Any:
-    """Return how the other members list a member, or None if they do not know it."""
+    """Return a member's entry in its peers' member list, or None if it is not listed."""
     url = cluster.members[number].peer_url
     request = rpc_pb2.MemberListRequest(linearizable=True)
     response = _call_other_member(cluster, number, "MemberList", request)

@@ -1,6 +1,6 @@
 """Finds out which members of a test cluster serve and which one leads, without a password.
 
-Both rest on a linearizable read. A member checks permissions only after a majority has confirmed
+Both probes use a linearizable read. A member checks permissions only after a majority has confirmed
 the read index, so "permission denied" proves as much as a result does.
 """
 
@@ -29,14 +29,14 @@ _CONFIRM_S: Final = 10.0
 """Timeout of the read that confirms a leader, which may have slow links."""
 _SAMPLE_S: Final = 0.5
 _BUSY_WEIGHT: Final = 0.1
-"""How much of a busy member's time counts. It is not 0, because a member may spin for ever."""
+"""The share of a busy member's time that counts towards a timeout. Not 0: it may spin for ever."""
 _IS_LEADER: Final = re.compile(rb"^etcd_server_is_leader 1", re.MULTILINE)
 
 
 def send_by_grpc(
     cluster: ClusterView, number: int, rpc: str, request: Any, timeout_s: float, metadata: Metadata
 ) -> Any:
-    """Call a real member."""
+    """Call a real member over gRPC, bypassing any proxy."""
     call = Rpcs(cluster.channel(number))[rpc]
     # Older grpcio reconnects promptly only while a call waits for the connection.
     wait = cluster.members[number].running
@@ -54,7 +54,7 @@ def serves(cluster: ClusterView, number: int) -> bool:
 
 
 def wait_until_serving(cluster: ClusterView, number: int, timeout_s: float) -> None:
-    """Wait until a member answers a read, and longer if it is slow but at work.
+    """Wait until a member answers a read, with a longer timeout while it is busy.
 
     Raises NotInTime, MemberEnded.
     """
@@ -115,7 +115,7 @@ def _read(
 
 
 def claims_to_lead(cluster: ClusterView, number: int) -> bool:
-    """Return whether a member takes itself for the leader; False if it does not answer."""
+    """Return whether a member reports itself as leader; False if it does not answer."""
     call = Rpcs(cluster.channel(number))["Maintenance/Status"]
     try:
         status = call(rpc_pb2.StatusRequest(), timeout=PROBE_TIMEOUT_S, wait_for_ready=True)

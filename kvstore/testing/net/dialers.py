@@ -33,10 +33,10 @@ class Connection:
         self.answered = False
         self.greeting: Greeting | None = None
         self.tls: ssl.SSLContext | None = None
-        """For dialing the member, if the proxy decrypts this connection."""
+        """The context for dialing the member, if the proxy decrypts this connection."""
 
     def reset(self) -> None:
-        """End it with RST instead of FIN."""
+        """End the connection with RST instead of FIN."""
         for writer in (self.near, self.far):
             if writer is not None and not writer.is_closing():
                 reset_on_close(writer.get_extra_info("socket"))
@@ -57,7 +57,7 @@ class Dialers:
         """Member -> its current flags. Other threads must replace the dict, not change it."""
 
     async def identify(self, reader: asyncio.StreamReader, connection: Connection) -> bytes:
-        """Find out who dialed; return the bytes that were read for that."""
+        """Identify the dialer, and return the bytes that were consumed to do so."""
         first, flags = b"", self.flags.get(connection.member)
         address = connection.near.get_extra_info("peername")
         if flags is not None and not (flags.secure and self.owners.available):
@@ -75,7 +75,7 @@ class Dialers:
         plain = connection.near.transport
         try:
             await connection.near.start_tls(flags.server_context())
-        except AttributeError:  # asyncio takes None for the transport if the dialer has just gone
+        except AttributeError:  # asyncio sets the transport to None if the dialer has left
             connection.near._transport = plain  # type: ignore[attr-defined]
             raise ConnectionResetError from None
         session = connection.near.get_extra_info("ssl_object")
@@ -95,9 +95,9 @@ class Dialers:
             connection.dialer = next(named, OUTSIDE)
 
     def gave_up(self, connection: Connection) -> bool:
-        """Return whether the end of the dialer's stream means that it has stopped waiting."""
+        """Return whether an EOF from the dialer means that it has abandoned the connection."""
         if connection.answered or connection.lost:
             return False
-        # Members wait with an open stream. Other programs may close theirs and still read.
+        # A member never half-closes a connection. Other programs may, and then still read.
         may_be_member = connection.greeting is not None and not self.owners.available
         return connection.dialer in self.flags or may_be_member

@@ -19,7 +19,7 @@ _HEADER_BYTES: Final = 4096
 
 
 class Greeting:
-    """The search in one connection."""
+    """Scans one connection's bytes for the dialer's peer URLs."""
 
     def __init__(self) -> None:
         self._seen = b""

@@ -10,8 +10,8 @@ cannot lose, duplicate or reorder packets. A lossy link stalls now and then for 
 retransmission instead, which is how TCP shows loss.
 
 A proxy refuses connections while its member does not listen. No refusal or reset crosses a cut
-link, with one exception: all peers dial the same port, so it refuses all if one of them can reach
-it.
+link, with one exception: all peers dial the same port, so that port refuses all peers as long as
+any peer can reach it.
 
 The proxies run on an event loop in their own thread. All methods may be called from any thread.
 """
@@ -46,7 +46,7 @@ STALL_S: Final = 0.25
 """Stall caused by a lost chunk, seconds: about TCP's shortest retransmission timeout."""
 
 CLIENTS: Final = -2
-"""The other end dialed the proxy that stands in front of a member's client port."""
+"""Stands for all clients, in place of a member's number at one end of a link."""
 
 
 @dataclass(slots=True)
@@ -72,7 +72,7 @@ class Link:
     _open: asyncio.Event = field(default_factory=asyncio.Event, repr=False)
 
     def heal(self) -> None:
-        """Make the link perfect again."""
+        """Remove all faults from the link."""
         self.cut = False
         self.delay_s = self.jitter_s = self.loss = self.bytes_per_s = 0.0
 
@@ -87,7 +87,7 @@ class Links:
 
     def __init__(self, seed: int = 0) -> None:
         """Args: seed: for the jitter and the stalls."""
-        raise_open_files(OPEN_MAX)  # each connection takes two
+        raise_open_files(OPEN_MAX)  # each connection takes two descriptors
         self._links: dict[tuple[int, int], Link] = {}
         self._dialers = Dialers()
         self._random = random.Random(seed)
@@ -169,7 +169,7 @@ class Links:
     # Faults.
 
     def change(self, pairs: Iterable[tuple[int, int]], change: Callable[[Link], None]) -> None:
-        """Change directed links, all at the same moment."""
+        """Call `change` on the `Link` of each (from, to) pair, atomically."""
         chosen = list(pairs)
 
         async def apply() -> None:
@@ -182,14 +182,14 @@ class Links:
         self._run(apply())
 
     def heal(self) -> None:
-        """Make every link perfect. Bytes that were held back arrive now."""
+        """Remove all faults from all links. Bytes that were held back arrive now."""
         self.change(list(self._links), Link.heal)
 
     def reset(self, member: int, dialer: int | None = None) -> int:
         """Break all connections from and to a member with RST; return how many.
 
         Args:
-            dialer: break only the connections that it opened.
+            dialer: break only the connections that this member, or `CLIENTS`, opened.
         """
 
         async def apply() -> int:
@@ -209,10 +209,9 @@ class Links:
     def lose(self, member: int) -> int:
         """Make all connections from and to a member half-open, except those of `CLIENTS`.
 
-        Return how many. Each end still believes in the connection, but nothing arrives any more,
-        not even the news that the other end has gone. This happens when a device in between has
-        forgotten the connection. New connections work. (A client without keepalive would never
-        notice.)
+        Return how many. Both ends consider the connection open, but nothing arrives, not even FIN
+        or RST, as when a NAT has dropped it. New connections work. Clients are spared, because a
+        client without keepalive would never notice.
         """
 
         async def apply() -> int:
@@ -254,7 +253,7 @@ class Links:
             to_member, to_dialer = _Chunks(_QUEUE_CHUNKS), _Chunks(_QUEUE_CHUNKS)
             async with asyncio.TaskGroup() as tasks:
                 tasks.create_task(self._receive(reader, to_member, connection, first, forward=True))
-                await self._direction(connection, forward=True)._wait_open()  # a lost SYN
+                await self._direction(connection, forward=True)._wait_open()  # a cut blocks SYN
                 try:
                     far_reader, connection.far = await asyncio.open_connection(
                         *target, limit=CHUNK_BYTES, ssl=connection.tls
@@ -275,7 +274,7 @@ class Links:
             self._connections.discard(connection)
 
     def _direction(self, connection: Connection, *, forward: bool) -> Link:
-        """Return the link from the dialer, or to it. It changes when the dialer names itself."""
+        """Return the link from or to the dialer. It changes once the dialer is identified."""
         if forward:
             return self._link(connection.dialer, connection.member)
         return self._link(connection.member, connection.dialer)
@@ -306,7 +305,7 @@ class Links:
                 link = self._direction(connection, forward=forward)
             first = b""
             if forward and not chunk and self._dialers.gave_up(connection):
-                # Otherwise the attempts of a long partition would use up all descriptors.
+                # Otherwise the redials during a long partition would use up all descriptors.
                 raise ConnectionAbortedError
             due = loop.time() + link.delay_s + link.jitter_s * self._random.random()
             await waiting.put((due, chunk, link))
@@ -335,7 +334,7 @@ class Links:
                 await link._wait_open()
             if connection.lost:
                 link.held += len(chunk)
-                if not chunk:  # this end has noticed, but the other one must not
+                if not chunk:  # the sender has closed, but the receiver must not see EOF
                     return
                 continue
             if not chunk:
@@ -364,6 +363,6 @@ async def _read(reader: asyncio.StreamReader, connection: Connection) -> bytes:
     try:
         return await reader.read(CHUNK_BYTES)
     except OSError:
-        if connection.lost:  # its other end must not notice
+        if connection.lost:  # half-open: hide the error from the other end
             return b""
         raise

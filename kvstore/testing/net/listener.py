@@ -34,7 +34,7 @@ class Probe:
     def __call__(self) -> bool:
         # Servers count and log connections, so a running one is probed with bind(). A starting one
         # is probed with connect(), which cannot take its port away.
-        with contextlib.suppress(OSError):  # no descriptors or no answer: nothing is known
+        with contextlib.suppress(OSError):  # out of descriptors, or timed out: keep the result
             self.listening = (self.listening and self._in_use()) or self._connects()
         return self.listening
 
@@ -75,7 +75,7 @@ class Listener:
         self.refresh()
 
     def refresh(self, next_s: float = _FIRST_POLL_S) -> None:
-        """Start or stop listening now. Call it before passing on the end of a connection."""
+        """Start or stop listening now. Call it before forwarding an EOF or reset."""
         if self._closed:
             return
         if self._timer is not None:
@@ -118,7 +118,7 @@ class Listener:
         self._socket, self._listening = None, False
 
     def _accept(self, listening: socket.socket) -> None:
-        # An iteration of a busy proxy is long, so one connection each would keep clients waiting.
+        # Drain the backlog: one accept per event-loop iteration is too slow for a busy proxy.
         for _ in range(socket.SOMAXCONN):
             try:
                 connection, _ = listening.accept()

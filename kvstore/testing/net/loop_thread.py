@@ -20,7 +20,7 @@ class LoopThread:
         self._thread.start()
 
     def run(self, work: Coroutine[Any, Any, T]) -> T:
-        """Run a coroutine on the loop and return its result. For other threads."""
+        """Run a coroutine on the loop and return its result. Call it from another thread."""
         return asyncio.run_coroutine_threadsafe(work, self.loop).result()
 
     def call(self, function: Callable[[], T]) -> T:
@@ -32,7 +32,7 @@ class LoopThread:
         return self.run(work())
 
     def spawn(self, work: Coroutine[Any, Any, Any]) -> None:
-        """Start a task. For the loop's own thread."""
+        """Start a task. Call it from the loop's own thread."""
         task = self.loop.create_task(work)
         self._tasks.add(task)  # an event loop has only weak references to its tasks
         task.add_done_callback(self._ended)

@@ -39,7 +39,7 @@ PEER_PORT: Final = 2380
 BURST_BYTES: Final = 128 * 1024
 """Burst that a link with limited bandwidth accepts: two of a veth pair's largest packets."""
 RESET_S: Final = 2.0
-"""How long to wait for a connection's next packet, which is what breaks it, seconds."""
+"""Seconds to wait for a connection's next packet, which triggers the reset."""
 CLIENT_RETRIES: Final = 6
 """Makes a client's connection break after 25 s without an answer (RFC 1122: R2). The default is a
 quarter of an hour with pauses of two minutes, which is longer than a run waits after a fault is
@@ -99,7 +99,7 @@ def missing() -> str:
 
 
 class _Connection(NamedTuple):
-    """A TCP connection as one end sees it: a member. The other end may be `CLIENTS`."""
+    """A TCP connection as seen from a member. The other end may be `CLIENTS`."""
 
     member: int
     port: int
@@ -178,7 +178,7 @@ class Namespaces:
     def change(self, pairs: Iterable[tuple[int, int]], change: Callable[[Link], None]) -> None:
         """Change directed links, all at the same moment.
 
-        Raises NamespaceError, and always for a delay; no link has changed then.
+        Raises NamespaceError, and changes no link, if nft fails or a link is given a delay.
         """
         with self._lock:
             changed = {pair: replace(link) for pair, link in self._links.items()}
@@ -216,8 +216,8 @@ class Namespaces:
     def lose(self, member: int) -> int:
         """Make all connections between a member and other members half-open; return how many.
 
-        All their packets are lost for good, so each end believes in them for as long as it
-        tolerates silence. New connections work.
+        All their packets are dropped for good, so each end keeps them open until its own timeout.
+        New connections work.
         """
         with self._lock:
             chosen = {c for c in self._connections_of(member) if c.other != CLIENTS}
@@ -232,8 +232,8 @@ class Namespaces:
     def reset(self, member: int, dialer: int | None = None) -> int:
         """Break connections of a member with RST, at both ends; return how many broke.
 
-        This needs a packet on each: a connection that is idle for `RESET_S` survives. Args as for
-        `Links.reset`.
+        Only a packet triggers the reset, so a connection that is idle for `RESET_S` survives. Args
+        as for `Links.reset`.
         """
         chosen = set(self._connections_of(member))
         if dialer is not None:
@@ -309,7 +309,7 @@ def _rejections(c: _Connection) -> str:
 
 
 def _packets_of(c: _Connection) -> str:
-    """Return the match for the packets that a connection's first end sends."""
+    """Return the nftables match for the packets that `c.member` sends on a connection."""
     return (
         f"ip saddr {_host(c.member)} ip daddr {_host(c.other)}"
         f" tcp sport {c.port} tcp dport {c.other_port}"

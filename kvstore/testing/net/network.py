@@ -1,4 +1,4 @@
-"""The faults that links between members can have, whatever the links are made of.
+"""The interface for injecting faults into the links between members.
 
 There are two networks: `kvstore.testing.net.links.Links`, proxies that need no privileges, and
 `kvstore.testing.net.namespaces.Namespaces`, a kernel network that needs root.
@@ -26,7 +26,7 @@ class Network(Protocol):
         """Change directed links, all at the same moment."""
 
     def heal(self) -> None:
-        """Make every link perfect."""
+        """Remove all faults from all links."""
 
     def cuts(self) -> set[tuple[int, int]]:
         """Return the directed links that are cut."""

@@ -1,7 +1,7 @@
 """Finds out which member opened a connection, by the kernel's tables of sockets.
 
 Reading these tables takes tens of milliseconds on a machine with many connections. After a restart
-all members dial each other again and again, so one reading answers everybody who waits for it.
+all members dial each other again and again, so concurrent lookups share one read.
 """
 
 from __future__ import annotations
@@ -24,18 +24,18 @@ the search is repeated for a while: a member dials again only when a connection 
 
 
 class Owners:
-    """See the module docstring. All methods belong to one event loop."""
+    """Maps socket addresses to members. All methods belong to one event loop."""
 
     def __init__(self) -> None:
         self.available = procfs.lists_sockets()
-        """Whether this system shows the tables."""
+        """Whether this system exposes its socket tables."""
         self.pids: dict[int, int] = {}
         """Member -> its current process."""
         self.readings = 0
         """How often the tables were read."""
         self._reading: asyncio.Task[dict[Address, int]] | None = None
         self._next: asyncio.Task[dict[Address, int]] | None = None
-        """A reading that begins after the one under way, and so knows of newer connections."""
+        """The read that follows the current read, and so sees newer connections."""
 
     async def find(self, address: Address) -> int:
         """Return the member that has a socket with this local IPv4 address, or OUTSIDE.
@@ -66,7 +66,7 @@ class Owners:
 
 
 def members_of_sockets(pids: Mapping[int, int]) -> dict[Address, int]:
-    """Return the member of each local IPv4 address that one of the processes has connected.
+    """Map the local IPv4 address of each connected socket to the member that owns it.
 
     Args:
         pids: member -> process.

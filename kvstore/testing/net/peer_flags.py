@@ -38,7 +38,7 @@ class PeerFlags:
         if self._authorities:
             context.load_verify_locations(self._authorities)
             context.verify_flags |= ssl.VERIFY_X509_PARTIAL_CHAIN
-            context.verify_mode = ssl.CERT_OPTIONAL  # the member decides; see `client_context`
+            context.verify_mode = ssl.CERT_OPTIONAL  # the member enforces it; see `client_context`
         return context
 
     def presents(self, certificate: bytes) -> bool:

@@ -1,4 +1,4 @@
-"""What a simulated test gets as `sim`."""
+"""The `sim` argument of a simulated test."""
 
 from __future__ import annotations
 
@@ -59,7 +59,9 @@ class Simulation:
     ) -> Process:
         """Start ``function(*args, **kwargs)``, async or not, as a process of its own.
 
-        An exception in it fails the test. Await the process to get the function's result.
+        Returns the process; await it to get the function's result. An exception in the function
+        fails the test. Raises ValueError if the name is taken, and TypeError for a coroutine object
+        or a generator function.
         """
         if not isinstance(name, str) or not name:
             raise TypeError(f"spawn: expected a name and then a function, not {name!r}")
@@ -84,8 +86,10 @@ class Simulation:
         """Inject the seed's faults for some time, heal them, and wait until all members serve.
 
         Args:
-            faults: only these kinds.
+            faults: draw only these kinds of faults.
             without: kinds to leave out, such as "kill-copy" for a program that cannot restart.
+
+        Raises ValueError for an unknown kind, or if no kind is left.
         """
         if isinstance(seconds, str) or not 0 < seconds < math.inf:
             raise ValueError(f"seconds: expected a number above 0, not {seconds!r}")
@@ -94,10 +98,10 @@ class Simulation:
     def always(self, check: Callable[[View], object]) -> None:
         """Call ``check(store)`` now and after every revision, until the test returns.
 
-        The seed fails at once if it raises an exception, or returns something false. A check that
-        returns nothing passes, and a None that it has computed is false. So is a list or a tuple
-        that contains False, such as ``(False, "why")``.
-        `store` has ``value(key)``, ``entry(key)``, ``scan(prefix)`` and ``revision``.
+        The seed fails at once if the check raises or returns a false value. A check without a
+        return value passes, but a computed None, such as a missing key's value, fails. So does a
+        list or tuple that contains False, such as ``(False, "why")``. `store` has ``value(key)``,
+        ``entry(key)``, ``scan(prefix)`` and ``revision``.
         """
         __tracebackhide__ = True
         self._world.invariants.always(check)
@@ -105,7 +109,8 @@ class Simulation:
     def sometimes(self, name: str, condition: object) -> None:
         """Fail the test at its end unless a condition with this name was true in some seed.
 
-        A function, with or without `store`, is called after every revision and at the test's end.
+        `condition` is a value, or a function that takes `store` or nothing. A function is called
+        now, after every revision and at the test's end.
         """
         __tracebackhide__ = True
         self._world.invariants.sometimes(name, condition)
@@ -120,7 +125,11 @@ class Simulation:
         return AsyncClient(**defaults | options)
 
     def kill(self, *targets: Target) -> Injection:
-        """Kill members, or processes by their names. Healing starts them again."""
+        """Kill members, or processes by their names. Healing starts them again.
+
+        Without targets, all members are killed. Raises FaultMissed for a process that is not
+        running, and ValueError for a mix of members and processes.
+        """
         return self._cluster.kill(*targets)
 
     def restart(self, *targets: Target) -> Injection:
@@ -128,7 +137,7 @@ class Simulation:
         return self._cluster.restart(*targets)
 
     def pause(self, target: Target) -> Injection:
-        """Freeze a member or a process."""
+        """Freeze a member or a process until healed. Raises FaultMissed if it is not running."""
         return self._cluster.pause(target)
 
     def disconnect(self, name: str) -> Injection:
@@ -159,7 +168,7 @@ class Simulation:
 
     @contextlib.contextmanager
     def partitioned(self, *groups: Iterable[Target]) -> Iterator[None]:
-        """Keep groups apart while the context is open, then `heal`; see `partition`."""
+        """Keep a `partition` in force while the context is open, then call `heal`."""
         self.partition(*groups)
         try:
             yield
@@ -167,7 +176,7 @@ class Simulation:
             self.heal()
 
     def heal(self) -> None:
-        """End all faults, and wait until all members serve."""
+        """End all faults, including kills and pauses, and wait until all members serve."""
         self._cluster.heal()
 
     def leader(self) -> int:

@@ -1,4 +1,4 @@
-"""The decorator `simulate`: tries seeds until one fails, or says what they have shown."""
+"""The decorator `simulate`: tries seeds until one fails, or prints a summary."""
 
 from __future__ import annotations
 
@@ -31,7 +31,7 @@ P = ParamSpec("P")
 __tracebackhide__ = True
 
 MAX_UNTOUCHED: Final = 10
-"""Seeds in a row whose faults the program does not feel. They do not count as passed."""
+"""The search fails after this many consecutive seeds in which no fault affects the program."""
 PROGRESS_DELAY_S: Final = 2.0
 """A search shows its progress after this time."""
 
@@ -45,15 +45,20 @@ def simulate(
     allow: Iterable[str] = (),
     patience_s: float = PATIENCE_S,
 ) -> Callable[[Callable[Concatenate[Any, P], Awaitable[object]]], Callable[..., None]]:
-    """Run an async test on a simulated cluster, once for each seed. It gets `sim` and its fixtures.
+    """Decorate an async test, so that it runs on a simulated cluster once for each seed.
 
     Args:
-        seeds: how many must pass, or which ones.
-        timeout_s: virtual seconds, besides those of `chaos`, after which the test counts as hung.
+        seeds: the number of seeds that must pass, or a list of seeds.
+        timeout_s: virtual seconds, not counting `chaos`, after which the test counts as hung.
         users: enable authentication with these users, as on `Cluster`.
-        strict: an error that a check finds in the calls fails the seed.
+        strict: fail a seed if a built-in check finds an error in the recorded calls.
         allow: the names of checks to turn off.
-        patience_s: virtual seconds that a process has to answer an incident, such as a lost watch.
+        patience_s: virtual seconds that a process has to react to an incident, such as a lost
+            watch.
+
+    The test takes a `Simulation` as `sim`, and any fixtures. At the first failing seed, it raises
+    that seed's exception, with a timeline and a replay command. It raises an AssertionError if it
+    proves nothing, such as when no fault touches the program.
     """
     if callable(seeds):
         raise TypeError("write @simulate(), with parentheses")
@@ -122,7 +127,7 @@ def _prepared() -> Iterator[tuple[Sandbox, Watchdog]]:
         stack.enter_context(watchdog.watching())
         gc.unfreeze()  # or the sandbox would not find all objects
         sandbox = Sandbox(stack)
-        gc.freeze()  # so that a collection costs only what the run has made
+        gc.freeze()  # so that collections scan only the objects that a run creates
         if not was_frozen:
             stack.callback(gc.unfreeze)
         if gc.isenabled():
@@ -153,7 +158,7 @@ class _Search:
     def _try_saved(self) -> list[str]:
         try:
             plan, _ = Plan.parse(str(self._settings.saved.get(str(self._settings.searches))))
-        except ValueError:  # there is none, or it is of another release
+        except ValueError:  # nothing is saved, or another release saved it
             return []
         if (outcome := self._test.run(plan)).error is not None:
             self._report(outcome, ["This failure was saved by the last run, and was tried first."])

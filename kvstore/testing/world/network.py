@@ -21,7 +21,7 @@ from raft import Message, MessageKind
 
 HELD_GAP_S = 0.0005
 """Mean gap between messages that were held back, when they flow again."""
-KIND_NAMES = {kind: kind.name for kind in MessageKind}
+_LABELS = {kind: kind.name for kind in MessageKind}
 """An enumeration's own look-up of a name takes six times as long."""
 OnResponse = Callable[[bytes | Status | None], None]
 """Gets the answer to a call; None when the connection was lost."""
@@ -167,7 +167,7 @@ class Network:
             delay += random.uniform(0.02, 1.0)
         receiver = self.endpoints[to]
         label = (
-            f"{self.endpoints[from_].name}>{receiver.name} {KIND_NAMES[message.kind]} {message.term}"
+            f"{self.endpoints[from_].name}>{receiver.name} {_LABELS[message.kind]} {message.term}"
             f" {message.index} {message.commit} {len(message.entries)} {message.reject:d}"
         )
         self._loop.after(delay, label, partial(self._arrive, from_, to, receiver, frame))
