@@ -18,6 +18,7 @@ from jepsen.chaos.invocation import REPORT, Invocation, UsageError
 from jepsen.chaos.progress import LinesOnly, Progress
 from jepsen.programs import notes, shrink, trial
 from jepsen.programs.compare.expected import How
+from jepsen.programs.control import Control
 from jepsen.programs.copies import CannotStart
 from jepsen.programs.options import TIMEOUT_S
 from jepsen.programs.outcome import Outcome, judge
@@ -25,7 +26,6 @@ from jepsen.programs.output import last_lines
 from jepsen.programs.plan import Plan
 from jepsen.programs.processes import CHECK
 from jepsen.programs.references import Comparison
-from jepsen.programs.work import Goal
 from jepsen.report import html
 from kvstore.testing.checks import patience
 from kvstore.testing.checks.verdict import Verdict
@@ -112,9 +112,11 @@ def execute(invocation: Invocation) -> Validity:
     """Raises NotStarted, UsageError, or KeyboardInterrupt with a text that says what was kept."""
     options, directory = invocation.options, invocation.directory
     plan = plan_of(invocation)
-    run_trial: _RunTrial = _run
+    run_trial: _RunTrial = trial.run
     if plan.compare and not plan.sweeps:
-        run_trial = Comparison(plan, _run).trial
+        run_trial = Comparison(plan, trial.run).trial
+    if plan.strict and not plan.sweeps:
+        run_trial = Control(run_trial).trial
     try:
         with Progress(sys.stdout) as progress:
             progress.say(f"seed {plan.seed}, in {directory}")
@@ -195,15 +197,6 @@ def _with_fewest(run: ProgramRun, verdict: Verdict, shrunk: Shrunk) -> str:
     faults = f"with only {', '.join(shrunk.faults)}" if shrunk.faults else "without any fault"
     again = f"It failed in {shrunk.failures} of {shrunk.runs} runs {faults}."
     return printable(f"Invalid: {_problem(verdict)}. {again}")
-
-
-def _run(plan: Plan, progress: Progress, goal: Goal | None = None) -> Outcome:
-    """Run a trial. Then delete the members' data, 65 MB each, and keep their logs."""
-    try:
-        return trial.run(plan, progress, goal)
-    finally:
-        for data in plan.directory.glob("members/*/"):
-            shutil.rmtree(data, ignore_errors=True)
 
 
 def _report(

@@ -15,7 +15,7 @@ from typing import Final
 from jepsen.chaos.progress import Progress
 from jepsen.programs.plan import Plan
 from kvstore.testing.checks import calm
-from kvstore.testing.checks.verdict import Verdict, judge
+from kvstore.testing.checks.verdict import Verdict
 from kvstore.testing.recording.run import Recording
 
 _LOOK_S: Final = 0.25
@@ -39,30 +39,34 @@ class Incidents:
 
     def judge(self) -> Verdict:
         """Judge the run so far. Call it in a thread of its own."""
-        plan, began, recording = self._plan, time.monotonic(), self._recording()
-        verdict = judge(
-            recording, strict=plan.strict, allowed=plan.allowed, patience_s=plan.patience_s
-        )
+        began, recording = time.monotonic(), self._recording()
+        verdict = self._plan.judge(recording)
         if verdict.failed_check:
             self.failed = recording
         self._rested_at = time.monotonic() + _REST * (time.monotonic() - began)
         return verdict
 
-    async def await_answers(self, progress: Progress) -> None:
-        """Wait while an incident is open, and end the run at an error."""
-        began = time.monotonic()
-        if not self._plan.strict or began < self._rested_at:
-            return
-        # Kubernetes' patience is most of a run, so there the faults go on meanwhile.
-        longest_s = 0 if self._plan.kubernetes else calm.longest_wait_s(self._plan.patience_s)
+    async def await_answers(self, progress: Progress, *, before_fault: bool = False) -> bool:
+        """Wait while an incident is open, and end the run at an error. Return False on timeout."""
+        may_skip = time.monotonic() < self._rested_at and (
+            self._plan.kubernetes or not before_fault
+        )
+        if not self._plan.strict or may_skip:
+            return True
+        began, timed_out = time.monotonic(), False
+        # Kubernetes' patience is most of a run, so there the faults go on meanwhile. On etcd, a
+        # process may first need a long time to learn that its lease has ended.
+        longest_s = 0 if self._plan.kubernetes else 2 * calm.longest_wait_s(self._plan.patience_s)
         while not self._over.is_set():
             self.last = verdict = await asyncio.to_thread(self.judge)
             if self.failed:
                 self._over.set()
             elif not verdict.awaits_answer or time.monotonic() > began + longest_s:
+                timed_out = verdict.awaits_answer and not self._plan.kubernetes
                 break
             progress.fault("waiting for the program to answer the last fault")
             with contextlib.suppress(TimeoutError):
                 rest_s = max(_LOOK_S, self._rested_at - time.monotonic())
                 await asyncio.wait_for(self._over.wait(), rest_s)
         progress.fault("")
+        return not timed_out

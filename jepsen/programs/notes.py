@@ -13,7 +13,6 @@ from jepsen.programs.copies import LOG_BYTES
 from jepsen.programs.outcome import Outcome
 from jepsen.programs.output import last_words
 from jepsen.programs.plan import Plan
-from jepsen.programs.processes import LOAD
 from kvstore.testing.checks import futile, terms, writes
 from kvstore.testing.checks.verdict import Verdict
 from kvstore.testing.faults.calls import SCRATCH_KEY
@@ -93,10 +92,8 @@ def _advice(plan: Plan, outcome: Outcome, verdict: Verdict) -> Iterator[str]:
     if verdict.failure and not outcome.untested:
         yield from _advice_on_exit(plan, outcome)
     if plan.strict and verdict.validity is Validity.VALID and _watches_in_vain(outcome.recording):
-        remedy = "Pass --load with a command that keeps writing there"
-        if load := next((each for each in outcome.processes if each.name == LOAD), None):
-            end = load.exits[-1]
-            remedy = f"The load {end.text} at {end.time / NS_PER_S:.1f} s; see {load.log}"
+        remedy = "Let the load keep" if plan.load else "Pass --load with a command that keeps"
+        remedy += " writing there"
         yield f"No watched key changed during the faults, so no event could be lost. {remedy}."
 
 

@@ -6,12 +6,13 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field, replace
 
 from jepsen.chaos.faults import Fault
+from jepsen.programs import untested
 from jepsen.programs.compare import findings
 from jepsen.programs.compare.expected import Difference
 from jepsen.programs.compare.state import State
 from jepsen.programs.copies import Copy
 from jepsen.programs.plan import Plan
-from kvstore.testing.checks import absence, futile, verdict
+from kvstore.testing.checks import absence, futile
 from kvstore.testing.checks.finding import Found
 from kvstore.testing.checks.verdict import Verdict
 from kvstore.testing.kinds import failing_writes
@@ -43,6 +44,7 @@ class Outcome:
         still_ran: the program had not exited then.
         work_s: when the work that led to it ended.
         found, coverage: those of a sweep.
+        control: the recording of the control run, if the checks have needed one.
     """
 
     catalogue: Mapping[str, type[Fault]]
@@ -65,6 +67,7 @@ class Outcome:
     differences: Sequence[Difference] = ()
     found: Sequence[Found] = ()
     coverage: Coverage | None = None
+    control: Recording | None = None
 
     @property
     def hits(self) -> list[tuple[Step, records.Fault]]:
@@ -86,9 +89,7 @@ class Outcome:
 def judge(plan: Plan, outcome: Outcome) -> tuple[Verdict, str]:
     """Return the verdict and its sentence."""
     named = plan.named_faults if plan.steps is None else ()
-    judged = verdict.judge(
-        outcome.recording, strict=plan.strict, allowed=plan.allowed, patience_s=plan.patience_s
-    )
+    judged = replace(plan, control=outcome.control).judge(outcome.recording)
     if outcome.differences:
         judged = _with_differences(plan, judged, outcome)
     if outcome.found:
@@ -103,6 +104,8 @@ def judge(plan: Plan, outcome: Outcome) -> tuple[Verdict, str]:
     why = _unproven(outcome, named, judged) or _closed_in_vain(plan, outcome)
     if away := _absence(plan, outcome, judged):
         why = f"{away.fact}, and {why}" if why else f"{away.fact}; {away.advice}"
+    if not why and plan.strict and plan.load and not plan.compare:
+        why = untested.load_missed(judged.run)
     if why:
         unknown = replace(judged, validity=Validity.UNKNOWN)
         return unknown, f"Unknown: the program passed, but {why}."
@@ -156,7 +159,9 @@ def _closed_in_vain(plan: Plan, outcome: Outcome) -> str:
 
 def _unproven(outcome: Outcome, named: Sequence[str], judged: Verdict) -> str:
     """Say why a run without a failure proves too little; "" if it proves enough."""
-    if clause := futile.never_wrote(outcome.recording):
+    if clause := futile.never_wrote(outcome.recording) or untested.no_call_succeeded(
+        outcome.recording
+    ):
         return clause
     for name in outcome.missed:
         kind = outcome.catalogue[name]

@@ -7,15 +7,20 @@ import re
 from collections.abc import Collection, Mapping, Sequence
 from dataclasses import dataclass
 from pathlib import Path
-from typing import Any
+from typing import Any, Final
 
 from jepsen.chaos.faults import FOR_CONTROLLERS, FOR_PROGRAMS, Fault
 from kvstore.testing import Cluster
 from kvstore.testing.calls.own_user import OwnUser
 from kvstore.testing.calls.proxy import PROGRAM
+from kvstore.testing.checks import verdict
 from kvstore.testing.kinds.steps import Step
 from kvstore.testing.kube.manifests import Manifest
 from kvstore.testing.launch.environment import child_environment
+from kvstore.testing.recording.run import Recording
+
+LOAD: Final = "load"
+"""The name of the process that runs --load."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -33,6 +38,7 @@ class Plan:
         steps: the only ones to run; None for all that fit into `seconds`.
         may_take_s: with `strict`, how long after healing the program may still exit by itself.
         cluster: the arguments for `Cluster` that the user has chosen.
+        control: the recording of a control run, if an earlier trial has needed one.
     """
 
     command: Sequence[str]
@@ -70,6 +76,17 @@ class Plan:
     user: str
     cluster: dict[str, Any]
     directory: Path
+    control: Recording | None = None
+
+    def judge(self, recording: Recording) -> verdict.Verdict:
+        """Apply the checks to a recording."""
+        return verdict.judge(
+            recording,
+            strict=self.strict,
+            allowed=self.allowed,
+            patience_s=self.patience_s,
+            control=self.control,
+        )
 
     @property
     def scheme(self) -> str:

@@ -18,7 +18,6 @@ from kvstore.testing.net.owners import Address
 from kvstore.testing.recording.run import Process, Role
 
 CHECK: Final = "check"
-LOAD: Final = "load"
 _READINGS: Final = 3
 """The kernel's table is read in pieces, and a line may be missed while others come and go."""
 

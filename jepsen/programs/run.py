@@ -20,8 +20,8 @@ from jepsen.programs.incidents import Incidents
 from jepsen.programs.injector import Injector
 from jepsen.programs.kubernetes import Deployment
 from jepsen.programs.outcome import Outcome, Untested
-from jepsen.programs.plan import Plan
-from jepsen.programs.processes import LOAD, Processes
+from jepsen.programs.plan import LOAD, Plan
+from jepsen.programs.processes import Processes
 from jepsen.programs.readiness import Readiness
 from jepsen.programs.restarts import Restarts
 from jepsen.programs.target import Target
@@ -33,7 +33,7 @@ from kvstore.testing.kube.control_plane import ControlPlane
 from kvstore.testing.kube.programs import APISERVER
 from kvstore.testing.recording.calls import Call
 from kvstore.testing.recording.recorder import Recorder
-from kvstore.testing.recording.records import Sample, Validity
+from kvstore.testing.recording.records import NS_PER_S, Sample, Validity
 from kvstore.testing.recording.run import Change, Exit, Process, Recording, Role
 from kvstore.text.words import printable
 
@@ -272,7 +272,11 @@ class Run:
         """Wait until the next fault may come. Return the time by which that puts the end off."""
         self.require_load()
         began = time.monotonic()
-        await self.incidents.await_answers(self.progress)
+        if not await self.incidents.await_answers(self.progress, before_fault=True):
+            self.outcome.notes.append(
+                f"At {self.now() / NS_PER_S:.1f} s the faults went on although an incident was"
+                " open, so they may have repaired it. To wait longer, raise --patience."
+            )
         if self.readiness.is_awaited:
             self.progress.fault("waiting until the program is ready again")
             await self.readiness.wait()

@@ -24,10 +24,10 @@ EARLY: Final = 0.25
 FIRST: Final = (
     *("cut-watch", "compact-watch", "fail-release", "expire-lease"),
     *("lose-answer", "fail-reload", "expire-lease+fail", "expire-tokens", "fail"),
-    *("cut-watch+fail", "expire-tokens+fail"),
+    *("cut-watch+fail", "expire-tokens+fail", "kill"),
 )
-"""The default faults that find most bugs. Each takes a few seconds, and those on members rarely
-find any. A compaction can end a watch for good, so the cut comes before it."""
+"""The default faults that find most bugs. Of the faults on members, only `kill` often finds
+one. A compaction can end a watch for good, so the cut comes before it."""
 
 
 class Timed(NamedTuple):

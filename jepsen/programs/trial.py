@@ -9,7 +9,9 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import shutil
 import time
+from collections.abc import Awaitable, Callable
 from functools import partial
 from typing import Final
 
@@ -28,13 +30,26 @@ from kvstore.testing.kube.programs import APISERVER, ControlPlaneError, require
 
 EARLY_S: Final = 2.0
 """An exit this long before the end of the faults is worth a note."""
+_Phases = Callable[[Run], Awaitable[None]]
 
 
-def run(plan: Plan, progress: Progress, goal: Goal | None = None) -> Outcome:
+def run(
+    plan: Plan, progress: Progress, goal: Goal | None = None, phases: _Phases | None = None
+) -> Outcome:
     """Run a trial, which has a `goal` if other runs are its references. No process outlives it.
 
-    Raises NotStarted, CannotStart, ControlPlaneError.
+    `phases` replaces the usual phases. Raises NotStarted, CannotStart, ControlPlaneError.
     """
+    try:
+        return _run(
+            plan, progress, phases or (sweep if plan.sweeps else partial(_phases, goal=goal))
+        )
+    finally:
+        for data in plan.directory.glob("members/*/"):  # 65 MB each; the logs stay
+            shutil.rmtree(data, ignore_errors=True)
+
+
+def _run(plan: Plan, progress: Progress, phases: _Phases) -> Outcome:
     if plan.kubernetes:
         require(APISERVER)
     progress.phase("starting the cluster")
@@ -49,18 +64,16 @@ def run(plan: Plan, progress: Progress, goal: Goal | None = None) -> Outcome:
                 plane = None
                 if plan.kubernetes:
                     plane = stack.enter_context(control_plane(plan, cluster, progress))
-                return asyncio.run(_trial(Run(plan, cluster, progress, plane), goal))
+                return asyncio.run(_trial(Run(plan, cluster, progress, plane), phases))
         except (CannotStart, ControlPlaneError) as error:
             refusal = error  # raised outside, or the cluster would print its logs
     raise refusal
 
 
-async def _trial(run: Run, goal: Goal | None) -> Outcome:
+async def _trial(run: Run, phases: _Phases) -> Outcome:
     if run.plane and run.plan.nodes:
         run.outcome.notes += run.plane._lacking()
-    return await run.through(
-        partial(sweep, run) if run.plan.sweeps else partial(_phases, run, goal)
-    )
+    return await run.through(partial(phases, run))
 
 
 async def _phases(run: Run, goal: Goal | None) -> None:

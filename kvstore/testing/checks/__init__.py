@@ -9,7 +9,7 @@ calm        how long a run goes on after healing
 run         the recording with the indexes that checks share
 leased_keys how long each of them lasted
 reloads     whether a process started afresh after a lost watch
-temporary_watches  whether a watch may have served one job
+control     compares watches and leased keys with a run without faults
 terms       who held each Lease of Kubernetes
 writes      which requests to kube-apiserver are a controller's work
 futile      requests to kube-apiserver that never worked

@@ -17,7 +17,7 @@ from kvstore.testing.recording.calls import STREAMS, Action, Call
 from kvstore.testing.recording.records import NS_PER_S, Fault
 from kvstore.testing.recording.run import Role
 
-_PROBES: Final = ("Check", "Status", "MemberList")
+PROBES: Final = ("Check", "Status", "MemberList")
 """Client libraries send these by themselves, also after the program's own work has died."""
 _FINISHED: Final = "exited with code 0"
 _GIVING_UP: Final = 3
@@ -79,7 +79,7 @@ def _silences(run: Run) -> Iterator[tuple[int, int]]:
 
 
 def _is_probe(call: Call) -> bool:
-    return call.method in _PROBES or call.method.startswith("/")
+    return call.method in PROBES or call.method.startswith("/")
 
 
 def _busy(call: Call) -> list[tuple[int, int]]:

@@ -6,6 +6,7 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 from enum import StrEnum, auto
 
+from kvstore.testing.checks.run import Holding
 from kvstore.testing.recording.calls import Call
 from kvstore.testing.recording.records import Fault
 from kvstore.text.words import count
@@ -30,6 +31,8 @@ class Finding:
         calls, keys: those that show it.
         fault: the one that led to it, if one did.
         telling: it makes a better example than others of its check and level.
+        suspect: the watch or key that a control run must judge. Until then, `level` is a guess.
+        is_count: only the count at the end of a strict run has raised the suspicion.
     """
 
     level: Level
@@ -41,6 +44,8 @@ class Finding:
     keys: Sequence[bytes] = ()
     fault: Fault | None = None
     telling: bool = False
+    suspect: Holding | None = None
+    is_count: bool = False
 
 
 @dataclass(frozen=True, slots=True)

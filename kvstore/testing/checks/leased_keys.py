@@ -42,6 +42,10 @@ class LeasedKey:
         return self.call is not None and self.call.method == "Put"
 
     @property
+    def may_be_lock(self) -> bool:
+        return not self.was_put or self.claim.lock != self.claim.key
+
+    @property
     def shape(self) -> bytes:
         """That of its lock, which stands for a place in the program."""
         return key_shape(self.claim.lock)

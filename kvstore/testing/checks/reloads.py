@@ -51,11 +51,9 @@ class Reloads:
 
         A read can fetch a revision as a value, such as a checkpoint. A write has only its own.
         """
-        calls = self._life.calls
-        low, high = (bisect_left(calls, at, key=lambda c: c.start) for at in (old.end, new.start))
         return any(
             not call.revision or call.revision <= new.start_revision <= call.revision + 1
-            for call in calls[low:high]
+            for call in self._life.calls_between(old.end, new.start)
             if call.answered and call.method not in STREAMS
         )
 

@@ -15,10 +15,12 @@ from kvstore.testing.checks.leased_keys import LeasedKey
 from kvstore.testing.checks.spans import NEVER, Use
 from kvstore.testing.recording import causes
 from kvstore.testing.recording.calls import READS, Action, Call, Renewal, Span, Watch
-from kvstore.testing.recording.key_history import KeyHistory
+from kvstore.testing.recording.key_history import KeyHistory, key_shape
 from kvstore.testing.recording.records import NS_PER_S, Fault
 from kvstore.testing.recording.run import Change, Process, Reach, Recording, Role
 
+WATCHES: Final = "watches"
+KEYS: Final = "leased keys"
 _SLACK_NS: Final = NS_PER_S // 5
 """A process that sleeps for exactly the patience needs a moment more to send its call."""
 _EVENT_LAG_NS: Final = 2 * NS_PER_S
@@ -40,6 +42,22 @@ class Read(NamedTuple):
     @property
     def use(self) -> Use:
         return Use(self.span, self.revision, self.call.start)
+
+
+class Holding(NamedTuple):
+    """A watch or a leased key. A key's `last_used` is the last renewal of its lease, or 0."""
+
+    kind: str
+    span: Span
+    life: Life
+    start: int
+    end: int
+    last_used: int
+    call: Call | None
+
+    @property
+    def folder(self) -> bytes:
+        return key_shape(self.span.key.rstrip(b"/").rpartition(b"/")[0])
 
 
 @dataclass(eq=False)
@@ -77,6 +95,27 @@ class Life:
         """The start of each lease, as if it were a first renewal."""
         granted = (call for call in self.calls if call.method == "LeaseGrant" and call.answered)
         return {call.lease: Renewal(call.end, call.lease, call.ttl) for call in granted}
+
+    def calls_between(self, start: int, end: int) -> list[Call]:
+        low, high = (bisect_left(self.calls, at, key=lambda c: c.start) for at in (start, end))
+        return self.calls[low:high]
+
+    def watch_holding(self, watch: Watch, stream: Call) -> Holding:
+        return Holding(WATCHES, watch.span, self, watch.start, watch.end, watch.end, stream)
+
+    def key_holding(self, key: LeasedKey) -> Holding:
+        """Return a leased key. An expired one counts as held until the process could know."""
+        lease, end = key.claim.lease, key.end
+        renewal = self.renewals[lease][-1][0] if lease in self.renewals else None
+        if key.last and key.last.expired and (last := renewal or self.grants.get(lease)):
+            # Clients renew a lease after at most half of its TTL.
+            told, next_renewal = (
+                self.told_of_end(lease),
+                last.time + (last.ttl or 0) * NS_PER_S // 2,
+            )
+            end = max(end, next_renewal if told == NEVER else told)
+        used = renewal.time if renewal else 0
+        return Holding(KEYS, Span(key.claim.key), self, key.start, end, used, key.call)
 
     def told_of_end(self, lease: int) -> int:
         """Return when the server first told it that a lease had ended, or NEVER."""
@@ -170,6 +209,28 @@ class Run:
             if life := self.life(leased.claim.owner, leased.start):
                 of_life[life].append(leased)
         return of_life
+
+    @cached_property
+    def holdings(self) -> dict[str, list[Holding]]:
+        """The watches and the leased keys of all copies. None outlasts its process."""
+        held: dict[str, list[Holding]] = {WATCHES: [], KEYS: []}
+        for life in self.lives:
+            watches = (life.watch_holding(*each) for each in life.watches if each[0].first)
+            for each in chain(watches, map(life.key_holding, self.leased_keys[life])):
+                held[each.kind].append(each._replace(end=min(each.end, life.end)))
+        return held
+
+    def has_stepped_down(self, lost: Holding, due: int) -> bool:
+        """Return whether a holding went with a lock that its process has not taken again."""
+        life, reaction = lost.life, patience.REACTION_NS
+        locks = [each for each in self.leased_keys[life] if each.may_be_lock]
+        terms = (each for each in locks if each.start < lost.start < each.end)
+        ended = {each.shape for each in terms if life.key_holding(each).end > lost.end - reaction}
+        for each in (each for each in locks if each.held_from + reaction <= due < each.end):
+            # A leader may also step down by letting its lease run out.
+            if max(each.start, life.key_holding(each).last_used) > lost.end:
+                ended.discard(each.shape)
+        return bool(ended)
 
     def events(self, watch: Watch, after: int, before: int = NEVER) -> Iterator[Change]:
         """Yield the events for a watch between two revisions."""

@@ -6,6 +6,7 @@ from collections.abc import Collection, Sequence
 from dataclasses import dataclass, field
 from typing import Final, NamedTuple
 
+from kvstore.testing.checks.control import confirm, permanent_ns
 from kvstore.testing.checks.finding import Finding, Found, Level
 from kvstore.testing.checks.futile import never_wrote
 from kvstore.testing.checks.rules import CHECKS, Check
@@ -35,6 +36,7 @@ class Verdict:
         notes: what the checks could not judge.
         wait_ns: if the run went on for this long, an open incident would be mended or certain.
         awaits_answer: an open incident will be an error unless its process answers it.
+        suspicions: the findings that only a control run, or a longer one, can decide.
     """
 
     validity: Validity
@@ -47,6 +49,19 @@ class Verdict:
     notes: Sequence[str] = ()
     wait_ns: int = 0
     awaits_answer: bool = False
+    suspicions: Sequence[Finding] = ()
+
+    @property
+    def needs_control(self) -> bool:
+        """Whether a control run could change the verdict."""
+        is_proven = any(f.check in self.errors and not f.first.suspect for f in self.found)
+        return bool(self.suspicions) and not (self.failure or is_proven)
+
+    @property
+    def control_ns(self) -> int:
+        """The time that a control run needs to decide all suspicions."""
+        start = max(each.suspect.start for each in self.suspicions if each.suspect)
+        return max(self.run.recording.end, start + permanent_ns(self.run)) + NS_PER_S
 
     @property
     def history(self) -> KeyHistory:
@@ -69,6 +84,7 @@ class _Result(NamedTuple):
 
     found: Found | None
     open: Sequence[Finding]
+    suspicions: Sequence[Finding] = ()
 
 
 def judge(
@@ -77,10 +93,16 @@ def judge(
     strict: bool = False,
     allowed: Collection[str] = (),
     patience_s: float | None = None,
+    control: Recording | None = None,
 ) -> Verdict:
     """Judge by the exits, by the checks if `strict`, and by whether any fault was felt."""
     run = Run(recording, patience_s)
-    results, crashes = _apply_all(run, allowed)
+    results, crashes, control_run = [], [], control and Run(control, patience_s)
+    for check in (check for name, check in CHECKS.items() if name not in allowed):
+        try:
+            results.append(_apply(check, run, control_run, strict=strict))
+        except Exception as error:  # a bug of ours must not cost the rest of the verdict
+            crashes.append(f"the check {check.name} has crashed with {error!r}")
     found = sorted((each.found for each in results if each.found), key=lambda f: f.first.level)
     errors = [each for each in found if strict and each.first.level is Level.ERROR]
     still_open = [finding for each in results for finding in each.open]
@@ -92,6 +114,8 @@ def judge(
         reason = (never_wrote(recording) if run.on_kubernetes else "") or doubt
         validity = Validity.UNKNOWN if reason else Validity.VALID
     notes = _notes(run, still_open) if strict and validity is Validity.VALID else []
+    if guessed := [each.check for each in found if each.first.suspect]:
+        notes.append(f"No control run without faults has confirmed {' or '.join(guessed)}.")
     return Verdict(
         validity=validity,
         run=run,
@@ -102,24 +126,18 @@ def judge(
         touching=touching,
         notes=[*notes, *(f"Findings may be missing: {each}." for each in crashes)],
         wait_ns=max((each.certain_at - recording.end for each in still_open), default=0),
-        awaits_answer=any(each.level is Level.ERROR for each in still_open),
+        awaits_answer=any(each.level is Level.ERROR or each.suspect for each in still_open),
+        suspicions=[finding for each in results for finding in each.suspicions],
     )
 
 
-def _apply_all(run: Run, allowed: Collection[str]) -> tuple[list[_Result], list[str]]:
-    """Return the results of the checks, and a clause for each one that has crashed."""
-    results, crashes = [], []
-    for check in (check for name, check in CHECKS.items() if name not in allowed):
-        try:
-            results.append(_apply(check, run))
-        except Exception as error:  # a bug of ours must not cost the rest of the verdict
-            crashes.append(f"the check {check.name} has crashed with {error!r}")
-    return results, crashes
-
-
-def _apply(check: Check, run: Run) -> _Result:
-    certain, still_open = [], []
-    for finding in check.find(run):
+def _apply(check: Check, run: Run, control: Run | None, *, strict: bool) -> _Result:
+    certain, still_open, findings = [], [], list(check.find(run))
+    if not strict or any(each.level is Level.ERROR and not each.suspect for each in findings):
+        findings = [each for each in findings if not each.is_count]
+    reported = {each.suspect for each in findings if not each.is_count}
+    findings = [each for each in findings if not (each.is_count and each.suspect in reported)]
+    for finding in filter(None, (confirm(run, control, f) if control else f for f in findings)):
         life = run.life(finding.who, finding.time)
         if finding.time < run.since:
             continue
@@ -129,8 +147,11 @@ def _apply(check: Check, run: Run) -> _Result:
             still_open.append(finding)
     if not certain:
         return _Result(None, still_open)
-    first = min(certain, key=lambda each: (each.level, not each.telling, each.time))
-    return _Result(Found(check.name, check.advice, first, len(certain)), still_open)
+    first = min(
+        certain, key=lambda each: (each.level, bool(each.suspect), not each.telling, each.time)
+    )
+    suspicions = [each for each in certain if each.suspect]
+    return _Result(Found(check.name, check.advice, first, len(certain)), still_open, suspicions)
 
 
 def _may_become_certain(run: Run, life: Life, finding: Finding) -> bool:

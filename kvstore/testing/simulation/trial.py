@@ -12,7 +12,8 @@ import traceback
 import warnings
 from collections.abc import Awaitable, Callable, Collection, Iterator, Mapping
 from dataclasses import dataclass, replace
-from typing import Any, Final
+from functools import partial
+from typing import Any, Final, TypeVar
 from unittest import mock
 
 from kvstore.testing.access.security import ROOT, User
@@ -30,6 +31,7 @@ from kvstore.testing.recording.run import Process as RecordedProcess
 from kvstore.testing.simulation import output
 from kvstore.testing.simulation.api import Simulation
 from kvstore.testing.simulation.chaos import Chaos
+from kvstore.testing.simulation.control import WithoutFaults
 from kvstore.testing.simulation.event_loop import SimulationError
 from kvstore.testing.simulation.faults import SimulatedCluster
 from kvstore.testing.simulation.members import ENDPOINTS
@@ -37,6 +39,8 @@ from kvstore.testing.simulation.process import Process
 from kvstore.testing.simulation.sandbox import Sandbox
 from kvstore.testing.simulation.watchdog import Watchdog, stacks
 from kvstore.testing.simulation.world import World
+
+T = TypeVar("T")
 
 COLLECT_S: Final = 60.0
 """Virtual time between two garbage collections. At any other moment, one would change the run."""
@@ -129,12 +133,35 @@ class Test:
     caplog: Any = None
 
     def run(self, plan: Plan, *, echo: bool = False) -> Outcome:
-        """Run it once."""
+        """Run the test once, and again without faults if the checks need a control run."""
+        outcome = self._in_new_world(plan, _Trial.run, echo=echo)
+        if not (verdict := outcome.verdict).needs_control:
+            return outcome
+        run_control = partial(_Trial.run_control, duration_ns=verdict.control_ns)
+        control = self._in_new_world(replace(plan, steps=frozenset()), run_control)
+        verdict = self.judge(outcome.recording, control)
+        if outcome.error is None or isinstance(outcome.error, CheckFailed):
+            outcome = replace(
+                outcome, error=CheckFailed(verdict.reason) if verdict.errors else None
+            )
+        return replace(outcome, verdict=verdict)
+
+    def judge(self, recording: Recording, control: Recording | None = None) -> Verdict:
+        """Apply the checks to a recording."""
+        return judge(
+            recording,
+            strict=self.strict,
+            allowed=self.allowed,
+            patience_s=self.patience_s,
+            control=control,
+        )
+
+    def _in_new_world(self, plan: Plan, run: Callable[[_Trial], T], *, echo: bool = False) -> T:
         seed = plan.seed + (plan.variant << 64)
         with self._variables(), self.sandbox.seeded(seed), output.recorded(self.caplog, echo=echo):
             world = self.watchdog.world = World(seed)
             try:
-                return _Trial(self, world, plan).run()
+                return run(_Trial(self, world, plan))
             finally:
                 with _warnings_suppressed():
                     world.close()
@@ -200,6 +227,31 @@ class _Trial:
         ended = (self._plan, error, digest, chaos.begun, chaos.unfelt())
         return Outcome(*ended, recording, verdict, invariants.reached, invariants.broken)
 
+    def run_control(self, duration_ns: int) -> Recording | None:
+        """Run the test without faults for a fixed time. Return None if a process fails."""
+        world, loop = self._world, self._world.loop
+        test = world.processes["test"] = Process(world, "test", self._control_main, is_test=True)
+        test.start()
+        try:
+            loop.run_until(loop.now + duration_ns / NS_PER_S, lambda: test.finished)
+        except BaseException as raised:
+            if raised is not loop.failure:
+                raise
+        return None if loop.failure else self._recording()
+
+    async def _control_main(self) -> None:
+        world, test = self._world, self._test
+        self._cluster.add_users()
+        try:
+            await test.body(WithoutFaults(world, self._cluster, self._chaos, test.users))
+        except (asyncio.CancelledError, GeneratorExit, KeyboardInterrupt):
+            raise
+        except BaseException:  # It may assert a fault's effect, and pytest.fail is no Exception.
+            pass
+        world.invariants.stop()
+        self._returned.append(Exit(world.now_ns, "returned"))
+        await asyncio.Event().wait()
+
     async def _main(self) -> None:
         __tracebackhide__ = True
         world, cluster, test = self._world, self._cluster, self._test
@@ -234,8 +286,8 @@ class _Trial:
             exits = [*self._returned, *(end for end in exits if end.failed)]
         return RecordedProcess(process.name, output=list(process.output), exits=exits)
 
-    def _judge(self) -> Verdict:
-        world, test = self._world, self._test
+    def _recording(self) -> Recording:
+        world = self._world
         recording = world.recorder.recording(
             world.recorder.calls(),
             map(self._recorded, world.processes.values()),
@@ -244,10 +296,10 @@ class _Trial:
             world.members.samples,
             self._healed_at,
         )
-        recording = replace(recording, has_refusals=True, scripted=not self._chaos.seconds)
-        verdict = judge(
-            recording, strict=test.strict, allowed=test.allowed, patience_s=test.patience_s
-        )
+        return replace(recording, has_refusals=True, scripted=not self._chaos.seconds)
+
+    def _judge(self) -> Verdict:
+        verdict = self._test.judge(recording := self._recording())
         self._judged = recording, verdict
         return verdict
 

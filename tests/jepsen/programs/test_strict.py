@@ -129,6 +129,37 @@ def test_a_failing_recovery_finds_a_registration_that_gives_up(tmp_path, tries, 
 
 
 @pytest.mark.long
+@pytest.mark.parametrize(
+    ("watch", "code", "message"),
+    [
+        ("etcdctl watch eu-1", 1, "The count of such watches was 0, but 1 without faults."),
+        ("timeout 8 etcdctl watch eu-1", 0, "The control run has cleared the program"),
+        ('mkdir "$0" || exit 1; etcdctl watch eu-1', 3, "must be able to start again"),
+    ],
+)
+def test_a_control_run_decides_whether_a_lost_watch_is_an_error(tmp_path, watch, code, message):
+    script = f"while :; do etcdctl put a 1; sleep 1; done & {watch}; wait"
+    options = [*QUICK, "--strict", "--patience=4", "--steps=compact-watch@1"]
+    program = ["sh", "-c", script, str(tmp_path / "state")]
+    ended, output = chaos_here(tmp_path / "out", *options, "--", *program)
+    assert (ended, message in output) == (code, True), output
+
+
+@pytest.mark.long
+def test_the_next_fault_waits_for_the_first_renewal_of_an_expired_lease(tmp_path):
+    script = """while :; do
+            lease=$(etcdctl lease grant 20 | cut -d' ' -f2); etcdctl put web up --lease=$lease
+            sleep 6; etcdctl lease keep-alive $lease
+        done"""
+    options = [*QUICK, "--strict", "--steps=expire-lease@1,delay@2"]
+    _, output = chaos_here(tmp_path, *options, "--", "sh", "-c", script)
+    recording = load(tmp_path / "recording.jsonl")
+    puts = [call for call in recording.processes[0].calls if call.method == "Put"]
+    assert puts[1].start < recording.faults[1].start, output
+    assert not (tmp_path / "control").exists()
+
+
+@pytest.mark.long
 def test_the_load_runs_once_and_no_fault_is_aimed_at_it(tmp_path):
     writer = "echo begun; etcdctl watch a & while etcdctl put a 1; do sleep 0.1; done; exit 1"
     reader = "while :; do etcdctl get a; sleep 0.1; done"
@@ -182,7 +213,7 @@ def test_a_first_fault_comes_as_soon_as_a_slow_starter_can_feel_it(tmp_path):
 @pytest.mark.parametrize("words", ["", "--copies 2 --restartable"])
 def test_every_default_run_begins_with_the_faults_that_find_most(words):
     _, options, _ = arguments.parse([*words.split(), "--", "true"])
-    assert set(options.owed) == set(schedule.FIRST)
+    assert set(options.owed) == set(schedule.FIRST) >= {"kill"}
     for seed in range(20):
         steps = schedule.steps(seed, options.faults, 2, 1, first=options.first)
         others = (step.name for step in steps if not KINDS[step.name].aimed)

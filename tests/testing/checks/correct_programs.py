@@ -17,6 +17,7 @@ from kvstore.client import Rpcs, prefix_end
 from kvstore.pb import rpc_pb2 as pb
 from kvstore.testing import simulate
 from kvstore.testing.simulation.settings import Settings, using
+from kvstore.testing.simulation.trial import CheckFailed
 
 FOLDERS = (b"config/", b"queue/", b"app/events/", b"app/")
 """The writer changes keys in each. The last encloses another."""
@@ -357,7 +358,7 @@ def incidents(draw):
 def errors(draw):
     """Simulate a draw. Its first incidents come alone, so that no other fault can excuse them."""
 
-    @simulate(seeds=[draw])
+    @simulate(seeds=[draw], strict=True)
     async def run(sim):
         sim.spawn("writer", writer)
         for copy in "ab":
@@ -368,6 +369,11 @@ def errors(draw):
             await asyncio.sleep(13)
         await sim.chaos(seconds=8)
 
-    with using(Settings()) as settings:
-        run()
-    return re.findall(r"(?m)^\s*error [a-z-]+: .*", "\n".join(settings.said))
+    try:
+        with using(Settings()):
+            run()
+    except CheckFailed as failed:
+        return re.findall(r"(?m)^\s*error [a-z-]+: .*", "\n".join(failed.__notes__)) or [
+            str(failed)
+        ]
+    return []

@@ -33,9 +33,9 @@ FACTS = {
     "write-without-lock": r'w\d ended .* after expire-lease .* the lock "billing", but .* wrote'
     r' "invoices/\d+" at revision \d+\..* after it could know\.',
 }
-ONLY_ON_KUBERNETES = {"two-leaders": "test_two_leaders.py"}
-"""The simulation has no kube-apiserver, so each of these has a file of tests instead."""
-SIMULATED = [name for name in CHECKS if name not in ONLY_ON_KUBERNETES]
+TESTED_ELSEWHERE = {"two-leaders": "test_two_leaders.py", "watch-leaked": "test_control.py"}
+"""The first needs kube-apiserver, which the simulation lacks, and the second a strict run."""
+SIMULATED = [name for name in CHECKS if name not in TESTED_ELSEWHERE]
 INCIDENTS = sorted(set(SIMULATED) - {"list-watch-gap", "write-without-lock"})
 
 
@@ -65,9 +65,9 @@ def names(recording):
     return [found.check for found in judge(recording).found]
 
 
-def test_every_check_has_a_scenario_unless_it_needs_kubernetes():
+def test_every_check_has_a_scenario_or_a_file_of_tests():
     assert set(misuse.SCENARIOS) == set(FACTS) == set(SIMULATED)
-    for name, file in ONLY_ON_KUBERNETES.items():
+    for name, file in TESTED_ELSEWHERE.items():
         assert name in CHECKS
         assert name in Path(__file__).with_name(file).read_text()
 
@@ -86,7 +86,9 @@ def test_a_mistake_is_named_with_its_facts_and_does_not_fail_the_test(name):
     assert targets
     assert all(f'id="{target}"' in report.read_text() for target in targets)
     again = judge(load(report.with_name("recording.jsonl")))
-    assert f"{CHECKS[name].level} {name}: {sentence}" in map(str, again.found)
+    facts, counted, _ = sentence.partition(" The count of such")
+    assert f"{CHECKS[name].level} {name}: {facts}" in map(str, again.found)
+    assert bool(counted) == (f"No control run without faults has confirmed {name}." in again.notes)
 
 
 @pytest.mark.medium

@@ -297,11 +297,12 @@ def test_a_write_that_was_in_flight_when_its_lock_ended_is_only_a_warning():
 def test_a_claim_on_a_last_job_may_be_dropped():
     async def worker():
         async with AsyncClient(timeout_s=2) as etcd:
-            for job, work_s in enumerate([0.5, 1000]):
+            for job, work_s in enumerate([0.5, 20]):
                 lease = await etcd.lease(3)
                 await etcd.put(f"claims/{job}", "mine", lease=lease)
                 await asyncio.sleep(work_s)
                 await lease.revoke()
+            await asyncio.Event().wait()
 
     async def scenario(sim):
         await misuse.expired(sim, lambda _: worker(), None)
@@ -368,13 +369,14 @@ def test_a_job_may_give_up_the_first_mutex_that_it_takes():
     async def job(etcd, _):
         async with etcd.lease(3) as lease:
             await etcd.txn(Key("nightly").missing, then=Put("nightly", "", lease=lease))
-            await lease.lost.wait()
+            with contextlib.suppress(TimeoutError):
+                await asyncio.wait_for(lease.lost.wait(), 20)
         await asyncio.sleep(60)
 
     async def scenario(sim):
         await misuse.expired(sim, lambda _: serve(job, 0), None)
 
-    assert findings(scenario) == set()
+    assert findings(scenario) == {"warning key-not-restored"}
 
 
 @pytest.mark.medium
@@ -399,7 +401,7 @@ def test_a_health_check_at_any_pace_does_not_hide_a_gap(draw):
 
 def test_a_holder_with_fenced_writes_need_not_take_its_lost_lock_again():
     async def scenario(sim):
-        sim.spawn("web", misuse.holder, fenced=True, work_s=40)
+        sim.spawn("web", misuse.holder, fenced=True, work_s=25)
         await asyncio.sleep(2)
         with sim.pause("web"):
             await asyncio.sleep(5)
@@ -499,40 +501,30 @@ def after_compaction(service):
 
 
 @pytest.mark.medium
-@pytest.mark.parametrize(
-    ("names", "level"),
-    [
-        (["config"], "error"),
-        (["v1/k8s/config"], "error"),
-        (["builds/17"], "warning"),
-        (["builds/0e5a7c91/log"], "warning"),
-        (["builds/red", "builds/pink"], "warning"),
-        (["builds/red", "other/things/pink"], "error"),
-        (["builds/17", "builds/18"], ""),
-    ],
-)
-def test_a_lost_watch_is_an_error_unless_it_may_have_served_one_job(names, level):
+@pytest.mark.parametrize("name", ["config/", "builds/17/", "builds/0e5a7c91/log", "{random}/in/"])
+@pytest.mark.parametrize(("lasts_s", "level"), [(None, "error"), (25, "warning")])
+def test_a_lost_watch_is_an_error_if_it_stays_without_faults_whatever_its_name(
+    name, lasts_s, level
+):
+    words = iter(["red", "pink"])
+
     async def service(etcd, _):
-        for name in names:
-            await until_lost(etcd, f"{name}/", prefix=True)
+        key = name.format(random=next(words))
+        with contextlib.suppress(TimeoutError):
+            await asyncio.wait_for(until_lost(etcd, key, prefix=key.endswith("/")), lasts_s)
         await asyncio.Event().wait()
 
-    assert after_compaction(service) == ({f"{level} watch-abandoned"} if level else set())
+    assert after_compaction(service) == {f"{level} watch-abandoned"}
 
 
 @pytest.mark.medium
-@pytest.mark.parametrize(
-    ("key", "works_meanwhile", "level"),
-    [("override", True, "warning"), ("jobs/", False, "warning"), ("jobs/", True, "error")],
-)
-def test_a_wait_for_a_missing_key_or_before_other_work_may_be_given_up(key, works_meanwhile, level):
+@pytest.mark.parametrize("names", [("builds/17/", "builds/18/"), ("builds/red/", "builds/pink/")])
+def test_a_process_may_go_on_to_watch_its_next_job(names):
     async def service(etcd, _):
-        waiting = asyncio.create_task(until_lost(etcd, key, prefix=key.endswith("/")))
-        if not works_meanwhile:
-            await waiting
-        await again(lambda: etcd.put("progress", "some"), 0.5)
+        for name in names:
+            await until_lost(etcd, name, prefix=True)
 
-    assert after_compaction(service) == {f"{level} watch-abandoned"}
+    assert after_compaction(service) <= {"warning watch-abandoned"}
 
 
 def test_a_process_is_not_judged_before_its_next_renewal_could_tell_it_of_its_loss():
@@ -549,8 +541,8 @@ def test_a_process_is_not_judged_before_its_next_renewal_could_tell_it_of_its_lo
 
 
 @pytest.mark.medium
-@pytest.mark.parametrize(("tries", "level"), [(1, "warning"), (100, "error")])
-def test_a_healthy_watch_does_not_hide_a_dead_one_in_its_range(tries, level):
+@pytest.mark.parametrize("tries", [1, 100])
+def test_a_healthy_watch_does_not_hide_a_dead_one_in_its_range(tries):
     async def stuck(etcd):
         for _ in range(tries):
             await until_lost(etcd, "jobs/stop", prefix=True, start_revision=2)
@@ -559,7 +551,7 @@ def test_a_healthy_watch_does_not_hide_a_dead_one_in_its_range(tries, level):
     async def service(etcd, _):
         await asyncio.gather(stuck(etcd), lists(etcd, 0.1))
 
-    assert after_compaction(service) == {f"{level} watch-abandoned"}
+    assert after_compaction(service) == {"error watch-abandoned"}
 
 
 @pytest.mark.medium
@@ -576,7 +568,7 @@ def test_a_gap_is_an_error_only_if_the_process_had_read_the_values(lists_first, 
 @pytest.mark.medium
 @pytest.mark.parametrize(
     ("tidies_s", "how", "level"),
-    [(4, "plain", "error"), (1, "plain", "warning"), (4, "looks", "warning"), (4, "fenced", "")],
+    [(4, "plain", "error"), (1, "plain", "error"), (4, "looks", "warning"), (4, "fenced", "")],
 )
 def test_a_former_holder_must_not_delete_the_lock_of_its_successor(tidies_s, how, level):
     async def holder(etcd, _):

@@ -48,7 +48,8 @@ def test_only_a_former_leader_may_leave_its_watch_broken(leads_until_s, errors):
 def test_a_client_of_kube_apiserver_may_back_off_for_a_minute(end_s, errors):
     calls = [CUT, *map(request, range(end_s))]
     judged = verdict(calls, SERVER, end_s=end_s)
-    assert (judged.errors, bool(judged.wait_ns), bool(judged.notes)) == (errors, *[not errors] * 2)
+    assert (judged.errors, bool(judged.wait_ns)) == (errors, not errors)
+    assert ("No control run" if errors else "had yet to mend") in judged.notes[0]
 
 
 def test_a_watch_without_a_resource_version_that_loses_a_deletion_is_a_warning():

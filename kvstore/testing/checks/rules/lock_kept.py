@@ -1,7 +1,8 @@
 """A process failed to delete its own leased key, or to revoke the lease. Or its registration or its
 wait for a lock failed, and it tried again with another lease. Within the patience it neither
 released nor used the first key, but it went on renewing the lease. It is a warning if a Put wrote
-the key under a name of its own, since a process may leave such data to its lease.
+the key under a name of its own, since a process may leave such data to its lease. A strict run
+also counts the renewed keys at its end, and reports any surplus over a run without faults.
 
 Repeat a release until it succeeds, or stop renewing the lease so that it expires. Do the same after
 a failed attempt to register or to take a lock, which may have left a key.
@@ -16,9 +17,10 @@ from dataclasses import dataclass, field
 from itertools import pairwise
 from typing import Final, NamedTuple
 
+from kvstore.testing.checks import control
 from kvstore.testing.checks.finding import Finding, Level
 from kvstore.testing.checks.leased_keys import LeasedKey
-from kvstore.testing.checks.run import Life, Run, when
+from kvstore.testing.checks.run import KEYS, Life, Run, when
 from kvstore.testing.checks.spans import NEVER
 from kvstore.testing.recording.calls import OK, Action, Call, Operation, Txn
 from kvstore.text.words import duration, quoted
@@ -60,6 +62,7 @@ def find(run: Run) -> Iterator[Finding]:
             kept = (_judge(run, life, leased, calls[leased], each) for each in failures)
             if finding := next(filter(None, kept), None):
                 yield finding
+    yield from control.left_over(run, KEYS)
 
 
 def _judge(

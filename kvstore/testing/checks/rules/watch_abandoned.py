@@ -1,12 +1,11 @@
 """A watch was cut, compacted or cancelled by the server, and within the patience the process
 neither watched nor read there again. Or it kept asking for a compacted revision, whatever its other
-watches did.
+watches did. A strict run also counts the watches at its end, which finds those that a process has
+closed itself after an error.
 
-It is a warning if the watch may have served one job or one wait, which a process can give up: its
-key has an id or has never existed, or the process ends other watches like it, or it goes on to new
-work. A process that keeps a leased key there has given nothing up. It is also a warning if only
-another of its watches covers the range now. A former leader needs no watch. One unrelated read of
-the range hides the bug.
+A process may give up a watch that served one job. So the finding is an error only if a run without
+faults keeps more such watches, or if the process still holds or awaits the watched key. A former
+leader needs no watch, and neither does a process that polls the range instead.
 
 Treat the end of a watch as an error, and check that your library reports it. Watch again from the
 last event's revision plus one. After a compaction, list the keys and watch from the list's revision
@@ -18,15 +17,17 @@ from __future__ import annotations
 from bisect import bisect_right
 from collections import defaultdict
 from collections.abc import Iterator
+from dataclasses import replace
 from functools import cache
 from typing import Final
 
+from kvstore.testing.checks import control
 from kvstore.testing.checks.finding import Finding, Level
 from kvstore.testing.checks.patience import REACTION_NS
-from kvstore.testing.checks.run import Life, Read, Run, when
-from kvstore.testing.checks.spans import NEVER, Use, Uses
-from kvstore.testing.checks.temporary_watches import TemporaryWatches
+from kvstore.testing.checks.run import WATCHES, Life, Read, Run, when
+from kvstore.testing.checks.spans import NEVER, Times, Use, Uses
 from kvstore.testing.recording.calls import Action, Call, Ending, Span, Watch
+from kvstore.testing.recording.key_history import key_shape
 from kvstore.testing.recording.records import NS_PER_S
 from kvstore.text.words import duration, keys_words, quoted
 
@@ -41,11 +42,17 @@ def find(run: Run) -> Iterator[Finding]:
     for life in run.lives:
         if any(watch.broken for watch, _ in life.watches):
             yield from _Watches(run, life).abandoned()
+    for finding in control.lost(run, WATCHES):
+        if lost := finding.suspect:
+            watches = (_use(watch) for watch, _ in lost.life.watches if watch.start > lost.end)
+            uses = Uses([*watches, *_read_uses(run, lost.life)])
+            if uses.first(lost.span, finding.certain_at - run.patience) == NEVER:
+                yield finding
 
 
 class _Watches:
     def __init__(self, run: Run, life: Life) -> None:
-        self._run, self._life, self._temporary = run, life, TemporaryWatches(run, life)
+        self._run, self._life = run, life
         self._futile = futile = dict(_futile(life))
         watches = [_use(watch) for watch, _ in life.watches if watch not in futile]
         reads = list(_read_uses(run, life))
@@ -63,6 +70,9 @@ class _Watches:
                 self._too_old[watch.span].append(watch)
         self._new = Uses([*firsts.values(), *(use for use in reads if use.span not in firsts)])
         """The uses that do not just keep up a range which it had watched already."""
+        self._first_watches: dict[bytes, list[int]] = defaultdict(list)
+        for span, use in firsts.items():
+            self._first_watches[key_shape(span.key)].append(use.start)
 
     def abandoned(self) -> Iterator[Finding]:
         run, life = self._run, self._life
@@ -88,14 +98,17 @@ class _Watches:
         if keeps_asking and self._reads.first(span, after) > due:
             return self._finding(LEVEL, watch, stream, due)
         was_replaced = is_covered and self._new.first(span, after) <= due
-        has_successor = self._temporary.has_successor(watch, due)
-        if was_replaced or has_successor or self._has_stepped_down(watch, due):
+        # It has gone on to the next job, or to the next waiter in a lock's queue.
+        has_successor = Times(self._first_watches[key_shape(span.key)]).after(after) <= due
+        if was_replaced or has_successor or watch.start < self._lease_end(due) <= due:
             return None
-        may_be_done = self._temporary.may_be_one(watch, due) and not self._keeps_claim(watch, due)
-        if is_covered and may_be_done:
+        if self._keeps_claim(watch, due) and not is_covered:
+            return self._finding(LEVEL, watch, stream, due)
+        if self._run.has_stepped_down(lost := self._life.watch_holding(watch, stream), due):
             return None
-        level = Level.WARNING if is_covered or may_be_done else LEVEL
-        return self._finding(level, watch, stream, due, is_covered=is_covered)
+        # A controller selects by field when it waits for one object.
+        level = Level.WARNING if is_covered or watch.selector[1] else LEVEL
+        return replace(self._finding(level, watch, stream, due, is_covered), suspect=lost)
 
     def _attempts(self, watch: Watch, due: int) -> list[Watch]:
         too_old = self._too_old[watch.span]
@@ -112,21 +125,6 @@ class _Watches:
             if each.start < watch.end and due < each.end
         )
 
-    def _has_stepped_down(self, watch: Watch, due: int) -> bool:
-        """A former leader needs its watches no more, until it leads again."""
-        own_keys = self._run.leased_keys[self._life]
-        ended = (
-            each
-            for each in own_keys
-            if each.start <= watch.end and watch.end - REACTION_NS < each.end <= due
-        )
-        # One that holds the lock again, or has only finished one of many turns, still needs them.
-        again = {
-            each.shape for each in own_keys if each.held_from <= due and watch.end < each.start
-        }
-        lost_lease = watch.start < self._lease_end(due) <= due
-        return lost_lease or any(each.shape not in again for each in ended)
-
     def _lease_end(self, time: int) -> int:
         """Return when the Kubernetes Lease that it had last renewed by then runs out, or 0."""
         renewals = (c for c in reversed(self._life.calls) if c.holds_lease and c.end <= time)
@@ -134,7 +132,7 @@ class _Watches:
         return 0 if last is None else last.end + (last.ttl or 0) * NS_PER_S
 
     def _finding(
-        self, level: Level, watch: Watch, stream: Call, due: int, *, is_covered: bool = False
+        self, level: Level, watch: Watch, stream: Call, due: int, is_covered: bool = False
     ) -> Finding:
         run, life = self._run, self._life
         did = "neither watched nor read there"

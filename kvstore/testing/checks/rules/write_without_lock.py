@@ -1,6 +1,7 @@
 """A process wrote a key after its lease on a lock or election had ended. It is an error if the
 process sent the write more than 2 s after it could know that, and another one had taken the lock.
 It is a warning if the write may have been in flight, or only updates a key that nobody else writes.
+Deleting the successor's lock is always an error, unless the process had read that lock first.
 
 The check learns what a lock guards from the run: its own key, and keys whose names differ only in
 numbers, which its holders write, and never a process that is merely without it. A write that
@@ -16,7 +17,7 @@ from __future__ import annotations
 from bisect import bisect_left
 from collections import Counter, defaultdict, deque
 from collections.abc import Iterator
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from typing import Final, NamedTuple
 
 from kvstore.testing.checks import patience
@@ -90,9 +91,8 @@ class _Writes:
                 self._on_release(version, version.call, claim)
         for life, version, loss in self._late_releases:
             # One that has looked at the new holder's key may break its lock on purpose.
-            has_looked = _has_read(life, version)
-            known_for = 0 if has_looked else self._known_for(life, version, loss)
-            yield _finding(self._run, life, version, loss, known_for)
+            finding = _finding(self._run, life, version, loss, 0)
+            yield finding if _has_read(life, version) else replace(finding, level=LEVEL)
         for pair, life, version, loss in self._late:
             always = self._explained[pair] == self._all[pair[0]]
             enough = 1 if self._overwrites_successor(version, loss) else _GUARDED_WRITES

@@ -1,0 +1,74 @@
+"""Finds a program that had no work, or could do none. Faults have then tested nothing."""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Iterator
+
+from jepsen.programs.plan import LOAD
+from kvstore.client import prefix_end
+from kvstore.testing.checks.absence import PROBES
+from kvstore.testing.checks.run import Run
+from kvstore.testing.checks.spans import NEVER, Use, Uses
+from kvstore.testing.faults.calls import SCRATCH_KEY
+from kvstore.testing.recording.calls import OK, OPEN, READS, VERBS, Action, Call, Span
+from kvstore.testing.recording.run import Recording, Role
+from kvstore.text.words import count, keys_words, printable, quoted
+
+
+def no_call_succeeded(recording: Recording) -> str:
+    """Return a clause if all of the program's calls failed, apart from health checks and logins."""
+    calls = [call for call in _calls(recording) if call.method not in (*PROBES, "Authenticate")]
+    worked = {call.method for call in calls if _has_succeeded(call)}
+    failed = [call for call in calls if call.method not in worked and call.code != OPEN]
+    # Plain HTTP requests, such as /version, have their path as their method, and are no work.
+    if not failed or any(not method.startswith("/") for method in worked) or recording.whole_from:
+        return ""
+    [((method, error), times)] = Counter(
+        (c.method, c.message or c.code) for c in failed
+    ).most_common(1)
+    failure = f"{printable(method, 80)} failed {count(times, 'time')} with {printable(error, 200)}"
+    return f"none of its calls succeeded: {failure}"
+
+
+def load_missed(run: Run) -> str:
+    """Return a clause if the load changed no key that the program reads or watches."""
+    calls = _calls(run.recording)
+    versions = [each for each in run.history.in_order if each.change.key != SCRATCH_KEY]
+    changed = [each.change.key for each in versions if each.writer == LOAD]
+    spans = list(dict.fromkeys(span for call in calls for span in _inputs(call)))
+    if not any(process.calls for process in run.recording.processes if process.name == LOAD):
+        # Such a load may work through kube-apiserver, or through the program's own API.
+        changed = [each.change.key for each in versions]
+        if not any(call.watches for call in calls):
+            return ""
+    inputs = Uses(Use(span, 0, 0) for span in spans)
+    if run.since or any(inputs.first(Span(key), 0) < NEVER for key in changed):
+        return ""
+    example = quoted(changed[0]) if changed else "nothing"
+    reads = keys_words(*spans[0]) if spans else "nothing"
+    return (
+        f"the load changed no key that it reads or watches: {example} changed, and the program"
+        f" reads {reads}; correct --load, or leave it out"
+    )
+
+
+def _calls(recording: Recording) -> list[Call]:
+    copies = (each for each in recording.processes if each.role in (Role.PROGRAM, Role.SHARED))
+    return [call for copy in copies for call in copy.calls]
+
+
+def _has_succeeded(call: Call) -> bool:
+    if call.watches:
+        return any(watch.first for watch in call.watches)
+    # Only from kube-apiserver is 404 a result. From etcd, it means an unknown path.
+    return call.code == OK or bool(call.heard) or (call.method in VERBS and call.answered)
+
+
+def _inputs(call: Call) -> Iterator[Span]:
+    """Yield the ranges whose keys can affect a call's result."""
+    yield from (watch.span for watch in call.watches)
+    yield from (compare.span for compare in call.compares())
+    yield from (each.span for each in call.operations() if each.action in (*READS, Action.DELETE))
+    if call.method in ("Lock", "Campaign", "Observe", "Leader"):
+        yield Span(call.key, prefix_end(call.key))

@@ -1,0 +1,15 @@
+"""A process opened a second watch on a range, and still had the first one after the patience. It is
+an error if the copies end with more watches there than they ever have in a run without faults.
+
+Cancel the old watch before you start over, or each recovery adds a watch and repeats its events.
+"""
+
+from functools import partial
+from typing import Final
+
+from kvstore.testing.checks import control
+from kvstore.testing.checks.finding import Level
+from kvstore.testing.checks.run import WATCHES
+
+LEVEL: Final = Level.ERROR
+find: Final = partial(control.left_over, kind=WATCHES)
