@@ -8,7 +8,6 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-import os
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import ExitStack
 from pathlib import Path
@@ -26,7 +25,7 @@ from kvstore.server.storage.errors import StorageError
 from kvstore.testing import Cluster, FaultMissed, MemberEnded, NotInTime
 from kvstore.testing.access.rpc_errors import needs_login
 from kvstore.testing.kube.programs import ControlPlaneError
-from kvstore.testing.launch.processes import POLL_S, START_S
+from kvstore.testing.launch.processes import POLL_S
 from kvstore.testing.net.namespaces import NamespaceError
 from kvstore.testing.recording import records
 from kvstore.testing.recording.records import Validity
@@ -68,10 +67,7 @@ def start_cluster(
             cluster = stack.enter_context(Cluster(size, directory, **(needed | options)))
             for kind in kinds:
                 kind.prepare(cluster, disks)  # before `stack`, as disks must outlive the members
-            # Our members need seconds of CPU time to start, which a busy machine stretches.
-            cluster.start(
-                timeout_s=START_S * max(1, os.getloadavg()[0] / (os.cpu_count() or 1) / 3)
-            )
+            cluster.start()
         except (MemberEnded, NotInTime, NamespaceError, OSError) as error:
             raise NotStarted(str(error)) from error
         yield cluster

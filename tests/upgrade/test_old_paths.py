@@ -28,7 +28,7 @@ for line in sys.stdin:
 """
 NOT_IMPORTABLE = {"jepsen.fuzz.process", "jepsen.mutants.__main__"}
 """Programs that start when they are imported. They have not moved."""
-REMOVED = {"kvstore.client.stream_reader"}
+REMOVED = {"kvstore.testing.checks.temporary_watches", "kvstore.client.stream_reader"}
 """Internal modules whose code is gone."""
 
 
