@@ -92,6 +92,7 @@ MOVED = {
     "kvstore.testing.faults.rollback": "kvstore.testing.clusters.rollback",
     "kvstore.report.words": "kvstore.text.words",
     "kvstore.testing.report.words": "kvstore.text.words",
+    "kvstore.testing.checks.calm": "kvstore.testing.checks.after_healing",
     "kvstore.apply.guarded": "kvstore.server.apply.simple",
     "kvstore.local": "kvstore.cli.local_cluster",
     "kvstore.membership": "kvstore.server.members",

@@ -61,8 +61,8 @@ def require_programs(command: Sequence[str], **shell_commands: str | None) -> No
         raise UsageError(f"there is no program {name!r} that can be run{hint}")
     for option, text in shell_commands.items():
         if first := re.match(r"\s*([\w./-]+)(\s|$)", text or ""):
-            asked = ["/bin/sh", "-c", 'command -v -- "$0"', first[1]]
-            if subprocess.run(asked, capture_output=True, check=False).returncode:
+            lookup = ["/bin/sh", "-c", 'command -v -- "$0"', first[1]]
+            if subprocess.run(lookup, capture_output=True, check=False).returncode:
                 raise UsageError(f"--{option}: there is no program {first[1]!r}")
 
 
@@ -170,7 +170,7 @@ def _shrink(
         progress.say(f"  run {number}: {printable(_problem(again)) if invalid else 'passed'}")
         if verdict.failed_check:
             return verdict.failed_check in again.errors
-        return invalid and _how(outcome) == _how(first)
+        return invalid and _failure_kind(outcome) == _failure_kind(first)
 
     pointed_to = [found.first.fault for found in verdict.found]
     suspects = [step for step, fault in first.hits if fault in pointed_to]
@@ -179,7 +179,7 @@ def _shrink(
     return Shrunk([str(step) for step in fewest], failures, shrink.CONFIRMATIONS, command)
 
 
-def _how(outcome: Outcome) -> tuple[bool, ...]:
+def _failure_kind(outcome: Outcome) -> tuple[bool, ...]:
     """Tell an exit, a hang and a failed check apart."""
     return () if outcome.culprit is None else (outcome.culprit.name == CHECK, outcome.hung)
 

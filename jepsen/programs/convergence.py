@@ -16,8 +16,8 @@ from kvstore.testing.kube import faults
 from kvstore.testing.kube.control_plane import NODES, ControlPlane
 from kvstore.testing.recording.run import Change
 
-QUIET_S: Final = 5.0
-KUBERNETES_QUIET_S: Final = 12.0
+IDLE_S: Final = 5.0
+KUBERNETES_IDLE_S: Final = 12.0
 """A state that has not changed for so long is at rest. Controllers often look again after 10 s."""
 _READ_EVERY_S: Final = 0.5
 _OF_KUBE_APISERVER: Final = tuple(
@@ -27,7 +27,7 @@ _OF_KUBE_APISERVER: Final = tuple(
 _PAGE: Final = 500
 
 
-class Restless(Exception):
+class NotSettled(Exception):
     """The state could not be read, or kept changing. The text is a clause.
 
     Attributes:
@@ -55,13 +55,13 @@ class Convergence:
             ("kubelet" if name == NODES else name for name in plane._components) if plane else ()
         )
         self._reader = Reader(plan.ignored, {*managers, *_OF_KUBE_APISERVER})
-        self.has_news = False
-        self.quiet_s = min(KUBERNETES_QUIET_S if plane else QUIET_S, plan.patience_s)
+        self.has_changes = False
+        self.idle_s = min(KUBERNETES_IDLE_S if plane else IDLE_S, plan.patience_s)
 
     def change(self, change: Change) -> None:
         """Take an event of the store."""
         self._reader.change(change)
-        self.has_news |= not change.key.startswith(BOOKKEEPING) and not change.lease
+        self.has_changes |= not change.key.startswith(BOOKKEEPING) and not change.lease
 
     async def at_rest(
         self,
@@ -79,10 +79,10 @@ class Convergence:
         began = changed = time.monotonic()
         state, needed_s, why = None, 0.0, "the cluster's keys could not be read"
         while (now := time.monotonic()) < began + limit_s:
-            has_had_time = now >= max(began + self._plan.patience_s, changed + self.quiet_s)
+            has_had_time = now >= max(began + self._plan.patience_s, changed + self.idle_s)
             was_over, is_due = await is_over(), has_had_time or now >= changed + needed_s
             # The store's events can come late, so only a read can end the wait.
-            needs_read = self.has_news or is_due or was_over
+            needs_read = self.has_changes or is_due or was_over
             if needs_read and (latest := await self.read()) is not None:
                 if was_over or (is_due and latest == state):
                     return latest
@@ -91,11 +91,11 @@ class Convergence:
                     state, changed = latest, now
                     needed_s = await asyncio.to_thread(rest_s, latest)
             await asyncio.sleep(_READ_EVERY_S)
-        raise Restless(why, state)
+        raise NotSettled(why, state)
 
     async def read(self) -> State | None:
         """Return the present state, or None if no member answers."""
-        self.has_news = False
+        self.has_changes = False
         cluster, pairs = self._cluster, list[KeyValue]()
         endpoints = [cluster.members[number].own_endpoint for number in cluster.numbers]
         key, revision, more = b"\0", 0, True

@@ -10,9 +10,9 @@ from jepsen.programs import restarts
 from jepsen.programs.outcome import Untested
 from jepsen.programs.processes import CHECK
 from jepsen.programs.run import Run
-from kvstore.testing.checks import calm
+from kvstore.testing.checks import after_healing
 from kvstore.testing.checks.patience import PATIENCE_S
-from kvstore.testing.checks.verdict import CALM_S
+from kvstore.testing.checks.verdict import FAULT_FREE_S
 from kvstore.testing.recording.records import NS_PER_S
 from kvstore.testing.recording.run import Exit, Role
 from kvstore.text.words import count
@@ -72,12 +72,12 @@ async def _check(run: Run) -> None:
 
 async def run_on(run: Run, healing: int) -> None:
     """Let the program run without faults, until it can be judged."""
-    await _calm(run, healing)
+    await _run_without_faults(run, healing)
     if run.plan.supervised:
         await _stays_up(run, healing)
 
 
-async def _calm(run: Run, healing: int) -> None:
+async def _run_without_faults(run: Run, healing: int) -> None:
     """Let the program run on without faults, so that the last incidents can be judged."""
     plan = run.plan
     if not (plan.strict or plan.supervised) and run.outcome.culprit is None:
@@ -85,11 +85,11 @@ async def _calm(run: Run, healing: int) -> None:
     # Kubernetes' patience is too long to wait for findings that cannot change the verdict.
     patience_s = PATIENCE_S if plan.kubernetes and not plan.strict else plan.patience_s
     may_take_s = 0 if plan.check or plan.compare else plan.may_take_s
-    waits = calm.waits(
+    waits = after_healing.waits(
         lambda: (run.now() - healing) / NS_PER_S,
         run.incidents.judge,
-        max(CALM_S, may_take_s) if plan.strict else 0,
-        calm.longest_wait_s(patience_s),
+        max(FAULT_FREE_S, may_take_s) if plan.strict else 0,
+        after_healing.longest_wait_s(patience_s),
     )
     while not run.over.is_set() and (wait_s := await asyncio.to_thread(next, waits, 0.0)):
         run.progress.phase("waiting without faults", wait_s)

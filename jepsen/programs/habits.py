@@ -11,7 +11,7 @@ from typing import Final
 
 from kvstore.testing.calls.activity import Need
 from kvstore.testing.calls.rules import WRITES
-from kvstore.testing.checks.run import Life, Run
+from kvstore.testing.checks.run import Incarnation, Run
 from kvstore.testing.checks.spans import Times
 from kvstore.testing.faults.calls import SCRATCH_KEY
 from kvstore.testing.recording.calls import WAITING, Action, Call
@@ -26,7 +26,7 @@ _START_NS: Final = 2 * NS_PER_S
 """Time after the first call of a restart in which most programs have set themselves up."""
 _LONGEST_NS: Final = 10 * NS_PER_S
 """A recovery that has not come by then was given up."""
-_LATELY_NS: Final = 5 * NS_PER_S
+_RECENT_NS: Final = 5 * NS_PER_S
 """A program that has had a watch or a lease so recently may have the next one soon."""
 
 
@@ -36,25 +36,25 @@ def last_met(run: Run, started: int, *, loops: bool = False) -> dict[Need, int]:
     If it `loops`, its later starts are its work. Otherwise they are recoveries.
     """
     met, now = dict[Need, int](), run.recording.end
-    for life in run.lives:
-        first_call = life.calls[0].start
+    for copy in run.incarnations:
+        first_call = copy.calls[0].start
         restart = [] if loops or first_call < started else [(first_call, first_call + _START_NS)]
-        recoveries = Periods([*restart, *_recoveries(life)])
-        for time, need in (*_of_calls(life), *_of_events(run, life)):
-            if time > max(started, met.get(need, 0)) and not recoveries.meet(time, time):
+        recoveries = Periods([*restart, *_recoveries(copy)])
+        for time, need in (*_of_calls(copy), *_of_events(run, copy)):
+            if time > max(started, met.get(need, 0)) and not recoveries.overlaps(time, time):
                 met[need] = time
-        for watch, _ in life.watches:
-            if watch.first and watch.end > now - _LATELY_NS:
+        for watch, _ in copy.watches:
+            if watch.first and watch.end > now - _RECENT_NS:
                 met[Need.WATCH] = max(met.get(Need.WATCH, 0), watch.end)
-        leases = (*life.grants.values(), *(own[-1][0] for own in life.renewals.values()))
+        leases = (*copy.grants.values(), *(own[-1][0] for own in copy.renewals.values()))
         for each in leases:
-            if each.ttl and each.time + each.ttl * NS_PER_S > now - _LATELY_NS:
+            if each.ttl and each.time + each.ttl * NS_PER_S > now - _RECENT_NS:
                 met[Need.LEASE] = max(met.get(Need.LEASE, 0), each.time)
     return met
 
 
-def _of_calls(life: Life) -> Iterator[tuple[int, Need]]:
-    for call in life.calls:
+def _of_calls(copy: Incarnation) -> Iterator[tuple[int, Need]]:
+    for call in copy.calls:
         yield from ((renewal.time, Need.CALL) for renewal in call.renewals[-1:] if renewal.ttl)
         # Plain HTTP and health checks pass the proxy without faults.
         is_etcds = call.method != "Check" and not call.method.startswith("/")
@@ -70,25 +70,25 @@ def _needs(call: Call) -> Iterator[Need]:
         yield Need.RELEASE
 
 
-def _of_events(run: Run, life: Life) -> Iterator[tuple[int, Need]]:
+def _of_events(run: Run, copy: Incarnation) -> Iterator[tuple[int, Need]]:
     """The events that faults cause do not count."""
-    for watch in {watch.span: watch for watch, _ in life.watches}.values():
+    for watch in {watch.span: watch for watch, _ in copy.watches}.values():
         for change in run.events(watch, 0):
-            is_expiry = change.value is None and run.causes.of_expiry(life.process, change.time)
+            is_expiry = change.value is None and run.causes.of_expiry(copy.process, change.time)
             if change.key != SCRATCH_KEY and not is_expiry:
                 yield change.time, Need.EVENT
 
 
-def _recoveries(life: Life) -> Iterator[tuple[int, int]]:
+def _recoveries(copy: Incarnation) -> Iterator[tuple[int, int]]:
     """Yield the periods from each incident until the process has answered it."""
-    watched = Times(watch.start for watch, _ in life.watches if watch.first)
-    leased = Times(call.start for call in life.calls if call.answered and call.leases())
-    losses = [(watch.end, watched) for watch, _ in life.watches if watch.broken]
-    losses += [(life.told_of_end(lease), leased) for lease in life.renewals]
-    for time, answers in losses:
-        yield time, min(answers.after(time), time + _LONGEST_NS) + _AFTERMATH_NS
+    watched = Times(watch.start for watch, _ in copy.watches if watch.first)
+    leased = Times(call.start for call in copy.calls if call.answered and call.leases())
+    losses = [(watch.end, watched) for watch, _ in copy.watches if watch.broken]
+    losses += [(copy.notified_at(lease), leased) for lease in copy.renewals]
+    for time, resumptions in losses:
+        yield time, min(resumptions.after(time), time + _LONGEST_NS) + _AFTERMATH_NS
     # A retry is not a habit either. If it is one, the call will come again.
-    answered = Times(call.start for call in life.calls if call.answered)
-    for call in life.calls:
+    answered = Times(call.start for call in copy.calls if call.answered)
+    for call in copy.calls:
         if call.failed and call.method not in WAITING:
             yield call.start, answered.after(call.end)

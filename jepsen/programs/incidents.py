@@ -14,12 +14,12 @@ from typing import Final
 
 from jepsen.chaos.progress import Progress
 from jepsen.programs.plan import Plan
-from kvstore.testing.checks import calm
+from kvstore.testing.checks import after_healing
 from kvstore.testing.checks.verdict import Verdict
 from kvstore.testing.recording.run import Recording
 
-_LOOK_S: Final = 0.25
-_REST: Final = 4
+_POLL_S: Final = 0.25
+_PAUSE_FACTOR: Final = 4
 """Judging slows the proxy down, so it rests for so many times as long as it took."""
 
 
@@ -33,7 +33,7 @@ class Incidents:
 
     def __init__(self, plan: Plan, recording: Callable[[], Recording], over: asyncio.Event) -> None:
         self._plan, self._recording, self._over = plan, recording, over
-        self._rested_at = 0.0
+        self._next_check_at = 0.0
         self.failed: Recording | None = None
         self.last: Verdict | None = None
 
@@ -43,12 +43,12 @@ class Incidents:
         verdict = self._plan.judge(recording)
         if verdict.failed_check:
             self.failed = recording
-        self._rested_at = time.monotonic() + _REST * (time.monotonic() - began)
+        self._next_check_at = time.monotonic() + _PAUSE_FACTOR * (time.monotonic() - began)
         return verdict
 
-    async def await_answers(self, progress: Progress, *, before_fault: bool = False) -> bool:
+    async def await_recovery(self, progress: Progress, *, before_fault: bool = False) -> bool:
         """Wait while an incident is open, and end the run at an error. Return False on timeout."""
-        may_skip = time.monotonic() < self._rested_at and (
+        may_skip = time.monotonic() < self._next_check_at and (
             self._plan.kubernetes or not before_fault
         )
         if not self._plan.strict or may_skip:
@@ -56,17 +56,19 @@ class Incidents:
         began, timed_out = time.monotonic(), False
         # Kubernetes' patience is most of a run, so there the faults go on meanwhile. On etcd, a
         # process may first need a long time to learn that its lease has ended.
-        longest_s = 0 if self._plan.kubernetes else 2 * calm.longest_wait_s(self._plan.patience_s)
+        longest_s = (
+            0 if self._plan.kubernetes else 2 * after_healing.longest_wait_s(self._plan.patience_s)
+        )
         while not self._over.is_set():
             self.last = verdict = await asyncio.to_thread(self.judge)
             if self.failed:
                 self._over.set()
-            elif not verdict.awaits_answer or time.monotonic() > began + longest_s:
-                timed_out = verdict.awaits_answer and not self._plan.kubernetes
+            elif not verdict.awaits_recovery or time.monotonic() > began + longest_s:
+                timed_out = verdict.awaits_recovery and not self._plan.kubernetes
                 break
             progress.fault("waiting for the program to answer the last fault")
             with contextlib.suppress(TimeoutError):
-                rest_s = max(_LOOK_S, self._rested_at - time.monotonic())
+                rest_s = max(_POLL_S, self._next_check_at - time.monotonic())
                 await asyncio.wait_for(self._over.wait(), rest_s)
         progress.fault("")
         return not timed_out

@@ -162,7 +162,7 @@ class Injector:
             named.discard(each.name)
             yield each
         for name in plan.owed:
-            if name in names and not self._has_come(name):
+            if name in names and not self._was_injected(name):
                 yield next(endless)._replace(name=name)
         self._closing_due = time.monotonic()
         # On Kubernetes one fault can take a whole Lease, so named ones are often left over.
@@ -174,9 +174,9 @@ class Injector:
         """Return a first fault whose turn came before the program could feel it, if any."""
         passed_over = {*self._outcome.unfelt, *self._outcome.missed}
         skipped = (name for name in self._plan.first if name in passed_over)
-        return next((n for n in skipped if not self._has_come(n) and not self._skips(n)), "")
+        return next((n for n in skipped if not self._was_injected(n) and not self._skips(n)), "")
 
-    def _has_come(self, name: str) -> bool:
+    def _was_injected(self, name: str) -> bool:
         """A run that knows the program's habits can afford a second try after a miss."""
         tries = [fault for step, fault in self._outcome.steps if step.name == name]
         return any(fault.effect for fault in tries) or len(tries) > (self._met is not None)
@@ -186,11 +186,11 @@ class Injector:
         plan, kind = self._plan, kind_of(self._plan.catalogue[name])
         if name in plan.named_faults or plan.steps or kind is None:
             return False
-        if need := kind.lacking(self._activity) or self._out_of_habit(kind):
+        if need := kind.lacking(self._activity) or self._unmet_need(kind):
             self._outcome.unfelt[name] = need
         return bool(need)
 
-    def _out_of_habit(self, kind: Kind) -> str:
+    def _unmet_need(self, kind: Kind) -> str:
         """Return what a fault needs, if the program has done that only at times that are over."""
         for need in (kind.needs, kind.felt_with, kind.idle_without):
             if self._met is not None and need in habits.JUDGED and not self._has_habit(need):

@@ -37,8 +37,8 @@ def of(plan: Plan, outcome: Outcome, verdict: Verdict) -> list[str]:
 
 
 def _failing_requests(recording: Recording, verdict: Verdict) -> Iterator[str]:
-    unsaid = (each for each in futile.failing_kinds(recording) if each not in verdict.reason)
-    for clause in islice(unsaid, MAX_FAILING_KINDS):
+    unreported = (each for each in futile.failing_kinds(recording) if each not in verdict.reason)
+    for clause in islice(unreported, MAX_FAILING_KINDS):
         yield f"One kind of request never worked: {clause}."
 
 
@@ -63,13 +63,13 @@ def _election(recording: Recording) -> Iterator[str]:
     ]
     if len(writers) < 2:
         return
-    claims = [{(c.key, c.holder) for c in copy.calls if c.holds_lease} for copy in copies]
-    if not any(claims):
+    held_leases = [{(c.key, c.holder) for c in copy.calls if c.holds_lease} for copy in copies]
+    if not any(held_leases):
         yield (
             f"{len(writers)} copies wrote objects, and none held a Lease. If only one should work"
             " at a time, turn its election on; kubebuilder's needs --leader-elect."
         )
-    elif len(set().union(*claims)) < sum(map(len, claims)):
+    elif len(set().union(*held_leases)) < sum(map(len, held_leases)):
         yield (
             "Several copies held one Lease under the same identity, so each took itself for the"
             " leader. They share a host name here; add KVSTORE_COPY to the identity."
@@ -91,7 +91,11 @@ def _advice(plan: Plan, outcome: Outcome, verdict: Verdict) -> Iterator[str]:
         )
     if verdict.failure and not outcome.untested:
         yield from _advice_on_exit(plan, outcome)
-    if plan.strict and verdict.validity is Validity.VALID and _watches_in_vain(outcome.recording):
+    if (
+        plan.strict
+        and verdict.validity is Validity.VALID
+        and _no_watched_key_changed(outcome.recording)
+    ):
         remedy = "Let the load keep" if plan.load else "Pass --load with a command that keeps"
         remedy += " writing there"
         yield f"No watched key changed during the faults, so no event could be lost. {remedy}."
@@ -108,7 +112,7 @@ def _advice_on_exit(plan: Plan, outcome: Outcome) -> Iterator[str]:
         yield "If it needs longer without faults before a start succeeds, raise --patience."
 
 
-def _watches_in_vain(recording: Recording) -> bool:
+def _no_watched_key_changed(recording: Recording) -> bool:
     copies = (each for each in recording.processes if each.role is Role.PROGRAM)
     watched = {watch.span for copy in copies for call in copy.calls for watch in call.watches}
     began = min((fault.start for fault in recording.faults), default=0)

@@ -101,7 +101,7 @@ def judge(plan: Plan, outcome: Outcome) -> tuple[Verdict, str]:
         return replace(judged, validity=Validity.UNKNOWN), f"Unknown: {outcome.untested}."
     if judged.validity is Validity.INVALID:
         return judged, f"Invalid: {judged.reason}."
-    why = _unproven(outcome, named, judged) or _closed_in_vain(plan, outcome)
+    why = _unproven(outcome, named, judged) or _closing_fault_missed(plan, outcome)
     if away := _absence(plan, outcome, judged):
         why = f"{away.fact}, and {why}" if why else f"{away.fact}; {away.advice}"
     if not why and plan.strict and plan.load and not plan.compare:
@@ -147,7 +147,7 @@ def _with_errors(judged: Verdict, found: Sequence[Found], reason: str) -> Verdic
     )
 
 
-def _closed_in_vain(plan: Plan, outcome: Outcome) -> str:
+def _closing_fault_missed(plan: Plan, outcome: Outcome) -> str:
     """Say so if the last faults on a controller found no work. Earlier damage may be repaired."""
     is_default = plan.compare and plan.kubernetes and not plan.named_faults and plan.steps is None
     last = [fault for _, fault in outcome.steps[-1:] if fault.name == failing_writes.NAME]

@@ -34,27 +34,31 @@ _PANIC_VALUES: Final = (
 def last_words(output: Reversible[Line], before: int) -> str:
     """Return the last line before a moment that is not part of a stack trace of Go, or ""."""
     earlier = (line for line in reversed(output) if line.time < before)
-    return next((text for text, is_trace in _marked(earlier) if not is_trace), "")
+    return next((text for text, is_trace in _classified(earlier) if not is_trace), "")
 
 
 def last_lines(output: Reversible[Line], limit: int) -> list[str]:
     """Return at most `limit` lines from the end. A trace that would fill them is cut short."""
     plain = [without_ansi(line.text) for line in islice(reversed(output), limit)][::-1]
-    marked, trace = _marked(reversed(output)), list[str]()
-    for text, is_trace in marked:
+    classified, trace = _classified(reversed(output)), list[str]()
+    for text, is_trace in classified:
         if is_trace:
             trace.append(text)
         elif len(trace) < limit:
             break
         else:
             top = [line for line in reversed(trace) if line][: min(_TOP_OF_STACK, limit - 2)]
-            earlier = (line for line, in_trace in marked if not in_trace)
-            said = [text, *islice(earlier, limit - len(top) - 2)][::-1]
-            return [*said, *top, f"[{count(len(trace) - len(top), 'more line')} of stack traces]"]
+            earlier = (line for line, in_trace in classified if not in_trace)
+            messages = [text, *islice(earlier, limit - len(top) - 2)][::-1]
+            return [
+                *messages,
+                *top,
+                f"[{count(len(trace) - len(top), 'more line')} of stack traces]",
+            ]
     return plain
 
 
-def _marked(newest_first: Iterable[Line]) -> Iterator[tuple[str, bool]]:
+def _classified(newest_first: Iterable[Line]) -> Iterator[tuple[str, bool]]:
     """Yield each line's text, and whether it is part of a stack trace."""
     precedes_location = False
     for line in newest_first:

@@ -21,7 +21,7 @@ def chosen(size: int, base_port: int | None) -> Sequence[int]:
     except LocalError as error:
         raise ValueError(str(error)) from None
     for port in ports:
-        if (why := _obstacle(port)) == errno.EADDRINUSE:
+        if (why := _listen_error(port)) == errno.EADDRINUSE:
             raise ValueError(
                 f"--base-port: port {port} is in use, and the program would reach whatever listens"
                 " there. Stop that, or choose another port for both"
@@ -36,14 +36,14 @@ def advice(ports: Sequence[int], size: int) -> str:
     given = "ETCDCTL_ENDPOINTS, or {endpoints} in its arguments"
     if ports:
         return f"it must use {HOST}:{ports[0]}, {given}"
-    taken = [port for port in client_ports(size, DEFAULT_BASE_PORT) if _obstacle(port)]
+    taken = [port for port in client_ports(size, DEFAULT_BASE_PORT) if _listen_error(port)]
     first = f"stop the server on port {taken[0]}, which it may have used, and " if taken else ""
     return (
         f"it must use {given}. If its address is fixed, {first}pass --base-port {DEFAULT_BASE_PORT}"
     )
 
 
-def _obstacle(port: int) -> int:
+def _listen_error(port: int) -> int:
     """Return the errno that keeps the proxy from being the only server on a port, or 0."""
     try:
         require_free(HOST, port)

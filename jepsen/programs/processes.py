@@ -18,7 +18,7 @@ from kvstore.testing.net.owners import Address
 from kvstore.testing.recording.run import Process, Role
 
 CHECK: Final = "check"
-_READINGS: Final = 3
+_READ_ATTEMPTS: Final = 3
 """The kernel's table is read in pieces, and a line may be missed while others come and go."""
 
 
@@ -65,7 +65,7 @@ class Processes:
 
     def owner(self, client: Address, port: Address) -> str:
         """Return the name of the process that has dialed a port, or "". Any thread may call it."""
-        listed = (each for _ in range(_READINGS) for each in procfs.tcp_sockets(client[1]))
+        listed = (each for _ in range(_READ_ATTEMPTS) for each in procfs.tcp_sockets(client[1]))
         if sock := next((s for s in listed if (s.local, s.remote) == (client, port)), None):
             for copy in [copy for copy in self._outcome.processes if copy.pid]:
                 if any(procfs.holds(pid, sock) for pid in procfs.descendants(copy.pid)):

@@ -15,7 +15,7 @@ from jepsen.programs.copies import Copy
 from kvstore.testing.recording.calls import Call
 from kvstore.testing.recording.key_history import key_shape
 
-QUIET_S: Final = 1.0
+IDLE_S: Final = 1.0
 """Time without a new kind of call after which a start is over."""
 LONGEST_S: Final = 10.0
 """Longest wait for that. A program whose keys all differ makes new kinds of calls for ever."""
@@ -60,7 +60,7 @@ class Readiness:
         """Whether `wait` has something to wait for."""
         return bool(self._starting)
 
-    def _goes_on(self, copy: Copy, exits: int) -> bool:
+    def _is_starting(self, copy: Copy, exits: int) -> bool:
         return len(copy.exits) == exits and not self._over.is_set()
 
     async def _probe(self, copy: Copy, exits: int) -> Copy | None:
@@ -72,7 +72,7 @@ class Readiness:
 
         end, tries = time.monotonic() + self._timeout_s, asyncio.create_task(until_it_succeeds())
         try:
-            while self._goes_on(copy, exits) and not tries.done():
+            while self._is_starting(copy, exits) and not tries.done():
                 if time.monotonic() > end:
                     self._starting.setdefault(copy, exits)  # after a fault, it may yet succeed
                     return probe
@@ -85,12 +85,12 @@ class Readiness:
 
     async def _settle(self, copy: Copy, exits: int) -> None:
         since, kinds = copy.exits[exits - 1].time if exits else 0, set[tuple[str, bytes]]()
-        quiet_at = latest = time.monotonic() + LONGEST_S
-        while self._goes_on(copy, exits) and time.monotonic() < min(quiet_at, latest):
+        idle_at = latest = time.monotonic() + LONGEST_S
+        while self._is_starting(copy, exits) and time.monotonic() < min(idle_at, latest):
             for call in self._calls_of(copy.name, since):
                 if new := _kinds(call) - kinds:
                     kinds |= new
-                    quiet_at = time.monotonic() + QUIET_S
+                    idle_at = time.monotonic() + IDLE_S
             await asyncio.sleep(_POLL_S)
 
 

@@ -112,7 +112,7 @@ class Comparison:
 
 def _compared(expected: Expected, state: State) -> list[str]:
     noun = "object" if any(each.kind for each in state.entries) else "key"
-    told = f"Compared {count(len(state.entries), noun)} with those of runs without faults."
+    summary = f"Compared {count(len(state.entries), noun)} with those of runs without faults."
     unused = set(state.unused).intersection(*(each.unused for each in expected.references))
     left_out = findings.left_out(expected.random, unused, expected.unknown_conditions)
-    return [" ".join([told, *left_out])]
+    return [" ".join([summary, *left_out])]

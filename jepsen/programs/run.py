@@ -272,7 +272,7 @@ class Run:
         """Wait until the next fault may come. Return the time by which that puts the end off."""
         self.require_load()
         began = time.monotonic()
-        if not await self.incidents.await_answers(self.progress, before_fault=True):
+        if not await self.incidents.await_recovery(self.progress, before_fault=True):
             self.outcome.notes.append(
                 f"At {self.now() / NS_PER_S:.1f} s the faults went on although an incident was"
                 " open, so they may have repaired it. To wait longer, raise --patience."

@@ -25,7 +25,7 @@ GRACE_S: Final = 5.0
 _POLL_S: Final = 0.05
 
 
-class _Family:
+class _ProcessTree:
     def __init__(self, command: Sequence[str]) -> None:
         self._adopts = procfs.mounted() and libc.adopt_orphans()
         self._pid = os.posix_spawnp(
@@ -86,15 +86,15 @@ def main(command: Sequence[str]) -> None:
     """Supervise the command."""
     signal.signal(signal.SIGTERM, lambda *_: sys.exit())
     try:
-        family = _Family(command)
+        tree = _ProcessTree(command)
     except OSError as error:
         return _reply(f"error {error.strerror}")
     try:
         with contextlib.suppress(OSError):
             while number := os.read(0, 1):
-                family.signal(number[0])
+                tree.signal(number[0])
     finally:
-        family.end()
+        tree.end()
 
 
 if __name__ == "__main__":

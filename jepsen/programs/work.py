@@ -14,7 +14,7 @@ from typing import Final, NamedTuple
 from jepsen.programs import ending
 from jepsen.programs.compare.expected import Expected
 from jepsen.programs.compare.state import State
-from jepsen.programs.convergence import Convergence, Restless
+from jepsen.programs.convergence import Convergence, NotSettled
 from jepsen.programs.outcome import Untested
 from jepsen.programs.run import Run
 from kvstore.testing.checks import futile
@@ -85,16 +85,16 @@ class Work:
         run, plan, (expected, work_s, is_patient) = self._run, self._run.plan, self._goal
 
         async def is_over() -> bool:
-            await run.incidents.await_answers(run.progress)
+            await run.incidents.await_recovery(run.progress)
             return run.has_failed() or not run.running
 
         def rest_s(state: State) -> float:
-            quiet_s = self._convergence.quiet_s
+            idle_s = self._convergence.idle_s
             if expected is not None:
-                return math.inf if expected.differences(state) else quiet_s
+                return math.inf if expected.differences(state) else idle_s
             if is_patient or any(each.is_terminating for each in state.entries):
                 return math.inf
-            return quiet_s
+            return idle_s
 
         if expected is None:
             run.progress.phase("waiting until nothing changes")
@@ -103,10 +103,10 @@ class Work:
         limit_s = plan.patience_s + plan.timeout_s + work_s
         try:
             return await self._convergence.at_rest(rest_s, is_over, limit_s)
-        except Restless as restless:
-            if expected is None or restless.state is None:
-                raise Untested(str(restless)) from None
-            return restless.state  # the references came to rest in less time
+        except NotSettled as unsettled:
+            if expected is None or unsettled.state is None:
+                raise Untested(str(unsettled)) from None
+            return unsettled.state  # the references came to rest in less time
 
     async def _until(self, condition: Callable[[], bool], seconds: float) -> bool:
         """Return False if the time has run out."""

@@ -18,7 +18,7 @@ from kvstore.testing.recording.calls import OK, VERBS, WAITING, WRITE_VERBS, Act
 from kvstore.testing.recording.key_history import KeyHistory, Version
 from kvstore.testing.recording.records import NS_PER_S, Fault
 from kvstore.testing.recording.run import Change, Recording, Role
-from kvstore.testing.report.sentences import asked
+from kvstore.testing.report.sentences import request_text
 from kvstore.text.kube.objects import FIXED_WORDS, decode
 from kvstore.text.words import count, printable
 
@@ -70,7 +70,7 @@ def found(
     for how in How:
         if same := [each for each in differences if each.how is how]:
             findings = (explainer.finding(each, shows_values) for each in same[:_MAX_EXPLAINED])
-            best = min(findings, key=lambda each: (not each.telling, each.time))
+            best = min(findings, key=lambda each: (not each.is_good_example, each.time))
             results.append(Found(how, ADVICE[how], best, len(same)))
     return results
 
@@ -162,7 +162,7 @@ class _Explainer:
             calls=[failure.call] if failure else (),
             keys=[each.key for each in difference.actual or difference.expected],
             fault=cause.fault,
-            telling=failure is not None,
+            is_good_example=failure is not None,
         )
 
     def _cause_for_key(self, difference: Difference, entry: Entry) -> _Cause:
@@ -322,7 +322,7 @@ def _writes(call: Call, keys: Collection[bytes]) -> bool:
 
 
 def _request(call: Call) -> str:
-    return f"{call.method} {printable(asked(call), 200)}"
+    return f"{call.method} {printable(request_text(call), 200)}"
 
 
 def _with_article(who: str) -> str:

@@ -90,7 +90,7 @@ async def _faults(work: Workload, plan: Plan) -> None:
     end = time.monotonic() + past_lease_s(run.activity.ttl_s)
     while _may_have_two_leaders(work) and time.monotonic() < end and not run.over.is_set():
         await run.wait(_POLL_S)
-        await run.incidents.await_answers(run.progress)
+        await run.incidents.await_recovery(run.progress)
     await injector.settle(time.monotonic() - _RECENT_WRITE_S, run.progress)
 
 

@@ -65,7 +65,7 @@ class Workload:
         self.watched: set[str] = set()
         self.read_at = self._checked_at = time.monotonic()
         self.restarted_at = 0.0
-        self.settle_s, self.long_settle_s = SETTLE_S, max(SETTLE_S, self._convergence.quiet_s)
+        self.settle_s, self.long_settle_s = SETTLE_S, max(SETTLE_S, self._convergence.idle_s)
         self.on_change: Callable[[Instance], None] = lambda _: None
         self._resource = {s: requests.parse("GET", s.collection).full_resource for s in all_samples}
         self._served: dict[str, list[Object]] = {}
@@ -118,7 +118,7 @@ class Workload:
                 return False
             await asyncio.sleep(_POLL_S)
             self._require_program()
-            pause_s = _READ_EVERY_S if self._convergence.has_news else _IDLE_READ_S
+            pause_s = _READ_EVERY_S if self._convergence.has_changes else _IDLE_READ_S
             if time.monotonic() > self.read_at + pause_s:
                 await self._read()
         return True
@@ -212,7 +212,7 @@ class Workload:
                 self._note_change(owner)
         if began > self._checked_at + _CHECK_EVERY_S:
             self._checked_at = began
-            await self.run.incidents.await_answers(self.run.progress)
+            await self.run.incidents.await_recovery(self.run.progress)
 
     def _collect(self, address: Address) -> None:
         """Delete an object whose owners are gone, so that its name can be used again.

@@ -11,7 +11,7 @@ from itertools import accumulate
 from typing import Final, NamedTuple
 
 from kvstore.testing.checks.patience import REACTION_NS
-from kvstore.testing.checks.run import Life, Run, when
+from kvstore.testing.checks.run import Incarnation, Run, when
 from kvstore.testing.checks.spans import NEVER, Times
 from kvstore.testing.recording.calls import STREAMS, Action, Call
 from kvstore.testing.recording.records import NS_PER_S, Fault
@@ -20,7 +20,7 @@ from kvstore.testing.recording.run import Role
 PROBES: Final = ("Check", "Status", "MemberList")
 """Client libraries send these by themselves, also after the program's own work has died."""
 _FINISHED: Final = "exited with code 0"
-_GIVING_UP: Final = 3
+_MIN_RETRIES: Final = 3
 """So many failures in a row are retries."""
 
 
@@ -32,11 +32,11 @@ class Absence(NamedTuple):
 
 
 class _Setback(NamedTuple):
-    """An incident or a failed call. `overcome` is when the process had got over it, or NEVER."""
+    """An incident or a failed call. `recovered_at` may be NEVER."""
 
     time: int
     kind: str
-    overcome: int
+    recovered_at: int
     fault: Fault | None
 
 
@@ -50,10 +50,10 @@ def find(run: Run, *, unspent_ns: int, is_service: bool) -> Absence | None:
     share = (min(end, last) - max(start, first)) / max(1, last - first)
     if share <= 0.5 or not (unspent_ns or _misses_a_fault(run, start, end)):
         return None
-    lives = list({life.process.name: life for life in run.lives}.values())
-    exits = [life.process.exits[-1] for life in lives if not life.running]
-    has_exited = len(exits) == len(lives) and all(each.text == _FINISHED for each in exits)
-    still_open = [_open_setback(run, life, is_service=is_service) for life in lives]
+    incarnations = list({copy.process.name: copy for copy in run.incarnations}.values())
+    exits = [copy.process.exits[-1] for copy in incarnations if not copy.running]
+    has_exited = len(exits) == len(incarnations) and all(each.text == _FINISHED for each in exits)
+    still_open = [_open_setback(run, copy, is_service=is_service) for copy in incarnations]
     if end == NEVER and has_exited and not all(still_open):
         return None
     fault = next((each.fault for each in still_open if each and end == NEVER), None)
@@ -92,55 +92,55 @@ def _busy(call: Call) -> list[tuple[int, int]]:
 
 def _misses_a_fault(run: Run, start: int, end: int) -> bool:
     """A fault can be the reason for a silence, as when the only member is down."""
-    copies = [life.process for life in run.lives]
+    copies = [copy.process for copy in run.incarnations]
     felt = run.causes.touching(copies, start if end == NEVER else end)
     return any(start < f.start and f.end < end and f not in felt for f in run.recording.faults)
 
 
-def _open_setback(run: Run, life: Life, *, is_service: bool) -> _Setback | None:
+def _open_setback(run: Run, copy: Incarnation, *, is_service: bool) -> _Setback | None:
     """Return the first of those that have ended a process's work, if any have."""
-    own_keys = {each.claim.key for each in run.leased_keys[life]}
-    tries = [call for call in life.calls if _is_work(call, own_keys)]
+    own_keys = {each.binding.key for each in run.leased_keys[copy]}
+    tries = [call for call in copy.calls if _is_work(call, own_keys)]
     work = [call for call in tries if call.answered]
     last_work = max((call.start for call in work), default=0)
-    setbacks = sorted(_setbacks(run, life, tries), key=lambda each: each.time)
+    setbacks = sorted(_setbacks(run, copy, tries), key=lambda each: each.time)
     for kind in dict.fromkeys(each.kind for each in setbacks):
         streaks: dict[int, list[_Setback]] = {}
         for each in (each for each in setbacks if each.kind == kind):
-            streaks.setdefault(each.overcome, []).append(each)
+            streaks.setdefault(each.recovered_at, []).append(each)
         if not (final := streaks.pop(NEVER, [])):
             continue
         # Another thread may work on while a service shuts down.
-        is_last = final[-1].time > last_work or final[0].time > life.end - REACTION_NS
+        is_last = final[-1].time > last_work or final[0].time > copy.end - REACTION_NS
         # A job that shrugs errors off may well end with one. A service has then given up.
         longest = max(map(len, streaks.values()), default=0)
-        has_given_up = is_service and len(final) >= _GIVING_UP and len(final) > longest
+        has_given_up = is_service and len(final) >= _MIN_RETRIES and len(final) > longest
         if is_last and (not streaks or has_given_up):
             return final[0]
     return None
 
 
-def _setbacks(run: Run, life: Life, tries: list[Call]) -> Iterator[_Setback]:
+def _setbacks(run: Run, copy: Incarnation, tries: list[Call]) -> Iterator[_Setback]:
     worked = Times(call.start for call in tries if call.answered)
     for call in tries:
         if call.failed:
             fault = run.causes.of_call(call, call.end)
             yield _Setback(call.end, "call", worked.after(call.end), fault)
-    reads = (read.call.start for read in life.reads)
-    resumed = Times([*reads, *(watch.start for watch, _ in life.watches if watch.first)])
-    for watch, stream in life.watches:
+    reads = (read.call.start for read in copy.reads)
+    resumed = Times([*reads, *(watch.start for watch, _ in copy.watches if watch.first)])
+    for watch, stream in copy.watches:
         if watch.broken:
             fault = run.causes.of_call(stream, watch.end)
             yield _Setback(watch.end, watch.ending, resumed.after(watch.end), fault)
-    granted = Times(grant.time for grant in life.grants.values())
-    expired = (each for each in run.leased_keys[life] if each.last and each.last.expired)
-    ends = {each.claim.lease: each.end for each in expired if each.end <= life.end}
-    for lease in life.renewals:
-        told = life.told_of_end(lease)
+    granted = Times(grant.time for grant in copy.grants.values())
+    expired = (each for each in run.leased_keys[copy] if each.last and each.last.expired)
+    ends = {each.binding.lease: each.end for each in expired if each.end <= copy.end}
+    for lease in copy.renewals:
+        notified = copy.notified_at(lease)
         # One that was not told may still have seen its key go.
-        if (time := ends.get(lease, NEVER) if told == NEVER else told) < NEVER:
+        if (time := ends.get(lease, NEVER) if notified == NEVER else notified) < NEVER:
             since = min(time, ends.get(lease, NEVER))
-            fault = run.causes.of_expiry(life.process, since)
+            fault = run.causes.of_expiry(copy.process, since)
             yield _Setback(time, "lease", granted.after(since), fault)
 
 

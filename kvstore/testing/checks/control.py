@@ -12,7 +12,7 @@ from dataclasses import replace
 
 from kvstore.testing.checks.finding import Finding, Level
 from kvstore.testing.checks.patience import REACTION_NS
-from kvstore.testing.checks.run import WATCHES, Holding, Life, Run, when
+from kvstore.testing.checks.run import WATCHES, Holding, Incarnation, Run, when
 from kvstore.testing.checks.spans import Times
 from kvstore.testing.recording.calls import Span
 from kvstore.text.words import duration, keys_words
@@ -28,7 +28,7 @@ def confirm(run: Run, control: Run, finding: Finding) -> Finding | None:
     if (suspect := finding.suspect) is None:
         return finding
     held, usual = _comparable(run, control, suspect)
-    if (now := finding.certain_at) > suspect.life.end:  # the incident is still open
+    if (now := finding.certain_at) > suspect.copy.end:  # the incident is still open
         return finding if _permanent(control, usual) else None
     expected = _permanent(control, usual)
     actual = len(_distinct(held, max(now - REACTION_NS, (suspect.end + now) // 2), now))
@@ -37,7 +37,9 @@ def confirm(run: Run, control: Run, finding: Finding) -> Finding | None:
         actual = sum(each.start <= now <= each.end for each in held)
         expected = expected and max(sum(b.start <= a.start < b.end for b in usual) for a in usual)
         differs = 0 < expected < actual
-    is_too_short = control.recording.end < now and any(each.running for each in control.lives)
+    is_too_short = control.recording.end < now and any(
+        each.running for each in control.incarnations
+    )
     if differs and is_too_short:
         return replace(finding, level=Level.WARNING)
     if not differs:
@@ -59,21 +61,21 @@ def _comparable(run: Run, control: Run, suspect: Holding) -> tuple[list[Holding]
 
 def _permanent(control: Run, holdings: Iterable[Holding]) -> int:
     """Count the permanent holdings. A process may reopen a watch, so short gaps are ignored."""
-    merged: dict[tuple[Life, Span], Holding] = {}
+    merged: dict[tuple[Incarnation, Span], Holding] = {}
     for each in (each for each in holdings if each.last_used):
-        last = merged.get((each.life, each.span), each)
+        last = merged.get((each.copy, each.span), each)
         start = last.start if each.start <= last.end + REACTION_NS else each.start
-        merged[each.life, each.span] = each._replace(start=start, end=max(last.end, each.end))
+        merged[each.copy, each.span] = each._replace(start=start, end=max(last.end, each.end))
     kept = set()
-    for (life, span), each in merged.items():
-        needed = permanent_ns(control) if life.running else (life.end - life.calls[0].start) // 2
-        if each.end >= life.end - REACTION_NS and each.end - each.start >= needed:
-            kept.add((life.process.name, span))
+    for (copy, span), each in merged.items():
+        needed = permanent_ns(control) if copy.running else (copy.end - copy.calls[0].start) // 2
+        if each.end >= copy.end - REACTION_NS and each.end - each.start >= needed:
+            kept.add((copy.process.name, span))
     return len(kept)
 
 
 def _distinct(holdings: Iterable[Holding], start: int, end: int) -> set[tuple[str, Span]]:
-    return {(h.life.process.name, h.span) for h in holdings if h.start <= end and h.end >= start}
+    return {(h.copy.process.name, h.span) for h in holdings if h.start <= end and h.end >= start}
 
 
 def _folders(run: Run, kind: str) -> Iterator[tuple[list[Holding], list[Holding], int]]:
@@ -83,20 +85,22 @@ def _folders(run: Run, kind: str) -> Iterator[tuple[list[Holding], list[Holding]
     by_folder, first_fault = defaultdict(list), run.recording.faults[0].start
     for each in run.holdings[kind]:
         by_folder[each.folder].append(each)
-    ends = {life.process.name: life.end for life in run.lives}
+    ends = {copy.process.name: copy.end for copy in run.incarnations}
     for held in by_folder.values():
         if before := [each for each in held if each.start < first_fault <= each.end]:
-            yield held, before, min(ends[each.life.process.name] for each in held)
+            yield held, before, min(ends[each.copy.process.name] for each in held)
 
 
 def lost(run: Run, kind: str) -> Iterator[Finding]:
     """Suspect each folder in which the copies hold less at the end than before the first fault."""
     for held, before, end in _folders(run, kind):
         left = _distinct(held, end - REACTION_NS, end)
-        gone = [h for h in held if h.last_used and (h.life.process.name, h.span) not in left]
+        gone = [h for h in held if h.last_used and (h.copy.process.name, h.span) not in left]
         if gone and len(left) < len(_distinct(before, 0, end)):
             last = max(gone, key=lambda each: each.end)
-            due = max(end, *(run.due(life, last.end) for life in run.lives if life.end >= end))
+            due = max(
+                end, *(run.due(copy, last.end) for copy in run.incarnations if copy.end >= end)
+            )
             if not run.has_stepped_down(last, due):
                 text = f"ended {when(last.end, None)}, and nothing has replaced it."
                 yield _suspicion(last, last.end, due, text)
@@ -108,9 +112,9 @@ def left_over(run: Run, kind: str) -> Iterator[Finding]:
     for held, before, end in _folders(run, kind):
         kept = [each for each in held if each.start <= end <= each.end]
         for old in kept if len(kept) > len(before) else ():
-            later = (h for h in held if h.life is old.life and h.start >= faults.after(old.start))
+            later = (h for h in held if h.copy is old.copy and h.start >= faults.after(old.start))
             new = next((h for h in later if kind != WATCHES or h.span == old.span), None)
-            if new and old.last_used >= run.due(old.life, new.start):
+            if new and old.last_used >= run.due(old.copy, new.start):
                 text = f"was still in use {duration(end - new.start)} after its replacement began."
                 yield _suspicion(old, new.start, end, text)
                 break
@@ -120,10 +124,10 @@ def _suspicion(suspect: Holding, time: int, due: int, text: str) -> Finding:
     noun = "watch on" if suspect.kind == WATCHES else "key"
     return Finding(
         level=Level.WARNING,
-        who=suspect.life.process.name,
+        who=suspect.copy.process.name,
         time=time,
         certain_at=due,
-        text=f"The {noun} {keys_words(*suspect.span)} of {suspect.life.who} {text}",
+        text=f"The {noun} {keys_words(*suspect.span)} of {suspect.copy.who} {text}",
         calls=[suspect.call] if suspect.call else [],
         suspect=suspect,
         is_count=True,

@@ -30,7 +30,7 @@ class Finding:
         text: one or two sentences.
         calls, keys: those that show it.
         fault: the one that led to it, if one did.
-        telling: it makes a better example than others of its check and level.
+        is_good_example: it makes a better example than others of its check and level.
         suspect: the watch or key that a control run must judge. Until then, `level` is a guess.
         is_count: only the count at the end of a strict run has raised the suspicion.
     """
@@ -43,7 +43,7 @@ class Finding:
     calls: Sequence[Call] = ()
     keys: Sequence[bytes] = ()
     fault: Fault | None = None
-    telling: bool = False
+    is_good_example: bool = False
     suspect: Holding | None = None
     is_count: bool = False
 

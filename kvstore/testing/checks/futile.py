@@ -44,10 +44,10 @@ def never_wrote(recording: Recording) -> str:
     judged = tries or list(election)
     if not judged or any(map(writes.was_accepted, judged)):
         return ""
-    if failures := _unprovoked(Causes(recording), judged):
+    if failures := _not_caused_by_faults(Causes(recording), judged):
         return f"it never managed a write: {_commonest(failures)}"
     # Any other end leaves open whether a write was applied.
-    if tries and all(call.refused for call in tries) and not _has_proved_itself(recording):
+    if tries and all(call.refused for call in tries) and not _has_passed(recording):
         return (
             f"it never managed a write: faults refused its {count(len(tries), 'write')}, such as"
             f" {_kind(tries[-1])}, and it did not try again; pass --check if it need not"
@@ -64,7 +64,7 @@ def failing_kinds(recording: Recording) -> Iterator[str]:
     causes = Causes(recording)
     for calls in by_kind.values():
         if not any(writes.was_accepted(call) or _is_expected(call) for call in calls):
-            failures = _unprovoked(causes, calls)
+            failures = _not_caused_by_faults(causes, calls)
             if len(failures) >= _REPEATS or any(c.code[:3] not in _RACES for c in failures):
                 yield _commonest(failures)
 
@@ -83,7 +83,7 @@ def _is_expected(call: Call) -> bool:
     return (call.method, call.code[:3]) in (("create", "409"), ("delete", "404"), ("get", "404"))
 
 
-def _unprovoked(causes: Causes, calls: Sequence[Call]) -> list[Call]:
+def _not_caused_by_faults(causes: Causes, calls: Sequence[Call]) -> list[Call]:
     """Return the calls that kube-apiserver turned down for a reason other than a fault."""
 
     def is_provoked(call: Call) -> bool:
@@ -96,10 +96,10 @@ def _unprovoked(causes: Causes, calls: Sequence[Call]) -> list[Call]:
     return [call for call in statuses if not _is_expected(call) and not is_provoked(call)]
 
 
-def _has_proved_itself(recording: Recording) -> bool:
+def _has_passed(recording: Recording) -> bool:
     """Return whether the program has finished its work, or has passed its check."""
-    judges = (p for p in recording.processes if p.role in (Role.PROGRAM, Role.CHECK))
-    return any(end.text == "exited with code 0" for each in judges for end in each.exits[-1:])
+    deciding = (p for p in recording.processes if p.role in (Role.PROGRAM, Role.CHECK))
+    return any(end.text == "exited with code 0" for each in deciding for end in each.exits[-1:])
 
 
 def _commonest(failures: Sequence[Call]) -> str:

@@ -8,7 +8,7 @@ from itertools import pairwise
 
 from kvstore.testing.checks.spans import NEVER
 from kvstore.testing.recording.calls import Call
-from kvstore.testing.recording.key_history import Claim, KeyHistory, Version, key_shape
+from kvstore.testing.recording.key_history import KeyHistory, LeaseBinding, Version, key_shape
 
 
 @dataclass(eq=False, slots=True)
@@ -22,7 +22,7 @@ class LeasedKey:
         rewritten: when its key was next written after that.
     """
 
-    claim: Claim
+    binding: LeaseBinding
     call: Call | None
     held_from: int
     last: Version | None = None
@@ -30,7 +30,7 @@ class LeasedKey:
 
     @property
     def start(self) -> int:
-        return self.claim.since.time
+        return self.binding.since.time
 
     @property
     def end(self) -> int:
@@ -43,17 +43,17 @@ class LeasedKey:
 
     @property
     def may_be_lock(self) -> bool:
-        return not self.was_put or self.claim.lock != self.claim.key
+        return not self.was_put or self.binding.lock != self.binding.key
 
     @property
     def shape(self) -> bytes:
         """That of its lock, which stands for a place in the program."""
-        return key_shape(self.claim.lock)
+        return key_shape(self.binding.lock)
 
 
 def of(history: KeyHistory) -> list[LeasedKey]:
     """Return all of a run, oldest first."""
-    return sorted(_unsorted(history), key=lambda each: each.claim.since.revision)
+    return sorted(_unsorted(history), key=lambda each: each.binding.since.revision)
 
 
 def _unsorted(history: KeyHistory) -> Iterator[LeasedKey]:
@@ -65,11 +65,13 @@ def _unsorted(history: KeyHistory) -> Iterator[LeasedKey]:
         for revision, holder in handovers
     }
 
-    def leased_key(claim: Claim, last: Version | None = None, rewritten: int = NEVER) -> LeasedKey:
-        call = by_revision[claim.since.revision].call
-        return LeasedKey(claim, call, held_from.get(id(claim), NEVER), last, rewritten)
+    def leased_key(
+        binding: LeaseBinding, last: Version | None = None, rewritten: int = NEVER
+    ) -> LeasedKey:
+        call = by_revision[binding.since.revision].call
+        return LeasedKey(binding, call, held_from.get(id(binding), NEVER), last, rewritten)
 
-    yield from map(leased_key, history.claims.values())
+    yield from map(leased_key, history.bindings.values())
     for key in dict.fromkeys(version.change.key for version in leased):
         for version, following in pairwise([*history.versions[key], None]):
             if version and version.ended:

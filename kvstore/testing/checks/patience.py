@@ -82,17 +82,17 @@ def bad_calls(calls: Sequence[Call], patience: int) -> Iterator[Setback]:
     next_success: dict[tuple[str, bytes], int] = {}
     for call in reversed(calls):
         # A method and a key without its numbers stand for one place in the program.
-        place = (call.method, key_shape(call.key) if call.method in methods else b"")
+        call_site = (call.method, key_shape(call.key) if call.method in methods else b"")
         if call in failures:
             # Once the same call has worked, the process is backing off no more.
             backoff = call.end + patience
-            retried = next_success.get(place, backoff) + REACTION_NS
+            retried = next_success.get(call_site, backoff) + REACTION_NS
             began = call.end if call.method in WAITING else call.start
             yield Setback(began, min(backoff, max(retried, call.end + REACTION_NS)))
         elif _is_slow(call):
             yield Setback(call.start, call.end + REACTION_NS)
         if call.heard if call.method in STREAMS else call.answered:
-            next_success[place] = call.start
+            next_success[call_site] = call.start
 
 
 def _failures(calls: Sequence[Call], patience: int) -> Iterator[Call]:

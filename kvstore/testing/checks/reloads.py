@@ -14,12 +14,12 @@ from itertools import pairwise
 from typing import Final
 
 from kvstore.testing.checks.patience import REACTION_NS
-from kvstore.testing.checks.run import Life, Read, Run
+from kvstore.testing.checks.run import Incarnation, Read, Run
 from kvstore.testing.checks.spans import Use, Uses
 from kvstore.testing.recording.calls import STREAMS, Action, Span, Watch
 from kvstore.testing.recording.records import NS_PER_S
 
-_PROMPT_NS: Final = NS_PER_S // 10
+_TOLERANCE_NS: Final = NS_PER_S // 10
 """Two times that are closer together than this are taken for the same."""
 
 
@@ -34,9 +34,9 @@ class Reload(Enum):
 class Reloads:
     """The values that one process has read."""
 
-    def __init__(self, run: Run, life: Life) -> None:
-        self._run, self._life = run, life
-        self._reads = [r for r in life.reads if r.action is Action.GET and not r.partial]
+    def __init__(self, run: Run, copy: Incarnation) -> None:
+        self._run, self._copy = run, copy
+        self._reads = [r for r in copy.reads if r.action is Action.GET and not r.partial]
         self._starts: dict[Span, list[int]] = defaultdict(list)
         self._repeats: list[Read] = []
         for read in self._reads:
@@ -53,15 +53,15 @@ class Reloads:
         """
         return any(
             not call.revision or call.revision <= new.start_revision <= call.revision + 1
-            for call in self._life.calls_between(old.end, new.start)
+            for call in self._copy.calls_between(old.end, new.start)
             if call.answered and call.method not in STREAMS
         )
 
     def after(self, old: Watch, new: Watch, behind_since: int) -> Reload:
         """Judge the reads around a new watch. The old one got no event from `behind_since` on."""
-        at_once = self._run.undisturbed(self._life, new.start + REACTION_NS)
+        at_once = self._run.undisturbed(self._copy, new.start + REACTION_NS)
         firsts: dict[Span, int] = {}
-        for read in _between(self._repeats, old.end, self._run.due(self._life, new.start)):
+        for read in _between(self._repeats, old.end, self._run.due(self._copy, new.start)):
             # A cache fills up slowly, but a read elsewhere must come with the new watch.
             if read.call.start <= at_once or read.span.overlaps(old.span):
                 firsts.setdefault(read.span, read.call.start)
@@ -70,7 +70,7 @@ class Reloads:
             return Reload.SHOWN
         # A poll of a key that never changes, such as a health check, makes up for nothing.
         useful = (
-            abs(time - new.start) < _PROMPT_NS or self._changes(s) for s, time in again.items()
+            abs(time - new.start) < _TOLERANCE_NS or self._changes(s) for s, time in again.items()
         )
         return Reload.PERHAPS if any(useful) or self._reads_on_demand(old) else Reload.NONE
 
@@ -79,7 +79,7 @@ class Reloads:
         starts = self._starts[span]
         first = bisect_left(starts, lost)
         pauses = [b - a for a, b in pairwise(starts[max(0, first - 2) : first + 1])]
-        keeps_rhythm = len(pauses) > 1 and abs(pauses[1] - pauses[0]) < _PROMPT_NS
+        keeps_rhythm = len(pauses) > 1 and abs(pauses[1] - pauses[0]) < _TOLERANCE_NS
         return keeps_rhythm or self._was_read(span, behind_since, lost)
 
     def _changes(self, span: Span) -> bool:

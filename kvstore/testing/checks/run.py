@@ -49,7 +49,7 @@ class Holding(NamedTuple):
 
     kind: str
     span: Span
-    life: Life
+    copy: Incarnation
     start: int
     end: int
     last_used: int
@@ -61,7 +61,7 @@ class Holding(NamedTuple):
 
 
 @dataclass(eq=False)
-class Life:
+class Incarnation:
     """A process from one start to the next exit, or to the end of the recording."""
 
     process: Process
@@ -105,27 +105,27 @@ class Life:
 
     def key_holding(self, key: LeasedKey) -> Holding:
         """Return a leased key. An expired one counts as held until the process could know."""
-        lease, end = key.claim.lease, key.end
+        lease, end = key.binding.lease, key.end
         renewal = self.renewals[lease][-1][0] if lease in self.renewals else None
         if key.last and key.last.expired and (last := renewal or self.grants.get(lease)):
             # Clients renew a lease after at most half of its TTL.
-            told, next_renewal = (
-                self.told_of_end(lease),
+            notified, next_renewal = (
+                self.notified_at(lease),
                 last.time + (last.ttl or 0) * NS_PER_S // 2,
             )
-            end = max(end, next_renewal if told == NEVER else told)
+            end = max(end, next_renewal if notified == NEVER else notified)
         used = renewal.time if renewal else 0
-        return Holding(KEYS, Span(key.claim.key), self, key.start, end, used, key.call)
+        return Holding(KEYS, Span(key.binding.key), self, key.start, end, used, key.call)
 
-    def told_of_end(self, lease: int) -> int:
+    def notified_at(self, lease: int) -> int:
         """Return when the server first told it that a lease had ended, or NEVER."""
-        return self._told.get(lease, NEVER)
+        return self._notifications.get(lease, NEVER)
 
     @cached_property
-    def _told(self) -> dict[int, int]:
-        told = [(c.end, lease) for c in self.calls if c.finds_no_lease for lease in c.leases()]
-        told += [(r.time, r.lease) for call in self.calls for r in call.renewals if r.ttl == 0]
-        return {lease: time for time, lease in sorted(told, reverse=True)}
+    def _notifications(self) -> dict[int, int]:
+        notified = [(c.end, lease) for c in self.calls if c.finds_no_lease for lease in c.leases()]
+        notified += [(r.time, r.lease) for call in self.calls for r in call.renewals if r.ttl == 0]
+        return {lease: time for time, lease in sorted(notified, reverse=True)}
 
     @cached_property
     def reads(self) -> list[Read]:
@@ -165,70 +165,74 @@ class Run:
             for process in recording.processes
         ]
         self._changes = [change for change in recording.changes if change.time >= self.since]
-        self._lives = {
-            p.name: _lives(p, recording.end) for p in self._processes if p.role is Role.PROGRAM
+        self._incarnations = {
+            p.name: _incarnations(p, recording.end)
+            for p in self._processes
+            if p.role is Role.PROGRAM
         }
-        self.lives = [life for own in self._lives.values() for life in own if life.calls]
+        self.incarnations = [
+            copy for own in self._incarnations.values() for copy in own if copy.calls
+        ]
         self._in_span: dict[Span, list[Change]] = {}
-        self._deadlines: dict[Life, patience.Deadlines] = {}
+        self._deadlines: dict[Incarnation, patience.Deadlines] = {}
 
     @cached_property
     def history(self) -> KeyHistory:
         return KeyHistory(self._processes, self._changes)
 
-    def life(self, name: str, time: int) -> Life | None:
+    def incarnation(self, name: str, time: int) -> Incarnation | None:
         """Return the life that a copy of the program had at a moment."""
-        lives = self._lives.get(name, [])
-        ended = bisect_left(lives, time, key=lambda life: life.end)
-        return lives[ended] if ended < len(lives) else None
+        incarnations = self._incarnations.get(name, [])
+        ended = bisect_left(incarnations, time, key=lambda copy: copy.end)
+        return incarnations[ended] if ended < len(incarnations) else None
 
-    def due(self, life: Life, incident: int) -> int:
+    def due(self, copy: Incarnation, incident: int) -> int:
         """Return when a process must have answered an incident."""
         # The proxy may end a call after its process has died. Its next life is not to blame.
-        is_posthumous = incident >= life.end and not life.running
-        return NEVER if is_posthumous else self.undisturbed(life, incident + self.patience)
+        is_after_exit = incident >= copy.end and not copy.running
+        return NEVER if is_after_exit else self.undisturbed(copy, incident + self.patience)
 
-    def undisturbed(self, life: Life, deadline: int) -> int:
+    def undisturbed(self, copy: Incarnation, deadline: int) -> int:
         """Move a deadline past all that may have kept a process from meeting it."""
-        if life not in self._deadlines:
+        if copy not in self._deadlines:
             # After these, a client may wait for its own timeout before the program backs off.
             unseen = self.patience + patience.REACTION_NS
             setbacks = chain(
-                patience.freezes(self.recording, life.process.name, unseen),
+                patience.freezes(self.recording, copy.process.name, unseen),
                 patience.outages(self.recording, unseen),
-                patience.bad_calls(life.calls, self.patience),
+                patience.bad_calls(copy.calls, self.patience),
             )
-            self._deadlines[life] = patience.Deadlines(setbacks)
-        return self._deadlines[life].moved(deadline)
+            self._deadlines[copy] = patience.Deadlines(setbacks)
+        return self._deadlines[copy].moved(deadline)
 
     @cached_property
-    def leased_keys(self) -> dict[Life, list[LeasedKey]]:
+    def leased_keys(self) -> dict[Incarnation, list[LeasedKey]]:
         """The leased keys that each life has had, oldest first."""
-        of_life: dict[Life, list[LeasedKey]] = defaultdict(list)
+        by_copy: dict[Incarnation, list[LeasedKey]] = defaultdict(list)
         for leased in leased_keys.of(self.history):
-            if life := self.life(leased.claim.owner, leased.start):
-                of_life[life].append(leased)
-        return of_life
+            if copy := self.incarnation(leased.binding.owner, leased.start):
+                by_copy[copy].append(leased)
+        return by_copy
 
     @cached_property
     def holdings(self) -> dict[str, list[Holding]]:
         """The watches and the leased keys of all copies. None outlasts its process."""
         held: dict[str, list[Holding]] = {WATCHES: [], KEYS: []}
-        for life in self.lives:
-            watches = (life.watch_holding(*each) for each in life.watches if each[0].first)
-            for each in chain(watches, map(life.key_holding, self.leased_keys[life])):
-                held[each.kind].append(each._replace(end=min(each.end, life.end)))
+        for copy in self.incarnations:
+            watches = (copy.watch_holding(*each) for each in copy.watches if each[0].first)
+            for each in chain(watches, map(copy.key_holding, self.leased_keys[copy])):
+                held[each.kind].append(each._replace(end=min(each.end, copy.end)))
         return held
 
     def has_stepped_down(self, lost: Holding, due: int) -> bool:
         """Return whether a holding went with a lock that its process has not taken again."""
-        life, reaction = lost.life, patience.REACTION_NS
-        locks = [each for each in self.leased_keys[life] if each.may_be_lock]
+        copy, reaction = lost.copy, patience.REACTION_NS
+        locks = [each for each in self.leased_keys[copy] if each.may_be_lock]
         terms = (each for each in locks if each.start < lost.start < each.end)
-        ended = {each.shape for each in terms if life.key_holding(each).end > lost.end - reaction}
+        ended = {each.shape for each in terms if copy.key_holding(each).end > lost.end - reaction}
         for each in (each for each in locks if each.held_from + reaction <= due < each.end):
             # A leader may also step down by letting its lease run out.
-            if max(each.start, life.key_holding(each).last_used) > lost.end:
+            if max(each.start, copy.key_holding(each).last_used) > lost.end:
                 ended.discard(each.shape)
         return bool(ended)
 
@@ -297,12 +301,14 @@ def _revision(change: Change) -> int:
     return change.revision
 
 
-def _lives(process: Process, end: int) -> Sequence[Life]:
-    lives = [Life(process, min(each.time, end), failed=each.failed) for each in process.exits]
-    lives.append(Life(process, end, running=True))
+def _incarnations(process: Process, end: int) -> Sequence[Incarnation]:
+    incarnations = [
+        Incarnation(process, min(each.time, end), failed=each.failed) for each in process.exits
+    ]
+    incarnations.append(Incarnation(process, end, running=True))
     number = 0
     for call in process.calls:
-        while number < len(lives) - 1 and lives[number].end < call.start:
+        while number < len(incarnations) - 1 and incarnations[number].end < call.start:
             number += 1
-        lives[number].calls.append(call)
-    return lives
+        incarnations[number].calls.append(call)
+    return incarnations

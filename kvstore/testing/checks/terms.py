@@ -7,7 +7,7 @@ from collections.abc import Iterable, Iterator
 from dataclasses import dataclass
 
 from kvstore.testing.checks import writes
-from kvstore.testing.checks.run import Life
+from kvstore.testing.checks.run import Incarnation
 from kvstore.testing.recording.calls import WRITE_VERBS, Call
 from kvstore.testing.recording.records import NS_PER_S
 
@@ -21,11 +21,11 @@ class Term:
         ending: its own free release, or the write with which `successor` took the Lease.
     """
 
-    life: Life
+    copy: Incarnation
     start: int
     renewal: Call
     ending: Call | None = None
-    successor: Life | None = None
+    successor: Incarnation | None = None
 
     @property
     def duration(self) -> int:
@@ -43,44 +43,44 @@ def leases(calls: Iterable[Call]) -> set[bytes]:
     return {call.key for call in calls if call.holder and call.ttl}
 
 
-def of(lives: Iterable[Life], paths: set[bytes]) -> list[Term]:
+def of(incarnations: Iterable[Incarnation], paths: set[bytes]) -> list[Term]:
     """Return all terms on some Leases, oldest first."""
-    by_lease: dict[bytes, list[tuple[Life, Call]]] = defaultdict(list)
-    for life in lives:
-        for call in life.calls:
+    by_lease: dict[bytes, list[tuple[Incarnation, Call]]] = defaultdict(list)
+    for copy in incarnations:
+        for call in copy.calls:
             if call.key in paths and call.method in WRITE_VERBS and writes.made_a_change(call):
-                by_lease[call.key].append((life, call))
+                by_lease[call.key].append((copy, call))
     terms = (term for changes in by_lease.values() for term in _on_one_lease(_in_order(changes)))
     return sorted(terms, key=lambda term: term.start)
 
 
-def _in_order(changes: list[tuple[Life, Call]]) -> list[tuple[Life, Call]]:
+def _in_order(changes: list[tuple[Incarnation, Call]]) -> list[tuple[Incarnation, Call]]:
     """Sort by revision, since faults delay requests and answers. A deletion may have none."""
-    placed, newest = [], 0
-    for life, call in sorted(changes, key=lambda each: each[1].end):
+    ordered, newest = [], 0
+    for copy, call in sorted(changes, key=lambda each: each[1].end):
         newest = max(newest, call.revision)
-        placed.append((call.revision or newest, life, call))
-    return [(life, call) for _, life, call in sorted(placed, key=lambda each: each[0])]
+        ordered.append((call.revision or newest, copy, call))
+    return [(copy, call) for _, copy, call in sorted(ordered, key=lambda each: each[0])]
 
 
-def _on_one_lease(changes: list[tuple[Life, Call]]) -> Iterator[Term]:
-    holders: dict[Life, Term] = {}  # several, if they share one identity
-    for life, call in changes:
-        own = holders.get(life)
+def _on_one_lease(changes: list[tuple[Incarnation, Call]]) -> Iterator[Term]:
+    holders: dict[Incarnation, Term] = {}  # several, if they share one identity
+    for copy, call in changes:
+        own = holders.get(copy)
         if not (call.holder and call.ttl):
-            if own is not None and _is_free_release(own, call):
-                holders.pop(life).ending = call
+            if own is not None and _is_voluntary_release(own, call):
+                holders.pop(copy).ending = call
             continue
         for term in list(holders.values()):
             if term is not own and term.renewal.holder != call.holder:
-                term.ending, term.successor = call, life
-                del holders[term.life]
+                term.ending, term.successor = call, copy
+                del holders[term.copy]
         if own is None:
-            holders[life] = own = Term(life, call.start, call)
+            holders[copy] = own = Term(copy, call.start, call)
             yield own
         own.renewal = call
 
 
-def _is_free_release(term: Term, release: Call) -> bool:
+def _is_voluntary_release(term: Term, release: Call) -> bool:
     """With ReleaseOnCancel, client-go also releases a Lease that it has long failed to renew."""
     return release.start < term.renewal.start + term.duration // 2

@@ -10,7 +10,7 @@ from kvstore.testing.checks.control import confirm, permanent_ns
 from kvstore.testing.checks.finding import Finding, Found, Level
 from kvstore.testing.checks.futile import never_wrote
 from kvstore.testing.checks.rules import CHECKS, Check
-from kvstore.testing.checks.run import Life, Run
+from kvstore.testing.checks.run import Incarnation, Run
 from kvstore.testing.checks.spans import NEVER
 from kvstore.testing.recording import causes
 from kvstore.testing.recording.key_history import KeyHistory
@@ -18,7 +18,7 @@ from kvstore.testing.recording.records import NS_PER_S, Fault, Validity
 from kvstore.testing.recording.run import Exit, Process, Recording, Role
 from kvstore.text.words import count
 
-CALM_S: Final = 10.0
+FAULT_FREE_S: Final = 10.0
 """Time for which a strict run goes on after healing, since an incident can be slow to show."""
 _CALLERS: Final = (Role.PROGRAM, Role.SHARED)
 
@@ -35,7 +35,7 @@ class Verdict:
         touching: the faults that the program felt. After a failure, those that may have caused it.
         notes: what the checks could not judge.
         wait_ns: if the run went on for this long, an open incident would be mended or certain.
-        awaits_answer: an open incident will be an error unless its process answers it.
+        awaits_recovery: an open incident will be an error unless its process answers it.
         suspicions: the findings that only a control run, or a longer one, can decide.
     """
 
@@ -48,7 +48,7 @@ class Verdict:
     touching: Sequence[Fault] = ()
     notes: Sequence[str] = ()
     wait_ns: int = 0
-    awaits_answer: bool = False
+    awaits_recovery: bool = False
     suspicions: Sequence[Finding] = ()
 
     @property
@@ -110,7 +110,7 @@ def judge(
     if failure or errors:
         validity, reason = Validity.INVALID, (failure + circumstances) or _errors_words(errors)
     else:
-        doubt = _doubt(run, crashes, strict=strict) if touching else "no fault touched it"
+        doubt = _why_unknown(run, crashes, strict=strict) if touching else "no fault touched it"
         reason = (never_wrote(recording) if run.on_kubernetes else "") or doubt
         validity = Validity.UNKNOWN if reason else Validity.VALID
     notes = _notes(run, still_open) if strict and validity is Validity.VALID else []
@@ -126,7 +126,7 @@ def judge(
         touching=touching,
         notes=[*notes, *(f"Findings may be missing: {each}." for each in crashes)],
         wait_ns=max((each.certain_at - recording.end for each in still_open), default=0),
-        awaits_answer=any(each.level is Level.ERROR or each.suspect for each in still_open),
+        awaits_recovery=any(each.level is Level.ERROR or each.suspect for each in still_open),
         suspicions=[finding for each in results for finding in each.suspicions],
     )
 
@@ -138,25 +138,26 @@ def _apply(check: Check, run: Run, control: Run | None, *, strict: bool) -> _Res
     reported = {each.suspect for each in findings if not each.is_count}
     findings = [each for each in findings if not (each.is_count and each.suspect in reported)]
     for finding in filter(None, (confirm(run, control, f) if control else f for f in findings)):
-        life = run.life(finding.who, finding.time)
+        copy = run.incarnation(finding.who, finding.time)
         if finding.time < run.since:
             continue
-        if finding.certain_at <= (life.end if life else run.recording.end):
+        if finding.certain_at <= (copy.end if copy else run.recording.end):
             certain.append(finding)
-        elif life is not None and life.running and _may_become_certain(run, life, finding):
+        elif copy is not None and copy.running and _may_become_certain(run, copy, finding):
             still_open.append(finding)
     if not certain:
         return _Result(None, still_open)
     first = min(
-        certain, key=lambda each: (each.level, bool(each.suspect), not each.telling, each.time)
+        certain,
+        key=lambda each: (each.level, bool(each.suspect), not each.is_good_example, each.time),
     )
     suspicions = [each for each in certain if each.suspect]
     return _Result(Found(check.name, check.advice, first, len(certain)), still_open, suspicions)
 
 
-def _may_become_certain(run: Run, life: Life, finding: Finding) -> bool:
+def _may_become_certain(run: Run, copy: Incarnation, finding: Finding) -> bool:
     """A check that waits for the process's next call gets one more patience, and not for ever."""
-    return finding.certain_at < NEVER or life.end < run.due(life, finding.time) + run.patience
+    return finding.certain_at < NEVER or copy.end < run.due(copy, finding.time) + run.patience
 
 
 def _first_failure(run: Run) -> tuple[str, str, list[Fault]]:
@@ -172,7 +173,7 @@ def _first_failure(run: Run) -> tuple[str, str, list[Fault]]:
     return "", "", run.causes.touching(callers, recording.end if recording.scripted else last_call)
 
 
-def _doubt(run: Run, crashes: Sequence[str], *, strict: bool) -> str:
+def _why_unknown(run: Run, crashes: Sequence[str], *, strict: bool) -> str:
     """Say why the checks' silence proves nothing. Only a strict run relies on it."""
     if not strict:
         return ""
@@ -213,12 +214,12 @@ def _circumstances(
 
 def _ended_with_a_watch(run: Run) -> str:
     """Say so if a controller took the end of a watch for the end of its work, and left for good."""
-    for life in {life.process.name: life for life in run.lives}.values():
-        if life.watches and life.end < (run.recording.healing or 0):
-            watch, stream = life.watches[-1]
-            is_last = life.calls[-1].start <= watch.end > life.end - NS_PER_S
+    for copy in {copy.process.name: copy for copy in run.incarnations}.values():
+        if copy.watches and copy.end < (run.recording.healing or 0):
+            watch, stream = copy.watches[-1]
+            is_last = copy.calls[-1].start <= watch.end > copy.end - NS_PER_S
             if watch.broken and is_last and (fault := run.causes.of_call(stream, watch.end)):
-                return f"{life.who} exited as soon as {causes.name(fault)} had ended its watch"
+                return f"{copy.who} exited as soon as {causes.name(fault)} had ended its watch"
     return ""
 
 
@@ -234,14 +235,16 @@ def _notes(run: Run, still_open: Sequence[Finding]) -> list[str]:
     if still_open:
         notes.append("The run ended while a process had yet to mend the effect of a fault.")
     healing = run.recording.healing
-    calm_until = NEVER if healing is None else healing + CALM_S * NS_PER_S
-    last_lives = {life.process.name: life for life in run.lives}
+    needed_until = NEVER if healing is None else healing + FAULT_FREE_S * NS_PER_S
+    latest = {copy.process.name: copy for copy in run.incarnations}
     # A later life may have made no call.
-    ends = {life: max([life.end, *(e.time for e in life.process.exits)]) for life in run.lives}
-    if early := [life for life in last_lives.values() if ends[life] < calm_until]:
+    ends = {
+        copy: max([copy.end, *(e.time for e in copy.process.exits)]) for copy in run.incarnations
+    }
+    if early := [copy for copy in latest.values() if ends[copy] < needed_until]:
         who = early[0].who if len(early) == 1 else count(len(early), "process", "processes")
         notes.append(
-            f"The checks can judge the last faults only if a process runs for {CALM_S:g} s after"
-            f" healing, and {who} ended earlier."
+            f"The checks can judge the last faults only if a process runs for {FAULT_FREE_S:g} s"
+            f" after healing, and {who} ended earlier."
         )
     return notes

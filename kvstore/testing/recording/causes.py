@@ -28,7 +28,7 @@ _OWN_MISTAKES: Final = (
     *("40", "415", "422"),
 )
 """How the codes begin that a server gives whether or not it has a fault."""
-_UNMARKED: Final = (Reach.MEMBERS, Reach.ALARM, Reach.DATA, Reach.WATCHES, Reach.CONNECTIONS)
+_WITHOUT_HITS: Final = (Reach.MEMBERS, Reach.ALARM, Reach.DATA, Reach.WATCHES, Reach.CONNECTIONS)
 """These can make a call fail without a mark from the proxy."""
 _SHOW_ALARMS: Final = ("Alarm", "Status")
 _PARTS: Final = {"fail-reload": "compact-watch+fail"}
@@ -74,7 +74,7 @@ class Causes:
         near = [
             fault
             for fault in self._before(time)
-            if self._reach[fault.name] in _UNMARKED and fault.end + AFTERMATH_NS >= since
+            if self._reach[fault.name] in _WITHOUT_HITS and fault.end + AFTERMATH_NS >= since
         ]
         if not near and call.hits and time - _LATE_NS < call.hits[-1].time <= time:
             return self._of_hit(call.hits[-1])
@@ -125,9 +125,11 @@ class _Symptoms:
             case Reach.DATA:  # whatever it had read or written may be gone
                 return self._first_call <= fault.end
             case Reach.ALARM:  # a successful answer can show the alarm too
-                return self._was_disturbed(fault) or self._alarm_reads.meet(fault.start, fault.end)
+                return self._was_disturbed(fault) or self._alarm_reads.overlaps(
+                    fault.start, fault.end
+                )
             case Reach.WATCHES:  # late events leave no trace in a call, so an open watch is enough
-                return self._was_disturbed(fault) or self._watches.meet(fault.start, fault.end)
+                return self._was_disturbed(fault) or self._watches.overlaps(fault.start, fault.end)
             case Reach.MEMBERS:
                 return self._lost_service(fault)
             case Reach.CONNECTIONS:
@@ -135,7 +137,7 @@ class _Symptoms:
 
     def _was_disturbed(self, fault: Fault) -> bool:
         """Return whether a call failed or was slow during a fault, or just after it."""
-        return self._disturbed.meet(fault.start, fault.end + AFTERMATH_NS)
+        return self._disturbed.overlaps(fault.start, fault.end + AFTERMATH_NS)
 
     def _lost_service(self, fault: Fault) -> bool:
         return self._was_disturbed(fault) or self._outages.show(fault)
@@ -144,7 +146,7 @@ class _Symptoms:
         # Only connections from or to a target break.
         is_party = self._name in fault.targets or not self._members.isdisjoint(fault.targets)
         # A process that exits at a refused connection has made no call that could show it.
-        crashed = self._crashes.meet(fault.start, fault.end + AFTERMATH_NS)
+        crashed = self._crashes.overlaps(fault.start, fault.end + AFTERMATH_NS)
         return is_party and (self._lost_service(fault) or crashed)
 
 
@@ -161,7 +163,7 @@ class Periods:
         """Return the periods in which calls were open."""
         return cls((call.start, call.end) for call in calls)
 
-    def meet(self, start: int, end: int) -> bool:
+    def overlaps(self, start: int, end: int) -> bool:
         """Return whether any of them overlaps a period."""
         begun = bisect_right(self._starts, end)
         return begun > 0 and self._latest_ends[begun - 1] >= start
@@ -184,7 +186,7 @@ class _Outages:
         """Return whether it left a target during a fault, or was silent for just that time."""
         moves = (self._moves[member] for member in fault.targets if member in self._moves)
         begun = bisect_right(self._silences, (fault.end, fault.end))
-        return any(each.meet(fault.start, fault.end) for each in moves) or any(
+        return any(each.overlaps(fault.start, fault.end) for each in moves) or any(
             start >= fault.start - AFTERMATH_NS
             and fault.end - SLOW_NS <= end <= fault.end + _LATE_NS
             for start, end in self._silences[max(0, begun - 1) : begun]

@@ -31,7 +31,7 @@ _DIGIT: Final = re.compile(rb"[0-9]")
 
 
 @dataclass(frozen=True, slots=True)
-class Claim:
+class LeaseBinding:
     """A key while it has one lease.
 
     Attributes:
@@ -60,7 +60,7 @@ class Version:
     change: Change
     writer: str
     call: Call | None = None
-    ended: Claim | None = None
+    ended: LeaseBinding | None = None
     expired: bool = False
 
 
@@ -68,7 +68,7 @@ class Handover(NamedTuple):
     """A lock has another holder from this revision on, or None."""
 
     revision: int
-    holder: Claim | None
+    holder: LeaseBinding | None
 
 
 @dataclass(frozen=True, slots=True)
@@ -85,7 +85,7 @@ class KeyHistory:
 
     Attributes:
         in_order: the versions of all keys together.
-        claims: the leased keys at the end.
+        bindings: the leased keys at the end.
         handovers: those of each lock. Its holder has the oldest of its leased keys.
         holders: the same for readers: when each lock changed hands, and to whom ("" for nobody).
         users: the processes that have had a key of each lock.
@@ -96,7 +96,7 @@ class KeyHistory:
     def __init__(self, processes: Sequence[Process], changes: Iterable[Change]) -> None:
         self.versions: dict[bytes, list[Version]] = defaultdict(list)
         self.in_order: list[Version] = []
-        self.claims: dict[bytes, Claim] = {}
+        self.bindings: dict[bytes, LeaseBinding] = {}
         self.handovers: dict[bytes, list[Handover]] = defaultdict(list)
         self.holders: dict[bytes, list[tuple[int, str]]] = defaultdict(list)
         self.users: dict[bytes, set[str]] = defaultdict(set)
@@ -109,7 +109,7 @@ class KeyHistory:
         for process in processes:
             for call in process.calls:
                 self._on_call(process.name, call)
-        self._queues: dict[bytes, dict[bytes, Claim]] = defaultdict(dict)
+        self._queues: dict[bytes, dict[bytes, LeaseBinding]] = defaultdict(dict)
         self._last_holders: dict[bytes, str] = {}
         for _, group in groupby(changes, lambda change: change.revision):
             self._on_revision(list(group))
@@ -128,37 +128,39 @@ class KeyHistory:
         lease = 0 if named else self._ended_lease(changes)
         senders = [Sent(*named)] if named else self._senders.of(changes, lease)
         if senders:
-            self._tie(senders, changes, may_be_expiry=bool(lease))
+            self._attribute(senders, changes, may_be_expiry=bool(lease))
         in_flight = [each for each in senders if _is_on_keys(each.call)]
         is_certain = not lease and len({each.who for each in in_flight}) == 1
         writer, call = named or (in_flight[-1] if is_certain else ("", None))
-        writer, claim = writer or self._owners.get(first.lease, ""), self.claims.get(first.key)
+        writer, binding = writer or self._owners.get(first.lease, ""), self.bindings.get(first.key)
         words = writer or UNKNOWN
-        if not writer and claim and first.value is None and not in_flight:
-            words, expired = self._end_lease(claim, changes)
+        if not writer and binding and first.value is None and not in_flight:
+            words, expired = self._end_lease(binding, changes)
         locks: dict[bytes, None] = {}
         for change in changes:
             version = Version(change, words, call, None, expired)
             self.versions[change.key].append(version)
             self.in_order.append(version)
-            if change.lease or change.key in self.claims:
+            if change.lease or change.key in self.bindings:
                 self._apply(version, writer, locks)
         for lock in locks:
             self._note_holder(lock, first)
 
     def _ended_lease(self, changes: list[Change]) -> int:
         """Return the lease whose end would have made these events, or 0."""
-        claims = (self.claims.get(each.key) if each.value is None else None for each in changes)
-        leases = {claim.lease if claim else 0 for claim in claims}
+        bindings = (self.bindings.get(each.key) if each.value is None else None for each in changes)
+        leases = {binding.lease if binding else 0 for binding in bindings}
         return leases.pop() if len(leases) == 1 else 0
 
-    def _tie(self, senders: list[Sent], changes: list[Change], *, may_be_expiry: bool) -> None:
+    def _attribute(
+        self, senders: list[Sent], changes: list[Change], *, may_be_expiry: bool
+    ) -> None:
         """Put a revision down to the last of its possible senders, and note a missing answer."""
         who, call = senders[-1]
         if call.revision and not is_unanswered(call):
             return
         # After a rollback, other calls make the same revisions again.
-        is_its_own = call.start <= changes[0].time and self._senders.spend(call)
+        is_its_own = call.start <= changes[0].time and self._senders.attribute(call)
         if not is_its_own or not is_unanswered(call):
             return
         replaced = (own[-1] for each in changes if (own := self.versions.get(each.key)))
@@ -176,28 +178,32 @@ class KeyHistory:
         if call.failed or write.late_ns:
             self.unanswered.append(write)
 
-    def _end_lease(self, claim: Claim, changes: list[Change]) -> tuple[str, bool]:
+    def _end_lease(self, binding: LeaseBinding, changes: list[Change]) -> tuple[str, bool]:
         """Return the cause in words, and whether it was an expiry."""
         first = changes[0]
-        revoker, since = self._revokes.get(claim.lease, ("", first.time + 1))
+        revoker, since = self._revokes.get(binding.lease, ("", first.time + 1))
         if since <= first.time:
-            return f"{revoker}, by revoking lease {claim.lease:x}", False
+            return f"{revoker}, by revoking lease {binding.lease:x}", False
         more = f" and {len(changes) - 1:,} more" if changes[1:] else ""
-        text = f"its lease {claim.lease:x} has expired, which deletes {quoted(first.key)}{more}"
-        self.notices.append(Notice(first.time, claim.owner, f"{text} at revision {first.revision}"))
-        return f"the expiry of lease {claim.lease:x}", True
+        text = f"its lease {binding.lease:x} has expired, which deletes {quoted(first.key)}{more}"
+        self.notices.append(
+            Notice(first.time, binding.owner, f"{text} at revision {first.revision}")
+        )
+        return f"the expiry of lease {binding.lease:x}", True
 
     def _apply(self, version: Version, writer: str, changed_locks: dict[bytes, None]) -> None:
         change = version.change
-        key, lease, old = change.key, change.lease, self.claims.get(change.key)
+        key, lease, old = change.key, change.lease, self.bindings.get(change.key)
         if old is not None and old.lease == lease:
             return
         if old is not None:
-            del self.claims[key], self._queues[old.lock][key]
+            del self.bindings[key], self._queues[old.lock][key]
             version.ended, changed_locks[old.lock] = old, None
         if lease:
             lock, owner = lock_of(key, lease), writer or UNKNOWN
-            self.claims[key] = self._queues[lock][key] = Claim(key, lease, owner, lock, change)
+            self.bindings[key] = self._queues[lock][key] = LeaseBinding(
+                key, lease, owner, lock, change
+            )
             self.users[lock].add(owner)
             changed_locks[lock] = None
 
@@ -214,7 +220,7 @@ class KeyHistory:
             text = f"holds {quoted(lock)} from revision {change.revision}, after {before}"
             self.notices.append(Notice(change.time, holder.owner, text))
 
-    def holder(self, lock: bytes, revision: int) -> Claim | None:
+    def holder(self, lock: bytes, revision: int) -> LeaseBinding | None:
         """Return the claim that held a lock at a revision."""
         handovers = self.handovers.get(lock, [])
         passed = bisect_right(handovers, revision, key=lambda each: each.revision)

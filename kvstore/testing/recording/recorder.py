@@ -30,7 +30,7 @@ class Recorder:
         self.counts: defaultdict[str, int] = defaultdict(int)
         self._calls: defaultdict[str, list[Call]] = defaultdict(list)
         self._changes: deque[Change] = deque(maxlen=limit)
-        self._limit, self._room, self._whole_from = limit, limit, 0
+        self._limit, self._capacity, self._whole_from = limit, limit, 0
 
     def call(self, caller: str, call: Call) -> None:
         """Add a call that begins. It is completed in place."""
@@ -40,8 +40,8 @@ class Recorder:
 
     def grow(self) -> None:
         """Count a watch or a renewal that a call has gained."""
-        self._room -= 1
-        if self._room < 0:
+        self._capacity -= 1
+        if self._capacity < 0:
             self._drop_oldest()
 
     def change(self, change: Change) -> None:
@@ -71,7 +71,7 @@ class Recorder:
                 if call.renewals:
                     call.renewals = [each for each in call.renewals if each.time >= since]
                 size += 1 + len(call.watches) + len(call.renewals)
-        self._room = max(self._limit - size, self._limit // 4)
+        self._capacity = max(self._limit - size, self._limit // 4)
 
     def calls(self) -> dict[str, list[Call]]:
         """Return each caller's calls as they are now. Those that are open end now."""

@@ -61,14 +61,14 @@ def reigns(samples: Sequence[Sample]) -> list[Reign]:
     found: list[Reign] = []
     for sample in sorted(samples, key=lambda s: s.time):
         now = sample.time / NS_PER_S
-        claims = [
+        leaders = [
             (int(fields["term"]), name)
             for name, fields in sample.members.items()
             if "error" not in fields and fields.get("leader") == fields.get("id")
         ]
-        if not claims:
+        if not leaders:
             continue
-        term, name = max(claims)
+        term, name = max(leaders)
         if found and (found[-1].member, found[-1].term) == (name, term):
             found[-1].end = now
         else:

@@ -75,9 +75,9 @@ class Senders:
                         self._waiting[target].append(Sent(process.name, call))
         for same_target in self._waiting.values():
             same_target.sort(key=_start)
-        answers = (call for process in processes for call in process.calls if call.read_at)
-        self._answers = sorted(answers, key=_end) if self._waiting else []
-        self._spent: set[Call] = set()
+        responses = (call for process in processes for call in process.calls if call.read_at)
+        self._responses = sorted(responses, key=_end) if self._waiting else []
+        self._attributed: set[Call] = set()
 
     def of(self, changes: Sequence[Change], lease: int) -> list[Sent]:
         """Return the calls that may have made the events of one revision, the likeliest last.
@@ -90,17 +90,17 @@ class Senders:
             each
             for target in (first.key, lease, None)
             for each in self._last_begun(target, first.time)
-            if each.call not in self._spent and _explains(each.call, changes, lease)
+            if each.call not in self._attributed and _explains(each.call, changes, lease)
         }
         senders = sorted(begun, key=lambda each: (each.call.start, each.who, each.call.end))
         recent = [each for each in senders if first.time <= each.call.end + IN_FLIGHT_NS]
         # A lease needs no call to end, but any other event does, however old that call is.
         return recent if lease else recent or senders
 
-    def spend(self, call: Call) -> bool:
+    def attribute(self, call: Call) -> bool:
         """Note that a call has made a revision. Return False if it had made one before."""
-        is_first = call not in self._spent
-        self._spent.add(call)
+        is_first = call not in self._attributed
+        self._attributed.add(call)
         return is_first
 
     def first_seen(self, call: Call, change: Change) -> int:
@@ -110,8 +110,8 @@ class Senders:
         """
         if has_lost_success(call):
             return min(change.time, call.end)
-        since = bisect_left(self._answers, call.start, key=_end)
-        later = self._answers[since : since + _MAX_WITNESSES]
+        since = bisect_left(self._responses, call.start, key=_end)
+        later = self._responses[since : since + _MAX_WITNESSES]
         witnesses = (each.end for each in later if each.read_at >= change.revision)
         return min(change.time, next(witnesses, change.time))
 

@@ -39,8 +39,8 @@ def locks(tenures: Mapping[bytes, Sequence[Tenure]], axis: Timeline) -> Iterator
     """Yield a caption for each lock, and a lane for each of its holders."""
     for lock in islice(tenures, MAX_LOCKS):
         bars = _bars(tenures[lock], axis)
-        has_turns = any(turns[1:] for own in bars.values() for turns in own)
-        yield caption(f"Who held {quoted(lock, 90)}", {"turns": "in turns"} if has_turns else {})
+        alternates = any(turns[1:] for own in bars.values() for turns in own)
+        yield caption(f"Who held {quoted(lock, 90)}", {"turns": "in turns"} if alternates else {})
         for who in sorted(islice(bars, MAX_HOLDERS)):
             yield lane(text(who, 40), "".join(_bar(turns, axis) for turns in bars[who]))
         if len(bars) > MAX_HOLDERS:

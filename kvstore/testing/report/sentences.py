@@ -20,7 +20,7 @@ MAX_ITEMS: Final = 4
 def describe(call: Call, *, opened: bool = False, write: UnansweredWrite | None = None) -> str:
     """Return a call and its outcome as one line of text. `write` is what it did unanswered."""
     where = f"on {call.member}" if call.member else ""
-    what = printable(asked(call), MAX_LINE) or printable(call.key, MAX_KEY)
+    what = printable(request_text(call), MAX_LINE) or printable(call.key, MAX_KEY)
     request = " ".join(filter(None, (printable(call.method, MAX_KEY), what, printable(where))))
     if opened:
         return f"{request} opens"
@@ -28,16 +28,16 @@ def describe(call: Call, *, opened: bool = False, write: UnansweredWrite | None 
     answered = call.code in (OK, OPEN) or bool(call.watches)
     # A client closes the stream of a watch that has broken.
     message = "" if call.given_up and any(each.broken for each in call.watches) else call.message
-    details = [printable(message, 200), printable(got(call), MAX_LINE) * answered]
+    details = [printable(message, 200), printable(response_text(call), MAX_LINE) * answered]
     if write is not None:
         later = " later" * bool(write.late_ns)
         details.append(f"but applied{later} as revision {write.revision}{_doubt(write)}")
     else:
         details.append(made if call.code == OK or not made else f"but applied as {made}")
-    answer = ": ".join(filter(None, [call.code, ", ".join(filter(None, details))]))
+    response = ": ".join(filter(None, [call.code, ", ".join(filter(None, details))]))
     faults = ", ".join(dict.fromkeys(hit.fault for hit in call.hits))
     hit = f", hit by {faults}" if faults else ""
-    return f"{request} → {answer}{hit} ({duration(max(0, call.end - call.start))})"
+    return f"{request} → {response}{hit} ({duration(max(0, call.end - call.start))})"
 
 
 def late(write: UnansweredWrite) -> str:
@@ -62,7 +62,7 @@ def _doubt(write: UnansweredWrite) -> str:
     return f" ({' or '.join(others)} could have done the same)" if others else ""
 
 
-def asked(call: Call) -> str:
+def request_text(call: Call) -> str:
     """Return what a call compares, reads and writes, or "" for other kinds of call."""
     if call.method in VERBS:
         return call.key.decode(errors="backslashreplace") + "".join(map(_start, call.watches))
@@ -76,7 +76,7 @@ def asked(call: Call) -> str:
     return _listed((f"lease {lease:x}" for lease in leases), len(leases))
 
 
-def got(call: Call) -> str:
+def response_text(call: Call) -> str:
     """Return what an answer holds, or "" if it says no more than that the call succeeded."""
     if call.holder:
         return f"held by {call.holder} for {call.ttl} s"

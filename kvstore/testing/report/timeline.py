@@ -31,8 +31,8 @@ class Timeline:
     def bar(self, style: str, start: float, end: float, title: str, label: str = "") -> str:
         """Return a bar with a tooltip. It shows its label only if that fits."""
         inside = f"<span>{text(label, 60)}</span>" if label else ""
-        place = self._place(start, end)
-        return f'<div class="bar {style}" {place} title="{text(title, 400)}">{inside}</div>'
+        position = self._position(start, end)
+        return f'<div class="bar {style}" {position} title="{text(title, 400)}">{inside}</div>'
 
     def mark(self, style: str, time: float, title: str, anchor: str) -> str:
         """Return a mark at one moment, with a tooltip, that leads to an element of the page."""
@@ -60,13 +60,13 @@ class Timeline:
         """
         if healing is not None and self.end - healing < NS_PER_S // 10:
             healing = None  # the run ended with its last fault
-        behind = [f"<i {self._place(f.start, f.end)}></i>" for f in faults if f.effect]
+        behind = [f"<i {self._position(f.start, f.end)}></i>" for f in faults if f.effect]
         behind += [
-            f'<i class="{style}" {self._place(time, time)}></i>'
+            f'<i class="{style}" {self._position(time, time)}></i>'
             for style, time in (("healing", healing), ("wrong", wrong))
             if time is not None
         ]
-        behind += [f'<i class="line {style}" {self._place(t, t)}></i>' for style, t in findings]
+        behind += [f'<i class="line {style}" {self._position(t, t)}></i>' for style, t in findings]
         parts = [self._axis(), *self._faults(faults, explain)]
         if healing is not None:
             title = f"All faults are over at {healing / NS_PER_S:.1f} s, and the cluster recovers"
@@ -75,7 +75,7 @@ class Timeline:
         bands = f'<div class="behind">{"".join(behind)}</div>'
         return f'<div class="timeline">{bands}{"".join(parts)}</div>'
 
-    def _place(self, start: float, end: float) -> str:
+    def _position(self, start: float, end: float) -> str:
         left, right = self.share(start), self.share(max(start, end))
         return f'style="left:{left:.2%};width:{right - left:.2%}"'
 

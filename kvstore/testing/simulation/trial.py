@@ -17,8 +17,8 @@ from typing import Any, Final, TypeVar
 from unittest import mock
 
 from kvstore.testing.access.security import ROOT, User
-from kvstore.testing.checks import calm
-from kvstore.testing.checks.verdict import CALM_S, Verdict, judge
+from kvstore.testing.checks import after_healing
+from kvstore.testing.checks.verdict import FAULT_FREE_S, Verdict, judge
 from kvstore.testing.kinds import steps
 from kvstore.testing.kinds.catalogue import KINDS, known
 from kvstore.testing.kinds.steps import Step
@@ -185,7 +185,7 @@ class _Trial:
         self._cluster = SimulatedCluster(world, test.users)
         self._chaos = Chaos(world, self._cluster, plan.seed, plan.steps)
         self._passed = False
-        self._max_fault_free_s = calm.longest_wait_s(test.patience_s)
+        self._max_fault_free_s = after_healing.longest_wait_s(test.patience_s)
         self._returned: list[Exit] = []
         """The end of the test's own life for the checks, although it waits through the calm."""
         self._healed_at: int | None = None
@@ -274,8 +274,8 @@ class _Trial:
         if cluster.faults:
             cluster.heal()
         healed_at = self._healed_at = max([self._chaos.healed, *(f.end for f in cluster.records())])
-        bounds = (CALM_S if strict else 0, self._max_fault_free_s)
-        for wait_s in calm.waits(
+        bounds = (FAULT_FREE_S if strict else 0, self._max_fault_free_s)
+        for wait_s in after_healing.waits(
             lambda: (world.now_ns - healed_at) / NS_PER_S, self._judge, *bounds
         ):
             await asyncio.sleep(wait_s)

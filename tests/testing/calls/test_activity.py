@@ -14,7 +14,7 @@ from kvstore.testing import wait_until
 from kvstore.testing.calls import aims
 from kvstore.testing.calls.activity import Activity
 from kvstore.testing.recording.recorder import Recorder
-from kvstore.testing.report.sentences import asked, got
+from kvstore.testing.report.sentences import request_text, response_text
 
 pytestmark = [pytest.mark.medium, pytest.mark.etcd(call_faults=True, links=False)]
 
@@ -32,10 +32,10 @@ def test_a_record_says_what_was_compared_written_and_got(etcd, records):
         client.put("b", b"\xff")
     client.get("b")
     txn, put, get = (record for record in records() if record.method != "Check")
-    assert asked(txn).startswith('if version("a") = 0 then put "a" = "line\\nxxx')
-    assert len(asked(txn)) < 120
+    assert request_text(txn).startswith('if version("a") = 0 then put "a" = "line\\nxxx')
+    assert len(request_text(txn)) < 120
     assert (txn.revision, put.revision, get.revision) == (2, 3, 0)
-    assert (put.fault, got(get)) == ("lose-answer", '"b" = "\\xff" (revision 3)')
+    assert (put.fault, response_text(get)) == ("lose-answer", '"b" = "\\xff" (revision 3)')
 
 
 def test_a_reset_cuts_the_watch_on_its_connection_and_a_client_only_closes_its_own(etcd, records):

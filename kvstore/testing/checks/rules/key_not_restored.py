@@ -19,7 +19,7 @@ from kvstore.testing.checks import control
 from kvstore.testing.checks.finding import Finding, Level
 from kvstore.testing.checks.leased_keys import LeasedKey
 from kvstore.testing.checks.patience import REACTION_NS
-from kvstore.testing.checks.run import KEYS, Holding, Life, Run, when
+from kvstore.testing.checks.run import KEYS, Holding, Incarnation, Run, when
 from kvstore.testing.checks.spans import NEVER
 from kvstore.text.words import duration, quoted
 
@@ -27,10 +27,10 @@ LEVEL: Final = Level.ERROR
 
 
 def find(run: Run) -> Iterator[Finding]:
-    for life in run.lives:
-        for leased in run.leased_keys[life]:
-            if leased.last and leased.last.expired and leased.end <= life.end:
-                yield from filter(None, [_judge(run, life, leased)])
+    for copy in run.incarnations:
+        for leased in run.leased_keys[copy]:
+            if leased.last and leased.last.expired and leased.end <= copy.end:
+                yield from filter(None, [_judge(run, copy, leased)])
     for finding in control.lost(run, KEYS):
         if (lost := finding.suspect) and run.has_all_events(lost.end, finding.certain_at):
             is_taken = run.history.versions[lost.span.key][-1].change.value is not None
@@ -38,35 +38,35 @@ def find(run: Run) -> Iterator[Finding]:
                 yield finding
 
 
-def _judge(run: Run, life: Life, leased: LeasedKey) -> Finding | None:
+def _judge(run: Run, copy: Incarnation, leased: LeasedKey) -> Finding | None:
     assert leased.last is not None
-    claim, gone, lost = leased.claim, leased.last.change, life.key_holding(leased)
-    due, fault = run.due(life, lost.end), run.causes.of_expiry(life.process, gone.time)
+    binding, gone, lost = leased.binding, leased.last.change, copy.key_holding(leased)
+    due, fault = run.due(copy, lost.end), run.causes.of_expiry(copy.process, gone.time)
     # A lease that is never renewed is meant to expire, but its first renewal may be due soon.
-    may_yet_renew = life.end - REACTION_NS < lost.end < gone.time + control.permanent_ns(run)
+    may_yet_renew = copy.end - REACTION_NS < lost.end < gone.time + control.permanent_ns(run)
     if not (lost.last_used or may_yet_renew) or not run.has_all_events(gone.time, due):
         return None
     if leased.rewritten <= due or _has_replacement(run, leased, lost, due):
         return None
-    told = life.told_of_end(claim.lease)
+    notified = copy.notified_at(binding.lease)
     # The check no-recovery reports a process that keeps writing with the ended lease.
-    later = life.calls_between(told + REACTION_NS, due)
-    keeps_writing = any(c.finds_no_lease and claim.lease in c.leases() for c in later)
+    later = copy.calls_between(notified + REACTION_NS, due)
+    keeps_writing = any(c.finds_no_lease and binding.lease in c.leases() for c in later)
     if keeps_writing or run.has_stepped_down(lost, due) or _is_placeholder(run, lost):
         return None
-    is_waiter = not leased.was_put and claim.lock != claim.key
+    is_waiter = not leased.was_put and binding.lock != binding.key
     return Finding(
-        level=Level.WARNING if is_waiter or told == NEVER else LEVEL,
-        who=life.process.name,
+        level=Level.WARNING if is_waiter or notified == NEVER else LEVEL,
+        who=copy.process.name,
         time=gone.time,
         certain_at=due,
-        text=f"The key {quoted(claim.key)} of {life.who} went with its lease at revision"
+        text=f"The key {quoted(binding.key)} of {copy.who} went with its lease at revision"
         f" {gone.revision}, {when(gone.time, fault)}. In the next {duration(due - gone.time)} it"
         " did not write the key again.",
         calls=list(
-            filter(None, [leased.call, *(c for _, c in life.renewals.get(claim.lease, [])[-1:])])
+            filter(None, [leased.call, *(c for _, c in copy.renewals.get(binding.lease, [])[-1:])])
         ),
-        keys=[claim.key],
+        keys=[binding.key],
         fault=fault,
         suspect=lost,
     )
@@ -75,17 +75,17 @@ def _judge(run: Run, life: Life, leased: LeasedKey) -> Finding | None:
 def _is_placeholder(run: Run, lost: Holding) -> bool:
     """Return whether a key only stands for the folder of other leased keys, as in ZooKeeper."""
     folder = lost.span.key.rstrip(b"/") + b"/"
-    others = (each.claim.key for each in run.leased_keys[lost.life])
+    others = (each.binding.key for each in run.leased_keys[lost.copy])
     return any(key.startswith(folder) and key != lost.span.key for key in others)
 
 
 def _has_replacement(run: Run, leased: LeasedKey, lost: Holding, due: int) -> bool:
     """Return whether the process went on to another key in the folder, perhaps before the loss."""
-    own, stopped = run.leased_keys[lost.life], max(lost.start, min(lost.last_used, leased.end))
+    own, stopped = run.leased_keys[lost.copy], max(lost.start, min(lost.last_used, leased.end))
     low, high = (bisect_right(own, at, key=lambda each: each.start) for at in (stopped, due))
-    for new in (each for each in own[low:high] if each.claim.lease != leased.claim.lease):
+    for new in (each for each in own[low:high] if each.binding.lease != leased.binding.lease):
         # Restoring one key of a lease does not restore the others.
-        leases = (each.change.lease for each in run.history.versions[new.claim.key])
-        if lost.life.key_holding(new).folder == lost.folder and leased.claim.lease not in leases:
+        leases = (each.change.lease for each in run.history.versions[new.binding.key])
+        if lost.copy.key_holding(new).folder == lost.folder and leased.binding.lease not in leases:
             return True
     return False

@@ -13,7 +13,7 @@ from collections.abc import Iterator
 from typing import Final
 
 from kvstore.testing.checks.finding import Finding, Level
-from kvstore.testing.checks.run import Life, Read, Run, when
+from kvstore.testing.checks.run import Incarnation, Read, Run, when
 from kvstore.testing.recording.calls import Action, Call, Span, Watch
 from kvstore.testing.recording.records import NS_PER_S
 from kvstore.text.words import keys_words, quoted
@@ -24,20 +24,20 @@ _LASTING_NS: Final = 3 * NS_PER_S
 
 
 def find(run: Run) -> Iterator[Finding]:
-    for life in run.lives:
-        if life.watches:
-            yield from _in_life(run, life)
+    for copy in run.incarnations:
+        if copy.watches:
+            yield from _in_copy(run, copy)
 
 
-def _in_life(run: Run, life: Life) -> Iterator[Finding]:
-    lists: dict[Span, list[Read]] = {watch.span: [] for watch, _ in life.watches}
-    for read in life.reads:
+def _in_copy(run: Run, copy: Incarnation) -> Iterator[Finding]:
+    lists: dict[Span, list[Read]] = {watch.span: [] for watch, _ in copy.watches}
+    for read in copy.reads:
         if read.action is Action.GET and read.span in lists:
             lists[read.span].append(read)
     for reads in lists.values():
         reads.sort(key=lambda read: read.call.end)
     watched_until: dict[Span, int] = defaultdict(int)
-    for watch, stream in life.watches:
+    for watch, stream in copy.watches:
         if not watch.first or watch.initial:
             continue
         reads, earlier_end = lists[watch.span], watched_until[watch.span]
@@ -49,10 +49,10 @@ def _in_life(run: Run, life: Life) -> Iterator[Finding]:
         related = max(earlier_end, watch.start - _RELATED_NS) < read.call.end
         continues = 0 < watch.start_revision <= read.revision + 1
         if related and not continues and not (again and again[0].call.end < watch.end):
-            yield _finding(run, life, read, watch, stream)
+            yield _finding(run, copy, read, watch, stream)
 
 
-def _finding(run: Run, life: Life, read: Read, watch: Watch, stream: Call) -> Finding:
+def _finding(run: Run, copy: Incarnation, read: Read, watch: Watch, stream: Call) -> Finding:
     lost = next(run.events(watch, read.revision, watch.first), None)
     start = f"revision {watch.start_revision}" if watch.start_revision else '"now"'
     fault = run.causes.of_call(read.call, read.call.end) if lost else None
@@ -61,14 +61,14 @@ def _finding(run: Run, life: Life, read: Read, watch: Watch, stream: Call) -> Fi
         between = f"It lost {quoted(lost.key)} at revision {lost.revision}"
     return Finding(
         level=LEVEL,
-        who=life.process.name,
+        who=copy.process.name,
         time=read.call.end,
         certain_at=watch.start + _LASTING_NS,
-        text=f"The watch of {life.who} on {keys_words(*watch.span)} began at {start}"
+        text=f"The watch of {copy.who} on {keys_words(*watch.span)} began at {start}"
         f" {when(watch.start, fault)}, but it had read there at revision {read.revision}."
         f" {between}.",
         calls=[read.call, stream],
         keys=[lost.key] if lost else [],
         fault=fault,
-        telling=lost is not None,
+        is_good_example=lost is not None,
     )

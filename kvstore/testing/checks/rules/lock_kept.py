@@ -20,7 +20,7 @@ from typing import Final, NamedTuple
 from kvstore.testing.checks import control
 from kvstore.testing.checks.finding import Finding, Level
 from kvstore.testing.checks.leased_keys import LeasedKey
-from kvstore.testing.checks.run import KEYS, Life, Run, when
+from kvstore.testing.checks.run import KEYS, Incarnation, Run, when
 from kvstore.testing.checks.spans import NEVER
 from kvstore.testing.recording.calls import OK, Action, Call, Operation, Txn
 from kvstore.text.words import duration, quoted
@@ -51,61 +51,63 @@ class _Calls:
 
 
 def find(run: Run) -> Iterator[Finding]:
-    for life in run.lives:
-        own_keys = [each for each in run.leased_keys[life] if each.claim.lease in life.renewals]
+    for copy in run.incarnations:
+        own_keys = [each for each in run.leased_keys[copy] if each.binding.lease in copy.renewals]
         if not own_keys:
             continue
-        calls, failed_waits = _Index(life, own_keys).calls, dict(_failed_waits(life, own_keys))
+        calls, failed_waits = _Index(copy, own_keys).calls, dict(_failed_waits(copy, own_keys))
         for leased in own_keys:
-            releases = (_Failure(c.end, c, True) for c in calls[leased].releases if _is_vain(c))
+            releases = (
+                _Failure(c.end, c, True) for c in calls[leased].releases if _left_the_key(c)
+            )
             failures = [*filter(None, [failed_waits.get(leased)]), *releases]
-            kept = (_judge(run, life, leased, calls[leased], each) for each in failures)
+            kept = (_judge(run, copy, leased, calls[leased], each) for each in failures)
             if finding := next(filter(None, kept), None):
                 yield finding
     yield from control.left_over(run, KEYS)
 
 
 def _judge(
-    run: Run, life: Life, leased: LeasedKey, calls: _Calls, failure: _Failure
+    run: Run, copy: Incarnation, leased: LeasedKey, calls: _Calls, failure: _Failure
 ) -> Finding | None:
-    claim, due = leased.claim, run.due(life, failure.time)
-    if leased.end <= due or _is_answered(calls, failure, due):
+    binding, due = leased.binding, run.due(copy, failure.time)
+    if leased.end <= due or _has_recovered(calls, failure, due):
         return None
-    if not run.has_all_events(claim.since.time, due):
+    if not run.has_all_events(binding.since.time, due):
         return None
     # Only a renewal after the patience shows that it is not just letting the lease expire.
-    renewals = [each for each in life.renewals[claim.lease] if each[0].ttl]
+    renewals = [each for each in copy.renewals[binding.lease] if each[0].ttl]
     late = next((each for each in renewals if due <= each[0].time < leased.end), None)
-    last, stream = life.renewals[claim.lease][-1]
+    last, stream = copy.renewals[binding.lease][-1]
     has_stopped = stream.given_up and last.time < failure.time <= stream.end
     if late is None and (leased.end < NEVER or has_stopped):
         return None
     fault = run.causes.of_call(failure.call, failure.time)
-    key, waited = quoted(claim.key), bool(failure.call.watches)
-    what, effect = f"The release of {key}, which {life.who} had taken", "the key stayed"
+    key, waited = quoted(binding.key), bool(failure.call.watches)
+    what, effect = f"The release of {key}, which {copy.who} had taken", "the key stayed"
     if not leased.was_put or waited:
         effect = "nobody else could get past that key"
     elif not failure.is_release:
         effect = "it was registered twice"
     if not failure.is_release:
         attempt = "registration" if leased.was_put and not waited else "wait"
-        what = f"The {attempt} of {life.who} with the key {key}, which it had written"
-    may_be_data = leased.was_put and claim.lock == claim.key
+        what = f"The {attempt} of {copy.who} with the key {key}, which it had written"
+    may_be_data = leased.was_put and binding.lock == binding.key
     return Finding(
         level=Level.WARNING if may_be_data else LEVEL,
-        who=life.process.name,
+        who=copy.process.name,
         time=failure.time,
         certain_at=late[0].time if late else NEVER,
-        text=f"{what} at revision {claim.since.revision}, failed {when(failure.time, fault)}. It"
+        text=f"{what} at revision {binding.since.revision}, failed {when(failure.time, fault)}. It"
         f" still renewed the lease {duration((late[0].time if late else due) - failure.time)}"
         f" later, so {effect}.",
         calls=[failure.call, late[1]] if late else [failure.call],
-        keys=[claim.key],
+        keys=[binding.key],
         fault=fault,
     )
 
 
-def _is_answered(calls: _Calls, failure: _Failure, due: int) -> bool:
+def _has_recovered(calls: _Calls, failure: _Failure, due: int) -> bool:
     releases, uses, attempts = (
         [call for call in each if failure.time <= call.start <= due and call is not failure.call]
         for each in (calls.releases, calls.uses, calls.attempts)
@@ -115,7 +117,7 @@ def _is_answered(calls: _Calls, failure: _Failure, due: int) -> bool:
     return bool(releases or uses) or adopts
 
 
-def _is_vain(release: Call) -> bool:
+def _left_the_key(release: Call) -> bool:
     """If only the answer was lost, the key is gone."""
     return release.failed and not release.read_at
 
@@ -123,14 +125,14 @@ def _is_vain(release: Call) -> bool:
 class _Index:
     """Finds the calls of a process that concern each of its leased keys."""
 
-    def __init__(self, life: Life, own_keys: list[LeasedKey]) -> None:
+    def __init__(self, copy: Incarnation, own_keys: list[LeasedKey]) -> None:
         self.calls: dict[LeasedKey, _Calls] = defaultdict(_Calls)
         self._of_key: dict[bytes, list[LeasedKey]] = defaultdict(list)
         self._of_lease: dict[int, list[LeasedKey]] = defaultdict(list)
         for leased in own_keys:
-            self._of_key[leased.claim.key].append(leased)
-            self._of_lease[leased.claim.lease].append(leased)
-        for call in life.calls:
+            self._of_key[leased.binding.key].append(leased)
+            self._of_lease[leased.binding.lease].append(leased)
+        for call in copy.calls:
             self._on_call(call)
 
     def _on_call(self, call: Call) -> None:
@@ -152,9 +154,9 @@ class _Index:
         calls = self.calls[leased]
         if operation.action is Action.DELETE:
             calls.releases.append(call)
-        elif operation.lease == leased.claim.lease:
+        elif operation.lease == leased.binding.lease:
             # A key that is named after its lease can only be the caller's own, so it takes it up.
-            has_it = key != leased.claim.lock or operation in call.operations()
+            has_it = key != leased.binding.lock or operation in call.operations()
             (calls.uses if has_it and call.answered else calls.attempts).append(call)
 
     def _current(self, key: bytes, call: Call) -> LeasedKey | None:
@@ -167,27 +169,29 @@ def _succeeded(call: Call) -> bool:
     return call.code == OK and isinstance(call.request, Txn) and bool(call.request.succeeded)
 
 
-def _failed_waits(life: Life, own_keys: list[LeasedKey]) -> Iterator[tuple[LeasedKey, _Failure]]:
+def _failed_waits(
+    copy: Incarnation, own_keys: list[LeasedKey]
+) -> Iterator[tuple[LeasedKey, _Failure]]:
     """Yield the places in a lock's queue that a process has left behind for a new one."""
     queues: dict[bytes, list[LeasedKey]] = defaultdict(list)
     for leased in own_keys:
-        queues[leased.claim.lock].append(leased)
-    for lock, places in queues.items():
-        for old, new in pairwise(places):
-            if old.end > new.start and (failure := _last_wait(life, lock, old, new.start)):
+        queues[leased.binding.lock].append(leased)
+    for lock, waiters in queues.items():
+        for old, new in pairwise(waiters):
+            if old.end > new.start and (failure := _last_wait(copy, lock, old, new.start)):
                 yield old, failure
 
 
-def _last_wait(life: Life, lock: bytes, place: LeasedKey, until: int) -> _Failure | None:
+def _last_wait(copy: Incarnation, lock: bytes, waiter: LeasedKey, until: int) -> _Failure | None:
     """Return how the last step of a wait has failed. Otherwise another thread has the new place."""
     low, high = (
-        bisect_right(life.watches, time, key=lambda each: each[0].start)
-        for time in (place.call.start if place.call else place.start, until)
+        bisect_right(copy.watches, time, key=lambda each: each[0].start)
+        for time in (waiter.call.start if waiter.call else waiter.start, until)
     )
-    watches = [each for each in life.watches[low:high] if each[0].span.key.startswith(lock)]
+    watches = [each for each in copy.watches[low:high] if each[0].span.key.startswith(lock)]
     if not watches:
-        failed = place.call is not None and place.call.failed
-        return _Failure(place.call.end, place.call, False) if failed and place.call else None
+        failed = waiter.call is not None and waiter.call.failed
+        return _Failure(waiter.call.end, waiter.call, False) if failed and waiter.call else None
     watch, stream = watches[-1]
-    is_lost = watch.broken and watch.end <= until and watch.start < place.held_from
+    is_lost = watch.broken and watch.end <= until and watch.start < waiter.held_from
     return _Failure(watch.end, stream, False) if is_lost else None

@@ -15,7 +15,7 @@ from typing import Final
 
 from kvstore.testing.checks.finding import Finding, Level
 from kvstore.testing.checks.patience import REACTION_NS
-from kvstore.testing.checks.run import Life, Run, when
+from kvstore.testing.checks.run import Incarnation, Run, when
 from kvstore.testing.checks.spans import NEVER
 from kvstore.testing.recording.calls import OPEN, STREAMS, Call
 from kvstore.testing.recording.records import Fault
@@ -26,23 +26,23 @@ _RETRIES: Final = 3
 """Fewer rejections can be separate pieces of work, each of which was rightly given up."""
 _HARMLESS: Final = ("Check", "Compact", "LeaseRevoke")
 """A health check shows no work. The other two are rejected if their work is done already."""
-_UP_TO_OTHERS: Final = ("already exists", "future revision")
+_CAUSED_BY_OTHERS: Final = ("already exists", "future revision")
 """A process may repeat a call until another one removes these reasons, as a lease's holder can."""
-_SILENCE: Final = 1.5
+_SILENCE_FACTOR: Final = 1.5
 """A pause must be so many times as long as any before, since a program may call rarely."""
 
 
 def find(run: Run) -> Iterator[Finding]:
-    for life in run.lives:
-        if not any(call.failed for call in life.calls):
+    for copy in run.incarnations:
+        if not any(call.failed for call in copy.calls):
             continue
-        calls = [c for c in life.calls if c.method not in _HARMLESS and c.method[:1] != "/"]
+        calls = [c for c in copy.calls if c.method not in _HARMLESS and c.method[:1] != "/"]
         # One mistake often shows in both ways, which then begin with the same call.
         series = {
-            each[0]: each for each in (*_without_success(calls), *_by_ended_lease(life, calls))
+            each[0]: each for each in (*_without_success(calls), *_by_ended_lease(copy, calls))
         }
-        yield from filter(None, (_still_rejected(run, life, each) for each in series.values()))
-        yield from _fallen_silent(run, life, calls)
+        yield from filter(None, (_still_rejected(run, copy, each) for each in series.values()))
+        yield from _fallen_silent(run, copy, calls)
 
 
 def _without_success(calls: Sequence[Call]) -> Iterator[list[Call]]:
@@ -60,84 +60,84 @@ def _without_success(calls: Sequence[Call]) -> Iterator[list[Call]]:
             worked.add(call.method)
             heard = max(heard, call.heard)
         elif call.rejected and call.method in worked:  # or no fault is the reason
-            series += [call] * (not any(words in call.message for words in _UP_TO_OTHERS))
+            series += [call] * (not any(words in call.message for words in _CAUSED_BY_OTHERS))
     if series:
         yield series
 
 
-def _by_ended_lease(life: Life, calls: Sequence[Call]) -> Iterator[list[Call]]:
+def _by_ended_lease(copy: Incarnation, calls: Sequence[Call]) -> Iterator[list[Call]]:
     """Yield the rejected calls with each lease. Other threads may work well meanwhile."""
     rejected: dict[int, list[Call]] = defaultdict(list)
     for call in calls:
         if call.method == "LeaseGrant" and call.answered and call.lease in rejected:
             yield rejected.pop(call.lease)  # a program may choose the same id again
         elif call.finds_no_lease:
-            for lease in call.leases() & life.grants.keys():  # a made-up one has not ended
+            for lease in call.leases() & copy.grants.keys():  # a made-up one has not ended
                 rejected[lease].append(call)
     yield from rejected.values()
 
 
-def _still_rejected(run: Run, life: Life, series: list[Call]) -> Finding | None:
-    first, due = series[0], run.due(life, series[0].end)
+def _still_rejected(run: Run, copy: Incarnation, series: list[Call]) -> Finding | None:
+    first, due = series[0], run.due(copy, series[0].end)
     late = (at for at in range(_RETRIES - 1, len(series)) if series[at].start >= due)
     number = next(late, None)
-    if number is None and not _goes_on(series, life.end):
+    if number is None and not _keeps_retrying(series, copy.end):
         return None
     last = series[-1 if number is None else number]
     error = printable(last.message or last.code, 200)
     calls = count(series.index(last), "more call")
     what = f"In the next {duration(last.end - first.end)} the server rejected {calls}"
-    fault = _fault(run, life, first)
+    fault = _fault(run, copy, first)
     return Finding(
         level=LEVEL,
-        who=life.process.name,
+        who=copy.process.name,
         time=first.end,
         certain_at=NEVER if number is None else last.end,
-        text=f'{_failure(life, first, fault)} {what}, the last with "{error}".',
+        text=f'{_failure(copy, first, fault)} {what}, the last with "{error}".',
         calls=[first, last],
         fault=fault,
     )
 
 
-def _goes_on(series: list[Call], now: int) -> bool:
+def _keeps_retrying(series: list[Call], now: int) -> bool:
     """Return whether another call is to be expected. A backoff may double its pauses."""
     pauses = [later.start - call.end for call, later in pairwise(series)]
     return bool(pauses) and now < series[-1].end + 2 * max(pauses) + REACTION_NS
 
 
-def _fallen_silent(run: Run, life: Life, calls: Sequence[Call]) -> Iterator[Finding]:
+def _fallen_silent(run: Run, copy: Incarnation, calls: Sequence[Call]) -> Iterator[Finding]:
     """It may have finished its work, so this is a warning, and is judged only after healing."""
     healing = run.recording.healing
-    if healing is None or life.end <= healing or any(call.code == OPEN for call in calls):
+    if healing is None or copy.end <= healing or any(call.code == OPEN for call in calls):
         return
     last_good = max((call.heard if call.failed else call.end for call in calls), default=0)
     failed = [call for call in calls if call.failed and call.end >= last_good]
     busy_until = list(accumulate((call.end for call in calls), max))
     if not failed or busy_until[-1] > healing + REACTION_NS:
         return
-    due = run.due(life, max(healing, busy_until[-1]))
+    due = run.due(copy, max(healing, busy_until[-1]))
     pauses = (call.start - end for end, call in zip(busy_until, calls[1:], strict=False))
-    if max(life.end, due) - busy_until[-1] > _SILENCE * max(pauses, default=0):
-        fault = _fault(run, life, failed[0])
+    if max(copy.end, due) - busy_until[-1] > _SILENCE_FACTOR * max(pauses, default=0):
+        fault = _fault(run, copy, failed[0])
         yield Finding(
             level=Level.WARNING,
-            who=life.process.name,
+            who=copy.process.name,
             time=failed[0].end,
             certain_at=due,
-            text=f"{_failure(life, failed[0], fault)} It has made no call for"
-            f" {duration(life.end - busy_until[-1])}, and has none open.",
+            text=f"{_failure(copy, failed[0], fault)} It has made no call for"
+            f" {duration(copy.end - busy_until[-1])}, and has none open.",
             calls=[failed[0], failed[-1]],
             fault=fault,
         )
 
 
-def _fault(run: Run, life: Life, call: Call) -> Fault | None:
-    expiry = run.causes.of_expiry(life.process, call.end) if call.finds_no_lease else None
+def _fault(run: Run, copy: Incarnation, call: Call) -> Fault | None:
+    expiry = run.causes.of_expiry(copy.process, call.end) if call.finds_no_lease else None
     fault = expiry or run.causes.of_call(call, call.end)
-    return fault or next(reversed(run.causes.touching([life.process], call.end)), None)
+    return fault or next(reversed(run.causes.touching([copy.process], call.end)), None)
 
 
-def _failure(life: Life, call: Call, fault: Fault | None) -> str:
+def _failure(copy: Incarnation, call: Call, fault: Fault | None) -> str:
     article = "An" if call.method[:1].upper() in "AEIOU" else "A"
     key = f" of {quoted(call.key)}" if call.key else ""
-    return f"{article} {call.method}{key} by {life.who} failed {when(call.end, fault)}."
+    return f"{article} {call.method}{key} by {copy.who} failed {when(call.end, fault)}."

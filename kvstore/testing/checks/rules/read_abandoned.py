@@ -14,7 +14,7 @@ from typing import Final
 
 from kvstore.testing.checks.finding import Finding, Level
 from kvstore.testing.checks.patience import REACTION_NS
-from kvstore.testing.checks.run import Life, Run, when
+from kvstore.testing.checks.run import Incarnation, Run, when
 from kvstore.testing.checks.spans import Use, Uses
 from kvstore.testing.recording.calls import Action, Call, Span, Watch
 from kvstore.text.words import duration, keys_words
@@ -25,51 +25,51 @@ _WHOLE_HISTORY: Final = 1
 
 
 def find(run: Run) -> Iterator[Finding]:
-    for life in run.lives:
-        if failed := _failed_reads(life):
-            yield from _in_life(run, life, failed)
+    for copy in run.incarnations:
+        if failed := _failed_reads(copy):
+            yield from _in_copy(run, copy, failed)
 
 
-def _failed_reads(life: Life) -> dict[Span, list[Call]]:
+def _failed_reads(copy: Incarnation) -> dict[Span, list[Call]]:
     """Return those of each range that it watches, in the order of their ends."""
-    watched = {watch.span for watch, _ in life.watches}
+    watched = {watch.span for watch, _ in copy.watches}
     failed = defaultdict(list)
-    for call in sorted((call for call in life.calls if call.failed), key=_end):
+    for call in sorted((call for call in copy.calls if call.failed), key=_end):
         for each in call.operations() if call.only_reads else ():
             if each.action is Action.GET and each.span in watched:
                 failed[each.span].append(call)
     return failed
 
 
-def _in_life(run: Run, life: Life, failed: dict[Span, list[Call]]) -> Iterator[Finding]:
-    values = [read for read in life.reads if read.action is not Action.COUNT]
+def _in_copy(run: Run, copy: Incarnation, failed: dict[Span, list[Call]]) -> Iterator[Finding]:
+    values = [read for read in copy.reads if read.action is not Action.COUNT]
     reads = Uses(Use(read.span, read.call.start, read.call.start) for read in values)
     by_revision = Uses(read.use for read in values)
     of_range: dict[Span, list[Use]] = defaultdict(list)
-    for watch, _ in life.watches:
+    for watch, _ in copy.watches:
         of_range[watch.span].append(Use(watch.span, watch.end, watch.start))
     watches = {span: Uses(of_range[span]) for span in failed}
-    for watch, stream, since in _fresh_watches(life):
+    for watch, stream, since in _fresh_watches(copy):
         calls = failed.get(watch.span, [])
         # A read belongs to a watch if it comes just before or just after it.
         at = bisect_left(calls, max(since, watch.start - REACTION_NS), key=_end)
         if at == len(calls) or calls[at].start > watch.start + REACTION_NS:
             continue
-        read, due = calls[at], run.due(life, calls[at].end)
+        read, due = calls[at], run.due(copy, calls[at].end)
         has_values = reads.first(watch.span, max(since, watch.start - REACTION_NS)) <= due
         # However old a read is, a watch that goes on from its revision brings it up to date.
         continues = watch.start_revision and by_revision.first(watch.span, watch.first - 1) <= due
         # The first event of a single key makes the read needless.
-        was_told = not watch.span.end and watch.last >= watch.first
-        still_watches = watches[watch.span].first(watch.span, min(due, life.end)) <= due
-        if still_watches and not (has_values or continues or was_told):
-            yield _finding(run, life, read, watch, stream)
+        got_event = not watch.span.end and watch.last >= watch.first
+        still_watches = watches[watch.span].first(watch.span, min(due, copy.end)) <= due
+        if still_watches and not (has_values or continues or got_event):
+            yield _finding(run, copy, read, watch, stream)
 
 
-def _fresh_watches(life: Life) -> Iterator[tuple[Watch, Call, int]]:
+def _fresh_watches(copy: Incarnation) -> Iterator[tuple[Watch, Call, int]]:
     """Yield those that do not resume the last one on their range, and when that one was lost."""
     last: dict[Span, Watch] = {}
-    for watch, stream in life.watches:
+    for watch, stream in copy.watches:
         if not watch.first:
             continue
         old, last[watch.span] = last.get(watch.span), watch
@@ -82,14 +82,14 @@ def _end(call: Call) -> int:
     return call.end
 
 
-def _finding(run: Run, life: Life, read: Call, watch: Watch, stream: Call) -> Finding:
-    fault, due = run.causes.of_call(read, read.end), run.due(life, read.end)
+def _finding(run: Run, copy: Incarnation, read: Call, watch: Watch, stream: Call) -> Finding:
+    fault, due = run.causes.of_call(read, read.end), run.due(copy, read.end)
     return Finding(
         level=LEVEL,
-        who=life.process.name,
+        who=copy.process.name,
         time=read.end,
         certain_at=due,
-        text=f"A read of {keys_words(*watch.span)} by {life.who} failed {when(read.end, fault)},"
+        text=f"A read of {keys_words(*watch.span)} by {copy.who} failed {when(read.end, fault)},"
         f" and its new watch began only at revision {watch.first}. In the next"
         f" {duration(due - read.end)} it did not read there again.",
         calls=[read, stream],

@@ -15,7 +15,7 @@ from typing import Final
 from kvstore.testing.checks import terms, writes
 from kvstore.testing.checks.finding import Finding, Level
 from kvstore.testing.checks.patience import Deadlines, Setback
-from kvstore.testing.checks.run import Life, Run, when
+from kvstore.testing.checks.run import Incarnation, Run, when
 from kvstore.testing.checks.spans import NEVER
 from kvstore.testing.checks.terms import Term
 from kvstore.testing.recording.calls import OPEN, Call
@@ -30,17 +30,19 @@ _NEXT_WRITE_NS: Final = 5 * NS_PER_S
 
 
 def find(run: Run) -> Iterator[Finding]:
-    leases = terms.leases(call for life in run.lives for call in life.calls)
+    leases = terms.leases(call for copy in run.incarnations for call in copy.calls)
     if leases:
-        work = [(life, c) for life in run.lives for c in life.calls if writes.is_work(c, leases)]
+        work = [
+            (copy, c) for copy in run.incarnations for c in copy.calls if writes.is_work(c, leases)
+        ]
         work.sort(key=lambda each: each[1].start)
-        yield from _Leaders(run, terms.of(run.lives, leases)).judge(work)
+        yield from _Leaders(run, terms.of(run.incarnations, leases)).judge(work)
 
 
 class _Leaders:
     def __init__(self, run: Run, all_terms: Sequence[Term]) -> None:
         self._run, self._coming = run, deque(all_terms)
-        self._last: dict[Life, tuple[int, Term]] = {}
+        self._last: dict[Incarnation, tuple[int, Term]] = {}
         """Until when each life may write, and the term that allows it: any of its Leases does."""
         self._unelected: set[tuple[str, bytes]] = set()
         """The places in the program that have written without a Lease."""
@@ -49,17 +51,17 @@ class _Leaders:
         self._overdue: dict[Term, Call] = {}
         """The last write after each takeover."""
 
-    def judge(self, work: Sequence[tuple[Life, Call]]) -> Iterator[Finding]:
-        for life, call in work:
+    def judge(self, work: Sequence[tuple[Incarnation, Call]]) -> Iterator[Finding]:
+        for copy, call in work:
             self._begin_terms(call.start)
-            until, term = self._last.get(life, (-1, None))
+            until, term = self._last.get(copy, (-1, None))
             if term is not None and call.start <= until:
                 self._on_allowed_write(term, call)
                 continue
-            place = (call.method, key_shape(call.key))
-            if term is None or term.successor is None or place in self._unelected:
-                self._unelected.add(place)
-                yield from self._on_standby_write(life, call)
+            call_site = (call.method, key_shape(call.key))
+            if term is None or term.successor is None or call_site in self._unelected:
+                self._unelected.add(call_site)
+                yield from self._on_standby_write(copy, call)
             elif call.code != OPEN:
                 yield _late_write(self._run, term, call, certain_at=0)
         self._begin_terms(NEVER)
@@ -69,8 +71,8 @@ class _Leaders:
         while self._coming and self._coming[0].start <= time:
             term = self._coming.popleft()
             until = _grace_end(self._run, term)
-            if until >= self._last.get(term.life, (0, None))[0]:
-                self._last[term.life] = (until, term)
+            if until >= self._last.get(term.copy, (0, None))[0]:
+                self._last[term.copy] = (until, term)
 
     def _on_allowed_write(self, term: Term, call: Call) -> None:
         if term.successor and term.ending and term.ending.end < call.start:
@@ -78,20 +80,20 @@ class _Leaders:
         elif writes.made_a_change(call):
             self._owners[call.key] = term
 
-    def _on_standby_write(self, life: Life, call: Call) -> Iterator[Finding]:
+    def _on_standby_write(self, copy: Incarnation, call: Call) -> Iterator[Finding]:
         """Some work is meant for every copy, so only a contest for one object is worth a word."""
         owner = self._owners.get(call.key)
-        if owner is None or owner.life.process is life.process:
+        if owner is None or owner.copy.process is copy.process:
             return
-        is_set_up = call.start <= life.calls[0].start + owner.duration  # as for a certificate
+        is_set_up = call.start <= copy.calls[0].start + owner.duration  # as for a certificate
         if owner.is_in_force(call.start) and writes.made_a_change(call) and not is_set_up:
-            yield _standby_write(life, call, owner)
+            yield _standby_write(copy, call, owner)
 
     def _suspects(self) -> Iterator[Finding]:
         """Keep the run going for a former leader that has written in its grace, and lives on."""
-        for life, (until, term) in self._last.items():
+        for copy, (until, term) in self._last.items():
             known_at = until + _NEXT_WRITE_NS
-            if term in self._overdue and life.running and life.end < known_at:
+            if term in self._overdue and copy.running and copy.end < known_at:
                 yield _late_write(self._run, term, self._overdue[term], certain_at=known_at)
 
 
@@ -101,12 +103,12 @@ def _grace_end(run: Run, term: Term) -> int:
         return NEVER
     if term.successor is None:
         return term.ending.end
-    setbacks = (Setback(f.start, f.end + term.duration) for f in _faults_on(run, term.life))
+    setbacks = (Setback(f.start, f.end + term.duration) for f in _faults_on(run, term.copy))
     return Deadlines(setbacks).moved(term.ending.end + term.duration)
 
 
-def _faults_on(run: Run, life: Life) -> Iterator[Fault]:
-    name, reach = life.process.name, run.recording.reach
+def _faults_on(run: Run, copy: Incarnation) -> Iterator[Fault]:
+    name, reach = copy.process.name, run.recording.reach
     for fault in run.recording.faults:
         if fault.effect and (name in fault.targets or is_outage(fault, reach[fault.name], name)):
             yield fault
@@ -115,10 +117,10 @@ def _faults_on(run: Run, life: Life) -> Iterator[Fault]:
 def _cause(run: Run, term: Term, takeover: Call) -> Fault | None:
     """Return the fault that kept a copy from renewing: one aimed at it, or one on its calls."""
     since = term.renewal.start
-    during = [f for f in _faults_on(run, term.life) if f.end >= since and f.start <= takeover.end]
+    during = [f for f in _faults_on(run, term.copy) if f.end >= since and f.start <= takeover.end]
     if during:
         return max(during, key=lambda fault: min(fault.end, takeover.end) - max(fault.start, since))
-    return next(reversed(run.causes.touching([term.life.process], takeover.end)), None)
+    return next(reversed(run.causes.touching([term.copy.process], takeover.end)), None)
 
 
 def _late_write(run: Run, term: Term, call: Call, *, certain_at: int) -> Finding:
@@ -129,25 +131,25 @@ def _late_write(run: Run, term: Term, call: Call, *, certain_at: int) -> Finding
     effect = "" if changed else " That changed nothing." if call.answered else " That failed."
     return Finding(
         level=LEVEL if changed else Level.WARNING,
-        who=term.life.process.name,
+        who=term.copy.process.name,
         time=call.start,
         certain_at=certain_at,
-        text=f"The Lease {_name(takeover)} passed from {term.life.who} to {successor.who}"
+        text=f"The Lease {_name(takeover)} passed from {term.copy.who} to {successor.who}"
         f" {when(takeover.end, fault)}, but {duration(call.start - takeover.end)} later"
-        f" {term.life.who} still sent {_request(call)}.{effect}",
+        f" {term.copy.who} still sent {_request(call)}.{effect}",
         calls=[term.renewal, takeover, call],
         fault=fault,
     )
 
 
-def _standby_write(life: Life, call: Call, owner: Term) -> Finding:
+def _standby_write(copy: Incarnation, call: Call, owner: Term) -> Finding:
     return Finding(
         level=Level.WARNING,
-        who=life.process.name,
+        who=copy.process.name,
         time=call.start,
         certain_at=0,
-        text=f"Without a Lease, {life.who} sent {_request(call)} {when(call.start, None)}, although"
-        f" {owner.life.who} held the Lease {_name(owner.renewal)} and had changed that object too.",
+        text=f"Without a Lease, {copy.who} sent {_request(call)} {when(call.start, None)}, although"
+        f" {owner.copy.who} held the Lease {_name(owner.renewal)} and had changed that object too.",
         calls=[call],
     )
 

@@ -24,7 +24,7 @@ from typing import Final
 from kvstore.testing.checks import control
 from kvstore.testing.checks.finding import Finding, Level
 from kvstore.testing.checks.patience import REACTION_NS
-from kvstore.testing.checks.run import WATCHES, Life, Read, Run, when
+from kvstore.testing.checks.run import WATCHES, Incarnation, Read, Run, when
 from kvstore.testing.checks.spans import NEVER, Times, Use, Uses
 from kvstore.testing.recording.calls import Action, Call, Ending, Span, Watch
 from kvstore.testing.recording.key_history import key_shape
@@ -39,23 +39,23 @@ _ATTEMPTS: Final = 2
 
 
 def find(run: Run) -> Iterator[Finding]:
-    for life in run.lives:
-        if any(watch.broken for watch, _ in life.watches):
-            yield from _Watches(run, life).abandoned()
+    for copy in run.incarnations:
+        if any(watch.broken for watch, _ in copy.watches):
+            yield from _Watches(run, copy).abandoned()
     for finding in control.lost(run, WATCHES):
         if lost := finding.suspect:
-            watches = (_use(watch) for watch, _ in lost.life.watches if watch.start > lost.end)
-            uses = Uses([*watches, *_read_uses(run, lost.life)])
+            watches = (_use(watch) for watch, _ in lost.copy.watches if watch.start > lost.end)
+            uses = Uses([*watches, *_read_uses(run, lost.copy)])
             if uses.first(lost.span, finding.certain_at - run.patience) == NEVER:
                 yield finding
 
 
 class _Watches:
-    def __init__(self, run: Run, life: Life) -> None:
-        self._run, self._life = run, life
-        self._futile = futile = dict(_futile(life))
-        watches = [_use(watch) for watch, _ in life.watches if watch not in futile]
-        reads = list(_read_uses(run, life))
+    def __init__(self, run: Run, copy: Incarnation) -> None:
+        self._run, self._copy = run, copy
+        self._stale_retries = stale = dict(_stale_retries(copy))
+        watches = [_use(watch) for watch, _ in copy.watches if watch not in stale]
+        reads = list(_read_uses(run, copy))
         self._reads, self._uses = Uses(reads), Uses([*watches, *reads])
         self._same_range: dict[Span, list[Use]] = defaultdict(list)
         self._too_old: dict[Span, list[Watch]] = defaultdict(list)
@@ -64,9 +64,9 @@ class _Watches:
             self._same_range[use.span].append(use)
         self._of_range = cache(lambda span: Uses(self._same_range[span]))
         firsts: dict[Span, Use] = {}
-        for watch, _ in life.watches:
+        for watch, _ in copy.watches:
             firsts.setdefault(watch.span, Use(watch.span, watch.start, watch.start))
-            if watch in futile:
+            if watch in stale:
                 self._too_old[watch.span].append(watch)
         self._new = Uses([*firsts.values(), *(use for use in reads if use.span not in firsts)])
         """The uses that do not just keep up a range which it had watched already."""
@@ -75,17 +75,17 @@ class _Watches:
             self._first_watches[key_shape(span.key)].append(use.start)
 
     def abandoned(self) -> Iterator[Finding]:
-        run, life = self._run, self._life
+        run, copy = self._run, self._copy
         reported_until: dict[Span, int] = {}
-        for watch, stream in life.watches:
+        for watch, stream in copy.watches:
             # Its attempts to resume from a compacted revision belong to the first incident.
             if not watch.broken or watch.start < reported_until.get(watch.span, 0):
                 continue
-            due = run.due(life, watch.end)
-            answer = self._of_range(watch.span).first(watch.span, watch.end + 1)
-            if answer > due and (finding := self._judge(watch, stream, due)):
+            due = run.due(copy, watch.end)
+            resumed = self._of_range(watch.span).first(watch.span, watch.end + 1)
+            if resumed > due and (finding := self._judge(watch, stream, due)):
                 # A warning must not stand for the later attempts, which may give the evidence.
-                reported_until[watch.span] = answer if finding.level is LEVEL else 0
+                reported_until[watch.span] = resumed if finding.level is LEVEL else 0
                 yield finding
 
     def _judge(self, watch: Watch, stream: Call, due: int) -> Finding | None:
@@ -102,9 +102,9 @@ class _Watches:
         has_successor = Times(self._first_watches[key_shape(span.key)]).after(after) <= due
         if was_replaced or has_successor or watch.start < self._lease_end(due) <= due:
             return None
-        if self._keeps_claim(watch, due) and not is_covered:
+        if self._keeps_key(watch, due) and not is_covered:
             return self._finding(LEVEL, watch, stream, due)
-        if self._run.has_stepped_down(lost := self._life.watch_holding(watch, stream), due):
+        if self._run.has_stepped_down(lost := self._copy.watch_holding(watch, stream), due):
             return None
         # A controller selects by field when it waits for one object.
         level = Level.WARNING if is_covered or watch.selector[1] else LEVEL
@@ -115,26 +115,26 @@ class _Watches:
         low, high = (bisect_right(too_old, at, key=lambda w: w.start) for at in (watch.end, due))
         return too_old[low:high]
 
-    def _keeps_claim(self, watch: Watch, due: int) -> bool:
+    def _keeps_key(self, watch: Watch, due: int) -> bool:
         """A process has not given a job up if it keeps the watched key, or its place behind it."""
-        own_keys = self._run.leased_keys[self._life]
+        own_keys = self._run.leased_keys[self._copy]
         return any(
-            Span(each.claim.key) == watch.span
-            or (due < each.held_from and watch.span.key.startswith(each.claim.lock))
+            Span(each.binding.key) == watch.span
+            or (due < each.held_from and watch.span.key.startswith(each.binding.lock))
             for each in own_keys
             if each.start < watch.end and due < each.end
         )
 
     def _lease_end(self, time: int) -> int:
         """Return when the Kubernetes Lease that it had last renewed by then runs out, or 0."""
-        renewals = (c for c in reversed(self._life.calls) if c.holds_lease and c.end <= time)
+        renewals = (c for c in reversed(self._copy.calls) if c.holds_lease and c.end <= time)
         last = next(renewals, None)
         return 0 if last is None else last.end + (last.ttl or 0) * NS_PER_S
 
     def _finding(
         self, level: Level, watch: Watch, stream: Call, due: int, is_covered: bool = False
     ) -> Finding:
-        run, life = self._run, self._life
+        run, copy = self._run, self._copy
         did = "neither watched nor read there"
         if is_covered:
             did = "kept up only another watch that overlaps it"
@@ -146,14 +146,14 @@ class _Watches:
         if missed is not None and missed.time <= due and not is_covered:
             what = f", and missed the events from {quoted(missed.key)} at revision"
             what += f" {missed.revision} on"
-        lost, lost_stream = self._futile.get(watch, (watch, stream))
+        lost, lost_stream = self._stale_retries.get(watch, (watch, stream))
         fault = run.causes.of_call(lost_stream, lost.end)
         return Finding(
             level=level,
-            who=life.process.name,
+            who=copy.process.name,
             time=watch.end,
             certain_at=due,
-            text=f"The watch of {life.who} on {keys_words(*watch.span)} was {watch.ending}"
+            text=f"The watch of {copy.who} on {keys_words(*watch.span)} was {watch.ending}"
             f" {when(watch.end, fault)}. In the next {duration(due - watch.end)} it {did}{what}.",
             calls=[stream],
             keys=[missed.key] if missed and what else [],
@@ -168,11 +168,11 @@ def _use(watch: Watch) -> Use:
     return Use(watch.span, max(watch.start, through), watch.start)
 
 
-def _read_uses(run: Run, life: Life) -> Iterator[Use]:
+def _read_uses(run: Run, copy: Incarnation) -> Iterator[Use]:
     starts: dict[Span, list[int]] = defaultdict(list)
-    for watch, _ in life.watches:
+    for watch, _ in copy.watches:
         starts[watch.span].append(watch.start)
-    for read in life.reads:
+    for read in copy.reads:
         # To learn the revision or to test a member, clients count one key, or get a made-up one.
         has_no_value = read.action is Action.COUNT or read.span.key not in run.history.versions
         watched = starts.get(read.span, ())
@@ -190,18 +190,18 @@ def _only_guards_a_write(read: Read) -> bool:
     return bool(operations) and not any(each.span.overlaps(read.span) for each in operations)
 
 
-def _futile(life: Life) -> Iterator[tuple[Watch, tuple[Watch, Call]]]:
+def _stale_retries(copy: Incarnation) -> Iterator[tuple[Watch, tuple[Watch, Call]]]:
     """Yield the watches that asked for a revision after another had learned that it is compacted.
 
     The first such request is an answer like any other, since the process cannot know better.
     """
-    told: dict[Span, tuple[Watch, Call]] = {}
-    for watch, stream in life.watches:
-        last, _ = told.get(watch.span, (None, None))
+    notified: dict[Span, tuple[Watch, Call]] = {}
+    for watch, stream in copy.watches:
+        last, _ = notified.get(watch.span, (None, None))
         knew = last is not None and last.end <= watch.start
         compacted = max(last.start_revision, last.last + 1) if last and knew else 0
         at_once = watch.end - watch.start < REACTION_NS and watch.last < watch.start_revision
         if at_once and watch.broken and 0 < watch.start_revision <= compacted:
-            yield watch, told[watch.span]
+            yield watch, notified[watch.span]
         elif watch.ending is Ending.COMPACTED:
-            told[watch.span] = watch, stream
+            notified[watch.span] = watch, stream

@@ -26,7 +26,7 @@ from typing import Final, NamedTuple
 from kvstore.testing.checks.finding import Finding, Level
 from kvstore.testing.checks.patience import REACTION_NS
 from kvstore.testing.checks.reloads import Reload, Reloads
-from kvstore.testing.checks.run import Life, Run, wants, when
+from kvstore.testing.checks.run import Incarnation, Run, wants, when
 from kvstore.testing.checks.spans import Use, Uses
 from kvstore.testing.recording.calls import Action, Call, Ending, Span, Watch
 from kvstore.testing.recording.records import NS_PER_S
@@ -39,9 +39,9 @@ _BEFORE_FAILURE_NS: Final = NS_PER_S // 2
 
 
 def find(run: Run) -> Iterator[Finding]:
-    for life in run.lives:
-        if any(watch.broken for watch, _ in life.watches):
-            yield from _Watches(run, life).gaps()
+    for copy in run.incarnations:
+        if any(watch.broken for watch, _ in copy.watches):
+            yield from _Watches(run, copy).gaps()
 
 
 class _Gap(NamedTuple):
@@ -93,9 +93,9 @@ class _Reads(NamedTuple):
     values: Uses
 
     @classmethod
-    def of(cls, life: Life) -> _Reads:
+    def of(cls, copy: Incarnation) -> _Reads:
         peeks, beginnings, whole, values = [], [], [], []
-        for read in life.reads:
+        for read in copy.reads:
             if read.action is Action.COUNT and not read.span.end:
                 continue  # clients count one key to learn the revision, and not its value
             if read.call.watches:
@@ -110,10 +110,10 @@ class _Reads(NamedTuple):
 
 
 class _Watches:
-    def __init__(self, run: Run, life: Life) -> None:
-        self._run, self._life, self._reloads = run, life, Reloads(run, life)
+    def __init__(self, run: Run, copy: Incarnation) -> None:
+        self._run, self._copy, self._reloads = run, copy, Reloads(run, copy)
         alike = defaultdict(list)
-        for watch, stream in life.watches:
+        for watch, stream in copy.watches:
             if watch.first:
                 alike[watch.span, watch.puts, watch.deletes, watch.selector].append((watch, stream))
         self._all = [_Series(watches) for watches in alike.values()]
@@ -122,10 +122,10 @@ class _Watches:
         for series in self._all:
             if not series.example.span.end:
                 self._on_key[series.example.span.key].append(series)
-        self._reads = _Reads.of(life)
+        self._reads = _Reads.of(copy)
         self._taken = {
             call.revision: operation.key
-            for call in life.calls
+            for call in copy.calls
             for operation in (call.operations() if call.revision else ())
             if operation.lease
         }
@@ -152,8 +152,8 @@ class _Watches:
     def _due(self, gap: _Gap) -> int:
         """A process that expects every event has nothing to wait for: a later read is chance."""
         if self._means_to_resume(gap):
-            return self._run.undisturbed(self._life, gap.new.start + REACTION_NS)
-        return self._run.due(self._life, gap.new.start)
+            return self._run.undisturbed(self._copy, gap.new.start + REACTION_NS)
+        return self._run.due(self._copy, gap.new.start)
 
     def _is_lost(self, change: Change, gap: _Gap, due: int) -> bool:
         key, revision = Span(change.key), change.revision
@@ -197,15 +197,15 @@ class _Watches:
         return Level.ERROR if is_stale else Level.WARNING
 
     def _finding(self, level: Level, gap: _Gap, lost: list[Change], due: int) -> Finding:
-        life, old, new = self._life, gap.old, gap.new
+        copy, old, new = self._copy, gap.old, gap.new
         fault = self._run.causes.of_call(gap.old_stream, old.end)
         others = f", nor {count(len(lost) - 1, 'other event')}" * (len(lost) > 1)
         return Finding(
             level=level,
-            who=life.process.name,
+            who=copy.process.name,
             time=old.end,
-            certain_at=min(due, new.start + _BEFORE_FAILURE_NS) if life.failed else due,
-            text=f"The watch of {life.who} on {keys_words(*old.span)} was {old.ending}"
+            certain_at=min(due, new.start + _BEFORE_FAILURE_NS) if copy.failed else due,
+            text=f"The watch of {copy.who} on {keys_words(*old.span)} was {old.ending}"
             f" {when(old.end, fault)}, and the next one began at revision {new.first}. It"
             f" did not get or read {quoted(lost[0].key)} at revision {lost[0].revision}{others}.",
             calls=[gap.old_stream, gap.new_stream],

@@ -23,10 +23,10 @@ from typing import Final, NamedTuple
 from kvstore.testing.checks import patience
 from kvstore.testing.checks.finding import Finding, Level
 from kvstore.testing.checks.patience import REACTION_NS, Deadlines
-from kvstore.testing.checks.run import Life, Run, when
+from kvstore.testing.checks.run import Incarnation, Run, when
 from kvstore.testing.checks.spans import NEVER
 from kvstore.testing.recording.calls import Action, Call
-from kvstore.testing.recording.key_history import UNKNOWN, Claim, Version, key_shape
+from kvstore.testing.recording.key_history import UNKNOWN, LeaseBinding, Version, key_shape
 from kvstore.testing.recording.records import NS_PER_S
 from kvstore.text.words import duration, quoted
 
@@ -38,7 +38,7 @@ _MAX_LOCKS: Final = 8
 
 
 class _Loss(NamedTuple):
-    claim: Claim
+    binding: LeaseBinding
     version: Version
 
 
@@ -67,63 +67,65 @@ class _Writes:
         self._users = {user for lock in self._shapes for user in history.users[lock]}
         handovers = ((*each, lock) for lock in self._shapes for each in history.handovers[lock])
         self._handovers = deque(sorted(handovers, key=lambda each: each[0]))
-        self._holders: dict[bytes, Claim | None] = {}
-        self._locks: dict[Life | None, _Locks] = defaultdict(_Locks)
+        self._holders: dict[bytes, LeaseBinding | None] = {}
+        self._locks: dict[Incarnation | None, _Locks] = defaultdict(_Locks)
         self._all: Counter[bytes] = Counter()
         """Writes by the shapes of their keys."""
         self._inside: Counter[tuple[bytes, bytes]] = Counter()
         self._explained: Counter[tuple[bytes, bytes]] = Counter()
         """Writes by a holder, or by a process that had lost the lock."""
-        self._late: list[tuple[tuple[bytes, bytes], Life, Version, _Loss]] = []
-        self._late_releases: list[tuple[Life, Version, _Loss]] = []
-        self._known_at: dict[Claim, int] = {}
+        self._late: list[tuple[tuple[bytes, bytes], Incarnation, Version, _Loss]] = []
+        self._late_releases: list[tuple[Incarnation, Version, _Loss]] = []
+        self._known_at: dict[LeaseBinding, int] = {}
 
     def unguarded(self) -> Iterator[Finding]:
         for version in self._run.history.in_order:
             if not self._run.has_all_events(0, version.change.time - 1):
                 break  # a missed release would leave a wrong holder for good
             self._pass_locks(version.change.revision)
-            if (claim := version.ended) and version.expired and claim.lock in self._shapes:
-                self._on_expiry(claim, version)
-            elif version.call and version.writer in self._users and not claim:
+            if (binding := version.ended) and version.expired and binding.lock in self._shapes:
+                self._on_expiry(binding, version)
+            elif version.call and version.writer in self._users and not binding:
                 self._on_write(version, version.call)
-            elif version.call and claim and claim.lock in self._shapes:
-                self._on_release(version, version.call, claim)
-        for life, version, loss in self._late_releases:
+            elif version.call and binding and binding.lock in self._shapes:
+                self._on_release(version, version.call, binding)
+        for copy, version, loss in self._late_releases:
             # One that has looked at the new holder's key may break its lock on purpose.
-            finding = _finding(self._run, life, version, loss, 0)
-            yield finding if _has_read(life, version) else replace(finding, level=LEVEL)
-        for pair, life, version, loss in self._late:
+            finding = _finding(self._run, copy, version, loss, 0)
+            yield finding if _has_read(copy, version) else replace(finding, level=LEVEL)
+        for pair, copy, version, loss in self._late:
             always = self._explained[pair] == self._all[pair[0]]
             enough = 1 if self._overwrites_successor(version, loss) else _GUARDED_WRITES
             if always and self._inside[pair] >= enough:
-                may_be_harmless = self._may_be_harmless(pair, life, version, loss)
-                known_for = 0 if may_be_harmless else self._known_for(life, version, loss)
-                yield _finding(self._run, life, version, loss, known_for)
+                may_be_harmless = self._may_be_harmless(pair, copy, version, loss)
+                known_for = 0 if may_be_harmless else self._known_for(copy, version, loss)
+                yield _finding(self._run, copy, version, loss, known_for)
 
-    def _known_for(self, life: Life, version: Version, loss: _Loss) -> int:
+    def _known_for(self, copy: Incarnation, version: Version, loss: _Loss) -> int:
         """Return how long a writer had known of its loss, or 0 if the write was in flight."""
         assert version.call is not None
         run, sent = self._run, version.call.start
-        if loss.claim not in self._known_at:
-            self._known_at[loss.claim] = max(loss.version.change.time, _could_know(life, loss))
-        known = self._known_at[loss.claim]
+        if loss.binding not in self._known_at:
+            self._known_at[loss.binding] = max(loss.version.change.time, _could_know(copy, loss))
+        known = self._known_at[loss.binding]
         # A frozen process can look at neither its clock nor its answers.
-        freezes = Deadlines(patience.freezes(run.recording, life.process.name, REACTION_NS))
+        freezes = Deadlines(patience.freezes(run.recording, copy.process.name, REACTION_NS))
         return 0 if sent <= freezes.moved(known + REACTION_NS) else sent - known
 
     def _may_be_harmless(
-        self, pair: tuple[bytes, bytes], life: Life, version: Version, loss: _Loss
+        self, pair: tuple[bytes, bytes], copy: Incarnation, version: Version, loss: _Loss
     ) -> bool:
         assert version.call is not None
         # One that waits for the lock again, and never wrote there as a holder, may not need it.
-        asked_again = self._last_claim(life, pair[1], version.call.start) > loss.claim.since.time
-        unguarded = asked_again and pair not in self._locks[life].written
+        asked_again = (
+            self._last_attempt(copy, pair[1], version.call.start) > loss.binding.since.time
+        )
+        unguarded = asked_again and pair not in self._locks[copy].written
         return unguarded or self._is_private(version) or not self._had_successor(version, loss)
 
     def _had_successor(self, version: Version, loss: _Loss) -> bool:
         """Return whether another process has held the lock between its loss and a write."""
-        history, lock, lost = self._run.history, loss.claim.lock, loss.version.change.revision
+        history, lock, lost = self._run.history, loss.binding.lock, loss.version.change.revision
         handovers = history.handovers[lock]
         low, high = (
             bisect_left(handovers, revision, key=lambda each: each.revision)
@@ -137,9 +139,9 @@ class _Writes:
         versions = self._run.history.versions[version.change.key]
         return versions[0] is not version and all(v.writer == version.writer for v in versions)
 
-    def _last_claim(self, life: Life, lock: bytes, time: int) -> int:
+    def _last_attempt(self, copy: Incarnation, lock: bytes, time: int) -> int:
         """Return when a life had last asked for a shape of lock before a moment."""
-        own_keys = self._run.leased_keys[life]
+        own_keys = self._run.leased_keys[copy]
         earlier = reversed(range(bisect_left(own_keys, time, key=lambda each: each.start)))
         return next((own_keys[n].start for n in earlier if own_keys[n].shape == lock), 0)
 
@@ -151,8 +153,8 @@ class _Writes:
             for each in versions[max(0, at - 1) : at]
         )
 
-    def _life_of(self, claim: Claim) -> Life | None:
-        return self._run.life(claim.owner, claim.since.time)
+    def _owner_of(self, binding: LeaseBinding) -> Incarnation | None:
+        return self._run.incarnation(binding.owner, binding.since.time)
 
     def _pass_locks(self, revision: int) -> None:
         """Apply the handovers before a revision. A write may release the lock in the same one."""
@@ -160,46 +162,49 @@ class _Writes:
             _, holder, lock = self._handovers.popleft()
             shape = self._shapes[lock]
             if before := self._holders.get(lock):
-                self._locks[self._life_of(before)].held -= Counter([shape])
+                self._locks[self._owner_of(before)].held -= Counter([shape])
             self._holders[lock] = holder
             if holder is not None:
-                locks = self._locks[self._life_of(holder)]
+                locks = self._locks[self._owner_of(holder)]
                 locks.held[shape] += 1
                 locks.lost.pop(shape, None)
 
-    def _on_expiry(self, claim: Claim, version: Version) -> None:
-        life, first = self._life_of(claim), self._first(claim)
+    def _on_expiry(self, binding: LeaseBinding, version: Version) -> None:
+        copy, first = self._owner_of(binding), self._first(binding)
         # A key that was simply put, under a lease that nobody renews, is meant to expire.
         was_put = first.call is not None and first.call.method == "Put"
-        is_place = claim.lock != claim.key
-        if life is None or (was_put and not is_place and claim.lease not in life.renewals):
+        is_waiter = binding.lock != binding.key
+        if copy is None or (was_put and not is_waiter and binding.lease not in copy.renewals):
             return
-        lost = self._locks[life].lost
-        lost[self._shapes[claim.lock]] = _Loss(claim, version)
+        lost = self._locks[copy].lost
+        lost[self._shapes[binding.lock]] = _Loss(binding, version)
         if len(lost) > _MAX_LOCKS:
             del lost[next(iter(lost))]
 
-    def _on_release(self, version: Version, call: Call, ended: Claim) -> None:
+    def _on_release(self, version: Version, call: Call, ended: LeaseBinding) -> None:
         """Note the deletion of another process's key by one that had lost the same lock."""
         if version.change.value is not None or ended.owner in (version.writer, UNKNOWN):
             return
-        if (life := self._run.life(version.writer, call.start)) is None:
+        if (copy := self._run.incarnation(version.writer, call.start)) is None:
             return
-        loss = self._locks[life].lost.get(self._shapes[ended.lock])
-        was_its_key = loss is not None and loss.claim.key == ended.key
+        loss = self._locks[copy].lost.get(self._shapes[ended.lock])
+        was_its_key = loss is not None and loss.binding.key == ended.key
         # Processes that simply put one key share it, and do not lock it.
         was_taken = (first := self._first(ended).call) is not None and first.method != "Put"
         if loss and was_its_key and was_taken and not _compares(call, ended.key):
-            self._late_releases.append((life, version, loss))
+            self._late_releases.append((copy, version, loss))
 
-    def _first(self, claim: Claim) -> Version:
-        versions = self._run.history.versions[claim.key]
-        return versions[bisect_left(versions, claim.since.revision, key=_revision)]
+    def _first(self, binding: LeaseBinding) -> Version:
+        versions = self._run.history.versions[binding.key]
+        return versions[bisect_left(versions, binding.since.revision, key=_revision)]
 
     def _on_write(self, version: Version, call: Call) -> None:
-        if version.change.lease or (life := self._run.life(version.writer, call.start)) is None:
+        if (
+            version.change.lease
+            or (copy := self._run.incarnation(version.writer, call.start)) is None
+        ):
             return
-        shape, locks = key_shape(version.change.key), self._locks[life]
+        shape, locks = key_shape(version.change.key), self._locks[copy]
         if not locks.held and not self._all[shape] and call.compares():
             return  # it creates the key at its start
         self._all[shape] += 1
@@ -209,17 +214,17 @@ class _Writes:
             if lock in locks.held:
                 locks.written.add((shape, lock))
             loss = None if lock in locks.held else locks.lost[lock]
-            if loss is not None and not _is_fenced(call, loss.claim):
-                self._late.append(((shape, lock), life, version, loss))
+            if loss is not None and not _is_fenced(call, loss.binding):
+                self._late.append(((shape, lock), copy, version, loss))
 
 
 def _revision(version: Version) -> int:
     return version.change.revision
 
 
-def _is_fenced(call: Call, claim: Claim) -> bool:
+def _is_fenced(call: Call, binding: LeaseBinding) -> bool:
     return any(
-        each.span.key.startswith(claim.lock) or each.target == "mod" or each.value != "0"
+        each.span.key.startswith(binding.lock) or each.target == "mod" or each.value != "0"
         for each in call.compares()
     )
 
@@ -228,50 +233,50 @@ def _compares(call: Call, key: bytes) -> bool:
     return any(each.span.covers(key) for each in call.compares())
 
 
-def _has_read(life: Life, deletion: Version) -> bool:
+def _has_read(copy: Incarnation, deletion: Version) -> bool:
     """Return whether a process has fetched the claim that it then deletes."""
     assert deletion.ended is not None
     key, since, until = deletion.ended.key, deletion.ended.since.revision, deletion.change.revision
-    reads = (read for read in life.reads if read.action is Action.GET and read.call.only_reads)
+    reads = (read for read in copy.reads if read.action is Action.GET and read.call.only_reads)
     return any(read.span.covers(key) and since <= read.revision < until for read in reads)
 
 
-def _could_know(life: Life, loss: _Loss) -> int:
+def _could_know(copy: Incarnation, loss: _Loss) -> int:
     """Return when a process was told of a lease's end, or its last renewal had run out."""
-    lease, deletion = loss.claim.lease, loss.version.change
-    renewals = [each for each, _ in life.renewals.get(lease, ()) if each.ttl]
-    last = renewals[-1] if renewals else life.grants.get(lease)
+    lease, deletion = loss.binding.lease, loss.version.change
+    renewals = [each for each, _ in copy.renewals.get(lease, ()) if each.ttl]
+    last = renewals[-1] if renewals else copy.grants.get(lease)
     ran_out = last.time + (last.ttl or 0) * NS_PER_S if last else NEVER
     # The time of each event is not recorded, but none was sent after these two.
     sent = (
         min(watch.end, stream.heard)
-        for watch, stream in life.watches
+        for watch, stream in copy.watches
         if watch.first <= deletion.revision <= watch.last and watch.span.covers(deletion.key)
         if watch.deletes
     )
-    return min(life.told_of_end(lease), ran_out, *sent)
+    return min(copy.notified_at(lease), ran_out, *sent)
 
 
-def _finding(run: Run, life: Life, version: Version, loss: _Loss, known_for: int) -> Finding:
-    change, lock, ended = version.change, loss.claim.lock, loss.version.change
-    held = run.history.holder(lock, ended.revision - 1) is loss.claim
+def _finding(run: Run, copy: Incarnation, version: Version, loss: _Loss, known_for: int) -> Finding:
+    change, lock, ended = version.change, loss.binding.lock, loss.version.change
+    held = run.history.holder(lock, ended.revision - 1) is loss.binding
     lost = "the lock" if held else "its place in the queue for"
     holder = version.ended or run.history.holder(lock, change.revision)
     successor = f" By then {holder.owner} held it." if holder else ""
     verb = "deleted" if change.value is None else "wrote"
-    fault = run.causes.of_expiry(life.process, ended.time)
+    fault = run.causes.of_expiry(copy.process, ended.time)
     later = duration(max(0, change.time - ended.time))
     knew = f" It sent that {duration(known_for)} after it could know." if known_for else ""
     return Finding(
         level=LEVEL if known_for else Level.WARNING,
-        who=life.process.name,
+        who=copy.process.name,
         time=change.time,
         certain_at=0,
-        text=f"The lease of {life.who} ended {when(ended.time, fault)}, so it lost {lost}"
+        text=f"The lease of {copy.who} ended {when(ended.time, fault)}, so it lost {lost}"
         f" {quoted(lock)}, but {later} later it {verb} {quoted(change.key)} at revision"
         f" {change.revision}.{successor}{knew}",
         calls=[version.call] if version.call else [],
-        keys=[change.key, loss.claim.key],
+        keys=[change.key, loss.binding.key],
         fault=fault,
-        telling=not held,
+        is_good_example=not held,
     )

@@ -5,12 +5,12 @@ from __future__ import annotations
 from collections.abc import Callable, Iterator
 from typing import Final
 
-from kvstore.testing.checks.verdict import CALM_S, Verdict
+from kvstore.testing.checks.verdict import FAULT_FREE_S, Verdict
 from kvstore.testing.recording.records import NS_PER_S
 
 _SETTLE_S: Final = 0.1
 """Time for the effects of the last fault to show."""
-_LOOK_S: Final = 2.5
+_POLL_S: Final = 2.5
 _MARGIN_S: Final = 0.01
 _SETBACKS_S: Final = 15.0
 """Time that a run allows for setbacks, which move the end of the patience."""
@@ -32,8 +32,8 @@ def waits(
     The first error of a strict run ends them.
     """
     while (left_s := max(least_s, _SETTLE_S) - since_healing_s()) > 0:
-        yield min(left_s, CALM_S) + _MARGIN_S
-        if left_s > CALM_S and judge().errors:
+        yield min(left_s, FAULT_FREE_S) + _MARGIN_S
+        if left_s > FAULT_FREE_S and judge().errors:
             return
     while (verdict := judge()).wait_ns and not verdict.errors and since_healing_s() < most_s:
-        yield min(verdict.wait_ns / NS_PER_S + _MARGIN_S, _LOOK_S)
+        yield min(verdict.wait_ns / NS_PER_S + _MARGIN_S, _POLL_S)
