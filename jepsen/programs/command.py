@@ -48,7 +48,7 @@ _RunTrial = Callable[[Plan, Progress], Outcome]
 
 
 def require_programs(command: Sequence[str], **shell_commands: str | None) -> None:
-    """Raise UsageError if the command, or that of an option, cannot run."""
+    """Raise UsageError if the command, or an option's shell command, cannot run."""
     if not command:
         raise UsageError("there is no command after --")
     name = command[0]
@@ -109,7 +109,7 @@ def plan_of(invocation: Invocation) -> Plan:
 
 
 def execute(invocation: Invocation) -> Validity:
-    """Raises NotStarted, UsageError, or KeyboardInterrupt with a text that says what was kept."""
+    """Test the program. Raises NotStarted, UsageError, or KeyboardInterrupt with the logs' path."""
     options, directory = invocation.options, invocation.directory
     plan = plan_of(invocation)
     run_trial: _RunTrial = trial.run
@@ -222,7 +222,7 @@ def _report(
 
 
 def _save(run: ProgramRun, directory: Path, progress: Progress) -> None:
-    """A full disk must not cost the verdict."""
+    """Save the recording. A full disk is only reported, so that the verdict is still printed."""
     try:
         file.save(run.recording, directory)
     except OSError as error:

@@ -18,12 +18,12 @@ from kvstore.testing.recording.run import Change
 
 IDLE_S: Final = 5.0
 KUBERNETES_IDLE_S: Final = 12.0
-"""A state that has not changed for so long is at rest. Controllers often look again after 10 s."""
+"""A state has settled after this long without a change. Controllers often requeue after 10 s."""
 _READ_EVERY_S: Final = 0.5
 _OF_KUBE_APISERVER: Final = tuple(
     f"api-priority-and-fairness-config-{role}-v1" for role in ("producer", "consumer")
 )
-"""The field managers that it has beside its own name."""
+"""The field managers that kube-apiserver uses besides its own name."""
 _PAGE: Final = 500
 
 
@@ -31,7 +31,7 @@ class NotSettled(Exception):
     """The state could not be read, or kept changing. The text is a clause.
 
     Attributes:
-        state: the last one, if any.
+        state: the last state that was read, if any.
     """
 
     def __init__(self, text: str, state: State | None = None) -> None:
@@ -40,7 +40,7 @@ class NotSettled(Exception):
 
 
 class Convergence:
-    """The states of one trial."""
+    """Reads the store's state during one trial."""
 
     def __init__(
         self,
@@ -59,7 +59,7 @@ class Convergence:
         self.idle_s = min(KUBERNETES_IDLE_S if plane else IDLE_S, plan.patience_s)
 
     def change(self, change: Change) -> None:
-        """Take an event of the store."""
+        """Handle an event of the store."""
         self._reader.change(change)
         self.has_changes |= not change.key.startswith(BOOKKEEPING) and not change.lease
 

@@ -20,11 +20,11 @@ from kvstore.testing.recording.run import Exit, Line
 MAX_LINES: Final = 100_000
 """The newest lines of each process stay in memory, for the report."""
 LINE_BYTES: Final = 4096
-"""Longer lines are cut there, but not in the log file."""
+"""Longer lines are truncated in the report, but not in the log file."""
 LOG_BYTES: Final = 100 * 1024 * 1024
 """Output after this is not written to the log file."""
 MAX_NOT_FOUND: Final = 20
-"""A program that has not called yet, and whose shell has missed a command so often, never will."""
+"""After this many "command not found" lines, chaos stops waiting for the program's first call."""
 _NOT_FOUND: Final = re.compile(rb"(?:\d|sh): (\S+): (?:command )?not found$")
 """A shell puts its name or a line's number first. A server's "error: not found" must not match."""
 _LINES_AT_ONCE: Final = 2000
@@ -41,10 +41,10 @@ class Copy:
     """One command over all its starts.
 
     Attributes:
-        lines: how many it has written, including those that `output` has dropped.
-        panics: those in all of these lines.
+        lines: the number of output lines, including the lines that `output` has dropped.
+        panics: the recovered Go panics in the output.
         crashed: a fault has killed its present or last start.
-        pid: that of the process whose descendants are its own, or 0.
+        pid: the pid of the command's supervisor, or 0.
     """
 
     def __init__(
@@ -124,7 +124,7 @@ class Copy:
             self._pipes, self.pid = None, 0
 
     def not_found(self) -> list[bytes]:
-        """Return the commands that its shell has missed in its last lines."""
+        """Return the commands that the shell reported as not found in the latest output."""
         output = self.output
         last = (output[-n].text for n in range(min(len(output), 5 * MAX_NOT_FOUND), 0, -1))
         found = (_NOT_FOUND.search(line[-200:]) for line in last if isinstance(line, bytes))

@@ -42,7 +42,7 @@ async def wait_for_exits(run: Run, seconds: float, *, is_reference: bool = False
 async def probe(run: Run) -> None:
     """Run the user's --ready and --check."""
     plan = run.plan
-    # A start after kill-copy must become ready too. `_stays_up` sees to a supervised one.
+    # A start after kill-copy must become ready too. `_stays_up` handles --supervised.
     if plan.ready and not plan.supervised and run.readiness.is_awaited:
         await run.is_ready()
     if plan.check and run.outcome.culprit is None:

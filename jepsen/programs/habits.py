@@ -1,4 +1,4 @@
-"""Finds what a program does of its own accord, so that a strict run can skip the other faults.
+"""Finds a program's routine calls, so that a strict run can skip faults that would hit nothing.
 
 A call of its start or of a recovery does not count: it will not come again while, say, `fail` is in
 force. The faults that aim at a recovery are there for such calls.
@@ -19,13 +19,13 @@ from kvstore.testing.recording.causes import Periods
 from kvstore.testing.recording.records import NS_PER_S
 
 JUDGED: Final = (Need.CALL, Need.WRITE, Need.RELEASE, Need.EVENT, Need.WATCH, Need.LEASE)
-"""The needs about which `last_met` tells."""
+"""The needs of faults that `last_met` reports on."""
 _AFTERMATH_NS: Final = NS_PER_S
 """Time after a step of a recovery in which a call still belongs to it."""
 _START_NS: Final = 2 * NS_PER_S
 """Time after the first call of a restart in which most programs have set themselves up."""
 _LONGEST_NS: Final = 10 * NS_PER_S
-"""A recovery that has not come by then was given up."""
+"""A recovery that takes longer than this counts as abandoned."""
 _RECENT_NS: Final = 5 * NS_PER_S
 """A program that has had a watch or a lease so recently may have the next one soon."""
 
@@ -71,7 +71,7 @@ def _needs(call: Call) -> Iterator[Need]:
 
 
 def _of_events(run: Run, copy: Incarnation) -> Iterator[tuple[int, Need]]:
-    """The events that faults cause do not count."""
+    """Yield the times of the watched events, except events that faults caused."""
     for watch in {watch.span: watch for watch, _ in copy.watches}.values():
         for change in run.events(watch, 0):
             is_expiry = change.value is None and run.causes.of_expiry(copy.process, change.time)
@@ -80,14 +80,14 @@ def _of_events(run: Run, copy: Incarnation) -> Iterator[tuple[int, Need]]:
 
 
 def _recoveries(copy: Incarnation) -> Iterator[tuple[int, int]]:
-    """Yield the periods from each incident until the process has answered it."""
+    """Yield the periods from each incident until the process has recovered."""
     watched = Times(watch.start for watch, _ in copy.watches if watch.first)
     leased = Times(call.start for call in copy.calls if call.answered and call.leases())
     losses = [(watch.end, watched) for watch, _ in copy.watches if watch.broken]
     losses += [(copy.notified_at(lease), leased) for lease in copy.renewals]
     for time, resumptions in losses:
         yield time, min(resumptions.after(time), time + _LONGEST_NS) + _AFTERMATH_NS
-    # A retry is not a habit either. If it is one, the call will come again.
+    # A retry does not count as routine. A routine call will come again anyway.
     answered = Times(call.start for call in copy.calls if call.answered)
     for call in copy.calls:
         if call.failed and call.method not in WAITING:

@@ -1,7 +1,7 @@
 """Judges a strict run between its faults.
 
-While a process has an incident to answer, the next fault waits. It could make the process start
-afresh, which hides the bug, or keep a correct process from answering.
+While a process recovers from an incident, the next fault waits. It could make the process start
+afresh, which hides the bug, or keep a correct process from recovering.
 """
 
 from __future__ import annotations
@@ -20,7 +20,7 @@ from kvstore.testing.recording.run import Recording
 
 _POLL_S: Final = 0.25
 _PAUSE_FACTOR: Final = 4
-"""Judging slows the proxy down, so it rests for so many times as long as it took."""
+"""The checks slow the proxy down, so they pause for this multiple of their own duration."""
 
 
 class Incidents:

@@ -1,4 +1,4 @@
-"""Injects the steps of one trial, as far as the program can feel them and time allows."""
+"""Injects the steps of one trial, if they can affect the program and time allows."""
 
 from __future__ import annotations
 
@@ -28,7 +28,7 @@ from kvstore.testing.kube import faults as request_faults
 from kvstore.testing.kube.control_plane import ControlPlane
 
 CLOSING_SHARE: Final = 0.25
-"""Most of the time that is kept for the closing faults."""
+"""The largest share of a run that is reserved for the closing faults."""
 _POLL_S: Final = 0.1
 
 
@@ -49,15 +49,15 @@ class Injector:
         self._activity, self._copies, self._outcome = activity, copies, outcome
         self._end = 0.0
         self._met: Mapping[Need, int] | None = None
-        """In a strict run on etcd, when the program has last met each need of its own accord."""
+        """In a strict run on etcd, when a routine call of the program last met each need."""
         self._missed: dict[Need, int] = {}
-        """When a fault last ended that had waited for each in vain."""
+        """For each need, the end of the last fault that had it and hit nothing."""
         self._settling = Settling(request_faults.proxy(plane), activity) if plane else None
         self._closing_due: float | None = None
         """When the last of the other faults ended, on the monotonic clock."""
 
     def learn(self, met: Mapping[Need, int]) -> None:
-        """Take the program's habits, so that the next faults suit them."""
+        """Update the program's routine calls, which decide the faults to skip."""
         self._met = met
 
     async def run(
@@ -110,7 +110,7 @@ class Injector:
                     self._outcome.steps.append((each.step, record))
 
     def _unspent_s(self, following: Timed) -> float:
-        """Return the time that the faults from one on would have taken."""
+        """Return the time that `following` and all later faults would have taken."""
         plan = self._plan
         if plan.steps is None:
             return max(0.0, self._end - time.monotonic())
@@ -171,18 +171,18 @@ class Injector:
                 yield next(endless)._replace(name=kind.name)
 
     def _overdue(self) -> str:
-        """Return a first fault whose turn came before the program could feel it, if any."""
+        """Return a fault of `Plan.first` that was skipped or missed, and could hit now; or ""."""
         passed_over = {*self._outcome.unfelt, *self._outcome.missed}
         skipped = (name for name in self._plan.first if name in passed_over)
         return next((n for n in skipped if not self._was_injected(n) and not self._skips(n)), "")
 
     def _was_injected(self, name: str) -> bool:
-        """A run that knows the program's habits can afford a second try after a miss."""
+        """Return whether a fault has hit or used up its tries. A strict run retries a miss once."""
         tries = [fault for step, fault in self._outcome.steps if step.name == name]
         return any(fault.effect for fault in tries) or len(tries) > (self._met is not None)
 
     def _skips(self, name: str) -> bool:
-        """Spend no time on a default fault that the program has shown no way to feel."""
+        """Return whether to skip a default fault, because it cannot affect the program."""
         plan, kind = self._plan, kind_of(self._plan.catalogue[name])
         if name in plan.named_faults or plan.steps or kind is None:
             return False
@@ -191,7 +191,7 @@ class Injector:
         return bool(need)
 
     def _unmet_need(self, kind: Kind) -> str:
-        """Return what a fault needs, if the program has done that only at times that are over."""
+        """Return a need of a fault that the program met only while starting or recovering."""
         for need in (kind.needs, kind.felt_with, kind.idle_without):
             if self._met is not None and need in habits.JUDGED and not self._has_habit(need):
                 return f"{need} after the start"

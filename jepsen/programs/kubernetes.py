@@ -67,7 +67,7 @@ class Deployment:
         return self._starting > 0
 
     def has_lost_lease(self, copy: Copy, healing: int | None) -> bool:
-        """Return whether that explains the exit that a copy has just made."""
+        """Return whether a copy has just exited because it lost its Lease."""
         if Need.LEASE not in self._activity.shown:
             return False
         began, now = copy.exits[-2].time if copy.exits[1:] else 0, copy.exits[-1].time
@@ -95,7 +95,7 @@ class Deployment:
             return len(copy.exits) > exits
 
         await self._until(lambda: counts[copy.name] > earlier_calls or ended(), MAX_START_S)
-        if exits and activity.ttl_s:  # nobody works until the Lease of its last life has expired
+        if exits and activity.ttl_s:  # nobody works until the copy's previous Lease has expired
             await self._until(lambda: activity.leased_keys or ended(), past_lease_s(activity.ttl_s))
         await self._until(ended, SET_UP_S)
         self._starting -= 1

@@ -53,7 +53,7 @@ def _panics(outcome: Outcome) -> Iterator[str]:
 
 
 def _election(recording: Recording) -> Iterator[str]:
-    """Say so if several copies worked, and no election could have kept them apart."""
+    """Yield a note if several copies worked, and no election could have kept them apart."""
     copies = [each for each in recording.processes if each.role is Role.PROGRAM]
     leases = terms.leases(call for copy in copies for call in copy.calls)
     writers = [
@@ -77,7 +77,7 @@ def _election(recording: Recording) -> Iterator[str]:
 
 
 def _advice(plan: Plan, outcome: Outcome, verdict: Verdict) -> Iterator[str]:
-    """Yield the options that may change what the checks can say."""
+    """Yield advice on the options that could change the verdict."""
     of_checks = [name for name in verdict.errors if name not in set(How)]
     if (outcome.differences or outcome.found) and outcome.still_ran:
         yield (

@@ -35,15 +35,15 @@ class Outcome:
     Attributes:
         call_count: all calls of the program, including those that the recording has dropped.
         culprit: the process whose output explains the failure.
-        hung: it has failed by not exiting.
+        hung: the culprit failed by not exiting.
         restarted: the exits after which a supervisor has started a copy again.
         unspent_s: the time of the faults that never came, because the program had exited.
         untested: why the run says nothing about the program, as a clause.
         unfelt: the faults that were skipped, with what the program lacked.
-        state: with --compare, the last one, unless the run has failed before.
-        still_ran: the program had not exited then.
-        work_s: when the work that led to it ended.
-        found, coverage: those of a sweep.
+        state: with --compare, the final state, unless the run has failed before.
+        still_ran: the program was still running when `state` was read.
+        work_s: when the work that led to `state` ended.
+        found, coverage: a sweep's findings, and its table of writes by faults.
         control: the recording of the control run, if the checks have needed one.
     """
 
@@ -119,7 +119,7 @@ def judge(plan: Plan, outcome: Outcome) -> tuple[Verdict, str]:
 
 
 def _absence(plan: Plan, outcome: Outcome, judged: Verdict) -> absence.Absence | None:
-    if plan.compare:  # the same state proves that it has done its work
+    if plan.compare:  # the same state proves that the program has done its work
         return None
     unspent_ns = round(outcome.unspent_s * NS_PER_S)
     return absence.find(judged.run, unspent_ns=unspent_ns, is_service=plan.is_service)
@@ -148,7 +148,7 @@ def _with_errors(judged: Verdict, found: Sequence[Found], reason: str) -> Verdic
 
 
 def _closing_fault_missed(plan: Plan, outcome: Outcome) -> str:
-    """Say so if the last faults on a controller found no work. Earlier damage may be repaired."""
+    """Return a clause if the closing fault hit no write. Earlier damage may have been repaired."""
     is_default = plan.compare and plan.kubernetes and not plan.named_faults and plan.steps is None
     last = [fault for _, fault in outcome.steps[-1:] if fault.name == failing_writes.NAME]
     if plan.sweeps or not is_default or any(fault.effect for fault in last):

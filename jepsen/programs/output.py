@@ -1,4 +1,4 @@
-"""Reads a program's output: what it said before a stack trace, and the panics that it survived."""
+"""Reads a program's output: the lines before a stack trace, and the panics that it survived."""
 
 from __future__ import annotations
 
@@ -74,7 +74,7 @@ class Panics:
     """The panics that controller-runtime or client-go has logged, and the process has survived.
 
     Attributes:
-        time, message: those of the first.
+        time, message: the time and the value of the first panic.
     """
 
     count: int = 0
@@ -82,7 +82,7 @@ class Panics:
     message: str = ""
 
     def read(self, lines: Sequence[bytes], now: int) -> None:
-        """Count those in the next lines of the output."""
+        """Count the panics in the next lines of the output."""
         if _OBSERVED not in (whole := b"\n".join(lines)) and _FATAL not in whole:
             return  # one search, so that a flood cannot delay the faults
         for line in lines:

@@ -30,12 +30,12 @@ class Plan:
     Attributes:
         ports: the client ports of --base-port.
         manifests: the objects of --apply.
-        updates: those of --update.
+        updates: the objects of --update.
         has_seconds: the user has chosen `seconds`.
         ignored: the patterns of --ignore.
         first: the faults that begin each round, in this order.
         owed: the faults that come once even if `seconds` are over.
-        steps: the only ones to run; None for all that fit into `seconds`.
+        steps: the only steps to run; None for all that fit into `seconds`.
         may_take_s: with `strict`, how long after healing the program may still exit by itself.
         cluster: the arguments for `Cluster` that the user has chosen.
         control: the recording of a control run, if an earlier trial has needed one.
@@ -90,7 +90,7 @@ class Plan:
 
     @property
     def scheme(self) -> str:
-        """That of the URLs which the program gets."""
+        """The scheme of the URLs that the program gets."""
         return "https" if self.cluster.get("tls") else "http"
 
     @property
@@ -100,7 +100,7 @@ class Plan:
 
     @property
     def sweeps(self) -> bool:
-        """Whether it compares instances of the samples, in one run."""
+        """Whether the run is a sweep, which compares instances of the samples."""
         return self.compare and self.kubernetes and not self.load
 
     def cluster_options(self) -> dict[str, Any]:
@@ -119,7 +119,7 @@ class Plan:
 
     @property
     def names(self) -> list[str]:
-        """Those of the copies."""
+        """The names of the copies."""
         return [f"copy {n}" for n in range(1, self.copies + 1)] if self.copies > 1 else [PROGRAM]
 
     def numbered(self, name: str, number: int) -> str:

@@ -15,7 +15,7 @@ HOST: Final = "127.0.0.1"
 
 
 def chosen(size: int, base_port: int | None) -> Sequence[int]:
-    """Return those of ``kvstore local``, or none. Raises ValueError if one cannot be served."""
+    """Return the ports that ``kvstore local`` would use. Raises ValueError if one is not free."""
     try:
         ports = client_ports(size, base_port) if base_port else []
     except LocalError as error:
@@ -32,7 +32,7 @@ def chosen(size: int, base_port: int | None) -> Sequence[int]:
 
 
 def advice(ports: Sequence[int], size: int) -> str:
-    """Tell where a program that has made no call should find the cluster."""
+    """Return advice on how a program that has made no call can reach the cluster."""
     given = "ETCDCTL_ENDPOINTS, or {endpoints} in its arguments"
     if ports:
         return f"it must use {HOST}:{ports[0]}, {given}"

@@ -23,7 +23,7 @@ _READ_ATTEMPTS: Final = 3
 
 
 class Processes:
-    """Creates them, and adds them to the outcome."""
+    """Creates a trial's processes, and adds them to its outcome."""
 
     def __init__(
         self,
@@ -54,7 +54,7 @@ class Processes:
             more = plane.environment_of(name)
         elif plane:
             more = plane.environment | {"KUBECONFIG": str(plane.direct_kubeconfig)}
-        # Its own ports tell whose call it is. A single program gets the advertised ones.
+        # Separate ports identify each caller. A single program gets the advertised ports.
         endpoints = self._cluster.endpoints if caller == PROGRAM else self._own_endpoints(caller)
         command, environment = self._plan.connect(self._cluster, endpoints, words, number, more)
         log = self._plan.directory / f"{name.replace(' ', '-')}.log"
@@ -73,7 +73,7 @@ class Processes:
         return ""
 
     def recorded(self, passed_at: float) -> Iterator[Process]:
-        """Yield each without its calls and output. No exit after `passed_at` is a failure."""
+        """Yield each process without calls and output. No exit after `passed_at` is a failure."""
         for copy in self._outcome.processes:
             role = self.roles[copy.name]
             exits = [replace(e, failed=e.failed and e.time < passed_at) for e in copy.exits]

@@ -18,15 +18,15 @@ from kvstore.testing.recording.key_history import key_shape
 IDLE_S: Final = 1.0
 """Time without a new kind of call after which a start is over."""
 LONGEST_S: Final = 10.0
-"""Longest wait for that. A program whose keys all differ makes new kinds of calls for ever."""
+"""The longest wait for a start. A program whose keys all differ never stops making new kinds."""
 _DEPTH: Final = 2
-"""Calls are of one kind if their keys share so many folders."""
+"""Calls are of one kind if their keys share this many leading folders."""
 _POLL_S: Final = 0.05
 _PROBE_AGAIN_S: Final = 0.3
 
 
 class Readiness:
-    """The starts of one trial."""
+    """Tracks the copies that are starting."""
 
     def __init__(
         self,
@@ -42,7 +42,7 @@ class Readiness:
         self._calls_of, self._probes = calls_of, probes
         self._timeout_s, self._over = timeout_s, over
         self._starting: dict[Copy, int] = {}
-        """How many exits each had before its start."""
+        """The number of exits that each starting copy had before this start."""
 
     def expect(self, copy: Copy) -> None:
         """Note that a copy is about to start."""

@@ -24,7 +24,7 @@ Run = Callable[[Plan, Progress, Goal], Outcome]
 
 
 class _Unusable(Exception):
-    """A reference has failed, and its outcome is that of the whole run."""
+    """A reference has failed, and its outcome becomes the outcome of the whole run."""
 
     def __init__(self, outcome: Outcome) -> None:
         self.outcome = outcome

@@ -20,19 +20,19 @@ from kvstore.testing.recording.run import Exit
 STABLE_S: Final = 10.0
 """A supervised copy has recovered once it has run for this long after healing."""
 CRASH_LOOP: Final = 3
-"""So many exits after healing are one, if the last start had no excuse."""
+"""This many exits after healing are a crash loop, if the last start came after the patience."""
 MAX_LEASE_S: Final = 60
-"""Longest TTL that excuses a start: a key of its last life can keep a copy from working."""
+"""The longest TTL to wait for. A leased key from before a restart can keep a copy from working."""
 _REPEAT_NS: Final = 2 * NS_PER_S
 """An exit this soon after the last gets no line of its own, or a loop would fill the screen."""
 
 
 class Restarts:
-    """Those of one trial.
+    """The restart policy of one trial.
 
     Attributes:
         healing: when the faults were over, once they are.
-        instead_of_crash: set while errors stand for a crash. An exit is then excused, and calls it.
+        instead_of_crash: called on an exit while a sweep imitates a crash. That exit is excused.
         last_at: when a copy was last started again, on the monotonic clock.
     """
 
@@ -89,7 +89,7 @@ class Restarts:
         times = f"{exits} exits after healing"
         if code:
             copy.exits[-1] = replace(end, text=f"{end.text} in a crash loop of {times}")
-        else:  # on the wire, a service that gives up looks like a job that is done
+        else:  # by its calls, a service that gives up looks like a job that is done
             self._fail(
                 copy, f"the program kept exiting with code 0 ({times}); for a job, add --loop"
             )

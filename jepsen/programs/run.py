@@ -43,7 +43,7 @@ _POLL_S: Final = 0.02
 
 
 class Run:
-    """The parts of one trial, for its phases.
+    """The state that the phases of one trial share.
 
     Attributes:
         running: the number of copies that have not exited for good.
@@ -101,7 +101,7 @@ class Run:
         return self._proxy.recorded(lambda recorder: recorder.calls_of(name, since))
 
     async def _set_up(self) -> None:
-        """Raises Untested."""
+        """Run --setup, and start recording. Raises Untested."""
         try:
             if self.plan.setup:
                 self.progress.phase("setting up", self.plan.timeout_s)
@@ -112,7 +112,7 @@ class Run:
             self._follow()
 
     def _follow(self) -> None:
-        """Record all calls from now on, and spare those that are not the program's."""
+        """Record all calls from now on, and aim no fault at the load or the probes."""
         plan, proxy, roles = self.plan, self._proxy, self.processes.roles
         # What kube-apiserver does in the store says nothing about the program.
         proxy.follow(self._recorder, Activity() if self.plane else self.activity)
@@ -123,7 +123,7 @@ class Run:
             proxy.identify = self.processes.owner
 
     async def through(self, phases: Callable[[], Awaitable[None]]) -> Outcome:
-        """Run the program while `phases` lasts. No process starts before that first waits."""
+        """Run the program while `phases` lasts. Processes start at its first await."""
         outcome, tasks = self.outcome, list[asyncio.Task[None]]()
         try:
             await self._set_up()
@@ -194,7 +194,7 @@ class Run:
         return sum(number for caller, number in counts.items() if caller not in others)
 
     def require_load(self) -> None:
-        """A loop with a typo never exits, and gives the program no work."""
+        """Fail the run if the load lacks a command. A shell loop with a typo would never exit."""
         if self.load and LOAD not in self._recorder.counts and (missing := self.load.not_found()):
             self.fail(self.load, f"the load cannot find the command {printable(missing[-1], 80)}")
 
@@ -220,7 +220,7 @@ class Run:
                 code = await copy.run()
                 (request_faults.proxy(self.plane) if self.plane else self._proxy).forget(copy.name)
                 if self.restarts.follows(copy, code):
-                    # A start after kill-copy is part of the test, unless the user knows better.
+                    # A start after kill-copy is part of the test, unless --ready protects it.
                     if self.plan.ready or (self.plan.supervised and not deployment):
                         self.readiness.expect(copy)
                     if deployment:
@@ -252,7 +252,7 @@ class Run:
                 task.cancel()
 
     async def inject(self, plan: Plan) -> Injector:
-        """Inject the faults of a plan by the clock."""
+        """Inject the faults of a plan on their schedule."""
         parts = (self.cluster, self.plane, self.nemesis, self.activity, self._targets)
         injector = Injector(plan, *parts, self.outcome)
         end = time.monotonic() + plan.seconds
@@ -269,7 +269,7 @@ class Run:
         return self.restarts.healing
 
     async def _ready(self, injector: Injector) -> float:
-        """Wait until the next fault may come. Return the time by which that puts the end off."""
+        """Wait until the next fault may come. Return the time by which the wait extends the run."""
         self.require_load()
         began = time.monotonic()
         if not await self.incidents.await_recovery(self.progress, before_fault=True):

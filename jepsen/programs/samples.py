@@ -168,7 +168,7 @@ def merge_patch(old: Object, new: Object) -> Object:
     patch = {}
     for name in old.keys() | new.keys():
         before, after = old.get(name), new.get(name)
-        # An empty map can mean something, but not that of labels, which others write too.
+        # Remove labels and annotations one by one, since others write to those maps too.
         after = after or {} if before and name in ("labels", "annotations") else after
         if before != after:
             are_maps = isinstance(before, dict) and isinstance(after, dict)

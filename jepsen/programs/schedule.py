@@ -18,7 +18,7 @@ from kvstore.testing.kinds.steps import Step
 
 Catalogue = Mapping[str, type[Fault]]
 AIMED_EVERY: Final = 3
-"""Other faults between two aimed ones of a kind."""
+"""The number of other faults between two aimed faults of one kind."""
 EARLY: Final = 0.25
 """Share of the faults on members and links that come among those on calls, watches and leases."""
 FIRST: Final = (
@@ -54,7 +54,7 @@ def steps(
     """Yield steps without end, numbered from 1.
 
     Every kind comes once before any is repeated. Only the aimed ones come more often, since each
-    tries one place in the program. Those that hit calls, watches and leases tend to come early:
+    tries one call site. Faults that hit calls, watches and leases tend to come early:
     the others often leave a program untouched. Those in front of kube-apiserver always do,
     and so do those in `first`.
     """
@@ -81,7 +81,7 @@ def steps(
 
 
 def chosen(all_steps: Iterable[Timed], wanted: Sequence[Step]) -> list[Timed]:
-    """Return the steps with these numbers. One that has a name is of that kind in any release."""
+    """Return the steps with these numbers. A named step keeps its kind of fault in any release."""
     names = dict(wanted)
     first = itertools.islice(all_steps, max(names, default=0))
     return [s._replace(name=names[s.number] or s.name) for s in first if s.number in names]
@@ -105,7 +105,7 @@ def closing(names: Sequence[str], catalogue: Catalogue = FOR_PROGRAMS) -> list[K
 
 
 def closing_start(names: Sequence[str], catalogue: Catalogue) -> int:
-    """Return the index at which a controller's steps end like a whole run, or else their number."""
+    """Return the index of the first closing fault in a controller's steps, or their length."""
     start = len(names)
     for kind in reversed(closing(names, catalogue) if catalogue is FOR_CONTROLLERS else []):
         if start > 1 and names[start - 1] == kind.name:

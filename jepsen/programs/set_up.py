@@ -29,7 +29,7 @@ def _subject(setup: Copy) -> str:
 
 
 def _commands(plan: Plan, processes: Processes) -> Iterator[Copy]:
-    """They get the program's own ports, because they may write them into its config file."""
+    """Yield the setup commands. They get the program's ports, to write into its config file."""
     if "{copy}" not in plan.setup:
         yield processes.shell("setup", plan.setup, number=1, ports_of=PROGRAM)
         return

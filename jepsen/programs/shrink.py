@@ -24,7 +24,7 @@ def shrink(
     """Return the fewest faults that failed, and how many of the confirming runs failed too.
 
     Args:
-        suspects: those that a finding points to. Each is tried alone first.
+        suspects: the faults that a finding points to. Each is tried alone first.
     """
     smaller = partial(_smaller, suspects)
     fewest = steps.shrink(

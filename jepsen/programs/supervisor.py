@@ -61,7 +61,7 @@ class _ProcessTree:
             os.killpg(self._pid, number)
 
     def end(self) -> None:
-        """Let the command stop its own daemons first."""
+        """End all descendants, but first give the command time to stop its own daemons."""
         deadline = time.monotonic() + GRACE_S
         if not self._exited.is_set():
             self._signal_group(signal.SIGTERM)

@@ -1,6 +1,6 @@
 """One run of a program under faults.
 
-    set-up -> start -> ready -> faults, one at a time -> heal -> exit, state or check -> calm
+    set-up -> start -> ready -> faults, one at a time -> heal -> exit, state or check -> recovery
 
 The first failure ends the run, and so does the first certain error of a strict one.
 """

@@ -38,7 +38,7 @@ class Goal(NamedTuple):
 
 
 class Work:
-    """Its methods raise Untested, and return early once the run has failed."""
+    """Follows the work. The methods raise Untested, and return early once the run has failed."""
 
     def __init__(self, run: Run, goal: Goal) -> None:
         self._run, self._goal, self.is_reference = run, goal, goal.expected is None
@@ -56,7 +56,7 @@ class Work:
         """Wait for the end of the work, and keep the state that it has led to.
 
         Args:
-            end: that of the faults, on the monotonic clock.
+            end: the end of the faults, on the monotonic clock.
         """
         run, extra_s = self._run, self._run.plan.timeout_s + self._goal.work_s
         if (load := run.load) is None:
@@ -109,7 +109,7 @@ class Work:
             return unsettled.state  # the references came to rest in less time
 
     async def _until(self, condition: Callable[[], bool], seconds: float) -> bool:
-        """Return False if the time has run out."""
+        """Wait until `condition` holds or the run fails. Return False on timeout."""
         end = time.monotonic() + seconds
         while not (condition() or self._run.has_failed()):
             if time.monotonic() > end:

@@ -1,7 +1,6 @@
 """Finds a program that was gone or silent for most of the faults, which then tested nothing.
 
-A job that has finished is gone too, but it has got over its faults. A service that has quit has
-not: its last incident is still open.
+A job that has finished is gone too, but unlike a service that has quit, it has no open incident.
 """
 
 from __future__ import annotations
@@ -21,11 +20,11 @@ PROBES: Final = ("Check", "Status", "MemberList")
 """Client libraries send these by themselves, also after the program's own work has died."""
 _FINISHED: Final = "exited with code 0"
 _MIN_RETRIES: Final = 3
-"""So many failures in a row are retries."""
+"""This many failures in a row count as retries of one call."""
 
 
 class Absence(NamedTuple):
-    """Two clauses: since when the program was away, and what its user can do."""
+    """Two clauses for the verdict: when the program was absent, and what its user can do."""
 
     fact: str
     advice: str
@@ -41,7 +40,7 @@ class _Setback(NamedTuple):
 
 
 def find(run: Run, *, unspent_ns: int, is_service: bool) -> Absence | None:
-    """Args: unspent_ns: the time of the faults that never came, because the program had exited."""
+    """Return the absence, if any. `unspent_ns` is the fault time left when the program exited."""
     recording = run.recording
     if not recording.faults or recording.healing is None or run.since:
         return None
@@ -50,7 +49,7 @@ def find(run: Run, *, unspent_ns: int, is_service: bool) -> Absence | None:
     share = (min(end, last) - max(start, first)) / max(1, last - first)
     if share <= 0.5 or not (unspent_ns or _misses_a_fault(run, start, end)):
         return None
-    incarnations = list({copy.process.name: copy for copy in run.incarnations}.values())
+    incarnations = list(run.latest.values())
     exits = [copy.process.exits[-1] for copy in incarnations if not copy.running]
     has_exited = len(exits) == len(incarnations) and all(each.text == _FINISHED for each in exits)
     still_open = [_open_setback(run, copy, is_service=is_service) for copy in incarnations]
@@ -83,7 +82,7 @@ def _is_probe(call: Call) -> bool:
 
 
 def _busy(call: Call) -> list[tuple[int, int]]:
-    """A client may keep a stream open that has no watch or lease any more."""
+    """Return when a call was active. A stream without a watch or a renewal is idle."""
     if call.method in ("Watch", "LeaseKeepAlive"):
         renewals = [(each.time, each.time) for each in call.renewals]
         return renewals + [(watch.start, watch.end) for watch in call.watches]
@@ -91,14 +90,14 @@ def _busy(call: Call) -> list[tuple[int, int]]:
 
 
 def _misses_a_fault(run: Run, start: int, end: int) -> bool:
-    """A fault can be the reason for a silence, as when the only member is down."""
+    """Return whether a silence spans a fault that did not itself cause the silence."""
     copies = [copy.process for copy in run.incarnations]
     felt = run.causes.touching(copies, start if end == NEVER else end)
     return any(start < f.start and f.end < end and f not in felt for f in run.recording.faults)
 
 
 def _open_setback(run: Run, copy: Incarnation, *, is_service: bool) -> _Setback | None:
-    """Return the first of those that have ended a process's work, if any have."""
+    """Return the first setback that ended a process's work, or None."""
     own_keys = {each.binding.key for each in run.leased_keys[copy]}
     tries = [call for call in copy.calls if _is_work(call, own_keys)]
     work = [call for call in tries if call.answered]
@@ -112,7 +111,7 @@ def _open_setback(run: Run, copy: Incarnation, *, is_service: bool) -> _Setback 
             continue
         # Another thread may work on while a service shuts down.
         is_last = final[-1].time > last_work or final[0].time > copy.end - REACTION_NS
-        # A job that shrugs errors off may well end with one. A service has then given up.
+        # A job that ignores errors may end on a failure. A service that does so has given up.
         longest = max(map(len, streaks.values()), default=0)
         has_given_up = is_service and len(final) >= _MIN_RETRIES and len(final) > longest
         if is_last and (not streaks or has_given_up):
@@ -137,7 +136,7 @@ def _setbacks(run: Run, copy: Incarnation, tries: list[Call]) -> Iterator[_Setba
     ends = {each.binding.lease: each.end for each in expired if each.end <= copy.end}
     for lease in copy.renewals:
         notified = copy.notified_at(lease)
-        # One that was not told may still have seen its key go.
+        # Even without a failed renewal, the process may have seen its key's deletion.
         if (time := ends.get(lease, NEVER) if notified == NEVER else notified) < NEVER:
             since = min(time, ends.get(lease, NEVER))
             fault = run.causes.of_expiry(copy.process, since)
@@ -145,7 +144,7 @@ def _setbacks(run: Run, copy: Incarnation, tries: list[Call]) -> Iterator[_Setba
 
 
 def _is_work(call: Call, own_keys: set[bytes]) -> bool:
-    """A process that quits may still give up its leased keys."""
+    """Return whether a call is real work, and not a stream, a probe or a cleanup at exit."""
     releases = any(op.action is Action.DELETE and op.key in own_keys for op in call.operations())
     is_cleanup = releases or call.method == "LeaseRevoke"
     return not (call.method in STREAMS or _is_probe(call) or is_cleanup)

@@ -13,11 +13,11 @@ _SETTLE_S: Final = 0.1
 _POLL_S: Final = 2.5
 _MARGIN_S: Final = 0.01
 _SETBACKS_S: Final = 15.0
-"""Time that a run allows for setbacks, which move the end of the patience."""
+"""Extra waiting time for setbacks, since each one restarts the patience."""
 
 
 def longest_wait_s(patience_s: float) -> float:
-    """Return the longest time that a run waits for an incident to be answered."""
+    """Return the longest time that a run waits for a process to recover from an incident."""
     return patience_s + _SETBACKS_S
 
 
@@ -27,10 +27,7 @@ def waits(
     least_s: float,
     most_s: float,
 ) -> Iterator[float]:
-    """Yield times to wait: until `least_s` after healing, and then while an incident is open.
-
-    The first error of a strict run ends them.
-    """
+    """Yield delays until `least_s` after healing, then while incidents are open. Stop on error."""
     while (left_s := max(least_s, _SETTLE_S) - since_healing_s()) > 0:
         yield min(left_s, FAULT_FREE_S) + _MARGIN_S
         if left_s > FAULT_FREE_S and judge().errors:

@@ -37,9 +37,7 @@ def confirm(run: Run, control: Run, finding: Finding) -> Finding | None:
         actual = sum(each.start <= now <= each.end for each in held)
         expected = expected and max(sum(b.start <= a.start < b.end for b in usual) for a in usual)
         differs = 0 < expected < actual
-    is_too_short = control.recording.end < now and any(
-        each.running for each in control.incarnations
-    )
+    is_too_short = control.recording.end < now and any(c.running for c in control.incarnations)
     if differs and is_too_short:
         return replace(finding, level=Level.WARNING)
     if not differs:
@@ -85,10 +83,9 @@ def _folders(run: Run, kind: str) -> Iterator[tuple[list[Holding], list[Holding]
     by_folder, first_fault = defaultdict(list), run.recording.faults[0].start
     for each in run.holdings[kind]:
         by_folder[each.folder].append(each)
-    ends = {copy.process.name: copy.end for copy in run.incarnations}
     for held in by_folder.values():
         if before := [each for each in held if each.start < first_fault <= each.end]:
-            yield held, before, min(ends[each.copy.process.name] for each in held)
+            yield held, before, min(run.latest[each.copy.process.name].end for each in held)
 
 
 def lost(run: Run, kind: str) -> Iterator[Finding]:
@@ -98,9 +95,7 @@ def lost(run: Run, kind: str) -> Iterator[Finding]:
         gone = [h for h in held if h.last_used and (h.copy.process.name, h.span) not in left]
         if gone and len(left) < len(_distinct(before, 0, end)):
             last = max(gone, key=lambda each: each.end)
-            due = max(
-                end, *(run.due(copy, last.end) for copy in run.incarnations if copy.end >= end)
-            )
+            due = max(end, *(run.due(c, last.end) for c in run.latest.values() if c.end >= end))
             if not run.has_stepped_down(last, due):
                 text = f"ended {when(last.end, None)}, and nothing has replaced it."
                 yield _suspicion(last, last.end, due, text)

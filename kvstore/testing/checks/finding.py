@@ -25,12 +25,9 @@ class Finding:
 
     Attributes:
         time: when the incident began.
-        certain_at: the process must live until then, or it might still have answered it. NEVER
-            says that a call is still missing which would show that it has not.
-        text: one or two sentences.
-        calls, keys: those that show it.
-        fault: the one that led to it, if one did.
-        is_good_example: it makes a better example than others of its check and level.
+        certain_at: when the process's time to recover ends; NEVER if the proof needs another call.
+        calls, keys, fault: the evidence, and the likely cause.
+        is_good_example: reports prefer this finding to others of the same check and level.
         suspect: the watch or key that a control run must judge. Until then, `level` is a guess.
         is_count: only the count at the end of a strict run has raised the suspicion.
     """
@@ -50,7 +47,7 @@ class Finding:
 
 @dataclass(frozen=True, slots=True)
 class Found:
-    """The findings of one check: the first of the gravest, and how many there are in all."""
+    """The findings of one check: the earliest one of the highest level, and their number."""
 
     check: str
     advice: str

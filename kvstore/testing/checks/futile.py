@@ -28,14 +28,14 @@ _ADVICE: Final = {
 }
 _IN_CONTAINERS: Final = ("pods/exec", "pods/attach", "pods/log", "pods/portforward", "pods/proxy")
 _OWN_MISTAKES: Final = ("400", "401", "403", "404", "405", "413", "415", "422")
-"""No fault leads to these."""
+"""The HTTP statuses that no fault causes."""
 _RACES: Final = ("404", "409")
 _REPEATS: Final = 3
-"""Fewer of `_RACES` can be lost races with another writer."""
+"""Fewer failures with a status in `_RACES` can be lost races with another writer."""
 
 
 def never_wrote(recording: Recording) -> str:
-    """Say so, as a clause, if the program tried to write objects and never managed to; or ""."""
+    """Return a clause if the program tried to write objects and never succeeded, or else ""."""
     calls = _requests(recording)
     leases = terms.leases(calls)
     tries = [call for call in calls if writes.is_work(call, leases)]
@@ -46,7 +46,7 @@ def never_wrote(recording: Recording) -> str:
         return ""
     if failures := _not_caused_by_faults(Causes(recording), judged):
         return f"it never managed a write: {_commonest(failures)}"
-    # Any other end leaves open whether a write was applied.
+    # Only a refusal proves that a write was not applied.
     if tries and all(call.refused for call in tries) and not _has_passed(recording):
         return (
             f"it never managed a write: faults refused its {count(len(tries), 'write')}, such as"
@@ -56,10 +56,10 @@ def never_wrote(recording: Recording) -> str:
 
 
 def failing_kinds(recording: Recording) -> Iterator[str]:
-    """Yield a clause for each kind of request that never worked, although no fault was why."""
+    """Yield a clause for each kind of request that always failed, and not because of a fault."""
     by_kind: dict[str, list[Call]] = defaultdict(list)
     for call in _requests(recording):
-        if call.method != "watch":  # it ends with an error even if it has worked
+        if call.method != "watch":  # a watch ends with an error even if it has worked
             by_kind[writes.kind(call)].append(call)
     causes = Causes(recording)
     for calls in by_kind.values():
@@ -70,7 +70,7 @@ def failing_kinds(recording: Recording) -> Iterator[str]:
 
 
 def _requests(recording: Recording) -> list[Call]:
-    """Return those of the program that have ended, or none if a success may have been dropped."""
+    """Return the program's finished requests, or none if the recording is incomplete."""
     if recording.whole_from:
         return []
     copies = (p for p in recording.processes if p.role in (Role.PROGRAM, Role.SHARED))
@@ -79,7 +79,7 @@ def _requests(recording: Recording) -> list[Call]:
 
 
 def _is_expected(call: Call) -> bool:
-    """Return whether it has only learned that an object exists already, or is missing."""
+    """Return whether an error only says that an object exists already, or is missing."""
     return (call.method, call.code[:3]) in (("create", "409"), ("delete", "404"), ("get", "404"))
 
 
@@ -89,7 +89,7 @@ def _not_caused_by_faults(causes: Causes, calls: Sequence[Call]) -> list[Call]:
     def is_provoked(call: Call) -> bool:
         if call.code.startswith(_OWN_MISTAKES):
             return False
-        unmarked = replace(call, hits=())  # a delay does not change an answer
+        unmarked = replace(call, hits=())  # a delay does not change a response
         return call.refused or causes.of_call(unmarked, call.end) is not None
 
     statuses = (call for call in calls if call.code[:3].isdigit())

@@ -13,12 +13,12 @@ from kvstore.testing.recording.key_history import KeyHistory, LeaseBinding, Vers
 
 @dataclass(eq=False, slots=True)
 class LeasedKey:
-    """One claim from its start to its end. A time that has not come is NEVER.
+    """A key for as long as it is attached to one lease. A time that has not come is NEVER.
 
     Attributes:
-        call: the one that has made it, if that is known.
-        held_from: when it was first in the queue of its lock. Other leased keys are so at once.
-        last: the event that has ended it.
+        call: the call that wrote the key, if that is known.
+        held_from: when the key reached the head of its lock's queue; its start if there is none.
+        last: the event that deleted the key or changed its lease.
         rewritten: when its key was next written after that.
     """
 
@@ -47,12 +47,12 @@ class LeasedKey:
 
     @property
     def shape(self) -> bytes:
-        """That of its lock, which stands for a place in the program."""
+        """The lock's name without numbers, which identifies a call site in the program."""
         return key_shape(self.binding.lock)
 
 
 def of(history: KeyHistory) -> list[LeasedKey]:
-    """Return all of a run, oldest first."""
+    """Return all leased keys of a run, oldest first."""
     return sorted(_unsorted(history), key=lambda each: each.binding.since.revision)
 
 
@@ -65,16 +65,13 @@ def _unsorted(history: KeyHistory) -> Iterator[LeasedKey]:
         for revision, holder in handovers
     }
 
-    def leased_key(
-        binding: LeaseBinding, last: Version | None = None, rewritten: int = NEVER
-    ) -> LeasedKey:
+    def leased_key(binding: LeaseBinding, last: Version | None, rewritten: int) -> LeasedKey:
         call = by_revision[binding.since.revision].call
         return LeasedKey(binding, call, held_from.get(id(binding), NEVER), last, rewritten)
 
-    yield from map(leased_key, history.bindings.values())
+    yield from (leased_key(each, None, NEVER) for each in history.bindings.values())
     for key in dict.fromkeys(version.change.key for version in leased):
         for version, following in pairwise([*history.versions[key], None]):
             if version and version.ended:
-                yield leased_key(
-                    version.ended, version, following.change.time if following else NEVER
-                )
+                rewritten = following.change.time if following else NEVER
+                yield leased_key(version.ended, version, rewritten)

@@ -1,7 +1,7 @@
-"""The time that a process has to answer an incident.
+"""The time that a process has to recover from an incident.
 
 An incident is a lost watch, an ended lease, a failed release, or a failed read that a watch needs.
-The recording cannot show which other calls a process must make before it can answer. So the
+The recording cannot show which other calls a process must make before it can recover. So the
 patience runs out only after a period in which nothing has set the process back.
 """
 
@@ -29,7 +29,7 @@ _ON_LINKS: Final = ("partition", "cut", "slow", "etcd-")
 
 
 class Setback(NamedTuple):
-    """If it begins before a deadline, that deadline moves to `until`."""
+    """A period that hinders a process. A deadline inside it moves to `until`."""
 
     start: int
     until: int
@@ -53,12 +53,11 @@ class Deadlines:
 
 
 def default_s(*, kubernetes: bool) -> float:
-    """Return the patience of a run whose user has chosen none."""
     return KUBERNETES_PATIENCE_S if kubernetes else PATIENCE_S
 
 
 def freezes(recording: Recording, name: str, grace: int) -> Iterator[Setback]:
-    """Yield the faults that froze a process or cut it off, each with some time after it."""
+    """Yield the faults that froze a process or cut it off, each extended by `grace`."""
     for fault in recording.faults:
         on_it = recording.reach[fault.name] is Reach.PROCESSES and name in fault.targets
         if on_it and fault.effect:
@@ -76,15 +75,15 @@ def outages(recording: Recording, grace: int) -> Iterator[Setback]:
 
 
 def bad_calls(calls: Sequence[Call], patience: int) -> Iterator[Setback]:
-    """Yield the calls that were slow, and those that failed, after which it may back off."""
+    """Yield a setback for each slow call, and for the backoff after each failed call."""
     failures = set(_failures(calls, patience))
     methods = {call.method for call in failures}
     next_success: dict[tuple[str, bytes], int] = {}
     for call in reversed(calls):
-        # A method and a key without its numbers stand for one place in the program.
+        # A method and a key without its numbers identify one call site in the program.
         call_site = (call.method, key_shape(call.key) if call.method in methods else b"")
         if call in failures:
-            # Once the same call has worked, the process is backing off no more.
+            # Once the same call has worked, the process has stopped backing off.
             backoff = call.end + patience
             retried = next_success.get(call_site, backoff) + REACTION_NS
             began = call.end if call.method in WAITING else call.start
@@ -96,7 +95,7 @@ def bad_calls(calls: Sequence[Call], patience: int) -> Iterator[Setback]:
 
 
 def _failures(calls: Sequence[Call], patience: int) -> Iterator[Call]:
-    """Leave out repeated rejections, or a process that never learns would never be judged."""
+    """Yield failed calls, except repeated rejections, which would extend the patience forever."""
     last_rejected: dict[tuple[str, str], int] = {}
     for call in (call for call in calls if call.failed):
         last = last_rejected.get((call.method, call.code))

@@ -24,7 +24,7 @@ _TOLERANCE_NS: Final = NS_PER_S // 10
 
 
 class Reload(Enum):
-    """The evidence of a fresh start."""
+    """How strong the evidence is that a process has reloaded its state."""
 
     NONE = auto()
     PERHAPS = auto()
@@ -47,7 +47,7 @@ class Reloads:
         self._gets = Uses(Use(r.span, 0, r.call.start) for r in self._reads if not r.span.end)
 
     def gave_revision(self, old: Watch, new: Watch) -> bool:
-        """Return whether a call since the loss of a watch may have told it where to begin anew.
+        """Return whether a call after a watch's loss may have supplied the new start revision.
 
         A read can fetch a revision as a value, such as a checkpoint. A write has only its own.
         """
@@ -58,24 +58,24 @@ class Reloads:
         )
 
     def after(self, old: Watch, new: Watch, behind_since: int) -> Reload:
-        """Judge the reads around a new watch. The old one got no event from `behind_since` on."""
+        """Look for a reload near a new watch. The old watch got no event after `behind_since`."""
         at_once = self._run.undisturbed(self._copy, new.start + REACTION_NS)
         firsts: dict[Span, int] = {}
         for read in _between(self._repeats, old.end, self._run.due(self._copy, new.start)):
-            # A cache fills up slowly, but a read elsewhere must come with the new watch.
+            # A cache refills slowly, but a read of another range counts only if it is prompt.
             if read.call.start <= at_once or read.span.overlaps(old.span):
                 firsts.setdefault(read.span, read.call.start)
         again = {span: time for span, time in firsts.items() if self._was_read(span, 0, old.end)}
         if not all(self._is_polled(span, behind_since, old.end) for span in again):
             return Reload.SHOWN
-        # A poll of a key that never changes, such as a health check, makes up for nothing.
+        # A poll of a key that never changes, such as a health check, is not a reload.
         useful = (
             abs(time - new.start) < _TOLERANCE_NS or self._changes(s) for s, time in again.items()
         )
         return Reload.PERHAPS if any(useful) or self._reads_on_demand(old) else Reload.NONE
 
     def _is_polled(self, span: Span, behind_since: int, lost: int) -> bool:
-        """Return whether it reads a range by the clock, and not because of its watch."""
+        """Return whether the process reads a range periodically, and not because of its watch."""
         starts = self._starts[span]
         first = bisect_left(starts, lost)
         pauses = [b - a for a, b in pairwise(starts[max(0, first - 2) : first + 1])]
@@ -87,7 +87,7 @@ class Reloads:
         return any(change.time > self._starts[span][0] for change in events)
 
     def _reads_on_demand(self, watch: Watch) -> bool:
-        """Such a cache can be dropped without a call, so the recording may show nothing."""
+        """Return whether the process caches single keys. Dropping such a cache needs no call."""
         gets, lists = (uses.first(watch.span, 0) < watch.end for uses in (self._gets, self._lists))
         return bool(watch.span.end) and gets and not lists
 

@@ -28,7 +28,7 @@ _EVENT_LAG_NS: Final = 2 * NS_PER_S
 
 
 class Read(NamedTuple):
-    """A range, or the key of a compare, whose answer the client got.
+    """A successful read of a range, or of the key in a compare.
 
     `action` is None for a compare, and for a watch that begins with all objects.
     """
@@ -62,7 +62,7 @@ class Holding(NamedTuple):
 
 @dataclass(eq=False)
 class Incarnation:
-    """A process from one start to the next exit, or to the end of the recording."""
+    """One copy of the program, from a start to the next exit or the end of the recording."""
 
     process: Process
     end: int
@@ -72,18 +72,18 @@ class Incarnation:
 
     @property
     def who(self) -> str:
-        """Its name in a sentence."""
+        """The process's name for use in a sentence."""
         return "the program" if self.process.name == "program" else self.process.name
 
     @cached_property
     def watches(self) -> list[tuple[Watch, Call]]:
-        """Each with its stream, oldest first."""
+        """The process's watches, each with its stream, oldest first."""
         all_ = [(watch, call) for call in self.calls for watch in call.watches]
         return sorted(all_, key=lambda each: each[0].start)
 
     @cached_property
     def renewals(self) -> dict[int, list[tuple[Renewal, Call]]]:
-        """Those of each lease with their streams, oldest first."""
+        """The renewals of each lease, with their streams, oldest first."""
         by_lease = defaultdict(list)
         for call in self.calls:
             for renewal in call.renewals:
@@ -118,7 +118,7 @@ class Incarnation:
         return Holding(KEYS, Span(key.binding.key), self, key.start, end, used, key.call)
 
     def notified_at(self, lease: int) -> int:
-        """Return when the server first told it that a lease had ended, or NEVER."""
+        """Return when the server first told the process that a lease had ended, or NEVER."""
         return self._notifications.get(lease, NEVER)
 
     @cached_property
@@ -129,7 +129,6 @@ class Incarnation:
 
     @cached_property
     def reads(self) -> list[Read]:
-        """All that it has read, in the order of its calls."""
         return list(self._reads())
 
     def _reads(self) -> Iterator[Read]:
@@ -146,7 +145,7 @@ class Incarnation:
 
 
 class Run:
-    """See the module docstring.
+    """A recording, indexed for the checks.
 
     Attributes:
         since: nothing before this time is judged, since calls or revisions there are not reliable.
@@ -170,9 +169,8 @@ class Run:
             for p in self._processes
             if p.role is Role.PROGRAM
         }
-        self.incarnations = [
-            copy for own in self._incarnations.values() for copy in own if copy.calls
-        ]
+        self.incarnations = [each for each in chain(*self._incarnations.values()) if each.calls]
+        self.latest = {each.process.name: each for each in self.incarnations}
         self._in_span: dict[Span, list[Change]] = {}
         self._deadlines: dict[Incarnation, patience.Deadlines] = {}
 
@@ -181,14 +179,14 @@ class Run:
         return KeyHistory(self._processes, self._changes)
 
     def incarnation(self, name: str, time: int) -> Incarnation | None:
-        """Return the life that a copy of the program had at a moment."""
+        """Return the incarnation of a copy that was running at a given time."""
         incarnations = self._incarnations.get(name, [])
         ended = bisect_left(incarnations, time, key=lambda copy: copy.end)
         return incarnations[ended] if ended < len(incarnations) else None
 
     def due(self, copy: Incarnation, incident: int) -> int:
-        """Return when a process must have answered an incident."""
-        # The proxy may end a call after its process has died. Its next life is not to blame.
+        """Return the deadline by which a process must recover from an incident."""
+        # The proxy may end a call after its process has died. Do not blame its restart.
         is_after_exit = incident >= copy.end and not copy.running
         return NEVER if is_after_exit else self.undisturbed(copy, incident + self.patience)
 
@@ -207,7 +205,7 @@ class Run:
 
     @cached_property
     def leased_keys(self) -> dict[Incarnation, list[LeasedKey]]:
-        """The leased keys that each life has had, oldest first."""
+        """The leased keys that each incarnation has had, oldest first."""
         by_copy: dict[Incarnation, list[LeasedKey]] = defaultdict(list)
         for leased in leased_keys.of(self.history):
             if copy := self.incarnation(leased.binding.owner, leased.start):
@@ -278,7 +276,6 @@ class Run:
 
 
 def wants(watch: Watch, change: Change) -> bool:
-    """Return whether an event passes a watch's filters."""
     return watch.deletes if change.value is None else watch.puts
 
 
@@ -302,9 +299,7 @@ def _revision(change: Change) -> int:
 
 
 def _incarnations(process: Process, end: int) -> Sequence[Incarnation]:
-    incarnations = [
-        Incarnation(process, min(each.time, end), failed=each.failed) for each in process.exits
-    ]
+    incarnations = [Incarnation(process, min(e.time, end), failed=e.failed) for e in process.exits]
     incarnations.append(Incarnation(process, end, running=True))
     number = 0
     for call in process.calls:

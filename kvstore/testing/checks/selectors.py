@@ -1,4 +1,4 @@
-"""Matches label and field selectors with a stored object. What cannot be read does not match."""
+"""Evaluates label and field selectors on a stored object. Unparsable input never matches."""
 
 from __future__ import annotations
 
@@ -13,7 +13,6 @@ _PARTS: Final = re.compile(r"\s*(!?)\s*([\w./-]+)\s*(?:(!=|==?|\bin\b|\bnotin\b)
 
 
 def matches(labels: str, fields: str, value: bytes) -> bool:
-    """Return whether both selectors match."""
     if (stored := decode(b"", value)) is None or (whole := stored.fields) is None:
         return False
     own = whole.get("metadata", {}).get("labels") or {}

@@ -22,7 +22,7 @@ class Use(NamedTuple):
 
 
 class Uses:
-    """A fixed set of uses."""
+    """An index of reads and watches by their range."""
 
     def __init__(self, uses: Iterable[Use]) -> None:
         self._of_span: dict[Span, list[Use]] = defaultdict(list)
@@ -33,7 +33,7 @@ class Uses:
         self._overlapping: dict[Span, list[_Starts]] = {}
 
     def first(self, span: Span, through: int) -> int:
-        """Return the first start of the uses that overlap a range and hold that far, or NEVER."""
+        """Return the earliest start of a use that overlaps `span` and reaches `through`."""
         if not span.end and span not in self._of_span and not self._wide:
             return NEVER  # checks ask about many keys that were never used
         if span not in self._overlapping:
@@ -56,11 +56,11 @@ class _Starts:
 
 
 class Times:
-    """A fixed set of moments."""
+    """A sorted set of times."""
 
     def __init__(self, times: Iterable[int]) -> None:
         self._times = [*sorted(times), NEVER]
 
     def after(self, time: int) -> int:
-        """Return the first one from a moment on, or NEVER."""
+        """Return the earliest time at or after `time`, or NEVER."""
         return self._times[bisect_left(self._times, min(time, NEVER))]

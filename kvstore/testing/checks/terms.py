@@ -14,11 +14,11 @@ from kvstore.testing.recording.records import NS_PER_S
 
 @dataclass(eq=False, slots=True)
 class Term:
-    """The time in which one life held a Lease.
+    """The time in which one incarnation held a Lease.
 
     Attributes:
-        renewal: the last one that was applied, even if its answer was lost.
-        ending: its own free release, or the write with which `successor` took the Lease.
+        renewal: the last renewal that was applied, even if its response was lost.
+        ending: the holder's voluntary release, or the write with which `successor` took the Lease.
     """
 
     copy: Incarnation
@@ -29,22 +29,22 @@ class Term:
 
     @property
     def duration(self) -> int:
-        """That of the Lease. A release does not tell it, since client-go then writes 1 s."""
+        """The Lease's duration at the last renewal. In a release, client-go writes 1 s."""
         return (self.renewal.ttl or 0) * NS_PER_S
 
     def is_in_force(self, time: int) -> bool:
-        """Return whether the Lease was its own at a moment, and had not expired."""
+        """Return whether the holder still had an unexpired Lease at a given time."""
         has_ended = self.ending is not None and self.ending.start <= time
         return self.start <= time <= self.renewal.end + self.duration and not has_ended
 
 
 def leases(calls: Iterable[Call]) -> set[bytes]:
-    """Return the paths of the objects that an answer has shown to be Leases."""
+    """Return the paths of the objects that a response has shown to be Leases."""
     return {call.key for call in calls if call.holder and call.ttl}
 
 
 def of(incarnations: Iterable[Incarnation], paths: set[bytes]) -> list[Term]:
-    """Return all terms on some Leases, oldest first."""
+    """Return all terms on the Leases at `paths`, oldest first."""
     by_lease: dict[bytes, list[tuple[Incarnation, Call]]] = defaultdict(list)
     for copy in incarnations:
         for call in copy.calls:
@@ -55,7 +55,7 @@ def of(incarnations: Iterable[Incarnation], paths: set[bytes]) -> list[Term]:
 
 
 def _in_order(changes: list[tuple[Incarnation, Call]]) -> list[tuple[Incarnation, Call]]:
-    """Sort by revision, since faults delay requests and answers. A deletion may have none."""
+    """Sort by revision, since faults delay requests and responses. A deletion may have none."""
     ordered, newest = [], 0
     for copy, call in sorted(changes, key=lambda each: each[1].end):
         newest = max(newest, call.revision)

@@ -31,11 +31,11 @@ class Verdict:
         run: the recording, as far as the checks could judge it.
         reason: why it is not valid, as a clause.
         failure: how a process has failed, as a clause.
-        errors: the checks that have found one, if they count.
-        touching: the faults that the program felt. After a failure, those that may have caused it.
+        errors: in a strict run, the names of the checks that found an error.
+        touching: the faults that affected the program, up to its failure if it failed.
         notes: what the checks could not judge.
-        wait_ns: if the run went on for this long, an open incident would be mended or certain.
-        awaits_recovery: an open incident will be an error unless its process answers it.
+        wait_ns: if the run went on for this long, an open incident would be resolved or certain.
+        awaits_recovery: an open incident will be an error unless its process recovers.
         suspicions: the findings that only a control run, or a longer one, can decide.
     """
 
@@ -65,7 +65,6 @@ class Verdict:
 
     @property
     def history(self) -> KeyHistory:
-        """That of the keys."""
         return self.run.history
 
     @property
@@ -75,7 +74,7 @@ class Verdict:
 
     @property
     def needs_patience(self) -> bool:
-        """Whether a longer backoff might explain an error. None explains a late write."""
+        """Whether a longer backoff might explain an error. No backoff explains a late write."""
         return bool(set(self.errors) - {"write-without-lock", "two-leaders"})
 
 
@@ -95,7 +94,7 @@ def judge(
     patience_s: float | None = None,
     control: Recording | None = None,
 ) -> Verdict:
-    """Judge by the exits, by the checks if `strict`, and by whether any fault was felt."""
+    """Judge by the exits, by the checks if `strict`, and by whether a fault had an impact."""
     run = Run(recording, patience_s)
     results, crashes, control_run = [], [], control and Run(control, patience_s)
     for check in (check for name, check in CHECKS.items() if name not in allowed):
@@ -156,12 +155,12 @@ def _apply(check: Check, run: Run, control: Run | None, *, strict: bool) -> _Res
 
 
 def _may_become_certain(run: Run, copy: Incarnation, finding: Finding) -> bool:
-    """A check that waits for the process's next call gets one more patience, and not for ever."""
+    """A finding that needs one more call stays open for one extra patience at most."""
     return finding.certain_at < NEVER or copy.end < run.due(copy, finding.time) + run.patience
 
 
 def _first_failure(run: Run) -> tuple[str, str, list[Fault]]:
-    """Return how a process has failed, if one has, its circumstances, and the faults felt."""
+    """Return the first process failure, its circumstances, and the faults that had an impact."""
     recording = run.recording
     callers = [p for p in recording.processes if p.role in _CALLERS and p.calls]
     if failures := [(end, p) for p in recording.processes for end in p.exits if end.failed]:
@@ -174,7 +173,7 @@ def _first_failure(run: Run) -> tuple[str, str, list[Fault]]:
 
 
 def _why_unknown(run: Run, crashes: Sequence[str], *, strict: bool) -> str:
-    """Say why the checks' silence proves nothing. Only a strict run relies on it."""
+    """Return why a strict run without findings still proves nothing, or ""."""
     if not strict:
         return ""
     if crashes:
@@ -213,8 +212,8 @@ def _circumstances(
 
 
 def _ended_with_a_watch(run: Run) -> str:
-    """Say so if a controller took the end of a watch for the end of its work, and left for good."""
-    for copy in {copy.process.name: copy for copy in run.incarnations}.values():
+    """Return a clause if a controller exited for good as soon as a fault ended its watch."""
+    for copy in run.latest.values():
         if copy.watches and copy.end < (run.recording.healing or 0):
             watch, stream = copy.watches[-1]
             is_last = copy.calls[-1].start <= watch.end > copy.end - NS_PER_S
@@ -236,12 +235,9 @@ def _notes(run: Run, still_open: Sequence[Finding]) -> list[str]:
         notes.append("The run ended while a process had yet to mend the effect of a fault.")
     healing = run.recording.healing
     needed_until = NEVER if healing is None else healing + FAULT_FREE_S * NS_PER_S
-    latest = {copy.process.name: copy for copy in run.incarnations}
-    # A later life may have made no call.
-    ends = {
-        copy: max([copy.end, *(e.time for e in copy.process.exits)]) for copy in run.incarnations
-    }
-    if early := [copy for copy in latest.values() if ends[copy] < needed_until]:
+    # A later incarnation may have made no call.
+    ends = {c: max([c.end, *(e.time for e in c.process.exits)]) for c in run.latest.values()}
+    if early := [copy for copy, end in ends.items() if end < needed_until]:
         who = early[0].who if len(early) == 1 else count(len(early), "process", "processes")
         notes.append(
             f"The checks can judge the last faults only if a process runs for {FAULT_FREE_S:g} s"

@@ -4,9 +4,9 @@ records       faults and samples, which runs that test the server have too
 calls         one call, with its operations, watches and renewals
 requests      the verb and the resource in a request to kube-apiserver
 run           the `Recording`: processes, the store's events and the faults
-recorder      collects it, within a bound
-file          saves it
+recorder      collects the recording, within a bound
+file          saves the recording
 key_history   who wrote each version of a key, and who held each lock
-unanswered    which call made a revision, if that call got no answer
-causes        which faults a process has felt
+unanswered    which call made a revision, if that call got no response
+causes        which faults have affected a process
 """

@@ -1,6 +1,6 @@
 """One call, as its client saw it. Times are nanoseconds since the run began.
 
-Keys are whole. Values are shortened, and of a long answer only the first keys are kept. No field
+Keys are whole. Values are shortened, and of a long response only the first keys are kept. No field
 can hold a password or a token.
 
 A request to kube-apiserver is a call too. Its spans are those of the keys under which
@@ -27,7 +27,7 @@ _REJECTIONS: Final = (
     *("NOT_FOUND", "INVALID", "PERMISSION", "FAILED_PRE", "OUT_OF", "ALREADY", "UNAUTHENTICATED"),
     *("400", "401", "403", "409", "410", "415", "422"),
 )
-"""How the codes begin with which a healthy server turns a request down."""
+"""Prefixes of the status codes with which a healthy server rejects a request."""
 _REFUSING: Final = ("fail", "fail-release", "fail-write")
 """The faults that answer a write with an error of their choice, and do not forward it."""
 _AFTER_ALL_KEYS: Final = b"\xff" * 4096
@@ -41,7 +41,7 @@ class Span(NamedTuple):
 
     @property
     def limit(self) -> bytes:
-        """The first key after it."""
+        """The first key after the range."""
         return _AFTER_ALL_KEYS if self.end == b"\0" else self.end or self.key + b"\0"
 
     def covers(self, key: bytes) -> bool:
@@ -87,9 +87,9 @@ class Operation:
     """A request on keys, alone or in a Txn, with its result.
 
     Attributes:
-        revision: the earlier one that a read asks for, or that of a compaction.
-        count: the keys that it found or deleted; None without an answer.
-        partial: the answer has left out keys that it found, for a limit or because it only counts.
+        revision: the past revision that a read asks for, or the target of a compaction.
+        count: the keys that it found or deleted; None without a response.
+        partial: the response has left out matching keys, for a limit or because it only counts.
     """
 
     action: Action
@@ -109,7 +109,7 @@ class Operation:
 
 @dataclass(slots=True)
 class Txn:
-    """A transaction. `succeeded` is None without an answer."""
+    """A transaction. `succeeded` is None without a response."""
 
     compares: Sequence[Compare] = ()
     then: Sequence[Operation | Txn] = ()
@@ -117,7 +117,7 @@ class Txn:
     succeeded: bool | None = None
 
     def parts(self, *, all_branches: bool) -> Iterator[Operation | Txn]:
-        """Yield itself and all that is in the branch that ran. Without an answer, both count."""
+        """Yield this Txn and the parts of the branch that ran, or of both if that is unknown."""
         yield self
         for branch, taken in ((self.then, True), (self.otherwise, False)):
             for part in branch if all_branches or self.succeeded in (taken, None) else ():
@@ -128,7 +128,7 @@ class Txn:
 
 
 def actions_of(request: Operation | Txn | None) -> set[Action]:
-    """Return those of a request, in all its branches."""
+    """Return the actions in all branches of a request."""
     parts = request.parts(all_branches=True) if isinstance(request, Txn) else [request]
     return {part.action for part in parts if isinstance(part, Operation)}
 
@@ -138,12 +138,12 @@ class Ending(StrEnum):
 
     OPEN = auto()
     CLOSED = auto()
-    """By its client."""
+    """The client has closed the watch."""
     CUT = auto()
-    """With its stream."""
+    """The watch's stream has broken."""
     COMPACTED = auto()
     CANCELLED = auto()
-    """By the server."""
+    """The server has cancelled the watch."""
 
 
 @dataclass(slots=True, eq=False)
@@ -151,7 +151,7 @@ class Watch:
     """One watch of a stream. Its client was sent all its events from `first` to `last`.
 
     Attributes:
-        start_revision: the one that it asked for; 0 for "from now".
+        start_revision: the requested revision; 0 for "from now".
         first: 0 until the client is sent `created`.
         initial: it begins with an event for each object that exists, so it is a read too.
         lists: it also marks the end of those events, so its client learns what has been deleted.
@@ -173,13 +173,13 @@ class Watch:
 
     @property
     def broken(self) -> bool:
-        """Whether it has ended against its client's will."""
+        """Whether something other than its client has ended the watch."""
         return self.ending not in (Ending.OPEN, Ending.CLOSED)
 
 
 @dataclass(slots=True)
 class Renewal:
-    """A keep-alive. `ttl` is 0 if the lease had ended, and None without an answer."""
+    """A keep-alive. `ttl` is 0 if the lease had ended, and None without a response."""
 
     time: int
     lease: int
@@ -199,12 +199,12 @@ class Call:
 
     Attributes:
         method: such as "Put", or one of `VERBS`; for other HTTP requests, the path.
-        key: the first one in the request, or the path of a resource.
+        key: the first key in the request, or the path of a resource.
         given_up: its client has ended it, and not the member or a fault.
-        revision: the one that it made, even if a fault kept the answer from the client.
-        read_at: the revision in the header of the member's answer.
-        lease, ttl: of a call on one lease.
-        holder: that of the Lease in an answer of kube-apiserver. `ttl` is then its duration.
+        revision: the revision that it created, even if a fault kept the response from the client.
+        read_at: the revision in the header of the member's response.
+        lease, ttl: the lease's id and TTL, for a call on one lease.
+        holder: the holder of the Lease that kube-apiserver returned. `ttl` is its duration.
         heard: when the client of a stream was last sent a response.
     """
 
@@ -234,20 +234,20 @@ class Call:
 
     @property
     def answered(self) -> bool:
-        """Whether it has succeeded, or has learned that an object is missing or exists."""
+        """Whether the call succeeded, or learned that an object is missing or exists."""
         exists = self.method == "create" and self.code.startswith("409")
         return self.code == OK or self.code.startswith("404") or exists
 
     @property
     def failed(self) -> bool:
-        """Whether it has ended badly for its client. No watch stream ends well by itself."""
+        """Whether the client saw a failure. The end of a watch stream always counts as one."""
         if self.code == OPEN or (self.given_up and self.method in WAITING):
             return False
         return not self.answered or self.method == "Watch"
 
     @property
     def rejected(self) -> bool:
-        """Whether it has failed in a way that no retry of the same request can change."""
+        """Whether the call failed in a way that no retry of the same request can change."""
         return self.code.startswith(_REJECTIONS) and self.failed and self.fault not in _REFUSING
 
     @property
@@ -257,29 +257,28 @@ class Call:
 
     @property
     def holds_lease(self) -> bool:
-        """Whether it has taken or renewed a Lease of Kubernetes, and its client knows that."""
+        """Whether the call took or renewed a Lease of Kubernetes, and its client knows that."""
         return self.method in WRITE_VERBS and self.code == OK and bool(self.holder and self.ttl)
 
     @property
     def refused(self) -> bool:
-        """Whether the member has certainly not applied it."""
+        """Whether the member has certainly not applied the call."""
         never_sent = self.fault in _REFUSING
         return never_sent or self.code in ("NOT_FOUND", "RESOURCE_EXHAUSTED", "UNAUTHENTICATED")
 
     @property
     def only_reads(self) -> bool:
-        """Whether it is a read."""
         return self.request is not None and actions_of(self.request) <= READS
 
     def operations(self, *, all_branches: bool = False) -> Sequence[Operation]:
-        """Return what it ran, or may have run if it has no answer."""
+        """Return the operations that ran, or that may have run if there was no response."""
         if not isinstance(self.request, Txn):
             return () if self.request is None else (self.request,)
         parts = self.request.parts(all_branches=all_branches)
         return [part for part in parts if isinstance(part, Operation)]
 
     def leases(self) -> set[int]:
-        """Return those under which it asks to write, in any branch."""
+        """Return the leases that the call's writes name, in any branch."""
         return {each.lease for each in self.operations(all_branches=True)} - {0}
 
     def compares(self) -> Sequence[Compare]:

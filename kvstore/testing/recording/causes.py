@@ -17,9 +17,9 @@ from kvstore.testing.recording.run import APISERVER, Process, Reach, Recording
 SLOW_NS: Final = NS_PER_S // 10
 """A call that takes longer while the members have a fault was held up by it."""
 AFTERMATH_NS: Final = NS_PER_S
-"""Time after a fault in which a failed call is still put down to it."""
+"""Time after a fault in which a failed call is still attributed to it."""
 MAX_TIMES: Final = 3
-"""Faults of one kind that are listed one by one."""
+"""A message lists up to this many faults of one kind, and only counts them if there are more."""
 _LATE_NS: Final = 3 * NS_PER_S
 """Longest time that a hit or a reconnection may take to show on a busy machine."""
 _ROUNDING_NS: Final = 1000
@@ -27,12 +27,12 @@ _OWN_MISTAKES: Final = (
     *("NOT_FOUND", "INVALID", "PERMISSION", "FAILED_PRE", "OUT_OF", "ALREADY"),
     *("40", "415", "422"),
 )
-"""How the codes begin that a server gives whether or not it has a fault."""
+"""Prefixes of the status codes that a server returns regardless of faults."""
 _WITHOUT_HITS: Final = (Reach.MEMBERS, Reach.ALARM, Reach.DATA, Reach.WATCHES, Reach.CONNECTIONS)
-"""These can make a call fail without a mark from the proxy."""
+"""These faults can fail a call without the proxy recording a `Hit`."""
 _SHOW_ALARMS: Final = ("Alarm", "Status")
 _PARTS: Final = {"fail-reload": "compact-watch+fail"}
-"""The proxy marks calls with the parts of a fault, which the names of the others spell out."""
+"""A `Hit` names one part of a combined fault. Other combined faults have their parts as name."""
 
 
 class Causes:
@@ -48,12 +48,12 @@ class Causes:
                 self._by_name[mark].append(fault)
 
     def touching(self, processes: Iterable[Process], until: int) -> list[Fault]:
-        """Return the faults that any of the processes felt up to a moment, oldest first."""
+        """Return the faults that affected any of the processes up to a moment, oldest first."""
         felt = {id(fault) for process in processes for fault in self._felt(process, until)}
         return [fault for fault in self._faults if id(fault) in felt and fault.start <= until]
 
     def _felt(self, process: Process, until: int) -> Iterable[Fault | None]:
-        """Yield the faults that marked its calls, then those that its symptoms point to."""
+        """Yield the faults that hit a process's calls, then the faults that its symptoms show."""
         calls = [call for call in process.calls if call.start <= until]
         yield from (self._of_hit(hit) for call in calls for hit in call.hits if hit.time <= until)
         symptoms = _Symptoms(process, calls, has_refusals=self._has_refusals)
@@ -99,7 +99,7 @@ class Causes:
 
 
 class _Symptoms:
-    """The traces that faults leave in a process, apart from the proxy's marks."""
+    """The traces that faults leave in a process, apart from the hits that the proxy records."""
 
     def __init__(self, process: Process, calls: Sequence[Call], *, has_refusals: bool) -> None:
         self._name = process.name
@@ -114,7 +114,7 @@ class _Symptoms:
         self._outages = _Outages(() if has_refusals else calls)
 
     def show(self, fault: Fault, reach: Reach) -> bool:
-        """Return whether the process felt a fault."""
+        """Return whether a fault affected the process."""
         match reach:
             case Reach.CALLS:  # the proxy marks every call that such a fault hits
                 return False
@@ -124,7 +124,7 @@ class _Symptoms:
                 return self._first_lease <= fault.end
             case Reach.DATA:  # whatever it had read or written may be gone
                 return self._first_call <= fault.end
-            case Reach.ALARM:  # a successful answer can show the alarm too
+            case Reach.ALARM:  # a successful response can show the alarm too
                 return self._was_disturbed(fault) or self._alarm_reads.overlaps(
                     fault.start, fault.end
                 )
@@ -151,7 +151,7 @@ class _Symptoms:
 
 
 class Periods:
-    """A fixed set of periods."""
+    """A set of time intervals, indexed for overlap queries."""
 
     def __init__(self, periods: Iterable[tuple[int, int]]) -> None:
         ordered = sorted(periods)
@@ -164,7 +164,7 @@ class Periods:
         return cls((call.start, call.end) for call in calls)
 
     def overlaps(self, start: int, end: int) -> bool:
-        """Return whether any of them overlaps a period."""
+        """Return whether any period overlaps the given interval."""
         begun = bisect_right(self._starts, end)
         return begun > 0 and self._latest_ends[begun - 1] >= start
 
@@ -183,7 +183,7 @@ class _Outages:
         self._silences = [(start, end) for start, end in gaps if end - start > long_ns]
 
     def show(self, fault: Fault) -> bool:
-        """Return whether it left a target during a fault, or was silent for just that time."""
+        """Return whether the client left a fault's target, or was silent just while it lasted."""
         moves = (self._moves[member] for member in fault.targets if member in self._moves)
         begun = bisect_right(self._silences, (fault.end, fault.end))
         return any(each.overlaps(fault.start, fault.end) for each in moves) or any(
@@ -198,7 +198,7 @@ def _start(fault: Fault) -> int:
 
 
 def _last_hit(call: Call, time: int) -> Hit | None:
-    """Return the hit that explains a moment. An earlier one on a stream has passed by then."""
+    """Return the last hit before `time`. On a stream, only a recent hit counts."""
     hit = next((hit for hit in reversed(call.hits) if hit.time <= time), None)
     stale = hit is not None and call.method in WAITING and hit.time < time - SLOW_NS
     return None if stale else hit

@@ -32,11 +32,11 @@ _DIGIT: Final = re.compile(rb"[0-9]")
 
 @dataclass(frozen=True, slots=True)
 class LeaseBinding:
-    """A key while it has one lease.
+    """The attachment of a key to one lease.
 
     Attributes:
         lock: the name of its lock or election, or else the key itself.
-        since: the event that began it.
+        since: the event that attached the key.
     """
 
     key: bytes
@@ -52,9 +52,9 @@ class Version:
 
     Attributes:
         writer: a process's name, or other words for the report.
-        call: the one that made it, if that is known.
-        ended: the claim that it has ended, if any.
-        expired: that claim went with its lease, which no process had revoked.
+        call: the call that made the event, if that is known.
+        ended: the lease binding that the event ended, if any.
+        expired: that binding ended with its lease, which no process had revoked.
     """
 
     change: Change
@@ -73,7 +73,7 @@ class Handover(NamedTuple):
 
 @dataclass(frozen=True, slots=True)
 class Notice:
-    """Something that no single call shows."""
+    """An event for the report that no single call shows, such as a lease's expiry."""
 
     time: int
     who: str
@@ -86,11 +86,11 @@ class KeyHistory:
     Attributes:
         in_order: the versions of all keys together.
         bindings: the leased keys at the end.
-        handovers: those of each lock. Its holder has the oldest of its leased keys.
-        holders: the same for readers: when each lock changed hands, and to whom ("" for nobody).
+        handovers: each lock's changes of holder. The oldest leased key holds the lock.
+        holders: for the report: when each lock changed hands, and to whom ("" for nobody).
         users: the processes that have had a key of each lock.
         notices: ends of leases and changes of a lock's holder, in order.
-        unanswered: the writes that were applied although their callers got no answer, in order.
+        unanswered: the writes that were applied although their callers got no response, in order.
     """
 
     def __init__(self, processes: Sequence[Process], changes: Iterable[Change]) -> None:
@@ -155,7 +155,7 @@ class KeyHistory:
     def _attribute(
         self, senders: list[Sent], changes: list[Change], *, may_be_expiry: bool
     ) -> None:
-        """Put a revision down to the last of its possible senders, and note a missing answer."""
+        """Attribute a revision to its last possible sender, and record a missing response."""
         who, call = senders[-1]
         if call.revision and not is_unanswered(call):
             return
@@ -221,14 +221,14 @@ class KeyHistory:
             self.notices.append(Notice(change.time, holder.owner, text))
 
     def holder(self, lock: bytes, revision: int) -> LeaseBinding | None:
-        """Return the claim that held a lock at a revision."""
+        """Return the binding that held a lock at a revision."""
         handovers = self.handovers.get(lock, [])
         passed = bisect_right(handovers, revision, key=lambda each: each.revision)
         return handovers[passed - 1].holder if passed else None
 
 
 def _is_on_keys(call: Call) -> bool:
-    """Return whether a call names its keys. The writer of the others follows from their lease."""
+    """Return whether a call names its keys. Other calls are matched by their lease."""
     return call.method not in ("LeaseRevoke", "Lock", "Campaign")
 
 
@@ -239,5 +239,5 @@ def lock_of(key: bytes, lease: int) -> bytes:
 
 
 def key_shape(key: bytes) -> bytes:
-    """Return a key without its numbers and ids. It stands for a place in the program."""
+    """Return a key without its numbers and ids. The result identifies a call site."""
     return _VARIABLE.sub(lambda found: b"" if _DIGIT.search(found[0]) else found[0], key)

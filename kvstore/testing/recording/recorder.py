@@ -13,12 +13,12 @@ from kvstore.testing.recording.records import Fault, Sample
 from kvstore.testing.recording.run import Change, Process, Reach, Recording, Role
 
 MAX_ENTRIES: Final = 500_000
-"""Calls, watches and renewals together. The store's events have a bound of the same size."""
+"""The limit on calls, watches and renewals together. The store's events have the same limit."""
 ANY_COPY: Final = "any copy"
 
 
 class Recorder:
-    """`call` and `grow` belong to the proxy's thread, `change` to one other.
+    """Collects a recording. The proxy's thread calls `call` and `grow`, and another `change`.
 
     Attributes:
         now: returns the nanoseconds since the run began.
@@ -50,11 +50,11 @@ class Recorder:
 
     @property
     def revision(self) -> int:
-        """That of the store's last event so far."""
+        """The revision of the store's latest event."""
         return self._changes[-1].revision if self._changes else 0
 
     def _drop_oldest(self) -> None:
-        """Drop about a quarter. What is still open stays, however old it is."""
+        """Drop the oldest quarter of the entries, except calls and watches that are still open."""
         everything = [call for calls in self._calls.values() for call in calls]
         times = [call.start for call in everything]
         times += (watch.start for call in everything for watch in call.watches)
@@ -74,11 +74,11 @@ class Recorder:
         self._capacity = max(self._limit - size, self._limit // 4)
 
     def calls(self) -> dict[str, list[Call]]:
-        """Return each caller's calls as they are now. Those that are open end now."""
+        """Return a snapshot of each caller's calls. Open calls end at the present time."""
         return {caller: self.calls_of(caller) for caller in self._calls}
 
     def calls_of(self, caller: str, since: int = 0) -> list[Call]:
-        """Like `calls`, for those that one caller has begun since a moment."""
+        """Return a snapshot of the calls that one caller has begun since a given time."""
         now, calls = self.now(), self._calls.get(caller, [])
         later = calls[bisect_left(calls, since, key=lambda call: call.start) :] if since else calls
         return [_frozen(call, now) if call.code == OPEN else call for call in later]
@@ -92,7 +92,7 @@ class Recorder:
         samples: Sequence[Sample],
         healing: int | None,
     ) -> Recording:
-        """Return the run so far. Each process gets those of `calls` that are under its name."""
+        """Return the run so far. Each process gets the calls that are listed under its name."""
         left = dict(calls)
         known = [replace(each, calls=left.pop(each.name, ())) for each in processes]
         # A copy may find the shared ports in another way than by the member list.

@@ -1,4 +1,4 @@
-"""What every run under faults records. Times are nanoseconds since the run began."""
+"""The records that all runs under faults share. Times are nanoseconds since the run began."""
 
 from __future__ import annotations
 

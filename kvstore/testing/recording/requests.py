@@ -18,9 +18,9 @@ _VERBS: Final = {
     "PATCH": ("patch", "patch"),
     "DELETE": ("deletecollection", "delete"),
 }
-"""Without and with a name."""
+"""The verbs of each HTTP method: for a collection, and for a named object."""
 _STREAMED: Final = ("attach", "exec", "log", "portforward", "proxy")
-"""Subresources whose answers are not objects."""
+"""Subresources whose responses are not objects."""
 _BUILT_IN: Final = re.compile(
     r"|apps|autoscaling|batch|policy|(admissionregistration|certificates|coordination|discovery"
     r"|events|flowcontrol\.apiserver|networking|node|rbac\.authorization|resource|scheduling"
@@ -40,7 +40,7 @@ _GENERATED: Final = re.compile(r"-[bcdfghjklmnpqrstvwxz2456789]{5,10}(?![^-.])")
 
 @dataclass(frozen=True, slots=True)
 class Request:
-    """One request. Only those on resources have a verb.
+    """One request. Only requests on resources have a verb.
 
     Attributes:
         path: without the parts that may carry a secret, such as the query.
@@ -59,18 +59,18 @@ class Request:
 
     @property
     def is_streamed(self) -> bool:
-        """Whether its answer is something other than objects."""
+        """Whether the response is something other than objects."""
         return not self.verb or self.subresource in _STREAMED
 
     @property
     def is_write(self) -> bool:
-        """Whether it is meant to change what is stored."""
+        """Whether the request is meant to change what is stored."""
         asks = self.resource.endswith("reviews") or self.subresource == "token"
         return self.verb in WRITE_VERBS and not (asks or self.is_dry_run or self.is_streamed)
 
     @property
     def is_work(self) -> bool:
-        """Whether it is a write of the program's own logic, and not one that runs beside it."""
+        """Whether the request writes an object other than a Lease or an Event."""
         return self.is_write and self.resource not in ("leases", "events")
 
     @property
@@ -89,24 +89,24 @@ class Request:
         return self.target, target(self.resource, self.group, self.subresource)
 
     def shape(self, name: str) -> bytes:
-        """Return what stands for a place in the program that writes an object of this name."""
+        """Return a key that identifies the call site which writes an object of this name."""
         return self.target + _GENERATED.sub("", name).encode(errors="replace")
 
     @property
     def prefix(self) -> bytes:
-        """That of the keys of all objects of its resource."""
+        """The key prefix under which all objects of the resource are stored."""
         built_in = _BUILT_IN.fullmatch(self.group)
         stored = _STORED_AS.get(self.resource, self.resource)
         return f"/registry/{stored if built_in else f'{self.group}/{self.resource}'}/".encode()
 
     @property
     def span(self) -> Span:
-        """The keys of the objects that it names."""
+        """The keys of the objects that the request names."""
         prefix = self.prefix + f"{self.namespace}/".encode() * bool(self.namespace)
         return Span(prefix + self.name.encode()) if self.name else Span(prefix, prefix_end(prefix))
 
     def number(self, parameter: str) -> int:
-        """Return a number of the query, or 0."""
+        """Return a query parameter as a number, or 0."""
         return as_number(self.query.get(parameter, ""))
 
     @property
@@ -119,7 +119,7 @@ class Request:
 
 
 def parse(method: str, url: str) -> Request:
-    """Return a request. Any text is accepted."""
+    """Parse a request. No input raises an error."""
     path, _, rest = url.partition("?")
     query = dict(reversed(parse_qsl(rest, keep_blank_values=True)))  # the first value counts
     parts = unquote(path).strip("/").split("/")

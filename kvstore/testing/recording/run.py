@@ -13,7 +13,7 @@ from kvstore.testing.recording.records import Fault, Sample
 from kvstore.text.words import value_words
 
 APISERVER: Final = "kube-apiserver"
-"""Its name as a process, and as the target of a fault."""
+"""The name of kube-apiserver as a process, and as the target of a fault."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -58,13 +58,13 @@ class Role(StrEnum):
 
     PROGRAM = auto()
     CHECK = auto()
-    """It judges the program, so its calls prove nothing about faults."""
+    """This process judges the program, so its calls prove nothing about faults."""
     LOAD = auto()
-    """It gives the program work. No fault is aimed at it, and nothing judges its calls."""
+    """The load gives the program work. No fault is aimed at it, and nothing judges its calls."""
     SHARED = auto()
-    """It makes calls for copies of the program that cannot be told apart."""
+    """This stands for the copies of the program that cannot be told apart."""
     SERVER = auto()
-    """It serves the program, and calls the cluster to do so. Nothing judges its calls."""
+    """kube-apiserver, which calls the cluster for the program. Nothing judges its calls."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -82,20 +82,20 @@ class Reach(StrEnum):
     """How a kind of fault gets to a process."""
 
     CALLS = auto()
-    """The proxy marks each call that it hits."""
+    """The proxy records a `Hit` on each affected call."""
     PROCESSES = auto()
-    """It hits the processes that it names."""
+    """The fault hits the processes that are its targets."""
     MEMBERS = auto()
     """Calls fail, slow down, or move to another member."""
     ALARM = auto()
-    """The same, and some answers show it."""
+    """Like MEMBERS, and some successful responses show the alarm."""
     WATCHES = auto()
-    """The same, and open watches get their events late."""
+    """Like MEMBERS, and open watches get their events late."""
     CONNECTIONS = auto()
     """The connections from or to its target break, and new ones are refused."""
     LEASES = auto()
     DATA = auto()
-    """It takes the store back to an earlier revision."""
+    """The fault takes the store back to an earlier revision."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -103,12 +103,12 @@ class Recording:
     """All that checks and reports know of a run.
 
     Attributes:
-        reach: that of each kind among `faults`.
+        reach: how each kind of fault in `faults` reaches a process.
         healing: when the faults were over and all members served; None if the run ended before.
-        end: when it stopped recording.
+        end: when the recording stopped.
         scripted: the test has chosen all faults itself, and may look at their effect in any way.
         has_refusals: a call is recorded even if its client cannot connect.
-        whole_from: calls and events before this time have made room for later ones.
+        whole_from: calls and events before this time were dropped to bound memory.
     """
 
     processes: Sequence[Process] = ()

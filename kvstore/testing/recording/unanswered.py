@@ -1,7 +1,7 @@
-"""Ties a revision to the call that made it, although that call got no answer.
+"""Attributes a revision to the call that made it, although that call got no response.
 
-If a fault has kept the member's answer from the client, the call has its revision. Any other call
-is recognized by what it asked for, so the tie says when there is another explanation.
+If a fault has kept the member's response from the client, the call has its revision. Any other call
+is recognized by what it asked for, so the result says when there is another explanation.
 """
 
 from __future__ import annotations
@@ -18,9 +18,9 @@ from kvstore.testing.recording.run import Change, Process
 IN_FLIGHT_NS: Final = 10_000_000_000
 """A call that ended longer ago is taken for the cause of a revision only if nothing else can be."""
 _MAX_IN_FLIGHT: Final = 100
-"""The last calls on a key that are considered for one revision."""
+"""How many of the latest calls on a key are considered for one revision."""
 _MAX_WITNESSES: Final = 1000
-"""The answers after a call's start that are searched for its revision."""
+"""How many responses after a call's start are searched for its revision."""
 
 _Target = bytes | int | None
 """The target of a write: a key, the keys of a lease, or None for any range."""
@@ -40,7 +40,7 @@ class UnansweredWrite:
     Attributes:
         changes: the events of its revision.
         time: when it was first seen to be applied.
-        rivals: the other calls without an answer that would have made the same events.
+        rivals: the other calls without a response that would have made the same events.
         may_be_expiry: it deletes leased keys, which the end of their lease would have done too.
         overwritten: an event that it has replaced, and whose call began after its own had ended.
     """
@@ -64,7 +64,7 @@ class UnansweredWrite:
 
 
 class Senders:
-    """The calls that may have made a revision, but name none."""
+    """An index of the calls that may have made a revision, but did not return its number."""
 
     def __init__(self, processes: Sequence[Process]) -> None:
         self._waiting: dict[_Target, list[Sent]] = defaultdict(list)
@@ -83,7 +83,7 @@ class Senders:
         """Return the calls that may have made the events of one revision, the likeliest last.
 
         Args:
-            lease: that of the keys, if the events only delete keys of one lease.
+            lease: the keys' lease, if the events only delete keys of one lease.
         """
         first = changes[0]
         begun = {
@@ -104,7 +104,7 @@ class Senders:
         return is_first
 
     def first_seen(self, call: Call, change: Change) -> int:
-        """Return when a call's event first showed, in the store's events or in any answer.
+        """Return when a call's event first showed, in the store's events or in any response.
 
         The watch that records a real cluster can lag, which must not make a write look late.
         """
@@ -132,7 +132,7 @@ def has_lost_success(call: Call) -> bool:
 
 
 def _targets(call: Call) -> Iterator[_Target]:
-    """The answers to Lock, Campaign and LeaseRevoke name no revision, so they count even if OK."""
+    """Yield what a call may have written. Lock, Campaign and LeaseRevoke return no revision."""
     if call.method == "LeaseRevoke" and call.lease:
         yield call.lease
     outcome_unknown = call.code != OK and not call.read_at

@@ -20,7 +20,7 @@ from kvstore.text.words import count, quoted
 
 MAX_LOCKS: Final = 4
 MAX_HOLDERS: Final = 8
-"""Lanes of one lock."""
+"""The most lanes that are drawn for one lock."""
 FINEST: Final = 1 / 250
 """Tenures of one process that are closer than this share of the run are drawn as one bar."""
 STYLES: Final = {Level.ERROR: "wrong", Level.WARNING: "unknown"}

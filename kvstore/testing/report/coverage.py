@@ -12,7 +12,7 @@ from kvstore.text.words import printable
 
 
 class Result(StrEnum):
-    """That of one fault on one write."""
+    """The result of one fault on one write."""
 
     PASSED = "passed"
     FAILED = "FAILED"
@@ -37,7 +37,7 @@ class Coverage:
 
 
 def lines(coverage: Coverage) -> list[str]:
-    """Return it as text."""
+    """Return the table as text."""
     rows = [["", *coverage.faults]]
     for heading, writes in coverage.stages.items():
         rows.append([printable(heading), *[""] * len(coverage.faults)])
@@ -49,7 +49,7 @@ def lines(coverage: Coverage) -> list[str]:
 
 
 def render(coverage: Coverage) -> str:
-    """Return it as markup."""
+    """Return the table as markup."""
 
     def badge(result: Result | None) -> str:
         return f'<span class="badge {_STYLES[result]}">{result}</span>' if result else _IMPOSSIBLE

@@ -16,16 +16,16 @@ from kvstore.text.words import count, quoted
 
 MAX_KEYS: Final = 60
 MAX_VERSIONS: Final = 30
-"""For each key: those up to its finding, or else the last ones."""
+"""The versions shown per key: the last ones before its finding, or else the newest."""
 MAX_OBJECT: Final = 4000
-"""Characters of a Kubernetes object, or of its changes."""
+"""The most characters shown of a Kubernetes object, or of its changes."""
 _COLUMNS: Final = {"Time": "n", "Revision": "n", "Writer": "", "Value": "prose"}
 
 
 def render(
     history: KeyHistory, findings: Sequence[Finding] = (), *, shows_values: bool = True
 ) -> str:
-    """Return a table for each key: first those of findings, then the last ones written."""
+    """Return a table for each key: first the keys of findings, then the most recently written."""
     cited = {key: each.time for each in findings for key in each.keys if key in history.versions}
     recent = sorted(history.versions, key=lambda key: -history.versions[key][-1].change.revision)
     keys = list(dict.fromkeys([*cited, *recent]))

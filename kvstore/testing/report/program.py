@@ -29,14 +29,14 @@ from kvstore.testing.report.timeline import Timeline, caption, lane
 from kvstore.text.words import count
 
 BARS: Final = 200
-"""Intervals on the timeline."""
+"""The number of intervals into which the timeline groups calls."""
 MAX_LANES: Final = 24
-"""Processes on the timeline. Those that failed come first if there are more."""
+"""The most processes on the timeline. If there are more, failed processes come first."""
 MAX_WRITES: Final = 40
-"""Writes without an answer that are listed."""
+"""The most writes without a response that the report lists."""
 CALLS_HEIGHT: Final = 26
 STREAM_ROWS: Final = (9, 5, 13)
-"""Pixels from the top of their lane at which streams are drawn, in turn."""
+"""The vertical offsets, in pixels, through which the streams of a lane cycle."""
 _KEY: Final = {
     "ok": "call succeeded",
     "failed": "call failed",

@@ -25,18 +25,18 @@ from kvstore.testing.report.sentences import MAX_KEY, MAX_LINE, describe, late
 from kvstore.text.words import count, without_ansi
 
 MAX_ROWS: Final = 300
-"""Rows of each kind outside folds."""
+"""The most rows of each kind that are shown outside collapsed sections (folds)."""
 MAX_FOLDED_ROWS: Final = 3000
-"""Rows inside all folds together."""
+"""The most rows inside all folds together."""
 FEW_ROWS: Final = 40
-"""Rows of each kind that are always worth showing."""
+"""A kind of entry with at most this many rows is shown in full."""
 ROWS_PER_PHASE: Final = 4
 """Rows of a more frequent kind between two starts or ends of faults."""
 _T = TypeVar("_T")
 
 
 class Kind(Enum):
-    """What an entry is. The value is the noun that counts it in a fold."""
+    """The kind of a log entry. The value is the noun that counts it in a fold."""
 
     CALL = "call"
     FAILED = "failed call"
@@ -67,17 +67,17 @@ _BEFORE_FAILURE: Final = {
 _OTHERS_BEFORE_FAILURE: Final = {Kind.PHASE: 3, Kind.HIT: 2, Kind.LATE: 2, Kind.FINDING: 2}
 """The same for the cluster and the other processes, whose faults can be the cause too."""
 _NEAR_FAILURE: Final = 5
-"""Entries of any process just before the failure."""
+"""How many entries of any process are shown just before the failure."""
 _RECENT_NS: Final = 2 * NS_PER_S
 """Output and failed calls this long before a process's last ones belong to earlier faults."""
 
 
 @dataclass(slots=True)
 class Entry:
-    """One row of the log. A call counts at its end, when the program got the answer.
+    """One row of the log. A call counts at its end, when the program got the response.
 
     Attributes:
-        write: what the call did without an answer. A late one has a second row, at its own time.
+        write: the call's effect, if it got no response. A late write gets a second row.
     """
 
     time: int
@@ -124,7 +124,7 @@ class Log:
         found: Sequence[Found] = (),
         writes: Iterable[UnansweredWrite] = (),
     ) -> None:
-        """Args: writes: those of `history.unanswered` whose rows are never folded."""
+        """The rows of `writes`, a part of `history.unanswered`, are never folded."""
         notices, unanswered = (history.notices, history.unanswered) if history else ((), ())
         tied = {write.call: write for write in unanswered}
         entries = [*_of_cluster(run), *(e for p in run.processes for e in _of_process(p, tied))]
@@ -143,7 +143,7 @@ class Log:
         }
 
     def links(self, calls: Collection[Call]) -> str:
-        """Return the rows of calls of findings or `writes`. Each leads to its own in `whole`."""
+        """Return the rows of cited calls, each as a link to the same row in the whole log."""
         numbers = (number for number, call in self._cited.items() if call in calls)
         rows = (f'<a href="#entry-{n}">{_entry(self.entries[n])}</a>' for n in numbers)
         return f'<div class="log">{"".join(rows)}</div>'

@@ -29,7 +29,7 @@ class ProgramRun:
     Attributes:
         sentence: the verdict, as printed in the terminal.
         program, repeat: the command under test, and the command that repeats the run.
-        keys: those that a failure is about, besides the keys of the findings.
+        keys: the keys that a failure is about, besides the keys of the findings.
         strict_option: how the user makes the checks' errors fail a run.
         shows_values: the strings in Kubernetes objects may be shown, except those in Secrets.
         notes: sentences below the verdict, such as what was not recorded.

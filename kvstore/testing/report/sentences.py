@@ -1,4 +1,4 @@
-"""Says in a line what a call asked for and what came of it."""
+"""Describes a call's request and outcome in one line."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ MAX_ITEMS: Final = 4
 
 
 def describe(call: Call, *, opened: bool = False, write: UnansweredWrite | None = None) -> str:
-    """Return a call and its outcome as one line of text. `write` is what it did unanswered."""
+    """Return a call and its outcome as one line of text. `write` is its unreported effect."""
     where = f"on {call.member}" if call.member else ""
     what = printable(request_text(call), MAX_LINE) or printable(call.key, MAX_KEY)
     request = " ".join(filter(None, (printable(call.method, MAX_KEY), what, printable(where))))
@@ -77,7 +77,7 @@ def request_text(call: Call) -> str:
 
 
 def response_text(call: Call) -> str:
-    """Return what an answer holds, or "" if it says no more than that the call succeeded."""
+    """Return the content of a response, or "" if it only says that the call succeeded."""
     if call.holder:
         return f"held by {call.holder} for {call.ttl} s"
     if call.method == "list" and call.read_at:

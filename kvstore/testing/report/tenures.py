@@ -51,7 +51,7 @@ def _of_leases(run: Recording) -> dict[bytes, list[Tenure]]:
 
 def _of_lease(writes: list[tuple[str, Call]], seen: dict[int, int], end: int) -> Iterator[Tenure]:
     """Each renewal holds a Lease until the next write, or until its duration has passed."""
-    # A fault can delay the answer to a write, and the recording's watch can lag.
+    # A fault can delay the response to a write, and the recording's watch can lag.
     dated = [(min(c.end, seen.get(c.revision, c.end)), who, c) for who, c in writes]
     dated.sort(key=lambda each: each[0])
     following = [*(time for time, _, _ in dated[1:]), end]

@@ -14,7 +14,7 @@ from kvstore.testing.recording.records import NS_PER_S, Explain, Fault, Sample, 
 from kvstore.testing.report.page import text
 
 MAX_MARKS: Final = 10
-"""Steps on the time axis. A narrow page hides every second mark."""
+"""The most ticks on the time axis. A narrow page hides every second tick."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -1,4 +1,4 @@
-"""Chooses which of the writes that were applied without an answer a reader gets to see."""
+"""Chooses which of the writes that were applied without a response the report shows."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from kvstore.text.words import count
 def choose(
     writes: Sequence[UnansweredWrite], keys: Iterable[bytes], most: int
 ) -> tuple[list[UnansweredWrite], list[UnansweredWrite]]:
-    """Return up to `most` writes, and the others. `keys` are those that the failure is about."""
+    """Return up to `most` writes, and the others. `keys` are the keys that the failure is about."""
     suspects = set(keys)
 
     def rank(write: UnansweredWrite) -> tuple[bool, ...]:

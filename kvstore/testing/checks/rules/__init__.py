@@ -1,6 +1,6 @@
-"""The checks. Each file here is one, and gives it its name.
+"""The checks. Each module here is one check, which is named after the module.
 
-It has `LEVEL`, the gravest of its findings, and `find(run)`, which yields them. Its docstring is
+A module has `find(run)`, which yields findings, and their highest `LEVEL`. Its docstring is
 its section of the manual: what it reports, and in a last paragraph the usual fix.
 """
 
@@ -24,7 +24,6 @@ class Check(NamedTuple):
 
     @property
     def advice(self) -> str:
-        """The usual fix."""
         return " ".join(self.description.rpartition("\n\n")[2].split())
 
 
@@ -40,7 +39,7 @@ CHECKS: Final = {
         key=lambda check: (check.level, check.name),
     )
 }
-"""Errors come first."""
+"""All checks by name. The checks that can report errors come first."""
 
 
 def known(names: Iterable[str]) -> frozenset[str]:

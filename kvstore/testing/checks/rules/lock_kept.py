@@ -29,7 +29,7 @@ LEVEL: Final = Level.ERROR
 
 
 class _Failure(NamedTuple):
-    """The moment from which a process has wanted to be rid of a key."""
+    """A failed release or wait, after which the process no longer wants its key."""
 
     time: int
     call: Call
@@ -41,8 +41,8 @@ class _Calls:
     """The calls of a process that concern one of its leased keys, oldest first.
 
     Attributes:
-        uses: they have shown the process that it has the key.
-        attempts: they asked for the key again, and did not get it.
+        uses: the calls that showed the process that it holds the key.
+        attempts: the calls that asked for the key again, and did not get it.
     """
 
     releases: list[Call] = field(default_factory=list)
@@ -57,9 +57,7 @@ def find(run: Run) -> Iterator[Finding]:
             continue
         calls, failed_waits = _Index(copy, own_keys).calls, dict(_failed_waits(copy, own_keys))
         for leased in own_keys:
-            releases = (
-                _Failure(c.end, c, True) for c in calls[leased].releases if _left_the_key(c)
-            )
+            releases = (_Failure(c.end, c, True) for c in calls[leased].releases if _kept_key(c))
             failures = [*filter(None, [failed_waits.get(leased)]), *releases]
             kept = (_judge(run, copy, leased, calls[leased], each) for each in failures)
             if finding := next(filter(None, kept), None):
@@ -75,7 +73,7 @@ def _judge(
         return None
     if not run.has_all_events(binding.since.time, due):
         return None
-    # Only a renewal after the patience shows that it is not just letting the lease expire.
+    # Only a renewal after the patience shows that the process is not letting the lease expire.
     renewals = [each for each in copy.renewals[binding.lease] if each[0].ttl]
     late = next((each for each in renewals if due <= each[0].time < leased.end), None)
     last, stream = copy.renewals[binding.lease][-1]
@@ -112,13 +110,13 @@ def _has_recovered(calls: _Calls, failure: _Failure, due: int) -> bool:
         [call for call in each if failure.time <= call.start <= due and call is not failure.call]
         for each in (calls.releases, calls.uses, calls.attempts)
     )
-    # One that finds the key taken may see that it is its own. One that asks again is waiting.
+    # After a single attempt, a process may have recognized its own key. Retries mean it waits.
     adopts = len(attempts) == 1 and any(op.pairs for op in attempts[0].operations())
     return bool(releases or uses) or adopts
 
 
-def _left_the_key(release: Call) -> bool:
-    """If only the answer was lost, the key is gone."""
+def _kept_key(release: Call) -> bool:
+    """Return whether a release had no effect. If only its response was lost, the key is gone."""
     return release.failed and not release.read_at
 
 
@@ -155,7 +153,7 @@ class _Index:
         if operation.action is Action.DELETE:
             calls.releases.append(call)
         elif operation.lease == leased.binding.lease:
-            # A key that is named after its lease can only be the caller's own, so it takes it up.
+            # A key that is named after the lease is the caller's own, so the caller reuses it.
             has_it = key != leased.binding.lock or operation in call.operations()
             (calls.uses if has_it and call.answered else calls.attempts).append(call)
 
@@ -172,7 +170,7 @@ def _succeeded(call: Call) -> bool:
 def _failed_waits(
     copy: Incarnation, own_keys: list[LeasedKey]
 ) -> Iterator[tuple[LeasedKey, _Failure]]:
-    """Yield the places in a lock's queue that a process has left behind for a new one."""
+    """Yield the waiter keys that a process left in a lock's queue when it queued again."""
     queues: dict[bytes, list[LeasedKey]] = defaultdict(list)
     for leased in own_keys:
         queues[leased.binding.lock].append(leased)
@@ -183,7 +181,7 @@ def _failed_waits(
 
 
 def _last_wait(copy: Incarnation, lock: bytes, waiter: LeasedKey, until: int) -> _Failure | None:
-    """Return how the last step of a wait has failed. Otherwise another thread has the new place."""
+    """Return the failure that ended a wait. Without one, the new key is another thread's."""
     low, high = (
         bisect_right(copy.watches, time, key=lambda each: each[0].start)
         for time in (waiter.call.start if waiter.call else waiter.start, until)

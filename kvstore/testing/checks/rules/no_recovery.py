@@ -27,9 +27,9 @@ _RETRIES: Final = 3
 _HARMLESS: Final = ("Check", "Compact", "LeaseRevoke")
 """A health check shows no work. The other two are rejected if their work is done already."""
 _CAUSED_BY_OTHERS: Final = ("already exists", "future revision")
-"""A process may repeat a call until another one removes these reasons, as a lease's holder can."""
+"""Errors that another process can resolve, so that retrying is correct."""
 _SILENCE_FACTOR: Final = 1.5
-"""A pause must be so many times as long as any before, since a program may call rarely."""
+"""A silence must exceed the longest earlier pause by this factor: a program may call rarely."""
 
 
 def find(run: Run) -> Iterator[Finding]:
@@ -37,7 +37,7 @@ def find(run: Run) -> Iterator[Finding]:
         if not any(call.failed for call in copy.calls):
             continue
         calls = [c for c in copy.calls if c.method not in _HARMLESS and c.method[:1] != "/"]
-        # One mistake often shows in both ways, which then begin with the same call.
+        # One bug often yields both kinds of series, so deduplicate them by their first call.
         series = {
             each[0]: each for each in (*_without_success(calls), *_by_ended_lease(copy, calls))
         }
@@ -59,7 +59,7 @@ def _without_success(calls: Sequence[Call]) -> Iterator[list[Call]]:
         if works:
             worked.add(call.method)
             heard = max(heard, call.heard)
-        elif call.rejected and call.method in worked:  # or no fault is the reason
+        elif call.rejected and call.method in worked:  # otherwise no fault is to blame
             series += [call] * (not any(words in call.message for words in _CAUSED_BY_OTHERS))
     if series:
         yield series
@@ -72,7 +72,7 @@ def _by_ended_lease(copy: Incarnation, calls: Sequence[Call]) -> Iterator[list[C
         if call.method == "LeaseGrant" and call.answered and call.lease in rejected:
             yield rejected.pop(call.lease)  # a program may choose the same id again
         elif call.finds_no_lease:
-            for lease in call.leases() & copy.grants.keys():  # a made-up one has not ended
+            for lease in call.leases() & copy.grants.keys():  # skip ids that never existed
                 rejected[lease].append(call)
     yield from rejected.values()
 
@@ -106,7 +106,7 @@ def _keeps_retrying(series: list[Call], now: int) -> bool:
 
 
 def _fallen_silent(run: Run, copy: Incarnation, calls: Sequence[Call]) -> Iterator[Finding]:
-    """It may have finished its work, so this is a warning, and is judged only after healing."""
+    """Warn of a process that stays silent after healing. It may just have finished its work."""
     healing = run.recording.healing
     if healing is None or copy.end <= healing or any(call.code == OPEN for call in calls):
         return

@@ -21,7 +21,7 @@ from kvstore.text.words import duration, keys_words
 
 LEVEL: Final = Level.ERROR
 _WHOLE_HISTORY: Final = 1
-"""A watch from this revision tells of every value."""
+"""A watch from this revision delivers every value."""
 
 
 def find(run: Run) -> Iterator[Finding]:
@@ -31,7 +31,7 @@ def find(run: Run) -> Iterator[Finding]:
 
 
 def _failed_reads(copy: Incarnation) -> dict[Span, list[Call]]:
-    """Return those of each range that it watches, in the order of their ends."""
+    """Return the failed reads of each watched range, ordered by their end."""
     watched = {watch.span for watch, _ in copy.watches}
     failed = defaultdict(list)
     for call in sorted((call for call in copy.calls if call.failed), key=_end):
@@ -67,7 +67,7 @@ def _in_copy(run: Run, copy: Incarnation, failed: dict[Span, list[Call]]) -> Ite
 
 
 def _fresh_watches(copy: Incarnation) -> Iterator[tuple[Watch, Call, int]]:
-    """Yield those that do not resume the last one on their range, and when that one was lost."""
+    """Yield each watch that does not resume its predecessor, and when the predecessor broke."""
     last: dict[Span, Watch] = {}
     for watch, stream in copy.watches:
         if not watch.first:

@@ -26,15 +26,13 @@ from kvstore.text.words import duration, quoted
 
 LEVEL: Final = Level.ERROR
 _NEXT_WRITE_NS: Final = 5 * NS_PER_S
-"""Time after its grace for which a run waits for another write of a former leader."""
+"""How long after the grace period a run waits for another write by a former leader."""
 
 
 def find(run: Run) -> Iterator[Finding]:
-    leases = terms.leases(call for copy in run.incarnations for call in copy.calls)
-    if leases:
-        work = [
-            (copy, c) for copy in run.incarnations for c in copy.calls if writes.is_work(c, leases)
-        ]
+    calls = [(copy, call) for copy in run.incarnations for call in copy.calls]
+    if leases := terms.leases(call for _, call in calls):
+        work = [(copy, call) for copy, call in calls if writes.is_work(call, leases)]
         work.sort(key=lambda each: each[1].start)
         yield from _Leaders(run, terms.of(run.incarnations, leases)).judge(work)
 
@@ -43,9 +41,9 @@ class _Leaders:
     def __init__(self, run: Run, all_terms: Sequence[Term]) -> None:
         self._run, self._coming = run, deque(all_terms)
         self._last: dict[Incarnation, tuple[int, Term]] = {}
-        """Until when each life may write, and the term that allows it: any of its Leases does."""
+        """For each incarnation, until when it may write, and the term that allows it."""
         self._unelected: set[tuple[str, bytes]] = set()
-        """The places in the program that have written without a Lease."""
+        """The call sites in the program that have written without a Lease."""
         self._owners: dict[bytes, Term] = {}
         """The term in which a leader has last changed each object."""
         self._overdue: dict[Term, Call] = {}
@@ -81,7 +79,7 @@ class _Leaders:
             self._owners[call.key] = term
 
     def _on_standby_write(self, copy: Incarnation, call: Call) -> Iterator[Finding]:
-        """Some work is meant for every copy, so only a contest for one object is worth a word."""
+        """Warn only if a standby changes the leader's object. Some work is for every copy."""
         owner = self._owners.get(call.key)
         if owner is None or owner.copy.process is copy.process:
             return
@@ -90,7 +88,7 @@ class _Leaders:
             yield _standby_write(copy, call, owner)
 
     def _suspects(self) -> Iterator[Finding]:
-        """Keep the run going for a former leader that has written in its grace, and lives on."""
+        """Yield an open finding for each running former leader that wrote in its grace period."""
         for copy, (until, term) in self._last.items():
             known_at = until + _NEXT_WRITE_NS
             if term in self._overdue and copy.running and copy.end < known_at:
@@ -98,7 +96,7 @@ class _Leaders:
 
 
 def _grace_end(run: Run, term: Term) -> int:
-    """A copy that was frozen or cut off learns only afterwards, and then tries for a while."""
+    """Return when a former leader must stop writing. Pauses and partitions extend the time."""
     if term.ending is None:
         return NEVER
     if term.successor is None:

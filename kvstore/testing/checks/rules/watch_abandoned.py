@@ -35,7 +35,7 @@ LEVEL: Final = Level.ERROR
 _PROBE_NS: Final = NS_PER_S // 2
 """A count this shortly before a watch is a part of opening it."""
 _ATTEMPTS: Final = 2
-"""So many requests for a compacted revision show that a process still wants the events."""
+"""This many requests for a compacted revision show that a process still wants the events."""
 
 
 def find(run: Run) -> Iterator[Finding]:
@@ -59,7 +59,7 @@ class _Watches:
         self._reads, self._uses = Uses(reads), Uses([*watches, *reads])
         self._same_range: dict[Span, list[Use]] = defaultdict(list)
         self._too_old: dict[Span, list[Watch]] = defaultdict(list)
-        """Its requests for revisions that it knew to be compacted."""
+        """The process's requests for revisions that it knew to be compacted."""
         for use in (*watches, *reads):
             self._same_range[use.span].append(use)
         self._of_range = cache(lambda span: Uses(self._same_range[span]))
@@ -69,7 +69,7 @@ class _Watches:
             if watch in stale:
                 self._too_old[watch.span].append(watch)
         self._new = Uses([*firsts.values(), *(use for use in reads if use.span not in firsts)])
-        """The uses that do not just keep up a range which it had watched already."""
+        """The first watch of each range, and the reads of ranges that were never watched."""
         self._first_watches: dict[bytes, list[int]] = defaultdict(list)
         for span, use in firsts.items():
             self._first_watches[key_shape(span.key)].append(use.start)
@@ -78,13 +78,13 @@ class _Watches:
         run, copy = self._run, self._copy
         reported_until: dict[Span, int] = {}
         for watch, stream in copy.watches:
-            # Its attempts to resume from a compacted revision belong to the first incident.
+            # Attempts to resume from a compacted revision belong to the first incident.
             if not watch.broken or watch.start < reported_until.get(watch.span, 0):
                 continue
             due = run.due(copy, watch.end)
             resumed = self._of_range(watch.span).first(watch.span, watch.end + 1)
             if resumed > due and (finding := self._judge(watch, stream, due)):
-                # A warning must not stand for the later attempts, which may give the evidence.
+                # After a warning, judge the later attempts too, as they may prove an error.
                 reported_until[watch.span] = resumed if finding.level is LEVEL else 0
                 yield finding
 
@@ -93,12 +93,12 @@ class _Watches:
         span, after = watch.span, watch.end + 1
         attempts = self._attempts(watch, due)
         is_covered = self._uses.first(span, after) <= due
-        # One that has stopped in the first half of its time may have given the job up.
+        # A process that stops retrying in the first half of the patience may have dropped the job.
         keeps_asking = len(attempts) >= _ATTEMPTS and attempts[-1].start > (watch.end + due) // 2
         if keeps_asking and self._reads.first(span, after) > due:
             return self._finding(LEVEL, watch, stream, due)
         was_replaced = is_covered and self._new.first(span, after) <= due
-        # It has gone on to the next job, or to the next waiter in a lock's queue.
+        # The process has gone on to the next job, or to the next waiter in a lock's queue.
         has_successor = Times(self._first_watches[key_shape(span.key)]).after(after) <= due
         if was_replaced or has_successor or watch.start < self._lease_end(due) <= due:
             return None
@@ -116,7 +116,7 @@ class _Watches:
         return too_old[low:high]
 
     def _keeps_key(self, watch: Watch, due: int) -> bool:
-        """A process has not given a job up if it keeps the watched key, or its place behind it."""
+        """Return whether the process still holds the watched key, or waits in its lock's queue."""
         own_keys = self._run.leased_keys[self._copy]
         return any(
             Span(each.binding.key) == watch.span
@@ -126,7 +126,7 @@ class _Watches:
         )
 
     def _lease_end(self, time: int) -> int:
-        """Return when the Kubernetes Lease that it had last renewed by then runs out, or 0."""
+        """Return the expiry of the Kubernetes Lease that was last renewed before `time`, or 0."""
         renewals = (c for c in reversed(self._copy.calls) if c.holds_lease and c.end <= time)
         last = next(renewals, None)
         return 0 if last is None else last.end + (last.ttl or 0) * NS_PER_S
@@ -162,7 +162,7 @@ class _Watches:
 
 
 def _use(watch: Watch) -> Use:
-    """Return a watch with the last time at which it answers the loss of another."""
+    """Return a watch as a `Use` that lasts for as long as it can replace a lost watch."""
     # Watches that end together must not excuse each other.
     through = NEVER if watch.ending is Ending.OPEN else watch.end - REACTION_NS
     return Use(watch.span, max(watch.start, through), watch.start)
@@ -185,16 +185,13 @@ def _read_uses(run: Run, copy: Incarnation) -> Iterator[Use]:
 
 
 def _only_guards_a_write(read: Read) -> bool:
-    """Such a compare is sent when there is something to write, and so replaces no watch."""
+    """Return whether a read is only the condition of a write elsewhere. It replaces no watch."""
     operations = read.call.operations(all_branches=True) if read.action is None else ()
     return bool(operations) and not any(each.span.overlaps(read.span) for each in operations)
 
 
 def _stale_retries(copy: Incarnation) -> Iterator[tuple[Watch, tuple[Watch, Call]]]:
-    """Yield the watches that asked for a revision after another had learned that it is compacted.
-
-    The first such request is an answer like any other, since the process cannot know better.
-    """
+    """Yield the watches that asked for a revision which the process knew to be compacted."""
     notified: dict[Span, tuple[Watch, Call]] = {}
     for watch, stream in copy.watches:
         last, _ = notified.get(watch.span, (None, None))

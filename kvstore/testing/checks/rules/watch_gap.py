@@ -35,7 +35,7 @@ from kvstore.text.words import count, keys_words, quoted
 
 LEVEL: Final = Level.ERROR
 _BEFORE_FAILURE_NS: Final = NS_PER_S // 2
-"""Time to read that a process must have had if it then failed. The gap may be the reason."""
+"""A process that fails gets only this long to read again, since the gap may be why it failed."""
 
 
 def find(run: Run) -> Iterator[Finding]:
@@ -79,11 +79,11 @@ class _Reads(NamedTuple):
     """The reads of a process. Peeks are indexed by time, and the others by revision.
 
     Attributes:
-        peeks: they count, or fetch only the first keys.
-        beginnings: watches that begin with all objects, and so tell of all but deletions.
-        whole: they tell of every change in their range.
-        lists: those of `whole` that are on more than one key.
-        values: those of `whole` that fetch values, and not just compare them.
+        peeks: reads that count, or fetch only the first keys.
+        beginnings: watches that begin with all objects, and so reveal every change but deletions.
+        whole: reads that reveal every change in their range.
+        lists: the reads in `whole` that cover more than one key.
+        values: the reads in `whole` that fetch values, and not just compare them.
     """
 
     peeks: Uses
@@ -135,7 +135,7 @@ class _Watches:
             judged = 0
             for gap in series.gaps():
                 due = self._due(gap)
-                # One that goes on to count, or to read the first key, takes events only as hints.
+                # A process that then counts, or reads the first key, uses events only as hints.
                 if self._reads.peeks.first(gap.old.span, gap.new.start) <= due:
                     continue
                 skipped = self._run.events(gap.old, max(gap.old.last, judged), gap.new.first)
@@ -145,12 +145,12 @@ class _Watches:
                     yield self._finding(level, gap, lost, due)
 
     def _means_to_resume(self, gap: _Gap) -> bool:
-        """After a cut, a revision that no call has given it shows that it expects every event."""
+        """Return whether the process resumed from its own revision, and so expects every event."""
         has_chosen = gap.old.ending is Ending.CUT and gap.new.start_revision > 0
         return has_chosen and not self._reloads.gave_revision(gap.old, gap.new)
 
     def _due(self, gap: _Gap) -> int:
-        """A process that expects every event has nothing to wait for: a later read is chance."""
+        """Return the deadline for a reload. It is short if the process meant to resume."""
         if self._means_to_resume(gap):
             return self._run.undisturbed(self._copy, gap.new.start + REACTION_NS)
         return self._run.due(self._copy, gap.new.start)
@@ -160,7 +160,7 @@ class _Watches:
         # A program that lists any part of the range again may know that it needs no more.
         listed = self._reads.lists.first(gap.old.span, revision) <= due
         read = self._reads.whole.first(key, revision) <= due
-        # One that takes a key again, and watches on from that write, knows all about the key.
+        # A process that writes its leased key again, and watches from there, knows the key's state.
         retaken = self._taken.get(gap.new.start_revision - 1) == change.key
         if listed or read or retaken or self._was_sent(change):
             return False
@@ -175,7 +175,7 @@ class _Watches:
         return any(each.was_sent(change) for each in (*self._on_key.get(change.key, ()), *covering))
 
     def _has_state(self, old: Watch) -> bool:
-        """Return whether it had read the values that the lost events change."""
+        """Return whether the process had read the values that the lost events change."""
         if self._run.on_kubernetes:  # every watch there continues a list, or begins with one
             return True
         reads = self._reads

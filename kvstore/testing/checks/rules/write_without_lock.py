@@ -32,9 +32,9 @@ from kvstore.text.words import duration, quoted
 
 LEVEL: Final = Level.ERROR
 _GUARDED_WRITES: Final = 3
-"""Writes by holders that show a key to be guarded, unless a late one overwrites the successor's."""
+"""A lock guards a key after this many writes by holders, or after one that was overwritten."""
 _MAX_LOCKS: Final = 8
-"""The last kinds of lock of each process that are matched with its writes."""
+"""A process's writes are matched with only this many of its most recent locks."""
 
 
 class _Loss(NamedTuple):
@@ -44,13 +44,13 @@ class _Loss(NamedTuple):
 
 @dataclass(slots=True)
 class _Locks:
-    """One life's locks, by their shapes: a program may take one lock for each job."""
+    """One incarnation's locks, by their shapes: a program may take one lock for each job."""
 
     held: Counter[bytes] = field(default_factory=Counter)
     lost: dict[bytes, _Loss] = field(default_factory=dict)
-    """Until it holds such a lock again."""
+    """A loss stays here until the process holds a lock of that shape again."""
     written: set[tuple[bytes, bytes]] = field(default_factory=set)
-    """The shapes of the keys that it has written as a holder, each with that of the lock."""
+    """The (key shape, lock shape) of each write that the process made as a holder."""
 
 
 def find(run: Run) -> Iterator[Finding]:
@@ -90,7 +90,7 @@ class _Writes:
             elif version.call and binding and binding.lock in self._shapes:
                 self._on_release(version, version.call, binding)
         for copy, version, loss in self._late_releases:
-            # One that has looked at the new holder's key may break its lock on purpose.
+            # A process that has read the new holder's key may break its lock on purpose.
             finding = _finding(self._run, copy, version, loss, 0)
             yield finding if _has_read(copy, version) else replace(finding, level=LEVEL)
         for pair, copy, version, loss in self._late:
@@ -108,7 +108,7 @@ class _Writes:
         if loss.binding not in self._known_at:
             self._known_at[loss.binding] = max(loss.version.change.time, _could_know(copy, loss))
         known = self._known_at[loss.binding]
-        # A frozen process can look at neither its clock nor its answers.
+        # A frozen process can read neither its clock nor its responses.
         freezes = Deadlines(patience.freezes(run.recording, copy.process.name, REACTION_NS))
         return 0 if sent <= freezes.moved(known + REACTION_NS) else sent - known
 
@@ -116,11 +116,9 @@ class _Writes:
         self, pair: tuple[bytes, bytes], copy: Incarnation, version: Version, loss: _Loss
     ) -> bool:
         assert version.call is not None
-        # One that waits for the lock again, and never wrote there as a holder, may not need it.
-        asked_again = (
-            self._last_attempt(copy, pair[1], version.call.start) > loss.binding.since.time
-        )
-        unguarded = asked_again and pair not in self._locks[copy].written
+        # The write may need no lock if the process is waiting again, and never made it as a holder.
+        requeued = self._last_attempt(copy, pair[1], version.call.start) > loss.binding.since.time
+        unguarded = requeued and pair not in self._locks[copy].written
         return unguarded or self._is_private(version) or not self._had_successor(version, loss)
 
     def _had_successor(self, version: Version, loss: _Loss) -> bool:
@@ -135,12 +133,12 @@ class _Writes:
         return any(each is not None and each.owner != version.writer for each in holders)
 
     def _is_private(self, version: Version) -> bool:
-        """Return whether its writer keeps the key to itself, as it would its own status."""
+        """Return whether only one process ever updates a key, as with its own status."""
         versions = self._run.history.versions[version.change.key]
         return versions[0] is not version and all(v.writer == version.writer for v in versions)
 
     def _last_attempt(self, copy: Incarnation, lock: bytes, time: int) -> int:
-        """Return when a life had last asked for a shape of lock before a moment."""
+        """Return when a process had last asked for a shape of lock before a moment."""
         own_keys = self._run.leased_keys[copy]
         earlier = reversed(range(bisect_left(own_keys, time, key=lambda each: each.start)))
         return next((own_keys[n].start for n in earlier if own_keys[n].shape == lock), 0)
@@ -157,7 +155,7 @@ class _Writes:
         return self._run.incarnation(binding.owner, binding.since.time)
 
     def _pass_locks(self, revision: int) -> None:
-        """Apply the handovers before a revision. A write may release the lock in the same one."""
+        """Apply the handovers before a revision. A write may release the lock in its revision."""
         while self._handovers and self._handovers[0][0] < revision:
             _, holder, lock = self._handovers.popleft()
             shape = self._shapes[lock]
@@ -199,14 +197,12 @@ class _Writes:
         return versions[bisect_left(versions, binding.since.revision, key=_revision)]
 
     def _on_write(self, version: Version, call: Call) -> None:
-        if (
-            version.change.lease
-            or (copy := self._run.incarnation(version.writer, call.start)) is None
-        ):
+        copy = self._run.incarnation(version.writer, call.start)
+        if version.change.lease or copy is None:
             return
         shape, locks = key_shape(version.change.key), self._locks[copy]
         if not locks.held and not self._all[shape] and call.compares():
-            return  # it creates the key at its start
+            return  # the process creates the key at its start
         self._all[shape] += 1
         for lock in {*list(locks.held)[-_MAX_LOCKS:], *locks.lost}:
             self._inside[shape, lock] += lock in locks.held
@@ -234,7 +230,7 @@ def _compares(call: Call, key: bytes) -> bool:
 
 
 def _has_read(copy: Incarnation, deletion: Version) -> bool:
-    """Return whether a process has fetched the claim that it then deletes."""
+    """Return whether a process has read the leased key that it then deletes."""
     assert deletion.ended is not None
     key, since, until = deletion.ended.key, deletion.ended.since.revision, deletion.change.revision
     reads = (read for read in copy.reads if read.action is Action.GET and read.call.only_reads)
@@ -247,7 +243,7 @@ def _could_know(copy: Incarnation, loss: _Loss) -> int:
     renewals = [each for each, _ in copy.renewals.get(lease, ()) if each.ttl]
     last = renewals[-1] if renewals else copy.grants.get(lease)
     ran_out = last.time + (last.ttl or 0) * NS_PER_S if last else NEVER
-    # The time of each event is not recorded, but none was sent after these two.
+    # Events have no recorded time, so use the watch's end or the stream's last response.
     sent = (
         min(watch.end, stream.heard)
         for watch, stream in copy.watches
