@@ -49,7 +49,7 @@ def run(name, *, wrong=True, **options):
 
     with using(Settings()) as settings:
         test()
-    return "\n".join(settings.said)
+    return "\n".join(settings.summaries)
 
 
 def findings(text):
@@ -133,7 +133,7 @@ def test_a_gap_after_a_read_that_may_only_fetch_the_revision_is_a_warning(how):
 
     with using(Settings()) as settings:
         test()
-    assert list(findings("\n".join(settings.said))) == ["warning watch-gap"]
+    assert list(findings("\n".join(settings.summaries))) == ["warning watch-gap"]
 
 
 def test_repeats_are_counted():
@@ -147,8 +147,11 @@ def test_repeats_are_counted():
 
     with using(Settings()) as settings:
         test()
-    assert findings(settings.said[0])["error watch-abandoned"].endswith(" 2 more are like it.")
-    assert (settings.said[0].count("error "), "in 2 seeds" in settings.said[0]) == (1, True)
+    assert findings(settings.summaries[0])["error watch-abandoned"].endswith(" 2 more are like it.")
+    assert (settings.summaries[0].count("error "), "in 2 seeds" in settings.summaries[0]) == (
+        1,
+        True,
+    )
 
 
 @pytest.mark.medium
@@ -248,7 +251,7 @@ def test_a_full_recorder_blames_no_correct_program_and_fails_a_strict_test(name,
 
     with using(Settings()) as settings:
         simulate(seeds=[1])(scenario)()
-    assert findings("".join(settings.said)) == {}
+    assert findings("".join(settings.summaries)) == {}
     with pytest.raises(AssertionError, match=r"proves too little: .* no room for earlier calls"):
         simulate(seeds=[1], strict=True)(scenario)()
 

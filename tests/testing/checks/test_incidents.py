@@ -25,7 +25,7 @@ def findings(scenario, seeds=(1,), **options):
     """Return those of a lenient test, in which every check speaks."""
     with using(Settings()) as settings:
         simulate(seeds=seeds, **options)(scenario)()
-    return set(LEVELS.findall("\n".join(settings.said)))
+    return set(LEVELS.findall("\n".join(settings.summaries)))
 
 
 async def again(step, backoff_s):
