@@ -20,7 +20,8 @@ from tests.bench.services.patroni_node import postgres_programs
 from tests.clients.install import NODE_MODULES, PATRONI, TOOZ, Missing, require
 from tests.jepsen.commands import EXAMPLES, FAULT_OF, example
 
-LIMIT_S = 90.0
+LIMIT_S = 120.0
+"""The time for a verdict, of which a control run takes 30 s or more."""
 EXAMPLE_S = 3600
 """An example's argument, so that it is still running when chaos stops it."""
 LIBRARIES = EXAMPLES / "libraries"

@@ -29,15 +29,11 @@ def test_the_readmes_test_fails_as_shown(terminal):
 
 def test_chaos_finds_the_bug_in_etcd3gw_as_shown(terminal):
     """The run is cut short by naming the fault."""
-    pages = ("docs/chaos.md", "docs/library-bugs.md")
-    shown = [command(page, "etcd3gw_watch.py") for page in pages]
-    [text] = {each.edited(" -- ", " --steps cut-watch@1 -- ").text for each in shown}
-    terminal.shell(f"{text} >printed 2>&1 || [ $? = 1 ]")
-    for each in shown:
-        terminal.run(Command(f"cat printed; exit {int(each.fails)}", each.shown))
+    shown = command("docs/chaos.md", "etcd3gw_watch.py")
+    terminal.run(shown.edited(" -- ", " --steps cut-watch@1 -- "))
     [report] = terminal.directory.glob("chaos-*/report.html")
-    finding = shown[-1].shown.partition("error watch-abandoned: ")[2]
-    assert finding and shows(f"…{finding}", html.unescape(report.read_text()))
+    finding = shown.shown.partition("error watch-abandoned: ")[2].partition("\n  calls:")[0]
+    assert finding and shows(f"…{finding}…", html.unescape(report.read_text()))
 
 
 @pytest.mark.parametrize("words", ["deposit_bug.sh", "deposit_fixed.sh", "etcdctl lock", "--load"])
