@@ -161,7 +161,7 @@ def test_a_reset_breaks_the_connections_of_one_member(links: Links, echo: tuple[
 def test_nothing_is_left_of_a_connection_whose_ends_are_reset(
     echo: tuple[str, int], caplog: pytest.LogCaptureFixture
 ) -> None:
-    """Whichever end breaks, and whatever waits on it: no task stays, none fails unheard."""
+    """Whichever end breaks, and whatever waits on it: no task stays, none fails unnoticed."""
     links = Links()
     with dial(links, echo) as healthy:
         for cut_first in (False, True):

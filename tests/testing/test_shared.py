@@ -219,7 +219,7 @@ def test_a_cluster_that_cannot_be_restored_is_replaced(
 
 
 @pytest.mark.long
-def test_a_full_database_has_room_again(borrow: Borrow) -> None:
+def test_a_full_database_has_free_space_again(borrow: Borrow) -> None:
     def fill(client: Client) -> None:
         for number in range(1000):
             client.put(b"%d" % number, bytes(100_000))

@@ -1,8 +1,8 @@
-"""Follows what a program does, so that faults can be aimed at it.
+"""Tracks a program's calls, so that faults can be timed by them.
 
-A *claim* is a key that a caller has written under a lease: a lock, a seat in an election, a job
-that it has taken, or a Lease of Kubernetes. A `Breakpoint` stops one write in the proxy, before any
-server has seen it. Everything here belongs to the proxy's event loop; other threads may only read.
+A *leased key* is a key that a caller has written under a lease: a lock, a candidacy, a claimed job,
+or a Lease of Kubernetes. A `Breakpoint` stops one write in the proxy, before any server has seen
+it. Everything here belongs to the proxy's event loop; other threads may only read.
 """
 
 from __future__ import annotations
@@ -21,16 +21,16 @@ from kvstore.testing.recording.key_history import key_shape, lock_of
 from kvstore.testing.recording.run import Change
 
 RELATED_S: Final = 2.0
-"""Two writes of a caller that are further apart are not taken for parts of one piece of work."""
+"""Two writes of a caller count as one piece of work only if they are at most this far apart."""
 MAX_REMEMBERED: Final = 10_000
-"""Leases, and kinds of writes."""
+"""Limit on the remembered lease TTLs, and on the remembered breakpoint locations."""
 IN_FLIGHT_S: Final = 0.02
 """Time in which requests of a killed process may still arrive."""
 MAX_START_S: Final = 15.0
-"""Longest time that a killed process gets for its work, however slowly it has started."""
+"""Cap on the time for which a restarted process is spared from the next kill."""
 
 Shape = tuple[str, frozenset[bytes]]
-"""A write's method and keys without their numbers. It stands for a place in the program."""
+"""A write's method and its keys with numbers removed. It approximates a location in the code."""
 
 
 class Need(StrEnum):
@@ -79,7 +79,7 @@ class Write:
     """A request that is about to write.
 
     Attributes:
-        leased: the caller's newest one, if the request writes other keys than claims.
+        leased: the caller's newest leased key, if the request writes a key without a lease.
         previous: the caller's last write, if that has just succeeded.
         targets: the names by which a fault selects a request to kube-apiserver.
     """
@@ -98,8 +98,8 @@ class Breakpoint:
         self, name: str, location: Callable[[Write], object], on_hit: Callable[[Write], bool]
     ) -> None:
         """Args:
-        name: of the fault, for the call's record.
-        location: returns what distinguishes a write from others, or None if it does not qualify.
+        name: the fault's name, for the call's record.
+        location: returns a key for a write's location in the code, or None to ignore the write.
         on_hit: acts on the caller. If it returns False, the write passes.
         """
         self.name, self.location, self.on_hit = name, location, on_hit
@@ -109,24 +109,24 @@ class Breakpoint:
         self._forward = False
 
     def release(self, *, forward: bool) -> None:
-        """Send the write on, or drop it."""
+        """Forward the held write, or drop it."""
         self._forward = forward
         self._released.set()
 
     async def hold(self) -> bool:
-        """Wait for `release`, and return whether the write is to be sent on."""
+        """Wait for `release`, and return whether the write is to be forwarded."""
         await self._released.wait()
         return self._forward
 
 
 class Activity:
-    """The callers' claims and writes so far.
+    """The callers' leased keys and writes so far.
 
     Attributes:
-        shown: the needs that the program has met at some time.
+        shown: the kinds of activity that the program has shown so far.
         member: the name of the member that got the last call.
-        ttl_s: that of the last lease with a key, or 0.
-        works_as_holder: whether a caller has written other keys while it had a claim.
+        ttl_s: the TTL of the lease that was last attached to a key, or 0.
+        works_as_holder: whether a caller has written other keys while holding a leased key.
         chains: whether a caller has made two writes in a row.
     """
 
@@ -139,7 +139,7 @@ class Activity:
         self._ttls: dict[int, int] = {}
         self._last_write: dict[str, tuple[Shape, float]] = {}
         self._last_work: dict[str, float] = {}
-        """When each caller last wrote something other than a claim."""
+        """When each caller last wrote something other than a leased key."""
         self._tried: set[tuple[str, object]] = set()
         self._killed_at: dict[str, float] = {}
         self._recovered_at: dict[str, float] = {}
@@ -188,7 +188,7 @@ class Activity:
         return None
 
     def _stops(self, point: Breakpoint, write: Write) -> bool:
-        """Prefer places that were not tried: one that was is taken only when it comes again."""
+        """Prefer untried locations: stop at a tried location only on its second occurrence."""
         if (location := point.location(write)) is None:
             return False
         key = (point.name, location)
@@ -203,7 +203,7 @@ class Activity:
         return True
 
     def on_response(self, caller: str, call: Call, request: Any, response: Any) -> None:
-        """Note the member's answer to a unary call, even if a fault keeps it from the client."""
+        """Note the member's response to a unary call, even if a fault keeps it from the client."""
         if call.method == "LeaseGrant":
             self._ttls[response.ID] = response.TTL
             if len(self._ttls) > MAX_REMEMBERED:
@@ -215,7 +215,7 @@ class Activity:
             self.on_write(caller, call, dict(_written(request, response)))
 
     def on_lease(self, caller: str, call: Call) -> None:
-        """Note that a caller has written a Lease of Kubernetes, which then has `call.holder`."""
+        """Note that a caller has written a Lease of Kubernetes, whose holder is `call.holder`."""
         if call.holder and call.ttl:
             self.shown |= {Need.WRITE, Need.LEASE}
             self.ttl_s = call.ttl
@@ -255,25 +255,25 @@ class Activity:
         return any(not lease and key not in self.leased_keys for key, lease in keys.items())
 
     def on_change(self, change: Change) -> None:
-        """Note an event of the store, which tells when a claim ends."""
+        """Note an event of the store, which tells when a leased key is lost."""
         leased = self.leased_keys.get(change.key)
         if leased and change.lease != leased.lease and change.revision > leased.revision:
             self.leased_keys.pop(change.key).ended = time.monotonic()
 
     def forget(self, caller: str) -> None:
-        """Note that a caller's process has ended. Its next life knows nothing of its claims."""
+        """Forget a caller's leased keys and last write, because its process has ended."""
         self._last_write.pop(caller, None)
         self.leased_keys = {
             key: leased for key, leased in self.leased_keys.items() if leased.caller != caller
         }
 
     def newest_leased_key(self, caller: str) -> LeasedKey | None:
-        """Return the claim that a caller has made last, of those that it still has."""
+        """Return the newest leased key that a caller still has."""
         leased_keys = reversed(list(self.leased_keys.values()))
         return next((leased for leased in leased_keys if leased.caller == caller), None)
 
     def held(self, caller: str) -> LeasedKey | None:
-        """Return a caller's newest claim that waits for no older one in a lock's queue."""
+        """Return a caller's newest leased key that is at the head of its lock's queue."""
         first: dict[bytes, LeasedKey] = {}
         for leased in self.leased_keys.copy().values():
             first.setdefault(lock_of(leased.key, leased.lease), leased)
@@ -282,7 +282,7 @@ class Activity:
         )
 
     def exclusive_first(self) -> list[LeasedKey]:
-        """Return the claims, first those in folders with the fewest callers, then the oldest.
+        """Return the leased keys, sorted by how many callers share their prefix, then by age.
 
         So a leader's key comes before the keys with which all copies register.
         """
@@ -295,17 +295,17 @@ class Activity:
         return sorted(leased_keys, key=lambda leased: len(callers[leased.key.rpartition(b"/")[0]]))
 
     def idle_s(self) -> float:
-        """Return the time since any caller last wrote something other than a claim."""
+        """Return the time since any caller last wrote something other than a leased key."""
         return time.monotonic() - max(self._last_work.copy().values(), default=-math.inf)
 
     def taken_over(self, leased: LeasedKey) -> bool:
-        """Return whether a claim has ended, and another caller has done some work since."""
+        """Return whether a leased key is lost, and another caller has done some work since."""
         others = (at for caller, at in self._last_work.copy().items() if caller != leased.caller)
         return bool(leased.ended) and any(at > leased.ended for at in others)
 
 
 def _written(request: Any, response: Any) -> Iterator[tuple[bytes, int]]:
-    """Yield each key that a request writes, with its lease. Without a response, of all branches."""
+    """Yield each written key with its lease. Without a response, include both Txn branches."""
     match request.DESCRIPTOR.name:
         case "PutRequest":
             yield request.key, request.lease

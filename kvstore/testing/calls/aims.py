@@ -1,4 +1,4 @@
-"""The moments at which chaos and the simulation stop a program."""
+"""The breakpoints at which chaos and the simulation pause or kill a program."""
 
 from __future__ import annotations
 
@@ -9,11 +9,11 @@ from typing import Final
 from kvstore.testing.calls.activity import Breakpoint, Write
 
 MAX_LEASE_S: Final = 15
-"""Faults do not last longer in order to outlast a lease."""
+"""The longest lease TTL that a fault will outlast."""
 
 
 def before_a_write(on_hit: Callable[[Write], bool], *, skip: int = 0) -> Breakpoint:
-    """Return a breakpoint for a write that its caller makes under a claim, after `skip` such."""
+    """Return a breakpoint for a write by the holder of a leased key, after `skip` such writes."""
     return Breakpoint("pause-holder", _after(skip, lambda w: w.leased and w.shape), on_hit)
 
 

@@ -1,6 +1,6 @@
 """Reads and writes the messages and errors of one call, in gRPC's form or in the gateway's JSON.
 
-Nothing here refuses input. The proxy forwards what it cannot read, and the member judges it.
+Nothing here refuses input. The proxy forwards what it cannot read, and the member validates it.
 """
 
 from __future__ import annotations

@@ -16,12 +16,12 @@ from kvstore.testing.calls.streams import Socket, StartCall
 
 Accepted = tuple[asyncio.StreamReader, asyncio.StreamWriter]
 FIRST_BYTES: Final = 4
-"""They tell HTTP/2 from HTTP/1.1."""
+"""This many bytes distinguish HTTP/2 from HTTP/1.1."""
 _TLS_HANDSHAKE: Final = b"\x16"
 
 
 class Connections:
-    """The open ones. It belongs to the proxy's event loop.
+    """The open client connections. They belong to the proxy's event loop.
 
     Args:
         ended: called before a client is told that its connection has ended.
@@ -53,7 +53,7 @@ class Connections:
                 writer.transport.abort()
 
     def reset(self) -> None:
-        """Break them all."""
+        """Reset all connections."""
         for client in self._clients:
             reset(client)
 

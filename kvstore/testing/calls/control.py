@@ -1,4 +1,4 @@
-"""Puts faults on calls in force, for the proxy of real clusters and that of the simulation."""
+"""Activates faults on calls. The real and the simulated proxy share this code."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ class Control(Interceptor[Shared]):
         super().__init__(Shared())
 
     def changed(self, change: Change) -> None:
-        """Record an event of the store, and show it to the activity."""
+        """Record an event of the store, and report it to `Activity`."""
         recorder, activity = self._shared.recorder, self._shared.activity
         assert recorder is not None and activity is not None
         recorder.change(change)
@@ -46,7 +46,7 @@ class Control(Interceptor[Shared]):
         return watches, partial(self._call_if_open, resume)
 
     def compact(self, watches: list[Watch], revision: int, name: str) -> int:
-        """End the silent watches that need a revision below this one; return how many."""
+        """End the silent watches that need a revision below `revision`; return how many."""
         streams = self._shared.watch_streams
         ended = (w.stream in streams and w.stream.compact(w, revision, name) for w in watches)
         return self._call(lambda: sum(ended))

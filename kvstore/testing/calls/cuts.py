@@ -1,4 +1,4 @@
-"""Ends watch streams as a stopping member does, and then the ones that replace them."""
+"""Ends watch streams as a stopping member does, and optionally their replacements."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from kvstore.testing.calls.watches import Watch
 
 
 class WatchCut:
-    """One cut-watch. Except for its counters, it belongs to the proxy's event loop.
+    """One cut-watch fault. Except for its counters, it belongs to the proxy's event loop.
 
     Attributes:
         found: the watches that were open when it began.
@@ -35,12 +35,12 @@ class WatchCut:
 
     @property
     def hits(self) -> int:
-        """The streams that it has ended."""
+        """The number of streams that the fault has ended."""
         return self._rule.hits
 
     @property
     def active(self) -> bool:
-        """Whether it may end more."""
+        """Whether the fault may still end more streams."""
         return self._pending or any(list(self._quota.values()))
 
     def _watches(self) -> list[Watch]:

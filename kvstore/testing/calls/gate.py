@@ -10,7 +10,7 @@ from kvstore.testing.calls.streams import Reader, Socket
 
 
 class Gate:
-    """Stands in all connections of one caller. It belongs to the proxy's event loop."""
+    """Blocks one caller's connections while closed. It belongs to the proxy's event loop."""
 
     def __init__(self) -> None:
         self._open = asyncio.Event()
@@ -18,7 +18,7 @@ class Gate:
         self._closed_by = 0
 
     def close(self) -> Callable[[], None]:
-        """Let nothing pass; return the function that undoes this."""
+        """Block all traffic; return the function that undoes this."""
         self._closed_by += 1
         self._open.clear()
         return self._reopen
@@ -33,7 +33,7 @@ class Gate:
         return bool(self._closed_by)
 
     async def wait_open(self) -> None:
-        """Wait until it is open."""
+        """Wait until the gate is open."""
         await self._open.wait()
 
     def around(self, socket: Socket) -> Socket:

@@ -129,7 +129,7 @@ async def relay(client: Socket, member: Socket, start: StartCall, first: bytes) 
                 await _stop(readers)
                 return await _tunnel(downstream, upstream, head)
             work = asyncio.create_task(_exchange(downstream, upstream, head, start))
-            # The member's end is not a reason to stop: its answer may still be on the way.
+            # Continue if the member closes, since its response may not be forwarded yet.
             await asyncio.wait([work, readers[0]], return_when=asyncio.FIRST_COMPLETED)
             if not (work.done() and downstream.next_exchange() and upstream.next_exchange()):
                 return None
@@ -140,7 +140,7 @@ async def relay(client: Socket, member: Socket, start: StartCall, first: bytes) 
 
 async def _exchange(downstream: _Side, upstream: _Side, head: Head, start: StartCall) -> None:
     await start(head, downstream, upstream)
-    # Closing with unread bytes would reset the connection, and the client might miss the answer.
+    # Closing with unread bytes would reset the connection, and the client might miss the response.
     while downstream.http.our_state in (h11.DONE, h11.MUST_CLOSE) and not downstream.received_all:
         await downstream.receive()
 

@@ -33,7 +33,7 @@ _CREDIT_BYTES: Final = _WINDOW // 4
 _EMPTY_TABLE: Final = b"\x20"
 _HEADER_BYTES: Final = 1024 * 1024
 _FLUSH_S: Final = 1.0
-"""Time for a member's last answers to reach the client after the member has closed."""
+"""Time for a member's last responses to reach the client after the member has closed."""
 _AFTER_DATA_S: Final = 0.5
 
 
@@ -51,7 +51,7 @@ class _Side:
         self.window = self.initial_window = _WINDOW
         self.window_grew = asyncio.Event()
         self.has_settings = has_settings
-        """Whether it may get frames: a client must get the member's SETTINGS first."""
+        """Whether frames may go to this side. A client must get the member's SETTINGS first."""
         self.data_sent_at = 0.0
         self.decoder = Decoder()
         self.block = b""
@@ -88,7 +88,7 @@ class _Side:
         self.window_grew.set()
 
     def take_settings(self, payload: bytes) -> dict[int, int]:
-        """Apply the settings that end here, and return the others."""
+        """Apply the settings that the proxy handles itself, and return the rest for forwarding."""
         values = dict(frames.read_settings(payload))
         if values.pop(frames.HEADER_TABLE_SIZE, None) is not None:
             self.table_update = _EMPTY_TABLE
@@ -102,7 +102,7 @@ class _Stream(Stream):
         super().__init__()
         self._side, self._number = side, number
         self.granted = 0
-        """What window updates have added to the initial window, less what was sent."""
+        """The credit from WINDOW_UPDATE frames, minus the bytes sent."""
         self.has_head = self.received_all = self.sent_all = False
         self._unacked_bytes = 0
         side.streams[number] = self
@@ -145,7 +145,7 @@ class _Stream(Stream):
         return None
 
     def _open(self) -> None:
-        """Send the request's head, after those of all earlier streams: ids may only grow."""
+        """Send the request headers of all streams up to this one: ids must open in order."""
         for number, stream in self._side.streams.items():
             if number <= self._number and stream.request is not None:
                 self._side.write_headers(number, stream.request)
@@ -295,7 +295,7 @@ class _Relay:
             if client.sent_all:  # otherwise the whole connection is ending
                 client.cancel()
             del self._calls[number], self._client.streams[number], self._member.streams[number]
-            call.close()  # a task that is cancelled at once never starts it
+            call.close()  # a task that is cancelled at once never starts its coroutine
 
         call = self._start(head, client, member)
         self._calls[number] = asyncio.create_task(call)

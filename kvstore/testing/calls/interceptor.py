@@ -27,7 +27,7 @@ S_co = TypeVar("S_co", bound=Interception, covariant=True)
 
 
 class Interceptor(ABC, Generic[S_co]):
-    """Any thread may call it."""
+    """The base class of both proxies. Any thread may call its public methods."""
 
     def __init__(self, shared: S_co) -> None:
         self._shared = shared
@@ -41,11 +41,11 @@ class Interceptor(ABC, Generic[S_co]):
         """Like `_call`, but do nothing once the proxy is closed."""
 
     def follow(self, recorder: Recorder, activity: Activity) -> None:
-        """Record all calls from now on, and show them to an activity."""
+        """Record all calls from now on, and report them to `activity`."""
         self._shared.recorder, self._shared.activity = recorder, activity
 
     def recorded(self, read: Callable[[Recorder], T]) -> T:
-        """Use the recorder while no call changes it."""
+        """Call `read` on the recorder in the proxy's loop, so that no call changes it meanwhile."""
         assert self._shared.recorder is not None
         return self._call(partial(read, self._shared.recorder))
 

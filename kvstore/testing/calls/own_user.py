@@ -1,4 +1,4 @@
-"""Tells the clients of the user who runs a proxy from those of other local users."""
+"""Distinguishes the connections of the proxy's own user from other local users' connections."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ class OwnUser:
     """The user who runs this process, and needs no certificate.
 
     Attributes:
-        scheme: of the URLs that this user's clients get. With "http", they need no TLS either.
+        scheme: the URL scheme for this user's clients. With "http", they need no TLS either.
         recognisable: whether the system tells whose socket has dialed. If not, everybody counts
             as this user, because clients without a certificate have to work there too.
     """

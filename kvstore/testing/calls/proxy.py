@@ -1,4 +1,4 @@
-"""The ports of the proxy, and the state that faults change."""
+"""The proxy for etcd's calls in real clusters: its listening ports and its connections."""
 
 from __future__ import annotations
 
@@ -27,7 +27,7 @@ from kvstore.testing.net.loop_thread import LoopThread
 from kvstore.testing.net.owners import Address
 
 PROGRAM: Final = "program"
-"""The caller on the ports that the members advertise."""
+"""The caller name under which calls to the advertised ports are recorded."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -47,16 +47,16 @@ class CallProxy(Control):
 
     def __init__(self, certificates: Certificates | None, own_user: OwnUser | None = None) -> None:
         """The clients of `own_user` need no certificate, even though the members demand one."""
-        raise_open_files(OPEN_MAX)  # each connection takes two
+        raise_open_files(OPEN_MAX)  # each connection takes two descriptors
         self._tls = Contexts(certificates, optional=bool(own_user)) if certificates else None
         self.own_user = own_user
         self.identify: Callable[[Address, Address], str] | None = None
         super().__init__()
         self._members: list[_Member] = []
         self._ports: list[int] = []
-        """Those that the members advertise."""
+        """The proxy ports that the members advertise."""
         self._listeners: list[Listener] = []
-        self._connections = Connections(self._refresh)  # so that one who dials again is refused
+        self._connections = Connections(self._refresh)  # so a redial to a dead member is refused
         self._gates: defaultdict[str, Gate] = defaultdict(Gate)
         self._spared: dict[str, Shared] = {}
         self.thread = LoopThread("calls")
@@ -84,7 +84,7 @@ class CallProxy(Control):
         return [f"127.0.0.1:{port}" for port in ports]
 
     def spare(self, caller: str) -> None:
-        """Let no fault on calls hit a caller or aim at it. Call it after `follow`."""
+        """Exempt a caller from faults on calls and from breakpoints. Call it after `follow`."""
         shared = self._shared
         self._spared[caller] = Shared(recorder=shared.recorder, own_endpoints=shared.own_endpoints)
 

@@ -18,7 +18,7 @@ COUNT: Final = "Count"
 
 
 def names(method: str, request: Any) -> tuple[str, ...]:
-    """Return the names by which a fault selects a request. The last tells what it does."""
+    """Return the names by which a fault selects a request. The last is the most specific."""
     if method not in ("Range", STREAMED, "Txn"):
         return (method,)
     own = (method, "Range") if method == STREAMED else (method,)  # the request is the same
@@ -32,7 +32,7 @@ class StreamedResponse:
     """Fills in a read's result from the parts of a RangeStream, and keeps none of them.
 
     Attributes:
-        revision: that of the header, or 0 until the part that has it.
+        revision: the header's revision, or 0 until the part with the header arrives.
     """
 
     def __init__(self, read: Operation) -> None:

@@ -54,7 +54,7 @@ class Record:
                 self._streamed = reads.StreamedResponse(call.request)
 
     def on_response(self, response: Any) -> None:
-        """Note the member's answer to a unary call, even if a fault keeps it from the client."""
+        """Note the member's response to a unary call, even if a fault keeps it from the client."""
         call = self.call
         if call.method in ("LeaseGrant", "LeaseTimeToLive"):
             call.lease, call.ttl = response.ID, response.TTL

@@ -1,7 +1,7 @@
 """Refuses each step of a program's recovery for a while.
 
-One period for all calls would fail only the first step, since the program takes the second after
-that period. So each *step*, which is a kind of request on a shape of key, has its own.
+A single refusal period would fail only the first step, since the program reaches the second step
+afterwards. So each *step*, meaning a method on a pattern of keys, gets its own period.
 """
 
 from __future__ import annotations
@@ -17,19 +17,19 @@ from kvstore.testing.launch.processes import never
 from kvstore.testing.recording.key_history import key_shape
 
 REFUSAL_S: Final = 2.0
-"""Time from the first try of a step. Most programs that give up have done so by then."""
+"""How long a step is refused after its first attempt. Most programs that give up do so by then."""
 MAX_STEPS: Final = 8
-"""Of each caller. One whose keys all differ would otherwise get no call through."""
+"""Refused steps per caller. Without a limit, a caller with unique keys would never succeed."""
 NEXT_STEP_S: Final = 0.5
-"""Time in which a program goes on after a step has worked."""
+"""Time allowed for a program to begin its next step after a step has succeeded."""
 RECOVERING: Final = WRITES | {reads.READ, "Authenticate", "LeaseTimeToLive"}
-"""Renewals are not among them, because they tell a program of its loss."""
+"""The methods to refuse. Keep-alives pass, because they tell a program that its lease is gone."""
 
 _Step = tuple[str, bytes]
 
 
 class Refusal(Rule):
-    """See the module docstring. Except for its properties, it belongs to the proxy's event loop.
+    """The rule that refuses recovery steps. Other threads may only read its properties.
 
     Attributes:
         has_begun: tells whether the incident has happened. Until then, it refuses nothing.

@@ -6,7 +6,7 @@ from collections.abc import Iterator
 from typing import Any, Final
 
 MAX_REMEMBERED: Final = 20_000
-"""Keys and leases. The ones that were written last stay."""
+"""Limit on remembered keys and leases. The least recently written are evicted."""
 
 
 class Releases:
@@ -16,7 +16,7 @@ class Releases:
         self._own: dict[tuple[str, bytes | int], None] = {}
 
     def is_release(self, caller: str, method: str, request: Any) -> bool:
-        """Take note of a request, and return whether it is one."""
+        """Track a request, and return whether it releases one of the caller's leased keys."""
         if method in ("Put", "Txn", "DeleteRange"):
             deletes = [self._on_write(caller, write) for write in _writes(request)]
             return any(deletes)

@@ -64,7 +64,7 @@ REQUESTS: Final = frozenset(
     for name, rpc in _RPCS.items()
     if not rpc.server_streaming or name in ("LeaseKeepAlive", reads.STREAMED)
 )
-"""The methods that answer each request once. Renewals are all that some programs send."""
+"""The methods with one response per request. Keep-alives count: some programs send nothing else."""
 WRITES: Final = frozenset(
     ("Put", "DeleteRange", "Txn", "LeaseGrant", "LeaseRevoke",
      "Lock", "Unlock", "Campaign", "Proclaim", "Resign")
@@ -90,7 +90,7 @@ def key_ranges(request: Any) -> Iterator[Range]:
     """Yield all keys and ranges that a request names, at any depth."""
     if (name := request.DESCRIPTOR.name) in ("RangeRequest", "PutRequest") and request.key:
         yield request.key, request.range_end if name == "RangeRequest" else b""
-        return  # the most frequent ones have many fields, and no other key
+        return  # fast path: these frequent requests have no other key
     for field, value in request.ListFields():
         if field.message_type is not None:
             for nested in [value] if isinstance(value, Message) else value:
@@ -122,9 +122,9 @@ class Rule:
 
     Attributes:
         name: the fault's name in the catalogue.
-        error: a key of `ERRORS`, or of those of kube-apiserver.
+        error: a key of `ERRORS`, or an HTTP status for kube-apiserver.
         mixed: errors to draw from for each call, instead of `error`.
-        caller: if set, the only one that it hits.
+        caller: if set, the only caller that the rule hits.
         hits: calls that it has selected.
         quota: if set, how many more calls of each caller it may select.
     """
@@ -156,11 +156,11 @@ class Rule:
 
     @property
     def active(self) -> bool:
-        """Whether it holds an answer back, or may hit more calls."""
+        """Whether it holds a response back, or may hit more calls."""
         return self.hits != self._count or self._holding > 0
 
     def selects(self, caller: str, names: Sequence[str], ranges: Collection[Range]) -> bool:
-        """Decide about the next call, and count a hit. `names` begin with its method."""
+        """Return whether the rule hits a call, and count the hit. `names[0]` is the method."""
         if self.caller not in ("", caller) or (self.quota is not None and not self.quota[caller]):
             return False
         matches = not self._methods.isdisjoint(names) and touches(ranges, self._prefix)

@@ -23,7 +23,7 @@ READ_BYTES: Final = 64 * 1024
 
 @dataclass(frozen=True, slots=True)
 class Head:
-    """Headers, with HTTP/2's pseudo-headers. `last`: HTTP/2's stream ends with them."""
+    """Headers, with HTTP/2's pseudo-headers. `last` is HTTP/2's END_STREAM flag."""
 
     fields: Fields
     last: bool = False
@@ -63,7 +63,7 @@ class Stream(ABC):
 
     Attributes:
         request: for a member, the head that goes out with the first `send`. So the member never
-            hears of most calls that the proxy refuses.
+            sees most calls that the proxy refuses.
         arrived: when the part that `receive` returned last arrived, on the monotonic clock.
     """
 
@@ -101,4 +101,4 @@ class Stream(ABC):
 
 
 StartCall = Callable[[Head, Stream, Stream], Coroutine[Any, Any, None]]
-"""Takes a request's head, its client and its member. Sets the member's `request` at once."""
+"""Starts a call from its headers and two streams. It must set the member's `request` at once."""

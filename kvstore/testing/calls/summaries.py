@@ -1,6 +1,6 @@
 """Reduces requests and responses to the bounded fields of a recording.
 
-Only the messages that are listed here are read, so a password or a token never gets into one.
+Only the messages that are listed here are read, so a password or a token is never recorded.
 """
 
 from __future__ import annotations
@@ -12,10 +12,10 @@ from kvstore.testing.recording.calls import Action, Compare, Operation, Pair, Sp
 from kvstore.text.words import quoted, value_words
 
 MAX_PAIRS: Final = 4
-"""Keys that are kept of one answer."""
+"""Maximum number of key-value pairs recorded per response."""
 _OPERATORS: Final = ("=", ">", "<", "!=")
 _TARGETS: Final = ("version", "create_revision", "mod_revision", "value", "lease")
-"""Both are in the order of their numbers in a Compare."""
+"""Both tuples are indexed by the enum values of etcd's Compare."""
 
 
 def of_request(request: Any) -> Operation | Txn | None:
@@ -64,7 +64,7 @@ def complete(summary: Operation | Txn, response: Any) -> bool:
 
 
 def pairs(kvs: Sequence[Any]) -> tuple[Pair, ...]:
-    """Return the first keys of an answer."""
+    """Return the first keys of a response."""
     first = kvs[:MAX_PAIRS]
     return tuple(Pair(kv.key, value_words(kv.key, kv.value), kv.mod_revision) for kv in first)
 

@@ -18,7 +18,7 @@ from kvstore.tls.certificates import CLIENT_USAGE
 
 
 class Contexts:
-    """Makes each context once. Its methods raise OSError."""
+    """A cache of TLS contexts. Its methods raise OSError."""
 
     def __init__(self, certificates: Certificates, *, optional: bool = False) -> None:
         """With `optional`, the handshake also succeeds for a client without a certificate."""
@@ -44,7 +44,7 @@ class Contexts:
         return self._dial_as(_common_name(session.getpeercert()), session.selected_alpn_protocol())
 
     def for_dialing_unnamed(self, *, http2: bool) -> ssl.SSLContext:
-        """Return a context whose certificate opens a member's port, but stands for no user."""
+        """Return a context whose certificate a member accepts, but which names no user."""
         return self._dial_as("", "h2" if http2 else None)
 
     def _dial_as(self, name: str | None, protocol: str | None) -> ssl.SSLContext:

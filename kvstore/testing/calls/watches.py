@@ -24,7 +24,7 @@ _ALL_WATCHES: Final = -1
 
 
 class Response(NamedTuple):
-    """A response with its framing. Of one in fragments, only the last has the other fields."""
+    """A response with its framing. If fragmented, only its last fragment has a `message`."""
 
     framed: bytes
     message: Any = None
@@ -36,7 +36,7 @@ class Watch:
     """One watch.
 
     Attributes:
-        start_revision: the one that it asked for; 0 for "from now".
+        start_revision: the requested start revision; 0 for "from now".
         created: the member's first response.
         silenced_by: the faults that hold back its responses.
     """
@@ -55,7 +55,7 @@ class WatchStream:
     """Decides which responses the client gets now.
 
     Args:
-        wake: called when a fault has made responses ready, with its name if it is a new one.
+        wake: called when a fault has made responses ready, with the fault's name on a new hit.
     """
 
     def __init__(self, codec: Codec, record: Record | None, wake: Callable[[str], None]) -> None:
@@ -82,7 +82,7 @@ class WatchStream:
             self._creating.append(Watch(self, keys, record, create.start_revision))
         elif request.HasField("cancel_request"):
             number = request.cancel_request.watch_id
-            # The member may have ended a silent one already.
+            # The member may have ended a silenced watch already.
             silent = (each for each in self._silent if each.created.watch_id == number)
             if (watch := self._open.get(number) or next(silent, None)) is not None:
                 if self._record and watch.record:
@@ -161,7 +161,7 @@ class WatchStream:
         return True
 
     def drop(self) -> None:
-        """Discard all that the client has not got, because its stream ends."""
+        """Discard all unsent responses, because the stream is ending."""
         self._ready, self._held_bytes = [], 0
         self._silent.clear()
         self._released.set()

@@ -22,7 +22,7 @@ Object = dict[str, Any]
 
 
 class ApiError(Exception):
-    """A request has failed. `status` is 0 if it got no answer."""
+    """A request has failed. `status` is 0 if it got no response."""
 
     def __init__(self, status: int, message: str) -> None:
         super().__init__(message)
@@ -30,7 +30,7 @@ class ApiError(Exception):
 
 
 class Api:
-    """An administrator on 127.0.0.1. Its methods raise ApiError, and any thread may call them."""
+    """A client with admin rights. Its methods raise ApiError, and any thread may call them."""
 
     def __init__(self, port: int, authority: Path, token: str) -> None:
         self._port, self._token = port, token
@@ -39,7 +39,7 @@ class Api:
     def request(
         self, method: str, path: str, body: Object | str | None = None, kind: str = JSON
     ) -> Object:
-        """Send a body of the media type `kind`, and return the answer."""
+        """Send a body of the media type `kind`, and return the response."""
         text = json.dumps(body) if isinstance(body, dict) else body
         with self._response(method, path, text, {"Content-Type": kind}) as response:
             return dict(json.load(response))

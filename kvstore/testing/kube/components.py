@@ -20,7 +20,7 @@ class Component:
     """One program with its children. It keeps no data, so it is always ended by SIGKILL.
 
     Attributes:
-        process: its last start, as a `subprocess.Popen`.
+        process: the `subprocess.Popen` of its latest start.
     """
 
     def __init__(
@@ -42,7 +42,7 @@ class Component:
         return self.process is not None and self.process.poll() is None
 
     def start(self) -> None:
-        """Start it, unless it runs. Raises ControlPlaneError."""
+        """Start the program, unless it is running. Raises ControlPlaneError."""
         try:
             if not self.running:
                 variables = child_environment(self._environment, under_test=self._under_test)

@@ -1,4 +1,4 @@
-"""The certificates, tokens and kubeconfig files of a control plane. What exists is kept."""
+"""The certificates, tokens and kubeconfig files of a control plane. Existing keys are reused."""
 
 from __future__ import annotations
 
@@ -27,13 +27,13 @@ _EGRESS: Final = "egress"
 
 
 class Credentials:
-    """Every user is an administrator.
+    """The credential files of a control plane. Every user is an administrator.
 
     Attributes:
-        authority: the certificate that signs kube-apiserver's.
-        serving: that certificate and its key.
+        authority: the CA certificate.
+        serving: kube-apiserver's certificate and key.
         signing_key: the key for the tokens of service accounts.
-        egress: the files with which kube-apiserver calls the guard of its connections.
+        egress: the files with which kube-apiserver calls the egress proxy.
     """
 
     def __init__(self, directory: Path, users: Sequence[str]) -> None:

@@ -29,7 +29,7 @@ _LONE_SURROGATE: Final = re.compile("[\ud800-\udfff]")
 
 
 class NotYamlError(ValueError):
-    """The text quotes no line, which might be a Secret's. `line` is 0 if none is to blame."""
+    """Its message never quotes the file, which may hold a Secret. `line` is 0 if unknown."""
 
     def __init__(self, line: int, message: str) -> None:
         super().__init__(message)
@@ -74,7 +74,7 @@ def _as_yaml(data: bytes) -> str:
 
 
 def _json_values(text: str) -> Iterator[str]:
-    """Spell each value so that it is YAML too, which lacks JSON's tabs and pairs of surrogates."""
+    """Re-encode each JSON value as valid YAML, which allows no tabs or surrogate pairs."""
     while text := text.lstrip():
         value, end = json.JSONDecoder().raw_decode(text)
         spelled = _LONE_SURROGATE.sub("\ufffd", json.dumps(value, ensure_ascii=False))
@@ -141,7 +141,7 @@ def write(node: yaml.Node) -> str:
 
 
 def fields_of(node: yaml.Node | None) -> dict[str, yaml.Node]:
-    """Return a mapping's values by key, with those of merge keys (<<). Other nodes have none."""
+    """Return a mapping's values by key, resolving merge keys (<<). Other nodes have none."""
     return {name: value for name, (_, value) in _pairs(node).items()}
 
 

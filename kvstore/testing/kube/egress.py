@@ -38,21 +38,21 @@ def _proxy_variables(url: str) -> dict[str, str]:
 
 
 NO_PROXY: Final = _proxy_variables("")
-"""For kube-apiserver. The developer's proxy may be on this machine, and would lead out of it."""
+"""Disables HTTP proxies for kube-apiserver, since a local proxy could forward to any host."""
 DEAD_PROXY: Final = _proxy_variables(f"http://{HOST}:0")
-"""For programs that need only kube-apiserver. Go exempts loopback, and port 0 takes no calls."""
+"""Blocks egress for the other components: Go exempts loopback, and nothing listens on port 0."""
 
 
 def is_overridden(flags: Sequence[str]) -> bool:
-    """Return whether a user's flags for kube-apiserver replace the guard."""
+    """Return whether a user's flags for kube-apiserver replace the egress proxy."""
     return any(flag.partition("=")[0].replace("_", "-") == FLAG for flag in flags)
 
 
 class EgressProxy:
-    """The proxy. Only callers with a certificate of the control plane can use it.
+    """An HTTP CONNECT proxy. Only callers with a certificate of the control plane can use it.
 
     Attributes:
-        flags: for kube-apiserver, which may start after `open`.
+        flags: the flags for kube-apiserver, which must start after `open`.
     """
 
     def __init__(self, config: Path, credentials: Credentials) -> None:
@@ -119,7 +119,7 @@ async def _serve(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> 
             await asyncio.gather(_copy(reader, far_writer), _copy(far_reader, writer))
             return
         writer.write(f"HTTP/1.1 {status}\r\nContent-Length: 0\r\n\r\n".encode())
-        await reader.read(1)  # until the caller has read that, and hangs up
+        await reader.read(1)  # wait for the caller to read the status and close
 
 
 async def _copy(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
@@ -144,7 +144,7 @@ def _own_addresses(host: str) -> list[str]:
 
 
 def _is_interface_address(address: str) -> bool:
-    """Ask the kernel. Neither step sends a packet."""
+    """Return whether a local interface has this address. The check sends no packet."""
     family = socket.AF_INET6 if ":" in address else socket.AF_INET
     with (
         contextlib.suppress(OSError),

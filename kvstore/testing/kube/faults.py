@@ -28,7 +28,7 @@ if TYPE_CHECKING:
     from kvstore.testing.kube.control_plane import ControlPlane
 
 Copy = Component | str
-"""One that `start_copy` has returned, or a name of `environment_of`."""
+"""A process that `start_copy` has returned, or a name that was passed to `environment_of`."""
 
 REVISION_BUMP: Final = 1_000_000_000
 """The amount that a rollback adds to the revision."""
@@ -39,7 +39,7 @@ _FAIL_WITH: Final = {
     "504": _ANSWERED_ONCE,
     HANG: _ANSWERED_ONCE,
 }
-"""The verbs that can get an error, unless all can."""
+"""The verbs that each error applies to. Errors that are not listed apply to all verbs."""
 
 
 class NoRequestFaults(FaultUnavailable):
@@ -65,7 +65,7 @@ def lose_answer(
     Args:
         verb: such as create or update,patch.
         resource: such as pods, which includes its subresources, pods/status or jobs.batch.
-        copy: hit only this one.
+        copy: hit only this copy of the program.
         count: stop after this many requests.
         rate: the share of the requests to hit, up to 1.
         seed: for the random choice of those requests.
@@ -128,7 +128,7 @@ def silence_watch(self: ControlPlane, *, resource: str = "", copy: Copy = "") ->
 def fall_behind(
     plane: ControlPlane, name: str, resource: str = "", copy: Copy = ""
 ) -> tuple[Injection, list[OpenWatch]]:
-    """Silence watches under the name of any fault."""
+    """Silence watches, and record that as the fault `name`."""
     selects, words = _watches(plane, resource, copy)
     watches, resume = proxy(plane).silence(selects, name)
     return _on_watches(plane, name, words, len(watches), resume), watches
@@ -212,7 +212,7 @@ def kill_copy(
 
     def location(write: Write) -> object:
         chosen = write.shape[0] in verbs and selection.selects(prefix, write.targets)
-        return object() if chosen else None  # no place counts as tried
+        return object() if chosen else None  # unique, so it never counts as tried before
 
     def restart(process: Component) -> None:
         process.kill()

@@ -24,14 +24,14 @@ Period = tuple[int, int]
 EXIT_NS: Final = NS_PER_S
 """Time from the decision to exit until the exit is seen."""
 _INTERVALS: Final = 5
-"""The last ones between renewals that tell how often a process renews."""
+"""The number of recent intervals from which a process's renewal period is estimated."""
 
 
 def has_lost_lease(calls: Sequence[Call], outages: Sequence[Period], now: int, before: int) -> bool:
     """Return whether an exit at `now` follows the loss of a Lease.
 
     Args:
-        calls: those of the process since its last start.
+        calls: the process's calls since its last start.
         outages: when it was frozen or could not connect, oldest first.
         before: a Lease that it has renewed after this time does not count.
     """
@@ -48,7 +48,7 @@ def _is_lost(calls: list[Call], outages: Sequence[Period], now: int, before: int
     term = _Term.of(calls, outages, now)
     if term.renewal.start > before or term.was_released():
         return False
-    # Another holder is proof. Trouble is not, until it has lasted: that is a crash at an error.
+    # A new holder proves the loss. Errors count only if they last: an earlier exit is a crash.
     was_replaced = bool(term.takeovers())
     was_kept_from_renewing = bool(term.troubled_calls() or term.outages) and now >= term.endangered
     return (was_replaced or was_kept_from_renewing) and now <= term.exit_deadline() + EXIT_NS
@@ -60,7 +60,7 @@ class _Term:
 
     Attributes:
         interval: its usual time between renewals.
-        calls, outages: those since the renewal.
+        calls, outages: the calls and outages since the renewal.
     """
 
     renewal: Call
@@ -92,22 +92,22 @@ class _Term:
 
     @property
     def endangered(self) -> int:
-        """From when a correct leader may give up."""
-        # The first error comes one interval after the renewal. The half sets an exit at that error
-        # apart from one after a retry, which comes at two intervals.
+        """The earliest time at which a correct leader may step down."""
+        # The first error comes one interval after the renewal, and the retry after two. So 1.5
+        # intervals separates an exit at the first error from an exit after a retry.
         after_first_error = self.interval * 3 // 2
-        # Frequent renewals bring that close to the renewal, while the Lease is still safe. The
-        # quarter is a margin, well below the two thirds for which client-go tries by default.
+        # With frequent renewals, the Lease is still safe after 1.5 intervals. So also require a
+        # quarter of its duration, well below the two thirds for which client-go retries by default.
         no_longer_safe = self.duration // 4
         # However rarely it renews, a leader may give up once its Lease has run out.
         return self.renewal.start + min(self.duration, max(no_longer_safe, after_first_error))
 
     def was_released(self) -> bool:
-        """Return whether it gave the Lease up freely. A later release is part of losing it."""
+        """Return whether the process released the Lease voluntarily, before it was at risk."""
         return any(_releases(call) and call.start < self.endangered for call in self.calls)
 
     def takeovers(self) -> list[int]:
-        """Return when it read that the Lease had another holder, or none."""
+        """Return when the process read that the Lease had another holder, or none."""
         reads = (call for call in self.calls if call.method == "get")
         return [call.end for call in reads if _shows_another(call, self.renewal)]
 
@@ -117,18 +117,18 @@ class _Term:
         return [c for c in in_time if c.failed or c.code == OPEN or c.hits or _slow(c)]
 
     def warning_times(self) -> list[int]:
-        """Return when troubled calls told it that it was losing the Lease."""
+        """Return when failed or slow calls warned the process that it was losing the Lease."""
         troubled = self.troubled_calls()
         hanging = next((c for c in self.calls[-1:] if c.given_up or c.code == OPEN), None)
         if hanging is None:
             return [call.end for call in troubled]
-        # It waited for its last call until it exited, so that call told it nothing. Nor did the
-        # errors in the first half of the Lease, since they did not make it give up.
+        # The process waited for its last call until it exited, so that call told it nothing. Nor
+        # did the errors in the first half of the Lease, since they did not make it give up.
         halfway = self.renewal.start + self.duration // 2
         return [call.end for call in troubled if call is not hanging and call.end > halfway]
 
     def exit_deadline(self) -> int:
-        """Return when it must have decided to exit."""
+        """Return when the process must have decided to exit."""
         signs = [*self.takeovers()[:1], *self.warning_times()]
         if not signs and not self.outages:
             # Only its own timer can stop it, and must do so before another copy can take over.

@@ -29,7 +29,7 @@ from kvstore.testing.launch.processes import NotInTime, wait_until
 SUFFIXES: Final = (".yaml", ".yml", ".json")
 SERVED_S: Final = 60.0
 RETRY_S: Final = 10.0
-"""Time for what an object needs and a controller makes, such as a namespace's service account."""
+"""Time to wait for a dependency that a controller creates, such as a default service account."""
 _POLL_S: Final = 0.1
 _CRD: Final = "CustomResourceDefinition"
 _ORDER: Final = {
@@ -38,7 +38,7 @@ _ORDER: Final = {
     **dict.fromkeys(("ServiceAccount", "PriorityClass", "RuntimeClass"), -1),
     **dict.fromkeys(("MutatingWebhookConfiguration", "ValidatingWebhookConfiguration"), 1),
 }
-"""Other kinds have 0."""
+"""The order in which kinds are installed, lowest first. Unlisted kinds have 0."""
 _CLUSTER_SPECIFIC_FIELDS: Final = ("managedFields", "resourceVersion", "uid")
 _RETRYABLE_STATUSES: Final = (0, 403, 429, 503, 504)
 _KUSTOMIZATIONS: Final = ("kustomization.yaml", "kustomization.yml", "Kustomization")
@@ -94,7 +94,7 @@ def _has_objects(file: Path) -> bool:
 
 
 def _needs_kustomize(kustomization: Path) -> bool:
-    """Return whether the files beside it are only parts: it has patches, or adds other folders."""
+    """Return whether a kustomization must be built, because it has patches or adds folders."""
     for document in _documents(kustomization):
         lists = {name: items_of(node) for name, node in fields_of(document.root).items()}
         has_patches = any(lists.get(name) for name in _PATCHES)

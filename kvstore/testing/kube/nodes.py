@@ -39,7 +39,7 @@ _WATCH_S: Final = 10
 _NODES: Final = "/api/v1/nodes"
 _LEASES: Final = "/apis/coordination.k8s.io/v1/namespaces/kube-node-lease/leases"
 _AS_KUBELET: Final = "?fieldManager=kubelet"
-"""By this name, a comparison knows that a write is not the program's."""
+"""This field manager lets the comparison of runs tell these writes from the program's."""
 _APPLYING: Final = f"{_AS_KUBELET}&force=true"
 _NOT_READY: Final = "node.kubernetes.io/not-ready"
 _POD_NETWORK: Final = ipaddress.IPv4Network("198.18.0.0/16")
@@ -54,11 +54,11 @@ def names(count: int) -> list[str]:
 
 
 def register(api: Api, count: int) -> None:
-    """Make nodes that are ready, and delete those of an earlier start. Raises ApiError."""
+    """Make nodes that are ready, and delete surplus nodes of an earlier run. Raises ApiError."""
     for node in api.request("GET", f"{_NODES}?labelSelector={LABEL}")["items"]:
         if (name := node["metadata"]["name"]) not in names(count):
             api.request("DELETE", f"{_NODES}/{name}")
-            # Their controllers would otherwise count them as ready for a minute.
+            # Delete the node's pods, or their controllers would count them as ready for a minute.
             for pod in api.request("GET", f"/api/v1/pods?fieldSelector=spec.nodeName={name}")[
                 "items"
             ]:
@@ -73,7 +73,7 @@ def register(api: Api, count: int) -> None:
 
 
 def enlarge(api: Api, count: int) -> None:
-    """Give the nodes room for as many pods as a test can make. Raises ApiError."""
+    """Give the nodes capacity for as many pods as a test can make. Raises ApiError."""
     patch = {"status": {"capacity": _LARGE_RESOURCES, "allocatable": _LARGE_RESOURCES}}
     for name in names(count):
         api.request("PATCH", f"{_NODES}/{name}/status{_AS_KUBELET}", patch, STRATEGIC)
@@ -113,7 +113,7 @@ class Kubelets:
     def __init__(self, api: Api, count: int) -> None:
         self._api, self._nodes = api, names(count)
         self._addresses: dict[str, str] = {}
-        """Those of the pods, by uid."""
+        """The pods' IP addresses, by uid."""
         self._next_address = map(str, itertools.cycle(_POD_NETWORK.hosts()))
 
     def beat_forever(self) -> None:
@@ -148,7 +148,7 @@ class Kubelets:
                     self._sync(pod)
 
     def _sync(self, pod: Object) -> None:
-        """Take a pod one step further. The event of that write leads to the next one."""
+        """Advance a pod's status by one step. The resulting watch event triggers the next step."""
         metadata, phase = pod["metadata"], pod["status"].get("phase")
         if pod["spec"].get("nodeName") not in self._nodes:
             return
@@ -248,7 +248,7 @@ def _now(*, micro: bool = False) -> str:
 
 @contextlib.contextmanager
 def _unless_outdated() -> Iterator[None]:
-    """Ignore that an object has changed or gone. A refused one must not hold up the others."""
+    """Ignore 404 and 409. Only log a rejected object, so that it does not block the others."""
     try:
         yield
     except ApiError as error:

@@ -1,4 +1,4 @@
-"""What a test did to its cluster and what the members logged meanwhile, for failure reports."""
+"""Records a test's operations on its cluster, and merges them into the logs of a failure report."""
 
 from __future__ import annotations
 

@@ -28,7 +28,7 @@ def add(cluster: ClusterView, number: int, learner: bool, timeout_s: float) -> N
     request = rpc_pb2.MemberAddRequest(peerURLs=[member.peer_url], isLearner=learner)
 
     def added() -> bool:
-        if id_of(cluster, number) is None:  # the answer to an earlier attempt may have been lost
+        if id_of(cluster, number) is None:  # the response to an earlier attempt may have been lost
             _call_other_member(cluster, number, "MemberAdd", request)
         return True
 

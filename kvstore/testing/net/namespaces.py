@@ -41,7 +41,7 @@ BURST_BYTES: Final = 128 * 1024
 RESET_S: Final = 2.0
 """Seconds to wait for a connection's next packet, which triggers the reset."""
 CLIENT_RETRIES: Final = 6
-"""Makes a client's connection break after 25 s without an answer (RFC 1122: R2). The default is a
+"""Makes a client's connection break after 25 s without a response (RFC 1122: R2). The default is a
 quarter of an hour with pauses of two minutes, which is longer than a run waits after a fault is
 healed. Members keep the default."""
 

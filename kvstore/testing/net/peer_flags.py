@@ -1,4 +1,4 @@
-"""What a proxy learns from a member's command line: its peer URLs and its peer certificates."""
+"""Reads a member's peer URLs and peer certificates from its command line, for the proxies."""
 
 from __future__ import annotations
 

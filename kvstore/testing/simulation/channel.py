@@ -1,4 +1,4 @@
-"""What a channel of grpc.aio is to a simulated program.
+"""The replacement for grpc.aio's channel in a simulated program.
 
 The errors and their texts are grpcio's, because clients decide by them whether a write was sent.
 Flow control is not modelled: a stream buffers whatever its reader has not taken yet.
@@ -172,7 +172,7 @@ class Call:
             self._status = status
             del self._channel.calls[self]
             self._sender.cancel()
-            del self._sender  # which leads back here; the garbage collector is slow
+            del self._sender  # break the reference cycle, since GC rarely runs
             while self._pending:
                 self._pending.pop().cancel()
             self._wake()

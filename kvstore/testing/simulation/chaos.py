@@ -1,8 +1,8 @@
 """The faults that a seed draws for `Simulation.chaos`.
 
-They overlap. Each step has its own chance, so it stays the same when shrinking leaves others out.
-A step takes only kinds that the program can feel. Steps with odd numbers come at drawn times. After
-one that has restarted a process, the next number is a fault for that process's first writes.
+Faults may overlap. Each step has its own random generator, so shrinking can omit a step without
+changing the others. A step draws only kinds that can affect the program. Odd steps start at random
+times. If one restarts a process, the following even step targets that process's first writes.
 """
 
 from __future__ import annotations
@@ -33,18 +33,18 @@ GAP_S: Final = 2.0
 """Mean time between the beginnings of two faults."""
 USUAL_S: Final = (0.2, 4.0)
 MIN_FAULT_S: Final = 0.5
-"""Near the end, a fault gets this time to aim and to last. Only leases are always outlasted."""
+"""Minimum time for a fault near the end of chaos. Only faults that outlast a lease get more."""
 POLL_S: Final = 0.2
 IMMEDIATE_START_SHARE: Final = 0.25
 """Share of the runs whose first step comes at once, for work that is done only at the start."""
 ALL_KINDS_SHARE: Final = 0.25
-"""Share of the seeds with every default kind. The others have half of them, each more often."""
+"""Share of the seeds that use all default kinds. Other seeds use a random half (swarm testing)."""
 RECOVERY_WEIGHTS: Final = {"lose-answer": 5, "kill-copy": 1, "fail": 1, "": 2}
-"""The weights of the kinds that follow a restart, and of none."""
+"""The weights of the faults that can follow a restart. "" means no fault."""
 
 
 class _Period(NamedTuple):
-    """One call of `Chaos.run`. A kind that is `disabled` comes only if no other can be felt."""
+    """One call of `Chaos.run`. A `disabled` kind is drawn only if no other kind can have effect."""
 
     names: Sequence[str]
     disabled: Collection[str]
@@ -57,8 +57,8 @@ class Chaos:
     Attributes:
         begun: the steps that have begun.
         named: the kinds that the test has asked for by name.
-        seconds: the time that the calls of `run` have asked for.
-        healed: when the last of them ended.
+        seconds: the total duration passed to `run`.
+        healed: when the last call of `run` ended.
     """
 
     def __init__(

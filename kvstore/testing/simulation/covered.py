@@ -26,7 +26,7 @@ class Measured:
 
 @contextlib.contextmanager
 def measuring(inherited: Any, report: Callable[[Measured], None]) -> Iterator[None]:
-    """In a child, measure with the settings of the parent's `current`, and report at the end."""
+    """Measure a child's coverage with the parent's settings, and pass the result to `report`."""
     if inherited is None:
         yield
         return
@@ -58,6 +58,6 @@ def current() -> Any:
 
 
 def _data_of(coverage: Any) -> Any:
-    with warnings.catch_warnings():  # about modules that have not run, though later tests may
+    with warnings.catch_warnings():  # it warns of unimported modules, which later tests may run
         warnings.simplefilter("ignore")
         return coverage.get_data()

@@ -14,7 +14,7 @@ from kvstore.testing.simulation.event_loop import Escape, ProgramLoop, Simulatio
 from kvstore.testing.simulation.frames import is_user_code, suspended, user_line
 
 RECENT_S: Final = 60.0
-"""A number in a fixture is taken for a time if a real clock showed it no longer ago than this."""
+"""A float in a fixture counts as a timestamp if it is at most this far behind a real clock."""
 MAX_DEPTH: Final = 4
 
 

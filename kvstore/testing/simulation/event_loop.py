@@ -1,6 +1,6 @@
 """An event loop of a user's process.
 
-Unlike a member's, it carries what the sandbox needs: the process's name, its pid and its chance.
+Unlike a member's loop, it has the process's name, pid and random generator, for the sandbox.
 """
 
 from __future__ import annotations
@@ -26,9 +26,9 @@ T = TypeVar("T")
 
 FREE_ITERATIONS: Final = 100
 SPIN_S: Final = 0.001
-"""Time of each iteration after the free ones, so that others run while a task polls."""
+"""Virtual pause after `FREE_ITERATIONS`, so that a polling task cannot starve other processes."""
 MAX_CLEANUP_WAITS: Final = 100
-"""Waits that a task gets for its clean-up after the run. One that catches all is abandoned."""
+"""Awaits allowed in a task's clean-up after the run. A task that needs more is abandoned."""
 
 
 class SimulationError(AssertionError):
@@ -50,21 +50,21 @@ class _Future(SimFuture):
 
 class _Task(SimTask):
     def cancel(self, msg: Any = None) -> bool:
-        """asyncio would take the exception of a failed task for retrieved."""
+        """Skip a finished task, because asyncio would mark its exception as retrieved."""
         return not self.done() and asyncio.Task.cancel(self, msg)
 
 
 class ProgramLoop(SimEventLoop):
-    """An event loop in which clocks and chance are virtual.
+    """An event loop in which clocks are virtual and randomness is seeded.
 
     Attributes:
-        may_block: whether its code may wait while all else goes on, as a test's code may.
-        thread: the one that runs it.
-        tasks: those that have not ended, oldest first.
+        may_block: whether its code may block while the simulation continues, as the test's may.
+        thread: the simulated thread that runs the loop.
+        tasks: the unfinished tasks, oldest first.
     """
 
     runs_threads = False
-    """Whether its tasks are the process's threads, and none of the program's tasks."""
+    """Whether this is the internal loop whose tasks drive the process's simulated threads."""
 
     def __init__(
         self,
@@ -75,7 +75,7 @@ class ProgramLoop(SimEventLoop):
         may_block: bool = False,
         incarnation: Incarnation | None = None,
     ) -> None:
-        """Args: incarnation: that of another loop of the process. By default, a new life begins."""
+        """Pass `incarnation` to add a loop to a running process. By default, a new one begins."""
         self.incarnation = incarnation = incarnation or Incarnation(loop, name, pid)
         incarnation.loops.append(self)
         self.state, self.random_source, self.thread = (
@@ -119,7 +119,7 @@ class ProgramLoop(SimEventLoop):
         self.call_soon(lambda: self.create_task(generator.aclose()))
 
     def stall(self) -> None:
-        """Keep all callbacks until `unstall`. The other loops of the process run as before."""
+        """Defer all callbacks until `unstall`. The other loops of the process run as before."""
         self._stalled = self._stalled or []
         self._stalled += self._ready
         self._ready.clear()
@@ -201,7 +201,7 @@ class ProgramLoop(SimEventLoop):
         return self.incarnation.failures.unretrieved_error()
 
     def call_exception_handler(self, context: dict[str, Any]) -> None:
-        """End the run, unless the program's handler takes the error. It gets no assertions."""
+        """Fail the run, unless the program has a handler. Failed assertions bypass that handler."""
         error = context.get("exception")
         if self.dead:
             return
@@ -239,7 +239,7 @@ class ProgramLoop(SimEventLoop):
         return True
 
     def block(self, seconds: float, done: Callable[[], bool] | None = None) -> bool:
-        """Let all else run until `done()` or for some time; return whether it is done."""
+        """Run the rest of the simulation until `done()` or a timeout; return whether it is done."""
         task = asyncio.current_task(self)
         if task is not None:
             asyncio.tasks._leave_task(self, task)
@@ -250,7 +250,7 @@ class ProgramLoop(SimEventLoop):
                 asyncio.tasks._enter_task(self, task)
 
     def kill(self) -> None:
-        """Run nothing more. Its tasks stay as they are, so no ``finally`` block runs."""
+        """Stop the process. Its tasks stay as they are, so no ``finally`` block runs."""
         self.state.incarnation += 1
         self.state.paused_until = 0.0
 

@@ -1,4 +1,4 @@
-"""Chooses the writes that a failure is about, however long before it they were made."""
+"""Selects the writes that are relevant to a failure, however old they are."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ from kvstore.testing.simulation.trial import Outcome
 MAX_WRITES: Final = 12
 MAX_PER_KEY: Final = 4
 LAST_CALLS: Final = 6
-"""The last calls of the failing process, whose reads are likely to be what it has checked."""
+"""How many of the failing process's last calls are searched for the keys that it checked."""
 
 
 def keys(outcome: Outcome, history: KeyHistory) -> list[bytes]:
@@ -35,7 +35,7 @@ def keys(outcome: Outcome, history: KeyHistory) -> list[bytes]:
 
 
 def writes(history: KeyHistory, relevant_keys: Sequence[bytes]) -> list[Version]:
-    """Return the last versions of some keys, of which the first matter most."""
+    """Return the latest versions of some keys. Earlier keys have priority."""
     each = max(1, min(MAX_PER_KEY, MAX_WRITES // max(1, min(len(relevant_keys), MAX_WRITES // 2))))
     return [version for key in relevant_keys for version in history.versions[key][-each:]][
         :MAX_WRITES
@@ -45,7 +45,7 @@ def writes(history: KeyHistory, relevant_keys: Sequence[bytes]) -> list[Version]
 def overwritten(
     history: KeyHistory, found: Sequence[Found], unanswered: Sequence[UnansweredWrite]
 ) -> Iterator[Version]:
-    """Yield the versions that a late write, or a finding's call by another writer, replaced."""
+    """Yield the versions overwritten by a late write, or by another writer's call in a finding."""
     for newer in filter(None, (write.overwritten for write in unanswered)):
         yield from (each for each in history.versions[newer.key] if each.change is newer)
     for finding in (each.first for each in found):
@@ -70,6 +70,6 @@ def writer(version: Version) -> str:
 
 
 def words(version: Version) -> str:
-    """Return an event as the rest of its row."""
+    """Describe a key's change for a row of the timeline."""
     change, by = version.change, "" if version.call else f", by {version.writer}"
     return f"{changed(change)} at revision {change.revision}{by}"

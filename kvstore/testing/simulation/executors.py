@@ -1,7 +1,7 @@
 """The pools of `concurrent.futures`, and so `asyncio.to_thread`, on simulated threads.
 
 An executor that was made at import time is one object for all processes and seeds. So its workers
-and jobs are kept here, for each life.
+and jobs are kept here, for each incarnation.
 """
 
 from __future__ import annotations
@@ -25,7 +25,7 @@ from kvstore.testing.simulation.unretrieved import FAULT_ERRORS
 
 
 class _Job(Future[Any]):
-    """A future whose place in a set depends on its number alone."""
+    """A future that hashes by its sequence number, so that set order is deterministic."""
 
     def __init__(self, number: int) -> None:
         super().__init__()
@@ -36,7 +36,7 @@ class _Job(Future[Any]):
 
 
 class _Pool:
-    """An executor in one life. An idle worker has no greenlet."""
+    """The state of an executor in one incarnation. An idle worker has no greenlet."""
 
     def __init__(self, incarnation: Incarnation, executor: Any, name: str) -> None:
         self._incarnation, self._executor, self._name = incarnation, executor, name
@@ -118,7 +118,7 @@ class _Pools:
     def of(self, executor: Executor) -> _Pool:
         if executor not in self.all:
             name = getattr(executor, "_thread_name_prefix", "ProcessPoolExecutor")
-            if name.startswith("ThreadPoolExecutor-"):  # whose number counts those of all runs
+            if name.startswith("ThreadPoolExecutor-"):  # the default name depends on earlier runs
                 name = f"ThreadPoolExecutor-{len(self.all)}"
             self.all[executor] = _Pool(self._incarnation, executor, name)
         return self.all[executor]
@@ -178,7 +178,7 @@ def _run_in_executor(
     result = asyncio.wrap_future(job, loop=loop)
 
     def ignore_fault_error(_: object) -> None:
-        """A caller that has given up on a job expects that a fault may end it."""
+        """Ignore a job's fault-induced error if its caller has already cancelled the wait."""
         if result.cancelled() and isinstance(job._exception, FAULT_ERRORS):
             loop.incarnation.failures.mark_retrieved(job)
 
@@ -202,7 +202,7 @@ def _retrieve(original: Function, future: Future[Any], timeout: float | None = N
 def tracking_exit(kind: type[Exception]) -> Wrap:
     """Return a patch of an ``__exit__`` that waits for jobs, which may never end.
 
-    An exception of this kind that it holds up counts as unheard meanwhile.
+    While ``__exit__`` blocks, a propagating exception of type `kind` counts as unretrieved.
     """
 
     def leave(original: Function, manager: object, *raised: Any) -> Any:

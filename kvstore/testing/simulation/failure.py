@@ -19,13 +19,13 @@ _NO_FAILURES: Final = ("Skipped", "SkipTest", "XFailed", "Exit", "BdbQuit")
 
 
 def pass_on_skips(outcome: Outcome) -> None:
-    """Raise an exception that is not a failure."""
+    """Re-raise an exception that ends a test without failing it, such as a skip."""
     if outcome.error is not None and type(outcome.error).__name__ in _NO_FAILURES:
         raise outcome.error
 
 
 def smallest(test: Test, found: Outcome) -> tuple[Outcome, list[str]]:
-    """Return a failure with the fewest faults if it repeats, or else itself with a note."""
+    """Return the shrunk failure, with a note if it does not reproduce."""
     pass_on_skips(found)
     again, shrunk = test.run(found.drawn), found
     if _same(found, again) and not isinstance(found.error, Escape | SimulationError):

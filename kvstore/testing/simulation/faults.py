@@ -71,7 +71,7 @@ def _send(
 
 
 class _Recorded(Injections):
-    """Also keeps each fault for the report."""
+    """`Injections` that also records each fault for the report."""
 
     def __init__(self, world: World) -> None:
         super().__init__(world.members.all, log=lambda _: None)
@@ -100,7 +100,7 @@ class _Recorded(Injections):
 
 
 class SimulatedCluster:
-    """See the module docstring."""
+    """The simulated counterpart of `Cluster`."""
 
     def __init__(self, world: World, users: Mapping[str, User]) -> None:
         self._world = world
@@ -285,7 +285,7 @@ def _start_processes(processes: Iterable[Process]) -> None:
 def _start(nodes: Iterable[Node]) -> None:
     for node in nodes:
         if not node.up:
-            # Its last life is buried in an event of its own, which must come first.
+            # A queued event closes the previous incarnation's tasks, and must run first.
             node.loop.after(0.0, f"{node.name} starts", partial(_start_if_down, node))
 
 

@@ -1,4 +1,4 @@
-"""Runs blocking code without threads: each function gets a greenlet, whose waits a task awaits."""
+"""Runs blocking code without threads: each function runs in a greenlet that a task drives."""
 
 from __future__ import annotations
 
@@ -58,12 +58,12 @@ def this_thread(loop: ProgramLoop) -> Thread:
 
 
 def has_threads(incarnation: Incarnation) -> bool:
-    """Return whether it has started threads, and not all have ended."""
+    """Return whether a process has simulated threads that are still running."""
     return incarnation.run_in_greenlet is not None and bool(incarnation.singleton(_Scheduler).tasks)
 
 
 def wait(awaitable: Awaitable[T]) -> T:
-    """Block the calling function until something is done."""
+    """Block the calling function until `awaitable` completes."""
     if not in_fiber():
         if asyncio.iscoroutine(awaitable):
             awaitable.close()
@@ -73,7 +73,7 @@ def wait(awaitable: Awaitable[T]) -> T:
 
 
 class _Scheduler(ProgramLoop):
-    """The loop with a task for each thread of a life. The program cannot see or cancel them."""
+    """The loop with one task per simulated thread. The program cannot see or cancel these tasks."""
 
     runs_threads = True
 
@@ -140,7 +140,7 @@ class Fibers(runtime.Tasks):
         super().prepare()
 
     def _require_own_loop(self) -> None:
-        """Any thread may call."""
+        """Skip the check, since any simulated thread may use the client."""
 
     def call(self, function: Callable[[], None]) -> None:
         with contextlib.suppress(RuntimeError):  # the loop has ended

@@ -1,4 +1,4 @@
-"""Does to the files of a process what the system does when it ends.
+"""Cleans up a simulated process's files when it ends, as the kernel would.
 
 Its locks are released, and a kill loses its buffers. The objects stay usable, because a module's
 global may hand them to other processes.
@@ -32,7 +32,7 @@ LOCK_POLL_S: Final = 0.01
 
 
 class _Descriptors(dict[int, tuple[Incarnation, os.stat_result]]):
-    """The life that each descriptor belongs to. Numbers are reused, so the file is compared."""
+    """Each descriptor's owner. Descriptors are reused, so the file's identity is stored too."""
 
     def add(self, descriptor: int) -> None:
         (incarnation := running().incarnation).singleton(_Files)
@@ -47,11 +47,11 @@ class _Descriptors(dict[int, tuple[Incarnation, os.stat_result]]):
 
 _locked: Final = _Descriptors()
 _raw: Final = _Descriptors()
-"""Those of `os.open`, which no object closes."""
+"""The descriptors from `os.open` that no file object will close."""
 
 
 class _Files:
-    """The open files and exit handlers of one life."""
+    """The open files and exit handlers of one incarnation."""
 
     def __init__(self, incarnation: Incarnation) -> None:
         self._incarnation = incarnation
@@ -67,7 +67,7 @@ class _Files:
 
     def _free(self) -> None:
         for file in list(self.open):
-            with contextlib.suppress(OSError, ValueError):  # it is closed
+            with contextlib.suppress(OSError, ValueError):  # already closed
                 (_lose_buffer if self._incarnation.killed else type(file).flush)(file)
         self.open.clear()
         _locked.release_all(self._incarnation, _unlock)
@@ -99,10 +99,10 @@ def _unlock(descriptor: int) -> None:
 def _release_database(database: Any) -> None:
     import sqlite3  # some builds of Python lack it
 
-    with contextlib.suppress(sqlite3.Error):  # it is closed
+    with contextlib.suppress(sqlite3.Error):  # already closed
         for cursor in gc.get_referrers(database):
             if isinstance(cursor, sqlite3.Cursor):
-                sqlite3.Cursor.close(cursor)  # one that has rows left holds a lock
+                sqlite3.Cursor.close(cursor)  # an unfinished cursor holds a lock
         cursor = sqlite3.Cursor(database)
         if database.in_transaction:
             cursor.execute("ROLLBACK")
@@ -158,7 +158,7 @@ def _finalize(original: Function, finalizer: Any, /, *args: Any, **kwargs: Any) 
 
 
 def _at_exit(original: Function, function: Function, /, *args: Any, **kwargs: Any) -> Any:
-    if getattr(function, "__self__", None) is not weakref.finalize:  # which serves all processes
+    if getattr(function, "__self__", None) is not weakref.finalize:  # shared by all processes
         _files().undo_at_kill.append(partial(atexit.unregister, function))
     return original(function, *args, **kwargs)
 

@@ -1,7 +1,7 @@
 """Freezes a process in the middle of its code, where it reads a clock or calls the cluster.
 
-Code takes no virtual time, so any other pause falls where the code waits. A real one can also come
-between a check and the act that relies on it.
+Code takes no virtual time, so an ordinary simulated pause lands only where the code waits. A real
+pause can also land between a check and the action that relies on it.
 """
 
 from __future__ import annotations
@@ -26,12 +26,12 @@ _LOOP_CODE: Final = ProgramLoop._run_ready.__code__
 
 
 class Trap:
-    """Waits for a line of a program.
+    """Freezes a process when it reaches a line that reads a clock or calls the cluster.
 
     Args:
         wanted: tells by a process's name whether it is a candidate now.
         on_hit: gets the name and the line, and pauses the process.
-        skip: the how many places to pass over.
+        skip: the number of such lines to skip first.
     """
 
     def __init__(
@@ -42,14 +42,14 @@ class Trap:
         self._since = 0.0
 
     def try_freeze(self, loop: ProgramLoop) -> bool:
-        """Return whether it has paused the calling process."""
+        """Pause the calling process if the trap is due, and return whether it did."""
         if not self._wanted(loop.name) or (frame := _programs_frame(sys._getframe())) is None:
             return False
-        # One call of the client reads the clock many times, and counts as one place.
+        # One call of the client reads the clock many times, and counts as one location.
         location, now = (frame.f_code, frame.f_lasti), loop.world.now
         if location != self._location or now > self._since + SAME_CALL_S:
             self._location, self._since, self._skip = location, now, self._skip - 1
-        # Other processes may share a lock, such as that of a module.
+        # Do not freeze it while it holds a lock that others may share, such as an import lock.
         if self._skip >= 0 or importing() or locks.has_just_taken(loop):
             return False
         self._on_hit(loop.name, f"{os.path.basename(frame.f_code.co_filename)}:{frame.f_lineno}")
@@ -57,11 +57,11 @@ class Trap:
 
 
 traps: Final[list[Trap]] = []
-"""Those of the present run. Clocks are read often, so they only ask whether this is empty."""
+"""The current run's traps. Clock reads are frequent, so they first test whether this is empty."""
 
 
 def set_trap(trap: Trap) -> Callable[[], None]:
-    """Return the function that removes it again."""
+    """Install a trap, and return the function that removes it."""
     traps.append(trap)
     return lambda: traps.remove(trap) if trap in traps else None
 
@@ -80,8 +80,8 @@ def _wait(loop: ProgramLoop) -> None:
         return fibers.wait(asyncio.sleep(sys.float_info.min))
     if stalls.is_in_greenlet(loop):
         return stalls.wait(asyncio.sleep(sys.float_info.min))
-    # A coroutine has no stack of its own, so all else runs on top of this one. The second pause
-    # keeps the process's other callbacks back until that has returned.
+    # A coroutine has no stack of its own, so the simulation continues in a nested call. The extra
+    # pause defers the process's other callbacks until that call returns.
     process = loop.owner
     resume, process.on_stack = process.pause(), True
     try:
@@ -95,7 +95,7 @@ def _wait(loop: ProgramLoop) -> None:
 
 
 def _programs_frame(frame: FrameType | None) -> FrameType | None:
-    """Return the program's innermost one in the running callback or thread, if any."""
+    """Return the program's innermost frame in the running callback or thread, if any."""
     while frame is not None and frame.f_code is not _LOOP_CODE:
         if is_program_code(frame.f_code.co_filename):
             return frame

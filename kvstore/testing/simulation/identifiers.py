@@ -1,6 +1,6 @@
 """Makes UUIDs with a time in them, and the names of temporary files, depend on the seed alone.
 
-Their modules keep state in globals. Here each life has its own.
+`uuid` and `tempfile` keep state in globals. Here, each incarnation gets its own state.
 """
 
 from __future__ import annotations
@@ -20,7 +20,7 @@ from kvstore.testing.simulation.incarnation import Incarnation
 from kvstore.testing.simulation.patching import Patches, inside
 
 _MULTICAST: Final = 1 << 40
-"""Marks a node that is not a network card's address."""
+"""The bit that marks a UUID's node field as random, not a MAC address."""
 _UUID_STATE: Final = [name for name in vars(uuid) if name.startswith("_last_")]
 _tempfile: Final[Any] = tempfile
 
@@ -33,7 +33,7 @@ class _State:
         incarnation.on_teardown.append(self._remove_files)
 
     def _remove_files(self) -> None:
-        """A file that is left would make the next run of this seed choose another name."""
+        """Remove temporary files, or the next run of this seed would choose other names."""
         for path in self.paths:
             shutil.rmtree(path, ignore_errors=True)
             with contextlib.suppress(OSError):
@@ -52,7 +52,7 @@ def _with_own_state(original: Function, *args: Any, **kwargs: Any) -> Any:
 
 
 def _uuid1(original: Function, node: int | None = None, clock_seq: int | None = None) -> Any:
-    """Without a node, it would ask the system's library, which reads the real clock."""
+    """Always pass a node, or `uuid1` would call libuuid, which reads the real clock."""
     return _with_own_state(original, uuid.getnode() if node is None else node, clock_seq)
 
 

@@ -15,7 +15,7 @@ if TYPE_CHECKING:
 T = TypeVar("T")
 
 MAX_LATENESS_S: Final = 0.001
-"""Most that a timer is late. So a seed decides which of two that are due together runs first."""
+"""Maximum random lateness of a timer, so that the seed orders timers that are due together."""
 
 
 class Thread:
@@ -37,16 +37,16 @@ class Thread:
 
 
 class Incarnation:
-    """One life of a process.
+    """One run of a process, from its start to its exit or kill.
 
     Attributes:
         owner: the `Process`; None for the simulation's own loops.
         loops: its event loops that are open or still have tasks, oldest first.
-        greenlets: those of its threads and blocked loops that have not ended.
+        greenlets: the live greenlets of its threads and blocked loops.
         run_in_greenlet: runs the callbacks of its loops once it has threads; see `stalls`.
         killed: it was ended by force, so none of its code may run again.
-        on_exit: each frees what the system frees when a process ends.
-        on_teardown: each removes what must not outlast the run.
+        on_exit: callbacks that release what the kernel would release at exit.
+        on_teardown: callbacks that remove files and other leftovers at the end of the run.
     """
 
     def __init__(self, world: Loop, name: str, pid: int) -> None:
@@ -66,7 +66,7 @@ class Incarnation:
         self._singletons: dict[object, Any] = {}
 
     def lateness_s(self, now: float) -> float:
-        """Return that of a new timer. Timers of equal length keep their order, as real ones do."""
+        """Return a new timer's lateness. Timers of equal length keep their order, as in asyncio."""
         if now != self._timed_at:
             self._timed_at = now
             self._timers_from = max(
@@ -75,7 +75,7 @@ class Incarnation:
         return self._timers_from - now
 
     def singleton(self, kind: Callable[[Incarnation], T]) -> T:
-        """Return this life's only instance of a class, and make it if there is none."""
+        """Return this incarnation's only instance of a class, and make it if there is none."""
         part: T | None = self._singletons.get(kind)
         if part is None:
             part = self._singletons[kind] = kind(self)

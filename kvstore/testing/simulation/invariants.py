@@ -44,13 +44,13 @@ class Contents:
                 self.pairs[pair.key] = pair
 
     def restore(self, revision: int, events: Iterable[tuple[KeyValue, bool]]) -> None:
-        """Replace all keys with those of a snapshot."""
+        """Replace all keys with a snapshot's keys."""
         self.pairs, self.keys = {}, []
         self.apply(revision, events)
 
 
 class View:
-    """The store at one revision. Like the client, it answers in the type of the key."""
+    """The store at one revision. Like the client, it returns str or bytes to match the key."""
 
     def __init__(self, contents: Contents) -> None:
         self._contents, self.revision = contents, contents.revision
@@ -87,7 +87,7 @@ class Broken(AssertionError):
 
 
 class Invariants:
-    """Those of one run.
+    """The `always` and `sometimes` conditions of one run.
 
     Attributes:
         reached: for each name of `sometimes`, whether it has been true.
@@ -120,7 +120,7 @@ class Invariants:
         self.reached[name] |= _is_true(_require_plain("sometimes", condition))
 
     def evaluate(self) -> None:
-        """Apply all to the present revision. An exception fails the run."""
+        """Evaluate all conditions at the current revision. An exception fails the run."""
         try:
             for check in self._always:
                 self._require(check)
@@ -135,7 +135,7 @@ class Invariants:
             self._fail(error)
 
     def stop(self) -> None:
-        """Apply nothing more."""
+        """Remove all conditions."""
         self._always.clear()
         self._sometimes.clear()
 
@@ -175,7 +175,7 @@ def _without_view(function: Callable[[], object], _: View) -> object:
 
 
 def _require_plain(method: str, result: Any) -> object:
-    """Refuse what is true whatever the store holds."""
+    """Reject awaitables and iterators, which are truthy whatever the store holds."""
     if inspect.isawaitable(result) or isinstance(result, Iterator) or inspect.isasyncgen(result):
         getattr(result, "close", do_nothing)()
         raise TypeError(f"{method}: the condition must be a plain value, and not {result!r}")

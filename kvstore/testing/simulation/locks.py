@@ -1,6 +1,6 @@
 """Makes `Lock`, `RLock` and `SimpleQueue` block a simulated thread, in virtual time.
 
-Conditions, events, semaphores, barriers, queues and futures are built on them, and so follow.
+Conditions, events, semaphores, barriers, queues and futures are built on them, so they work too.
 The real lock is taken too, which keeps real threads out.
 """
 
@@ -34,17 +34,17 @@ _real_rlock_acquire, _real_rlock_release = _RLOCK.acquire, _RLOCK.release
 
 _waiters: Final[dict[object, list[asyncio.Future[None]]]] = {}
 _holders: Final[dict[Any, Incarnation]] = {}
-"""The holder of each `Lock`. Any thread may release one, so this is not kept for each life."""
+"""The holder of each `Lock`. It is global, because any thread may release a `Lock`."""
 
 
 class _Held(dict[Any, list[Thread]]):
-    """The holder of each `RLock`, once for each level. As in reality, processes do not compete."""
+    """The owner of each `RLock` in one process, listed once per recursion level."""
 
     def __init__(self, incarnation: Incarnation) -> None:
         self._incarnation = incarnation
         self.taken: list[Any] = []
         self.taken_at = -1.0
-        """When it last took a `Lock`. `taken` has all that it took at that moment."""
+        """When the process last acquired a `Lock`. `taken` lists the locks acquired then."""
         incarnation.on_exit.append(self._free)
 
     def _free(self) -> None:
@@ -55,19 +55,19 @@ class _Held(dict[Any, list[Thread]]):
         for lock in [
             lock for lock, incarnation in _holders.items() if incarnation is self._incarnation
         ]:
-            with contextlib.suppress(RuntimeError):  # a method that was bound early has released it
+            with contextlib.suppress(RuntimeError):  # an unpatched bound method has released it
                 _release_lock(lock)
 
 
 def has_just_taken(loop: ProgramLoop) -> bool:
-    """Return whether its process holds a `Lock` that it took without waiting since."""
+    """Return whether the loop's process holds a `Lock` that it acquired at this virtual instant."""
     held = loop.incarnation.singleton(_Held)
     taken = held.taken if held.taken_at == loop.world.now else ()
     return any(_holders.get(lock) is loop.incarnation for lock in taken)
 
 
 async def woken(key: object, timeout_s: float = math.inf) -> None:
-    """Wait for `wake`, or for some time."""
+    """Wait until `wake` is called with `key`, or until the timeout."""
     loop = running()
     _waiters.setdefault(key, []).append(waiter := loop.create_future())
     timer = loop.call_later(timeout_s, succeed, waiter, None)
@@ -82,7 +82,7 @@ async def woken(key: object, timeout_s: float = math.inf) -> None:
 
 
 def wake(key: object) -> None:
-    """Make all threads that wait for something look at it again."""
+    """Wake all threads that wait on `key`, so that they recheck their conditions."""
     for waiter in _waiters.pop(key, ()):
         succeed(waiter, None)
 
@@ -116,7 +116,7 @@ def _acquire_lock(lock: Any, blocking: bool = True, timeout: float = -1) -> bool
         holder, timeout_s = _holders.get(lock), _timeout_s(blocking, timeout)
         if not timeout_s:
             return False
-        if holder is None:  # a real thread
+        if holder is None:  # a real thread holds it
             if not _acquire(lock, blocking, timeout):
                 return False
         elif holder is not loop.incarnation:
@@ -188,7 +188,7 @@ def _restore(_: Function, lock: Any, depth: int) -> None:
 def _get(
     original: Function, simple_queue: Any, block: bool = True, timeout: float | None = None
 ) -> Any:
-    # A coroutine of a process without threads can only be waiting for a real one.
+    # A coroutine of a process without threads can only be waiting for a real thread.
     is_virtual = fibers.in_fiber() or fibers.has_threads(running().incarnation)
     if is_virtual and block and simple_queue.empty() and (timeout is None or timeout > 0):
         wait_until(
@@ -204,12 +204,12 @@ def _put(original: Function, simple_queue: Any, *args: Any, **kwargs: Any) -> No
 
 
 def forget_waiters() -> None:
-    """End a run. The threads of a killed process have not taken themselves off the list."""
+    """Drop the waiters that killed processes have left behind. Call it after each run."""
     _waiters.clear()
 
 
 def patches() -> Patches:
-    """Yield the replacements in the three types."""
+    """Yield the patches for `Lock`, `RLock` and `SimpleQueue`."""
     for kind, acquire, release in (
         (_LOCK, _acquire_lock, _release_lock),
         (_RLOCK, _acquire_rlock, _release_rlock),
@@ -226,7 +226,7 @@ def patches() -> Patches:
     ]
     for kind, name, virtual in methods:
         yield replaced_attribute(kind, name, inside(virtual)(getattr(kind, name)))
-    # A condition keeps the methods that its lock had when it was made.
+    # An existing `Condition` has cached its lock's unpatched methods, so bind them again.
     kinds = (threading.Condition, *threading.Condition.__subclasses__())
     for condition in gc.get_referrers(*kinds):
         if type(condition) in kinds:

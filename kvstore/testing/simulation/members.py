@@ -40,7 +40,7 @@ HEARTBEAT_MS: Final = 200
 _PEERS: Final = {f"m{number}": (f"http://m{number}",) for number in range(len(ENDPOINTS))}
 _CONFIG: Final = RandomConfig(unhurried=True, real_sizes=True, users=True)
 _MESSAGE_BYTES: Final = 64
-"""What a message counts for in the proof that a fault on a link had an effect."""
+"""The nominal size of a message, for counting the bytes that a link fault has hit."""
 
 
 class Links(Network):
@@ -51,7 +51,7 @@ class Links(Network):
         self.ids: list[int] = []
         self._links = {pair: Link() for pair in permutations(range(len(ENDPOINTS)), 2)}
         self._faulty: dict[tuple[int, int], tuple[int, int]] = {}
-        """The numbers of each link that has a fault, by the ids of its members."""
+        """Maps each faulty link from its pair of member ids to its pair of member numbers."""
         self._affected: Counter[tuple[int, int]] = Counter()
         self._longest_s = 0.0
 
@@ -118,10 +118,10 @@ class Member:
 
 
 class Members(Observer):
-    """The cluster. `now` dates its records.
+    """The three simulated members. `now` provides the timestamps of their records.
 
     Attributes:
-        on_revision: called when `contents` has moved on.
+        on_revision: called when `contents` has reached a new revision.
     """
 
     def __init__(
@@ -179,7 +179,7 @@ class Members(Observer):
         self.on_revision()
 
     def at(self, target: str) -> Node:
-        """Return the member at an address. Other addresses get the members in turn."""
+        """Return the member at an address. Unknown addresses are assigned round-robin."""
         target = target.replace("localhost", "127.0.0.1")
         return self.all[self._targets.setdefault(target, len(self._targets) % len(self.all))].node
 

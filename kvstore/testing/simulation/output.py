@@ -49,7 +49,7 @@ def recorded(caplog: Any, *, echo: bool) -> Iterator[None]:
 
     Args:
         caplog: pytest's fixture if the test uses it, or None. It gets the records of this run.
-        echo: output also appears.
+        echo: also write the output to the real streams.
     """
     if caplog is not None:
         caplog.clear()

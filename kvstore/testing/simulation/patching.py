@@ -34,7 +34,7 @@ def enclose({cells}):
 
 
 def inside(virtual: Function, *, in_imports: bool = True) -> Wrap:
-    """Return a patch that calls `virtual(original, ...)` in a program."""
+    """Return a patch that calls `virtual(original, ...)` when a simulated program runs."""
 
     def wrap(original: Function) -> Function:
         def choose(*args: Any, **kwargs: Any) -> Any:
@@ -49,7 +49,7 @@ def inside(virtual: Function, *, in_imports: bool = True) -> Wrap:
 
 @functools.cache
 def _trampoline(cells: int) -> types.CodeType:
-    """Return code that calls a constant. A function only takes code with as many free variables."""
+    """Return code that calls a constant. `cells` must match the patched function's closure."""
     source = _TRAMPOLINE.format(cells=", ".join(f"cell{number}" for number in range(cells)))
     names: dict[str, Any] = {}
     exec(compile(source, __file__, "exec"), names)
@@ -59,7 +59,7 @@ def _trampoline(cells: int) -> types.CodeType:
 
 @contextmanager
 def _python(function: types.FunctionType, wrap: Wrap) -> Iterator[None]:
-    """Exchange its code. It is a closure if another tool, such as coverage, has wrapped it."""
+    """Swap a function's code. It may be a closure if a tool such as coverage has wrapped it."""
     code, cells = function.__code__, function.__closure__
     original = types.FunctionType(code, function.__globals__, None, function.__defaults__, cells)
     original.__kwdefaults__ = function.__kwdefaults__

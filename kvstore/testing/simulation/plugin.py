@@ -89,7 +89,8 @@ def pytest_runtest_call(item: pytest.Item) -> Generator[None, Any, None]:
     )
     with using(settings):
         outcome = yield
-    # A test may expect a search to fail. One that was interrupted keeps what was saved.
+    # Save failures only if the test failed, as it may expect them. An interrupted test keeps its
+    # cache.
     keep = settings.failures if outcome.excinfo is not None else {}
     if cache is not None and settings.searches and keep != saved and (keep or not outcome.excinfo):
         cache.set(key, keep)
@@ -109,7 +110,7 @@ def _show(config: pytest.Config, text: str) -> None:
 
 @pytest.hookimpl(hookwrapper=True)
 def pytest_runtest_makereport(item: pytest.Item) -> Generator[None, Any, None]:
-    """A section of a report also reaches xdist's main process."""
+    """Attach the summary as a report section, which also reaches xdist's main process."""
     outcome = yield
     if (settings := item.stash.get(_SETTINGS, None)) is not None:
         del item.stash[_SETTINGS]
@@ -118,7 +119,7 @@ def pytest_runtest_makereport(item: pytest.Item) -> Generator[None, Any, None]:
 
 
 def pytest_terminal_summary(terminalreporter: Any, config: pytest.Config) -> None:
-    """Show what the tests that passed have to say. With -s they have printed it already."""
+    """Print the summaries of the passed tests. With -s, they have been printed already."""
     captured = config.getoption("capture", "") != "no"
     reports = terminalreporter.stats.get("passed", []) if captured else []
     summaries = [(r.nodeid, text) for r in reports for name, text in r.sections if name == SECTION]

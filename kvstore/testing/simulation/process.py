@@ -27,12 +27,13 @@ START_S: Final = 0.005
 
 
 class Process:
-    """One function over all its starts. Awaiting it returns the function's result.
+    """A spawned function, across its restarts. Awaiting it returns the function's result.
 
     Attributes:
         running: it has been started, and has neither ended nor been killed.
-        pauses: those that are in force.
-        on_stack: it is frozen in a coroutine, whose code would have to run for a kill to end it.
+        pauses: the number of pauses in force.
+        on_stack: it is frozen in the middle of a coroutine, where it cannot be killed without
+            running its code.
     """
 
     def __init__(
@@ -60,7 +61,7 @@ class Process:
         return self.result
 
     def start(self) -> None:
-        """Begin a life."""
+        """Start a new incarnation."""
         self.loop = loop = self._world.new_loop(self.name, may_block=self.is_test)
         loop.owner = self
         self.running, self.finished, self.pauses = True, False, 0
@@ -100,7 +101,7 @@ class Process:
         def main() -> None:
             __tracebackhide__ = True
             try:
-                if asyncio.isfuture(result := self.function()):  # such as that of asyncio.gather
+                if asyncio.isfuture(result := self.function()):  # as asyncio.gather returns
                     result = result.get_loop().run_until_complete(result)
             except BaseException as error:
                 ended.set_exception(error)
@@ -139,7 +140,7 @@ class Process:
         self.exits.sort(key=lambda end: end.time)
 
     def kill(self, how: str = "was killed") -> None:
-        """End the present life at once. What it has sent still arrives."""
+        """End the present incarnation at once. What it has sent still arrives."""
         incarnation = self.loop.incarnation
         if self.pauses:
             incarnation.failures.paused_s += self._world.loop.now - self._paused_at
@@ -164,7 +165,7 @@ class Process:
         return self.start
 
     def pause(self) -> Callable[[], None]:
-        """Freeze the present life; return the function that undoes this pause."""
+        """Freeze the present incarnation; return the function that undoes this pause."""
         loop = self.loop
         if not self.pauses:
             self._paused_at = loop.world.now
@@ -181,7 +182,7 @@ class Process:
         return resume
 
     def cut(self) -> Callable[[], None]:
-        """Hold back all that it sends and gets, as TCP would; return the function that mends it."""
+        """Hold back its traffic, as a partition does; return the function that reconnects it."""
         self._cuts += 1
 
         def reconnect() -> None:
@@ -198,7 +199,7 @@ class Process:
             deliver()
 
     def dial(self, target: str) -> Link:
-        """Return a new connection of the running life."""
+        """Return a new connection of the running incarnation."""
         node = self._world.members.at(target)
         return Link(self._world.proxy, running(), node, self._transmit, self._calls)
 

@@ -1,8 +1,8 @@
-"""Carries a program's calls through the proxy to a simulated member, and the answers back.
+"""Carries a program's calls through the proxy to a simulated member, and the responses back.
 
-    channel.Call --Link--> calls.Call --_MemberSide--> sim.rpc.Exchange
+    channel.Call --Link--> calls.Call --_MemberSide--> world.rpc.Exchange
 
-The proxy's logic is that of real clusters, so both have the same faults and the same records.
+Real clusters use the same proxy logic, so both have the same faults and the same records.
 """
 
 from __future__ import annotations
@@ -24,7 +24,7 @@ from kvstore.testing.world.node import Node
 from kvstore.testing.world.rpc import DELAY_S, LOST, OK, REFUSED, Exchange
 
 RETRY_S: Final = 0.1
-"""Between two attempts to connect, for a call that waits until it can."""
+"""Interval between connection attempts of a call with ``wait_for_ready``."""
 _MAX_TIMEOUT_S: Final = 1e4
 _PREFIX_BYTES: Final = 5
 _GRPC: Final = (b"content-type", b"application/grpc")
@@ -67,14 +67,14 @@ class Proxy(Control):
 
 
 class Transmit(Protocol):
-    """A process's way to the network."""
+    """Carries a process's traffic in both directions."""
 
     def __call__(self, deliver: Callable[[], None]) -> None:
-        """Deliver something now, or in order once the process is no longer cut off."""
+        """Call `deliver` now, or in order once the process is no longer cut off."""
 
 
 class Link:
-    """A connection from one life of a process to one member."""
+    """A connection from one incarnation of a process to one member."""
 
     def __init__(
         self,
@@ -84,7 +84,7 @@ class Link:
         transmit: Transmit,
         calls: dict[Sender, Link],
     ) -> None:
-        """Args: calls: the open ones of all links of the process."""
+        """Args: calls: the process's open calls, shared by all its links."""
         self.proxy, self.loop, self.node, self.transmit, self.calls = (
             proxy,
             loop,
@@ -121,7 +121,7 @@ class Link:
 
 
 class Sender(Stream):
-    """One call: what the client does with it, and what the proxy sees of the client."""
+    """The client's side of one call: the client writes to it, and the proxy reads from it."""
 
     def __init__(
         self,
@@ -213,7 +213,7 @@ class Sender(Stream):
 
 
 class _MemberSide(Stream):
-    """What the proxy sees of the member."""
+    """The member's side of one call, as a stream for the proxy."""
 
     def __init__(self, link: Link, path: str, timeout_s: float) -> None:
         super().__init__()
@@ -266,7 +266,7 @@ class _MemberSide(Stream):
     def cancel(self) -> None:
         if self._exchange is not None:
             self._exchange.cancel()
-            self.request = self._exchange = None  # which leads back here
+            self.request = self._exchange = None  # break the reference cycle
 
 
 def _status(trailers: Head) -> Status:

@@ -26,13 +26,13 @@ def disarm(objects: Iterable[object], shared: object) -> None:
     """Let objects, and all that they hold, be freed without their finalizers.
 
     Args:
-        shared: leads to objects that outlive the process, such as its arguments.
+        shared: the root of the objects that outlive the process, such as its arguments.
     """
     seen: dict[int, object] = {}
     _reachable([shared], seen)
     finalizable = [each for each in _reachable(objects, seen) if _has_finalizer(each)]
     if not all(type(each) is types.CoroutineType for each in finalizable):
-        of_this_run = set(map(id, gc.get_objects()))  # all older objects are frozen
+        of_this_run = set(map(id, gc.get_objects()))  # gc.freeze hides all older objects
         finalizable = [each for each in finalizable if id(each) in of_this_run]
     skip_finalizers(finalizable)
 
@@ -41,7 +41,7 @@ def end_greenlets(greenlets: list[Any], shared: object) -> None:
     """End suspended greenlets, which Python never frees, and skip their exception handlers."""
     frames = [frame for each in greenlets for frame, _ in traceback.walk_stack(each.gr_frame)]
     codes = {id(frame.f_code): frame.f_code for frame in frames}
-    # The subject of a `with` is in no variable. So keep all objects, and see which lose a holder.
+    # No variable refers to a `with` block's manager, so find the objects whose refcount drops.
     objects = gc.get_objects()
     before = list(map(sys.getrefcount, objects))
     with without_handlers(codes.values()):
@@ -54,7 +54,7 @@ def end_greenlets(greenlets: list[Any], shared: object) -> None:
 
 
 def _reachable(roots: Iterable[object], seen: dict[int, object]) -> list[object]:
-    """Return the objects that are not in `seen`, as far as modules and our own objects."""
+    """Return the unseen objects reachable from `roots`, stopping at modules and our own objects."""
     found, pending = [], list(roots)
     while pending:
         each = pending.pop()
@@ -74,7 +74,7 @@ def _is_ours(value: object) -> bool:
 
 
 def _has_finalizer(value: object) -> bool:
-    """Those of files and other types in C only give back what the system would take back."""
+    """Ignore finalizers in C, such as FileIO's: they release only what the kernel would release."""
     kind = type(value)
     if kind in (types.CoroutineType, types.GeneratorType, types.AsyncGeneratorType):
         return True

@@ -1,7 +1,7 @@
 """Tells a function that returns nothing from one that has computed None.
 
-Both give the caller the same object, so the call is watched. A profile function sees where each
-function returns, and the bytecode says where the value at that place came from. Coverage and
+Both give the caller the same object, so the call is profiled. A profile function sees where each
+function returns, and the bytecode says where the value at that instruction came from. Coverage and
 debuggers use the trace function, which stays as it is.
 
 The trade-off: a None of unknown origin counts as computed. Python reports no call of a slot, such
@@ -50,7 +50,7 @@ _JUMPS: Final = frozenset(dis.hasjrel)
 _ALWAYS_JUMP: Final = ("JUMP_FORWARD", "JUMP_BACKWARD")
 _EXITS: Final = ("RETURN_", "RAISE_", "RERAISE")
 _NO_RESULT: Final = ("POP_", "STORE_", "DELETE_", "JUMP_", "NOP", "NOT_TAKEN", "EXTENDED_ARG")
-"""How the names begin of the instructions that leave no result on the stack."""
+"""Name prefixes of the instructions that leave no result on the stack."""
 
 
 def result_of(function: Callable[[Any], object], argument: object) -> object:
@@ -65,7 +65,7 @@ def result_of(function: Callable[[Any], object], argument: object) -> object:
 
 
 def unwatched(function: Callable[..., T], *arguments: object) -> T:
-    """Call a function that never returns None. Watching would make it five times as slow."""
+    """Call a function that never returns None, without the fivefold slowdown of profiling."""
     return _profiled(None, function, *arguments)
 
 
@@ -118,7 +118,7 @@ class _Origins:
         if frame.f_code is _call.__code__:
             self.returned_nothing = bool(is_nothing)
         elif is_nothing is not None and (caller := frame.f_back):
-            # A finalizer can run at the same offset, and must not excuse a computed None.
+            # A finalizer can run at the same offset, and must not hide a computed None.
             known = self._calls[caller]
             known[caller.f_lasti] = is_nothing and known.get(caller.f_lasti, True)
 
@@ -130,7 +130,8 @@ def _returns_nothing(
     """Return whether a frame that ends at an offset returns nothing; None if it raises or yields.
 
     Args:
-        calls: the offsets of its calls that may have given None, and whether that was nothing.
+        calls: for each call that may have returned None, its offset and whether it returned
+            nothing.
     """
     body = _Body(code)
     end = body.index(offset)
@@ -203,7 +204,7 @@ class _Body:
         )
 
     def chooses_none(self, end: int, calls: set[int]) -> bool:
-        """Return whether a return has got a constant None, since only `calls` gave another."""
+        """Return whether a return's None is a constant. Only `calls` can have computed a None."""
         sources = {index: self.instructions[index] for index in self._sources(end)}
         return any(map(_is_none, sources.values())) and all(
             _is_none(source) or (source.opname.startswith("CALL") and index not in calls)

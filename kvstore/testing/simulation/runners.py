@@ -87,7 +87,7 @@ class ThreadLoop(ProgramLoop):
 
 
 class _Policy:
-    """The source of asyncio's event loops."""
+    """An event loop policy that creates simulated loops."""
 
     def new_event_loop(self) -> ThreadLoop:
         return ThreadLoop(running())  # type: ignore[abstract]
@@ -110,7 +110,7 @@ def _new_runner(original: Function, runner: asyncio.Runner, **options: Any) -> N
 
 
 def _all_tasks(original: Function, loop: Any = None) -> Any:
-    """The order of asyncio's own set depends on the tasks of other loops and runs."""
+    """Build a new set, since the order of asyncio's own set depends on other loops and runs."""
     loop = loop or asyncio.get_running_loop()
     if not isinstance(loop, ProgramLoop):
         return original(loop)
@@ -118,7 +118,7 @@ def _all_tasks(original: Function, loop: Any = None) -> Any:
 
 
 def _get_running_loop() -> Any:
-    """Let a process that is not async use the loop, unless it is asking whether there is one."""
+    """Return the loop even in a sync main thread, unless the caller probes for one in a `try`."""
     if (loop := asyncio._get_running_loop()) is not None:
         return loop
     if fibers.in_fiber() and not fibers.this_thread(running()).number:

@@ -1,4 +1,4 @@
-"""Makes clocks and chance virtual for simulated programs, and refuses whatever else would escape.
+"""Gives simulated programs virtual clocks and seeded randomness, and refuses real sockets.
 
 Every replacement first asks whether a program is running in this thread. So pytest, other threads
 and the members keep the real functions.
@@ -64,7 +64,7 @@ _LOOP_SOCKETS: Final = (
 
 
 def _read_clock(loop: ProgramLoop) -> float:
-    """Return the time. The process may freeze before it can use it."""
+    """Return the virtual time. A trap may then freeze the process, making the value stale."""
     now = loop.world.now
     if freezes.traps:
         freezes.freeze_point(loop)
@@ -114,14 +114,14 @@ def _sleep(_: Function, seconds: float) -> None:
 
 
 def _start_thread(_: Function, thread: threading.Thread) -> None:
-    """anyio has a pool of its own, whose threads only wait for jobs."""
+    """Refuse all threads except anyio's pool workers, which only wait for jobs."""
     if not type(thread).__module__.startswith("anyio."):
         refuse("a thread", _NO_THREADS)
     fibers.start(Thread(running().incarnation, thread.name), thread.run)
 
 
 def _seed(original: Function, *args: Any, **kwargs: Any) -> None:
-    """Without a seed, `Random.seed` would ask the system."""
+    """Supply a deterministic seed where `Random.seed` would use the system's entropy."""
     receiver, given = args[0], args[1] if args[1:] else kwargs.get("a")
     if given is None:
         original(receiver, running().random_source.getrandbits(128))
@@ -195,16 +195,16 @@ def _methods() -> Iterator[tuple[Any, str, Wrap]]:
         yield ProgramLoop, name, _refusing("a socket", _NO_SOCKETS)
     for name in ("subprocess_exec", "subprocess_shell"):
         yield ProgramLoop, name, _refusing("another process", _NO_PROCESSES)
-    # Our client takes a new pid for a fork, and so gives each process a connection of its own.
+    # Our client sees each simulated pid as a fork, and so opens a connection for each process.
     yield Forks, "require_usable", inside(lambda *_: None)
 
 
 class Sandbox:
-    """The replacements, for all seeds of one test."""
+    """The patches of the standard library and grpc, shared by all seeds of one test."""
 
     def __init__(self, stack: ExitStack) -> None:
-        """Install them until `stack` is closed."""
-        # Objects that were made at import time have a method of a date, or a state of chance.
+        """Install the patches until `stack` is closed."""
+        # Find the `Random` instances and bound date methods that exist already, as from imports.
         preexisting = gc.get_referrers(random.Random, datetime.datetime, datetime.date)
         self._generators = _by_name([each for each in preexisting if type(each) is random.Random])
         self._adopted: list[Connection] = []
@@ -249,7 +249,7 @@ class Sandbox:
 
 
 def _by_name(generators: list[random.Random]) -> dict[str, random.Random]:
-    """Name each by a global that holds it, which is the same in a replay; else number it."""
+    """Key each generator by the global that holds it, which is stable in a replay, or by number."""
     names: dict[int, str] = {}
     for module_name, module in sorted(sys.modules.items()):
         for name, value in list(getattr(module, "__dict__", {}).items()):

@@ -12,12 +12,12 @@ class Settings:
     """The settings of one test, and what it reports back.
 
     Attributes:
-        seeds: how many must pass, instead of the test's own number.
+        seeds: the number of seeds that must pass. It overrides the test's own number.
         seconds: the search ends after this real time.
         progress: shows a line on a terminal; "" removes it.
         saved: the failures of the last run, by the number of their search within the test.
-        failures: those of this run.
-        summaries: what it has to say if it passes, since pytest hides the output then.
+        failures: the failures of this run, keyed like `saved`.
+        summaries: the texts to show if the test passes, since pytest then hides its output.
     """
 
     seeds: int | None = None
@@ -39,7 +39,7 @@ _in_use: list[Settings] = []
 
 
 def current() -> Settings:
-    """Return those of the running test, or else the defaults."""
+    """Return the settings of the running test, or else the defaults."""
     return _in_use[-1] if _in_use else Settings()
 
 

@@ -12,8 +12,8 @@ from kvstore.testing.simulation.trial import Outcome, Plan
 
 MAX_RUNS: Final = 60
 FEW_STEPS: Final = 2
-"""With more steps than this left, other delays are tried too: without one fault, all timing after
-it is different, so a failure can vanish although it does not need that fault."""
+"""While more steps than this remain, shrinking also varies the timing. Removing a fault shifts all
+later timing, so a failure can vanish even though it does not need that fault."""
 
 
 def shrink(failed: Outcome, run: Callable[[Plan], Outcome]) -> Outcome:
@@ -35,7 +35,7 @@ def _smaller(failed: Outcome) -> Iterator[Plan]:
 
 
 def _subsets(begun: Sequence[Step]) -> Iterator[Sequence[Step]]:
-    """Yield single steps, no step, all but some neighbours, and then pairs."""
+    """Yield single steps, then the steps without ever smaller chunks, then pairs."""
     if len(begun) > 1:
         yield from combinations(begun[:12], 1)
     size = len(begun)

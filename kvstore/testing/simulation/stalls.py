@@ -55,14 +55,14 @@ def is_in_greenlet(loop: ProgramLoop) -> bool:
 
 
 def wait(awaited: Awaitable[None]) -> None:
-    """Block the running loop until something is done."""
+    """Block the running loop until `awaited` completes."""
     with _outside_task():
         current_greenlet().parent.switch(awaited)
 
 
 @contextmanager
 def _outside_task() -> Iterator[None]:
-    """Let other tasks run in the middle of a step of this one."""
+    """Let other tasks run while the current task is blocked in mid-step."""
     if (task := asyncio.current_task()) is not None:
         asyncio.tasks._leave_task(task.get_loop(), task)
     try:

@@ -26,11 +26,11 @@ class Work:
     """The results of the program's calls.
 
     Attributes:
-        writes: the applied ones, without those of locks' keys.
-        answered_writes, failed_writes: the calls that tried one, whatever their compares said.
+        writes: the number of applied writes, excluding writes of lock keys.
+        answered_writes, failed_writes: the calls that attempted a write, even if a compare failed.
         successes: the calls that succeeded, by process.
         errors: the failed calls, by whether a fault may explain them, their methods and messages.
-        queued: the locks that it has asked for.
+        queued: the locks that the program has requested.
     """
 
     writes: int = 0
@@ -43,7 +43,7 @@ class Work:
 
     @classmethod
     def of(cls, recording: Recording, history: KeyHistory) -> Work:
-        """The test's own calls count only if no other process has made any."""
+        """Count a run's calls. The test's own calls count only if no other process made any."""
         work, callers = cls(), [each for each in recording.processes if each.calls]
         lock_keys = work._count_locks(history)
         for process in [each for each in callers if each.name != "test"] or callers:
@@ -71,7 +71,7 @@ class Work:
             self.failed_writes += not call.read_at
 
     def _count_locks(self, history: KeyHistory) -> set[bytes]:
-        """Count the turns of holders, and return the keys of all locks."""
+        """Count the lock acquisitions, and return the keys of all locks."""
         keys = {v.change.key for v in history.in_order if _is_lock(history, v.change)}
         plain = sorted(key for key in history.versions if key not in keys)
         for lock, handovers in history.handovers.items():
@@ -95,7 +95,7 @@ class Work:
         self.queued |= set(sorted(other.queued)[:1])
 
     def idle(self) -> str:
-        """Say in what way the program never achieved anything; "" if it did."""
+        """Return why the program did no useful work, or "" if it did some."""
         ranked_errors = sorted(self.errors.most_common(), key=lambda each: each[0][0])
         (_, method, message), times = next(iter(ranked_errors), ((False, "", ""), 0))
         error = f'; {count(times, f"{method} call")} failed with "{printable(message, 200)}"'
@@ -109,7 +109,7 @@ class Work:
 
 
 def _is_lock(history: KeyHistory, change: Change) -> bool:
-    """Return whether it makes a key that is named after its lease, or that several have held."""
+    """Return whether a leased key is a lock: named after its lease, or held by several callers."""
     lock = lock_of(change.key, change.lease) if change.lease else None
     return lock is not None and (lock != change.key or len(history.users[lock]) > 1)
 
@@ -120,13 +120,13 @@ def _under(keys: list[bytes], prefix: bytes) -> list[bytes]:
 
 @dataclass(slots=True)
 class Result:
-    """One seed, in a form that another process can send.
+    """The result of one seed, in a form that a worker process can send.
 
     Attributes:
         error: its failure in words, or "".
         unproven: why it proves too little, although faults touched the program.
-        untouched: why no fault did, or "".
-        outcome: all of it, unless it has come from another process.
+        untouched: why no fault touched the program, or "".
+        outcome: the full outcome, or None if a worker process ran the seed.
     """
 
     seed: int
@@ -172,13 +172,13 @@ def _why_untouched(outcome: Outcome) -> str:
 
 
 class Tally:
-    """The seeds that have not failed.
+    """Totals over the seeds that have not failed.
 
     Attributes:
-        passed: those in which a fault touched the program.
+        passed: the number of seeds in which a fault touched the program.
         examples: for each check, the first seed with its gravest finding.
         found: for each check, the number of seeds with a finding.
-        reached: the same for each name of `sometimes`.
+        reached: for each name of `sometimes`, the number of seeds in which it was true.
     """
 
     def __init__(self) -> None:
@@ -206,7 +206,7 @@ class Tally:
                 self.examples[check] = result
 
     def idle(self) -> str:
-        """See `Work.idle`. A test that makes its own calls under its own faults sees them fail."""
+        """See `Work.idle`. A test that only fails its own calls on purpose is exempt."""
         own_calls = self._scripted and set(self.work.successes) == {"test"}
         return "" if own_calls else self.work.idle()
 

@@ -32,7 +32,7 @@ class _ThreadObject(threading.Thread):
 
 
 def _identifying(original: Function) -> Function:
-    """The main thread of each process is the real one, as it was while modules were imported."""
+    """Patch a thread id function. Each main thread keeps the real id, as seen at import time."""
 
     def identify() -> Any:
         if (loop := current()) is None or not (number := fibers.this_thread(loop).number):
@@ -60,7 +60,7 @@ def _attributes(local: Any) -> dict[str, Any]:
 
 
 def _begin(thread: Thread, local: Any) -> None:
-    """A main thread has what imports and fixtures have set. Any other runs ``__init__`` again."""
+    """Initialize a thread's locals. A main thread inherits them; others rerun ``__init__``."""
     attributes: dict[str, Any] = {}
     thread.locals[id(local)] = local, attributes
     if not thread.number:
@@ -98,7 +98,7 @@ def _set(original: Function, local: Any, name: str, value: object) -> None:
         original(local, name, value)
     else:
         attributes[name] = value
-        if importing():  # which happens once, for all processes and seeds
+        if importing():  # an import runs only once, for all processes and seeds
             original(local, name, value)
 
 

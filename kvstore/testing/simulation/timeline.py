@@ -17,11 +17,11 @@ from kvstore.testing.simulation.trial import Outcome
 from kvstore.text.words import count, printable
 
 MAX_ROWS: Final = 24
-"""Rows besides the findings with their calls, the writes without an answer, and the gaps."""
+"""Row limit, not counting findings and their calls, unanswered writes, and gap markers."""
 MAX_UNANSWERED: Final = 6
 MAX_COLUMNS: Final = 200
 _MAX_INLINE_GAP: Final = 3
-"""A gap of so few calls that wrote nothing is marked at the end of the row before it."""
+"""A gap of at most this many read-only calls is noted at the end of the previous row."""
 _NO_TIME: Final = f"{'⋮':>8}  "
 
 _Row = tuple[Entry, bool]
@@ -29,7 +29,7 @@ _Row = tuple[Entry, bool]
 
 
 def lines(outcome: Outcome) -> Iterator[str]:
-    """Yield the rows in order of time, and then the count of the writes that had no room."""
+    """Yield the rows in order of time, and then the count of the writes that were omitted."""
     history, found = outcome.verdict.history, outcome.verdict.found
     relevant_keys = evidence.keys(outcome, history)
     suspects = [*relevant_keys, *(key for each in found for key in each.first.keys)]
@@ -42,7 +42,7 @@ def lines(outcome: Outcome) -> Iterator[str]:
     log = Log(outcome.recording, history, found, unanswered)
     rows = _rows(log, list({id(each): each for each in versions}.values()), cited)
     runs = [(shown, [e for e, _ in run]) for shown, run in groupby(rows, key=lambda row: row[1])]
-    # A single entry takes no more room than the mark of its gap.
+    # Show a single omitted entry, since its gap marker would take a row too.
     runs = [(shown or len(entries) == 1, entries) for shown, entries in runs]
     width = max((len(e.who) for shown, entries in runs if shown for e in entries), default=0)
     text: list[str] = []
@@ -64,7 +64,7 @@ def lines(outcome: Outcome) -> Iterator[str]:
 
 def words(entry: Entry) -> str:
     """Return a row without its time and process."""
-    # The end of a long request must not push out what became of an unanswered write.
+    # Do not truncate an unanswered write, because its outcome is at the end of the row.
     return printable(entry.words, None if entry.write else MAX_COLUMNS)
 
 
@@ -79,11 +79,11 @@ def _rows(log: Log, versions: Sequence[Version], cited: set[Call]) -> list[_Row]
         call = entry.what if isinstance(entry.what, Call) else None
         only_wrote = call is not None and call in writing_calls and entry.kind is Kind.CALL
         has_version_row = only_wrote and call not in cited
-        # Clients check their connections on their own, and every run begins with a leader.
+        # Omit noise: the clients' automatic health checks, and the initial election.
         is_health_check = call is not None and call.method == "Check" and number not in shown
         if has_version_row or is_health_check or entry is first_leader:
             continue
-        # The row of a version must not hide that its caller never heard of it.
+        # If a shown write got no response, show its call too.
         is_shown = number in shown or (entry.write is not None and call in writing_calls)
         rows.append((entry, is_shown))
         if is_shown and entry.write and entry.kind is Kind.LATE:

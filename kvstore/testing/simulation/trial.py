@@ -39,7 +39,7 @@ from kvstore.testing.simulation.watchdog import Watchdog, stacks
 from kvstore.testing.simulation.world import World
 
 COLLECT_S: Final = 60.0
-"""Virtual time between two garbage collections. At any other moment, one would change the run."""
+"""Virtual time between explicit garbage collections. Automatic ones would be nondeterministic."""
 DIGEST_CHARACTERS: Final = 8
 _PLAN: Final = re.compile(r"(\d+)(?:\.(\d+))?(?::([\w@,-]+))?(?::([0-9a-f]+))?")
 
@@ -50,11 +50,11 @@ class CheckFailed(AssertionError):
 
 @dataclass(frozen=True, slots=True)
 class Plan:
-    """What decides a run.
+    """The inputs that determine a run.
 
     Attributes:
         steps: the only steps of chaos to run; None for all.
-        variant: draws other delays and chance for the same faults.
+        variant: selects different timing and randomness for the same faults.
     """
 
     seed: int
@@ -79,7 +79,7 @@ class Plan:
 
 @dataclass(frozen=True, slots=True)
 class Outcome:
-    """What a run came to.
+    """The result of a run.
 
     Attributes:
         steps: the steps of chaos that began.
@@ -104,7 +104,7 @@ class Outcome:
 
     @property
     def failure(self) -> tuple[object, ...]:
-        """What two failures have in common if they are the same: the type, and where it arose."""
+        """The signature by which failures are compared: the exception's type and location."""
         if self.error is None:
             return ()
         if isinstance(self.error, CheckFailed):
@@ -129,7 +129,7 @@ class Test:
     caplog: Any = None
 
     def run(self, plan: Plan, *, echo: bool = False) -> Outcome:
-        """Run it once."""
+        """Run the test once."""
         seed = plan.seed + (plan.variant << 64)
         with self._variables(), self.sandbox.seeded(seed), output.recorded(self.caplog, echo=echo):
             world = self.watchdog.world = World(seed)
@@ -160,7 +160,7 @@ class _Trial:
         self._passed = False
         self._max_fault_free_s = calm.longest_wait_s(test.patience_s)
         self._returned: list[Exit] = []
-        """The end of the test's own life for the checks, although it waits through the calm."""
+        """The test's exit as the checks see it. Its process stays for the fault-free period."""
         self._healed_at: int | None = None
         self._judged: tuple[Recording, Verdict] | None = None
 
@@ -254,7 +254,7 @@ class _Trial:
 
 @contextlib.contextmanager
 def _warnings_suppressed() -> Iterator[None]:
-    """A killed process would not live to complain about what it has left unfinished."""
+    """Hide warnings about unfinished work, which a killed process would never print."""
     with warnings.catch_warnings(), mock.patch.object(sys, "unraisablehook", _ignore):
         warnings.simplefilter("ignore")
         yield

@@ -1,4 +1,4 @@
-"""Finds the exceptions of tasks and futures that nobody has asked for.
+"""Finds the exceptions of tasks and futures that nobody has retrieved.
 
 asyncio reports one only when it destroys the future. That misses a future that the program keeps,
 and one that it cancels after the failure.
@@ -17,7 +17,7 @@ from kvstore.testing.world.loop import Loop
 GRACE_S: Final = 1.0
 """A process that is killed this soon after a task has failed may have been about to await it."""
 FAULT_GRACE_S: Final = 30.0
-"""The same for an error that faults cause. They also delay whatever the process awaits first."""
+"""`GRACE_S` for an error that faults cause, since faults also delay the process's other awaits."""
 FAULT_ERRORS: Final = (
     *(errors.Unavailable, errors.OutcomeUnknown, errors.LeaseLost, errors.NoSpace),
     *(errors.Compacted, errors.WatchCanceled, errors.Closed, TimeoutError),
@@ -25,24 +25,24 @@ FAULT_ERRORS: Final = (
 
 
 def was_raised(error: BaseException | None) -> bool:
-    """Return whether it is more than a value. Libraries wake their waiters with such values."""
+    """Return whether an exception was raised. Libraries also wake waiters with unraised ones."""
     return error is not None and (
         error.__traceback__ is not None or isinstance(error, AssertionError)
     )
 
 
 class _Raised(NamedTuple):
-    """When a future failed: on the world's clock, and on one that stops in pauses."""
+    """When a future failed, in virtual time and in virtual time without the process's pauses."""
 
     at: float
     running_at: float
 
 
 class Failures:
-    """The failed futures of one life.
+    """The failed futures of one incarnation.
 
     Attributes:
-        paused_s: the length of its pauses that have ended, which do not count as time to collect.
+        paused_s: the total length of past pauses, which does not count towards the grace period.
     """
 
     def __init__(self, world: Loop) -> None:
@@ -60,7 +60,7 @@ class Failures:
         return [*kept, *self._jobs.values()]
 
     def age_s(self, error: BaseException) -> float:
-        """Return how long ago an unheard exception was raised; 0 for any other."""
+        """Return how long ago an unretrieved exception was raised; 0 for any other."""
         return next((self._world.now - when.at for each, when in self._all() if each is error), 0.0)
 
     def add(self, future: asyncio.Future[Any]) -> None:
@@ -78,9 +78,9 @@ class Failures:
         self._jobs.pop(future, None)
 
     def unretrieved_error(self, *, killed: bool = False) -> BaseException | None:
-        """Return an exception that nobody has asked for. A kill excuses the most recent ones."""
+        """Return an exception that nobody has retrieved. After a kill, ignore recent ones."""
         if self._first_unretrieved(killed) is not None:
-            gc.collect()  # a future in a cycle has yet to reach the program's own handler
+            gc.collect()  # a future in a cycle reaches the program's handler only at GC
         return self._first_unretrieved(killed)
 
     def _first_unretrieved(self, killed: bool) -> BaseException | None:

@@ -27,7 +27,7 @@ class Stuck(SimulationError):
 
 
 class _Interrupt(BaseException):
-    """Gets a program out of its loop. ``except Exception`` does not catch it."""
+    """Breaks a program's busy loop. ``except Exception`` does not catch it."""
 
 
 class Watchdog:
@@ -69,7 +69,7 @@ class Watchdog:
         modules = {each.f_globals.get("__name__", "").partition(".")[0] for each, _ in frames}
         if loop is None or self.world is None or not modules.isdisjoint(_DEBUGGERS):
             return
-        # Further out is only the test's caller.
+        # Drop the frames above the event loop, which belong to the test runner.
         frames = list(takewhile(lambda each: each[0].f_code is not _RUN_READY, frames))
         loop.fail(
             Stuck(

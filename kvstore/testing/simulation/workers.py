@@ -30,7 +30,7 @@ FINISH_S: Final = 30.0
 class _Job:
     seed: int
     result: Result | str | None = None
-    """Text says why its process could not run it."""
+    """A string is the reason why the worker could not run the seed."""
 
 
 def results(
@@ -88,7 +88,7 @@ def _fork(test: Test, children: dict[Connection, BaseProcess]) -> Connection:
     ours, theirs = Pipe()
     arguments = (test, theirs, [ours, *children], covered.current())
     child = get_context("fork").Process(target=_serve, args=arguments)
-    with warnings.catch_warnings():  # about other threads, none of which the child needs
+    with warnings.catch_warnings():  # fork warns about threads, which the child does not need
         warnings.simplefilter("ignore", DeprecationWarning)
         child.start()
     theirs.close()

@@ -15,7 +15,7 @@ from kvstore.testing.simulation.relay import Proxy
 from kvstore.testing.world.loop import Loop
 
 FIRST_PID: Final = 5_000_000
-"""Above any real one, so a client that was made at import time sees another process."""
+"""Above any real pid, so that a client created at import time treats each process as a fork."""
 
 
 class World:

@@ -1,9 +1,9 @@
-"""asyncio on virtual time: one event loop for each life of a member, over the one event queue.
+"""asyncio on virtual time. Each incarnation of a member has an event loop on the shared queue.
 
-The server's coroutines run here unchanged. What asyncio leaves to addresses in memory (the order of
-a set of futures) is made to depend on nothing but the order of creation, and a thread pool is
-modelled: work takes virtual time and is done at one moment at its end. When a process dies, so do
-its tasks, in the order of their creation and without a say in it.
+The server's coroutines run here unchanged. Futures hash by creation order instead of by address, so
+sets of them iterate deterministically. Thread pools are modelled: a job takes virtual time, and
+runs atomically at the end of that time. When a process dies, its tasks are closed in creation
+order.
 """
 
 from __future__ import annotations
@@ -23,14 +23,14 @@ from kvstore.testing.world.loop import Loop, Process
 T = TypeVar("T")
 
 THREAD_S = 0.001
-"""Mean time of work in the default pool of threads."""
+"""Mean duration of a job in the default thread pool."""
 PRUNE_EVERY_TASKS = 256
 
 
 class SimHandle:
-    """A callback that is to run: what tasks, futures and time-outs use of `asyncio.Handle`.
+    """A scheduled callback: the subset of `asyncio.Handle` that tasks, futures and timeouts use.
 
-    asyncio's own ask their loop whether to debug, which costs much where there are so many.
+    It is cheaper than `asyncio.Handle`, whose constructor queries the loop's debug mode.
     """
 
     __slots__ = ("args", "callback", "context", "is_cancelled", "loop", "time")
@@ -51,7 +51,7 @@ class SimHandle:
         self.time = time
 
     def cancel(self) -> None:
-        """Let go of the callback; the handle stays in its queue."""
+        """Drop the callback; the handle stays in its queue."""
         self.is_cancelled = True
         self.callback = do_nothing
         self.args = ()
@@ -60,11 +60,11 @@ class SimHandle:
         return self.is_cancelled
 
     def when(self) -> float:
-        """The time of a timer."""
+        """Return the time at which a timer is due."""
         return self.time
 
     def run(self) -> None:
-        """Call it. What it raises is for the loop."""
+        """Run the callback. Exceptions go to the loop's exception handler."""
         try:
             self.context.run(self.callback, *self.args)
         except (SystemExit, KeyboardInterrupt):
@@ -73,23 +73,23 @@ class SimHandle:
             self.loop.call_exception_handler({"exception": error})
 
     def fire(self) -> None:
-        """Call it because its time has come."""
+        """Run a due timer, unless it was cancelled."""
         if not self.is_cancelled:
             self.loop.enter(self.run)
 
 
 class SimFuture(asyncio.Future[Any]):
-    """A future whose place in a set depends on its number alone."""
+    """A future that hashes by its sequence number, so that set order is deterministic."""
 
     number: int
-    """Set by `SimEventLoop.create_future`: an initializer would cost a call for each."""
+    """Set by `SimEventLoop.create_future`: an `__init__` would slow down every future."""
 
     def __hash__(self) -> int:
         return self.number
 
 
 class SimTask(asyncio.Task[Any]):
-    """A task whose place in a set depends on its number alone."""
+    """A task that hashes by its sequence number, so that set order is deterministic."""
 
     def __init__(
         self, coro: Coroutine[Any, Any, Any], *, loop: SimEventLoop, **options: Any
@@ -103,9 +103,9 @@ class SimTask(asyncio.Task[Any]):
 
 
 class SimThread(Executor):
-    """One thread of a member: work is done in the order in which it was asked for.
+    """A simulated thread of a member, which runs jobs in FIFO order.
 
-    What a crash finds under way was done or not, by the toss of a coin; the rest was not.
+    At a crash, the running job completes with probability 1/2, and queued jobs are lost.
     """
 
     def __init__(
@@ -117,14 +117,14 @@ class SimThread(Executor):
         self._mean_s = mean_s
         self._jobs: deque[Callable[[], None]] = deque()
         self.interrupted = False
-        """Whether the last caller that blocked found work under way."""
+        """Whether jobs were still pending at the last `submit`."""
 
     @property
     def busy(self) -> bool:
         return bool(self._jobs)
 
     def submit(self, fn: Callable[..., T], /, *args: Any, **kwargs: Any) -> Future[T]:
-        """Do everything that waits, then this: for a caller that blocks until it is done."""
+        """Run all queued jobs and then `fn`, at once, for a caller that blocks on the result."""
         self.interrupted = bool(self._jobs)
         while self._jobs:
             self._run_first()
@@ -138,7 +138,7 @@ class SimThread(Executor):
             self._start()
 
     def shutdown(self, wait: bool = True, *, cancel_futures: bool = False) -> None:
-        """There is nothing to end."""
+        """Do nothing: there is no real thread."""
 
     def crash(self) -> None:
         if self._jobs and self._loop.random.random() < 0.5:
@@ -154,7 +154,7 @@ class SimThread(Executor):
                 self._jobs.popleft()
                 if self._jobs:
                     self._start()
-                job()  # last: what it wakes may queue another
+                job()  # last, because its callbacks may queue another job
 
         self._loop.after(delay, f"{self._name} thread", end, self._process)
 
@@ -163,7 +163,7 @@ class SimThread(Executor):
 
 
 class SimEventLoop(asyncio.AbstractEventLoop):
-    """The loop of one life of a process."""
+    """The event loop of one incarnation of a process."""
 
     def __init__(self, loop: Loop, process: Process, name: str) -> None:
         self._loop = loop
@@ -189,13 +189,13 @@ class SimEventLoop(asyncio.AbstractEventLoop):
     def dead(self) -> bool:
         return self._process.incarnation != self._incarnation_number
 
-    # What asyncio asks for.
+    # The AbstractEventLoop interface.
 
     def time(self) -> float:
         return self._loop.now
 
     get_debug = staticmethod(bool)
-    """False. Each new future asks, and a function of Python would cost more."""
+    """Returns False. Every new future calls it, and a built-in is faster than a Python method."""
 
     def is_running(self) -> bool:
         return True
@@ -286,7 +286,7 @@ class SimEventLoop(asyncio.AbstractEventLoop):
     def add_reader(  # type: ignore[override]
         self, fd: Any, callback: Callable[..., object], *args: Any
     ) -> None:
-        """Call something for each client at a `sim.http2.Door`."""
+        """Register the accept callback of an `http2.ListeningSocket`."""
         fd.on_client = partial(callback, *args)
 
     def remove_reader(self, fd: Any) -> bool:
@@ -296,27 +296,26 @@ class SimEventLoop(asyncio.AbstractEventLoop):
     async def connect_accepted_socket(  # type: ignore[override]
         self, protocol_factory: Callable[[], asyncio.BaseProtocol], sock: Any
     ) -> tuple[Any, asyncio.BaseProtocol]:
-        """Begin to talk to a client; `sock` is a `sim.http2.Socket`."""
+        """Attach a new protocol to `sock`, which is an `http2.Socket`."""
         protocol = protocol_factory()
         sock.attach(protocol)
         return sock, protocol
 
     def call_exception_handler(self, context: dict[str, Any]) -> None:
-        """Nothing may fail unheard. What is left over when a process has died is no failure."""
+        """Fail the run on any unhandled exception, unless the process is already dead."""
         if not self.dead:
             error = context.get("exception")
-            if not isinstance(error, Exception):  # such as CancelledError: a violation, too
+            if not isinstance(error, Exception):  # a stray CancelledError fails the run too
                 error = AssertionError(repr(error) if error else context.get("message"))
             self._loop.fail(error)
 
     # Running.
 
     def enter(self, work: Callable[[], T]) -> T:
-        """Call something as if from a callback of this loop, then run what that makes ready, and
-        what that makes ready, until nothing is: at one moment.
+        """Call `work` inside this loop, then run ready callbacks until none is left.
 
-        Other members cannot come in between: what they send takes time. Within a callback, or while
-        the process is paused, only the call itself is made; the rest waits for its turn.
+        No virtual time passes, so no other member's message can interleave. Inside another
+        callback, or while the process is paused, only `work` runs, and ready callbacks run later.
         """
         loop, outer = self._loop, self._loop.entered
         loop.touched.append(self._process)
@@ -336,17 +335,17 @@ class SimEventLoop(asyncio.AbstractEventLoop):
         finally:
             self._draining = False
             loop.switch_to(None)
-            if self._ready and not self.dead:  # an exception has come in between
+            if self._ready and not self.dead:  # an exception has interrupted the draining
                 loop.at_once(self._label, self._drain, self._process)
 
     def deliver(self, work: Callable[[], object]) -> None:
-        """Call something that comes from outside: now, behind what is ready, or when the process
-        runs again; never, once it is dead. What it raises ends the run."""
+        """Run external input after the ready callbacks, or when the process resumes. A dead process
+        drops it. An exception in `work` fails the run."""
         loop, process = self._loop, self._process
         if process.incarnation != self._incarnation_number:
             return
         if process.paused_until > loop.now:
-            # Each by itself, so that the checks look behind each.
+            # One event per input, so that the invariants are checked after each.
             loop.at_once(self._label, partial(self.deliver, work), process)
         elif self._ready or loop.entered is not None:
             self.call_soon(work)
@@ -368,7 +367,7 @@ class SimEventLoop(asyncio.AbstractEventLoop):
         while ready and process.incarnation == incarnation and loop.failure is None:
             handle = ready.popleft()
             if not handle.is_cancelled:
-                try:  # as `SimHandle.run`, without the call: it is the busiest place
+                try:  # `SimHandle.run` is inlined, because this is the hottest loop
                     handle.context.run(handle.callback, *handle.args)
                 except (SystemExit, KeyboardInterrupt):
                     raise
@@ -383,18 +382,16 @@ class SimEventLoop(asyncio.AbstractEventLoop):
         return sum(not task.done() for task in self._tasks)
 
     def unretrieved_error(self) -> BaseException | None:
-        """Return what a task has ended with that nobody has asked for: asyncio says so only when it
-        throws the task away."""
+        """Return a task exception that was never retrieved, which asyncio reports only at GC."""
         for task in self._tasks:
             if task.done() and task._log_traceback:
                 return task.exception()
         return None
 
     def close_tasks(self) -> None:
-        """Close the coroutines of a dead process, so that the garbage collector has no say.
+        """Close a dead process's coroutines now, so that GC timing cannot affect the run.
 
-        The process may be one that lives to the end of the run: it is dead from now on, so that
-        what the closing wakes does not run.
+        A process that is still alive is marked dead first, so that closing runs no callbacks.
         """
         self._incarnation_number = -1
         self.on_event = None
@@ -422,5 +419,5 @@ def fail(future: asyncio.Future[Any], error: Exception) -> None:
 
 
 def new_event_loop(loop: Loop, process: Process, name: str) -> SimEventLoop:
-    """Make the loop of a life: one without sockets, signals and child processes."""
+    """Return the event loop for a new incarnation. It has no sockets, signals or subprocesses."""
     return SimEventLoop(loop, process, name)  # type: ignore[abstract]

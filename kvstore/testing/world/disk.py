@@ -1,10 +1,10 @@
-"""A member's log device: what is durable, and when.
+"""A model of a member's WAL device, which decides when writes become durable.
 
-The writer takes everything queued as one group, as `WalWriter` does; the group is durable as a
-whole after a while. A crash loses what is queued, and the group under way by the toss of a coin:
-its write may have been finished without being reported. A torn write is one frame whose checksum
-does not hold, so it is lost as a whole. Recovery follows `wal.replay`'s rules, by its own code;
-`files` holds it against the log itself.
+Like `WalWriter`, the writer group-commits all queued batches, which become durable together after a
+delay. A crash loses the queued batches. It loses the group in flight with probability 1/2, since a
+write may complete without being reported. A torn write fails its checksum, so the whole group is
+lost. Recovery follows the rules of `wal.replay`, and `files` checks this model against the real
+WAL.
 """
 
 from __future__ import annotations
@@ -23,7 +23,7 @@ SEGMENT_BATCHES = 16
 
 @dataclass(slots=True)
 class Segment:
-    """Batches, and the log as of the first one's beginning."""
+    """A WAL segment: the log's state at its start, and the batches written since."""
 
     start: LogState
     batches: list[Batch] = field(default_factory=list)
@@ -34,25 +34,25 @@ class DiskFailed(Exception):
 
 
 class Disk:
-    """What survives crashes, and the delays of the device."""
+    """The durable log, which survives crashes, and the device's latency."""
 
     def __init__(self, start: LogState) -> None:
         """Make a log that begins with `start`, as `Wal.create` does."""
         self.write_s = 0.002
         """Mean time of a group's write."""
         self.stuck_until = 0.0
-        """Time until which no write gets done."""
+        """All writes stall until this time."""
         self.may_finish = True
-        """Whether a write that is under way at a crash may still get done."""
+        """Whether a write that is in flight at a crash may still become durable."""
         self.failing = ""
-        """Why the next write fails; empty: it does not."""
+        """The error with which the next write fails, or "" if it succeeds."""
         self._log = Replay(
             state=replace(start), base_index=start.last_index, base_term=start.last_term
         )
         self._segments = [Segment(start)]
 
     def append(self, batches: list[Batch]) -> None:
-        """Make a group durable. Raises ValueError for batches that cannot follow."""
+        """Make a group durable. Raises ValueError for batches that do not continue the log."""
         segment = self._segments[-1]
         if len(segment.batches) >= SEGMENT_BATCHES:
             segment = Segment(replace(self._log.state))
@@ -79,17 +79,16 @@ class Disk:
         return Recovered(b"", log.state.hard_state, base, log.entries)
 
     def tear(self, batches: Sequence[Batch]) -> None:
-        """Some of a group's sectors were written: it is lost all the same."""
+        """Model a torn write. Nothing is stored, because recovery discards the whole group."""
 
     def crash(self) -> None:
-        """Names of files that were not synced may be lost; the model has none."""
+        """Do nothing: only `FileDisk` has unsynced directory entries to lose."""
 
     def close(self) -> None:
-        """The run has ended."""
+        """Release any files at the end of the run."""
 
     def holds(self, index: int, term: EntryTerm | int, *, any_tag: bool = False) -> bool:
-        """Whether the entry at `index` of `term` is durable here, by itself or in a snapshot.
-        With `any_tag`, the term is given without its tag."""
+        """With `any_tag`, `term` is a plain term, and the nonce in the entry's term is ignored."""
         offset = index - self._log.base_index - 1
         entries = self._log.entries
         if not 0 <= offset < len(entries):
@@ -98,7 +97,7 @@ class Disk:
 
 
 class DiskWriter:
-    """The log writer of one life of a member (`LogWriter`)."""
+    """The log writer of one incarnation of a member (`LogWriter`)."""
 
     def __init__(
         self,
@@ -127,14 +126,14 @@ class DiskWriter:
         self._disk.release(index)
 
     def close(self) -> None:
-        """Write everything queued, at once: the process ends as it should."""
+        """Flush all queued batches at once, as in a clean shutdown."""
         if self._writing or self._queue:
             self._writing += self._queue
             self._queue = []
             self._finish()
 
     def crash(self) -> None:
-        """The power is gone; the process's events are lost by themselves."""
+        """Cut the power: the group in flight is either completed or torn."""
         if self._disk.failing:
             return
         if not self._writing:
@@ -156,7 +155,7 @@ class DiskWriter:
             return  # `close` has written it meanwhile
         group, self._writing = self._writing, []
         if self._disk.failing:
-            # What did get there nobody knows.
+            # A failed write may still have reached the disk.
             if self._loop.random.random() < 0.5:
                 self._disk.append([batch for _, batch in group])
             self._on_error(DiskFailed(self._disk.failing))

@@ -1,13 +1,12 @@
-"""Real files under the simulation: the server's own log and LMDB, in the place of their models.
+"""Runs the simulation on real files: the server's own WAL and LMDB instead of their models.
 
-A run takes the same course with files as without: the model of the log stays in charge of what is
-durable and when, the files follow it, and at each start what is read back from them must be what
-the model says. So a trace that differs, or a log that reads back otherwise, is a fault in one of
-the two. A write that a crash loses is torn here: some of its 512-byte sectors reach the disk. Names
-in the log's directory that were not synced may be lost too (`kvstore.testing.world.names`).
+A seed gives the same trace with and without files. The WAL model still decides what is durable and
+when, the files mirror it, and at each start the recovered WAL must match the model. So any
+difference is a bug in the WAL or in the model. A write that a crash loses is torn: some of its
+512-byte sectors reach the disk. Unsynced directory entries may be lost too (see `names`).
 
 The trade-off: a run takes a tenth longer with files in memory, far longer where there is no
-/dev/shm, so a slice of the seeds has them.
+/dev/shm, so only some seeds use files.
 """
 
 from __future__ import annotations
@@ -35,13 +34,13 @@ from kvstore.testing.world.names import Names
 from raft import SnapshotMeta
 
 SEGMENT_BYTES = 16 << 10
-"""Of a log's segment: small, so that segments are sealed and released often."""
+"""Size of a WAL segment: small, so that segments are sealed and released often."""
 MAP_BYTES = 1 << 30
 _BACKEND = "db"
 
 
 class StoredFiles:
-    """Paths of the snapshots beside a backend: as much of `MemoryBackend.files` as is asked for."""
+    """The snapshot files beside a backend, with a subset of `MemoryBackend.files`' interface."""
 
     def __init__(self, folder: Path) -> None:
         self._folder = folder
@@ -59,7 +58,7 @@ class StoredFiles:
 
 
 class FileCommit(LmdbCommit):
-    """A commit that gives its size as `MemoryBackend` does: answers that name it are as long."""
+    """Reports its size as `MemoryBackend` does, so that responses are equally long with both."""
 
     def size(self) -> int:
         pairs = (pair for table in TABLES for pair in self.scan(table, b"", None))
@@ -67,14 +66,14 @@ class FileCommit(LmdbCommit):
 
 
 class FileBackend(LmdbBackend):
-    """The server's backend, with what the simulation asks of `MemoryBackend`."""
+    """The server's backend, plus the `MemoryBackend` methods that the simulation uses."""
 
     def __init__(self, folder: Path) -> None:
         super().__init__(folder / _BACKEND, MAP_BYTES)
         self._folder = folder
         self.files = StoredFiles(folder)
         self.free_bytes = sys.maxsize
-        """As in `MemoryBackend`: the simulated disk's, not that of the real one."""
+        """Free space on the simulated disk, as in `MemoryBackend`."""
         self._cached_size: tuple[object, int, int] = None, 0, 0
         """Environment and transaction of the last commit that `size_in_use` saw, and its size."""
 
@@ -90,7 +89,7 @@ class FileBackend(LmdbBackend):
         return backend
 
     def crash(self) -> FileBackend:
-        """The process has died; return what a restart finds."""
+        """Drop uncommitted writes as a crash would, and return the reopened backend."""
         self.close()
         reopened = FileBackend(self._folder)
         reopened.free_bytes = self.free_bytes
@@ -101,7 +100,7 @@ class FileBackend(LmdbBackend):
 
     @property
     def overhead(self) -> int:
-        return 0  # sizes are those of `MemoryBackend`
+        return 0  # to match `MemoryBackend`
 
     def size(self) -> int:
         return self.size_in_use()
@@ -129,12 +128,12 @@ class FileBackend(LmdbBackend):
 
     def _require_free_space(self, path: str, size: int) -> None:
         if self.free_bytes < size + MARGIN_BYTES:
-            # The text travels to the sender, so the directory's length would change the run.
+            # Shorten the path: the error goes to a peer, and its length would change the run.
             raise CopyFailed("/".join(Path(path).parts[-2:]), "no space left on device")
 
 
 class FileDisk(Disk):
-    """The model of the log, and the log itself, which must agree with it."""
+    """Mirrors the WAL model in a real WAL, and checks that the two agree."""
 
     def __init__(self, start: LogState, folder: Path, random: Random) -> None:
         super().__init__(start)
@@ -162,7 +161,7 @@ class FileDisk(Disk):
             self._wal.release(index)
 
     def tear(self, batches: Sequence[Batch]) -> None:
-        """Leave a write of which some sectors never reached the disk."""
+        """Write a group, then zero some of its sectors, as if they had never reached the disk."""
         with self._names.watched():
             size = self._wal.append(batches).size
         tail = self._wal._tail
@@ -175,7 +174,7 @@ class FileDisk(Disk):
         for sector in lost:
             self._zero_range(tail.fd, max(start, sector * SECTOR_BYTES),
                        min(end, (sector + 1) * SECTOR_BYTES))  # fmt: skip
-        if os.pread(tail.fd, size, start) == before:  # nothing but zeros was lost
+        if os.pread(tail.fd, size, start) == before:  # the lost sectors were zero anyway
             self._zero_range(tail.fd, start, min(end, (sectors[0] + 1) * SECTOR_BYTES))
 
     @staticmethod
@@ -186,12 +185,12 @@ class FileDisk(Disk):
         self._names.crash()
 
     def recover(self) -> Recovered:
-        """Return what the model says. Raises Violation when the log reads back otherwise."""
+        """Return the model's log. Raises Violation if the real WAL recovers a different log."""
         expected = super().recover()
         self._wal.close()
         with self._names.watched():
             self._wal, found = Wal.open(self._folder, segment_bytes=SEGMENT_BYTES)
-        # Segments are released at other times: only what both still have can be compared.
+        # The two logs release segments at different times, so compare only their common suffix.
         base = max(expected.snapshot.index, found.snapshot.index)
         wanted = expected.entries[base - expected.snapshot.index :]
         read = found.entries[base - found.snapshot.index :]

@@ -1,8 +1,8 @@
-"""Calls of simulated clients over HTTP/2: their bytes go to the member's own port.
+"""Simulated clients that speak HTTP/2 to a member's real client listener.
 
-At the client's end is the library `h2`. A server that breaks a rule of the protocol ends the run,
-and so does one that finds fault with this client. Packets keep their order, take their time and may
-be cut anywhere. A client has one connection to each life of a member, which its calls share.
+The clients use the `h2` library. The run fails if the server violates the protocol, or reports a
+protocol error. Packets are ordered and delayed, and may be split anywhere. A client's calls share
+one connection to each incarnation of a member.
 """
 
 from __future__ import annotations
@@ -34,7 +34,7 @@ if TYPE_CHECKING:
     from kvstore.testing.world.node import Node
 
 WINDOWS: Final = (100, 5_000, 65_535, 1 << 20)
-"""Bytes of one call that a client lets a member send before it has read them."""
+"""The per-stream flow-control windows from which each connection draws."""
 CONNECTION_WINDOW: Final = 1 << 24
 
 
@@ -48,7 +48,7 @@ class Direction:
         self._last_arrival = 0.0
 
     def transmit(self, arrive: Callable[[], object]) -> None:
-        """Call something at the other end, after a while."""
+        """Call `arrive` at the other end after a random delay."""
         loop = self._loop
         self._packets.append(arrive)
         self._last_arrival = max(
@@ -61,7 +61,7 @@ class Direction:
 
 
 class ListeningSocket:
-    """The listening socket of one life, as `front.listener.Listener` uses it."""
+    """The listening socket of one incarnation, as `front.listener.Listener` uses it."""
 
     family = socket.AF_INET
 
@@ -71,7 +71,7 @@ class ListeningSocket:
         self._waiting: deque[Socket] = deque()
 
     def enqueue(self, client: Socket) -> None:
-        """Let a client in."""
+        """Queue a connection for `accept`, or close it if the member is not listening."""
         if self.on_client is None:
             client.close()
         else:
@@ -87,10 +87,10 @@ class ListeningSocket:
         return "member", 2379
 
     def shutdown(self, how: int) -> None:
-        """Nothing to do: the listener takes its reader away."""
+        """Do nothing: the listener stops accepting through `remove_reader`."""
 
     def close(self) -> None:
-        """Nothing to do."""
+        """Do nothing: there is no descriptor."""
 
 
 class Socket(asyncio.Transport):
@@ -113,7 +113,7 @@ class Socket(asyncio.Transport):
         """Nothing to do: it never blocks."""
 
     def attach(self, protocol: asyncio.BaseProtocol) -> None:
-        """Begin, as `loop.connect_accepted_socket` does."""
+        """Connect a protocol, as `loop.connect_accepted_socket` does."""
         self._protocol = protocol
         protocol.connection_made(self)
         self._aio.call_soon(self.read)
@@ -124,12 +124,12 @@ class Socket(asyncio.Transport):
     # From the client.
 
     def receive(self, data: bytes) -> None:
-        """Take bytes, in the member's own time. Empty: there will be no more."""
+        """Queue bytes until the member runs. Empty bytes mean EOF."""
         self._incoming.append(data)
         self._aio.deliver(self.read)
 
     def read(self) -> None:
-        """Hand over what has come."""
+        """Pass the queued bytes to the protocol."""
         while self._incoming and self._is_reading and self._protocol and not self._closing:
             data = self._incoming.popleft()
             if data:
@@ -149,7 +149,7 @@ class Socket(asyncio.Transport):
 
     @property
     def waiting_bytes(self) -> int:
-        """What the member holds for a client that is slow."""
+        """Bytes that the member buffers for a slow client."""
         protocol = self._protocol
         held = protocol.connection.waiting_bytes if isinstance(protocol, Http2Protocol) else 0
         return self._buffered + held
@@ -193,10 +193,10 @@ class Socket(asyncio.Transport):
 
 
 class Connection:
-    """A client's connection to one life of a member.
+    """A client's connection to one incarnation of a member.
 
     Attributes:
-        over: whether it takes no new calls.
+        over: whether it is closed to new calls.
     """
 
     def __init__(self, loop: Loop, node: Node, client: str) -> None:
@@ -204,15 +204,15 @@ class Connection:
         self.over = False
         self.to_client = Direction(loop, f"{node.name}>{client} bytes")
         self.socket: Socket | None = None
-        """The member's end, once it has answered."""
+        """The member's end, once the connection is established."""
         self._to_member = Direction(loop, f"{client}>{node.name} bytes")
         self._loop = loop
         self._node = node
         self._calls: dict[int, ClientCall] = {}
         self._unparsed = b""
         self._packet, self._packet_at = bytearray(), 0.0
-        """The last packet to the member while it is on its way, and when it left."""
-        # Texts as bytes: what a server sends is not looked at twice.
+        """The last packet in flight to the member, and when it was sent."""
+        # Keep headers as bytes, which saves decoding them.
         self.h2 = h2.connection.H2Connection(h2.config.H2Configuration(header_encoding=None))
         self.h2.initiate_connection()
         window = loop.random.choice(WINDOWS)
@@ -227,7 +227,7 @@ class Connection:
         return stream_id
 
     def flush(self) -> None:
-        """Send what h2 has to say. What is said at one moment shares packets, as with TCP."""
+        """Send h2's pending bytes. Writes at the same instant share a packet, as with TCP."""
         data, random = self.h2.data_to_send(), self._loop.random
         cut = random.randrange(len(data)) if data and random.random() < SPLIT_PROBABILITY else 0
         for part, may_coalesce in ((data[:cut], True), (data[cut:], not cut)):
@@ -252,14 +252,14 @@ class Connection:
         self.socket.receive(data)
 
     def forget(self, stream_id: int) -> None:
-        """Hear nothing more of a call."""
+        """Drop a call, and reset its stream."""
         if self._calls.pop(stream_id, None) is not None:
             with contextlib.suppress(h2.exceptions.ProtocolError):  # it has ended meanwhile
                 self.h2.reset_stream(stream_id, ErrorCodes.CANCEL)
             self.flush()
 
     def closed(self) -> None:
-        """The member has ended the connection, or has died."""
+        """Fail all open calls, because the member has closed the connection or died."""
         self.over = True
         if self in self._node.connections:
             self._node.connections.remove(self)
@@ -270,12 +270,12 @@ class Connection:
             self._to_member.transmit(partial(self.socket.receive, b""))
 
     def died(self) -> None:
-        """The member's process has ended."""
+        """Reset the connection after a delay, because the member's process has ended."""
         self.over = True
         self._loop.after(DELAY_S, f"{self._node.name} reset", self.closed)
 
     def receive(self, data: bytes) -> None:
-        """Take bytes from the member. GOAWAY is not for h2, which hears no answers after it."""
+        """Parse the member's bytes. GOAWAY bypasses h2, which would reject later responses."""
         if self not in self._node.connections:
             return
         data, offset = self._unparsed + data, 0
@@ -324,7 +324,7 @@ class Connection:
                     waiting.push()
 
     def grant(self, size: int, stream: int | None = None) -> None:
-        """Let the member send more, on one stream or in all."""
+        """Grant flow-control credit for a stream, or by default for the connection."""
         if size:
             with contextlib.suppress(h2.exceptions.ProtocolError):  # the stream has ended
                 self.h2.increment_flow_control_window(size, stream)
@@ -365,7 +365,7 @@ class ClientCall(ResponseReader):
             ("content-type", "application/grpc"),
         ]
         if timeout_s:
-            # Go's clients say what is left of it, so nearly all calls differ.
+            # Go clients send the remaining time, so this header differs in nearly every call.
             left_us = round(timeout_s * 1e6) - connection.h2.get_next_available_stream_id()
             fields.append(("grpc-timeout", f"{left_us}u"))
         fields += (metadata or {}).items()
@@ -395,7 +395,7 @@ class ClientCall(ResponseReader):
                 h2.send_data(self._stream_id, data, end_stream=last)
 
     def cancel(self) -> None:
-        """Reset the stream; nothing more is heard of it."""
+        """Reset the stream. No callback is called afterwards."""
         if not self.ended:
             self.ended = True
             self._connection.forget(self._stream_id)
@@ -405,7 +405,7 @@ class ClientCall(ResponseReader):
         self._connection.forget(self._stream_id)
 
     def on_data(self, data: bytes, size: int) -> None:
-        """Take a piece of the answers. `size` is what it counts in the stream's window."""
+        """Handle a DATA frame. `size` is its flow-controlled length."""
         received, messages = self._received + data, []
         while len(received) >= PREFIX_BYTES:
             end = PREFIX_BYTES + int.from_bytes(received[1:PREFIX_BYTES], "big")
@@ -417,10 +417,10 @@ class ClientCall(ResponseReader):
         if messages:
             self.arrived([(messages, None, size)])
         else:
-            self._on_consumed(size)  # else a long message would never end
+            self._on_consumed(size)  # or a message larger than the window would stall
 
     def on_headers(self, fields: Mapping[bytes, bytes]) -> None:
-        """Take a header section of the answer."""
+        """Handle the response's headers or trailers."""
         code = fields.get(b"grpc-status")
         if code is not None:
             self._has_status = True

@@ -15,12 +15,12 @@ from kvstore.server.identity.values import NO_DATA, Identity
 
 
 def seeded_tokens(random: Random) -> AbstractContextManager[object]:
-    """Have the start code draw its tokens from `random`, so that a run can be repeated."""
+    """Make the bootstrap code draw its random ids from `random`, so that runs are deterministic."""
     return patch.object(identity_file, "draw", lambda: random.getrandbits(64) or 1)
 
 
 class IdentityFile:
-    """The identity file of a member that begins empty, and what its log's header says about it."""
+    """The identity file of an initially empty member, and the related fields of its WAL header."""
 
     def __init__(self, folder: Path, random: Random, *, founder: bool) -> None:
         folder.mkdir(parents=True)
@@ -30,7 +30,7 @@ class IdentityFile:
         self._seed = NO_DATA if founder else None
 
     def for_start(self, config: Config, state: State) -> Identity:
-        """Do what `bootstrap.state.identify` does."""
+        """Return the identity to start with, as `bootstrap.state.identify` does."""
         # The running member lacks this flag, because it would look the name up in the real DNS.
         config = replace(config, initial_advertise_peer_urls=(f"http://{config.name}",))
         with seeded_tokens(self._random):

@@ -1,8 +1,8 @@
-"""Virtual time: a queue of events, the one source of chance, and the trace of what happened.
+"""Virtual time: the event queue, the seeded random generator, and the trace of a run.
 
-Nothing in the simulation runs but events taken from here, in the order of their times (events of
-one time in the order in which they were planned), and nothing draws chance but from `random`. So a
-run is a function of its seed, and the digest of its trace says whether two runs were the same.
+All simulated code runs in events from this queue, ordered by time and then by scheduling order. All
+randomness derives from the seed. So a run is a function of its seed, and the digest of its trace
+shows whether two runs were identical.
 """
 
 from __future__ import annotations
@@ -23,13 +23,12 @@ DIGESTED_EVENTS = 1000
 
 
 class Violation(AssertionError):
-    """The cluster broke a promise."""
+    """The cluster has violated an invariant or a guarantee."""
 
 
 @dataclass(slots=True, eq=False)
 class Process:
-    """What an event belongs to: it is lost when the process has died since it was planned, and
-    waits while the process is paused."""
+    """The owner of events. Its events are dropped when it dies, and deferred while it is paused."""
 
     incarnation: int = 0
     paused_until: float = 0.0
@@ -45,9 +44,9 @@ class Loop:
         self.events = 0
         self.failure: BaseException | None = None
         self.touched: list[Process] = []
-        """Processes in which something ran since `after_event` was called."""
+        """The processes that have run code since the last call of `after_event`."""
         self.after_event: Callable[[], None] = self.touched.clear
-        """Called behind each event in which something ran; clears `touched`."""
+        """Called after each event in which a process ran. It must clear `touched`."""
         self.on_event: Callable[[str], None] | None = None
         """Gets each line of the trace."""
         self._queue: list[tuple[float, int, Process | None, int, str, Callable[[], None]]] = []
@@ -57,11 +56,10 @@ class Loop:
         self._undigested: list[str] = []
         self._digested_last: list[str] = []
         self.entered: AbstractEventLoop | None = None
-        """The event loop of asyncio in which something runs."""
+        """The event loop whose code is running now, if any."""
         self._asyncio_loop: AbstractEventLoop | None = None
-        """What asyncio takes for its running loop."""
+        """The loop that was last registered with asyncio as the running loop."""
         self._is_running = False
-        """Whether the queue runs."""
 
     def after(
         self,
@@ -70,16 +68,15 @@ class Loop:
         run: Callable[[], None],
         process: Process | None = None,
     ) -> None:
-        """Plan an event `delay` >= 0 seconds from now."""
+        """Schedule an event `delay` >= 0 seconds from now."""
         self._sequence += 1
         incarnation = process.incarnation if process is not None else 0
         heappush(self._queue, (self.now + delay, self._sequence, process, incarnation, label, run))
 
     def at_once(self, label: str, run: Callable[[], None], process: Process) -> None:
-        """Plan an event for now, behind those planned so, and before any from the queue.
+        """Schedule an event for now, after other such events and before any timed event.
 
-        They go past the queue, and into the trace without their time, which is that of the line
-        before.
+        These events bypass the heap, and their trace lines have no timestamp.
         """
         self._at_once.append((process, process.incarnation, label, run))
 
@@ -93,7 +90,7 @@ class Loop:
             self.switch_to(None)
 
     def block(self, process: Process, end: float, done: Callable[[], bool] | None) -> bool:
-        """Like `run_until`, from within an event of a process, which stands still meanwhile."""
+        """Like `run_until`, but called inside an event of `process`, which is paused meanwhile."""
         entered, process.paused_until = self.entered, math.inf
         self.entered = None
         try:
@@ -116,7 +113,7 @@ class Loop:
                 if self.on_event is not None:
                     self.on_event(f"{self.now:.6f} {label}")
             elif not queue or queue[0][0] > end:
-                self.now = max(self.now, end)  # an event that blocked may have passed it
+                self.now = max(self.now, end)  # an event that blocked may have run past `end`
                 return done is not None and done()
             else:
                 time, _, owner, incarnation, label, run = heappop(queue)
@@ -139,15 +136,14 @@ class Loop:
     def _defer_until_resumed(
         self, process: Process, incarnation: int, label: str, run: Callable[[], None]
     ) -> None:
-        """Let an event wait for the end of a pause, behind what was due before it."""
+        """Requeue an event for the end of its process's pause, keeping the events' order."""
         self._sequence += 1
         heappush(
             self._queue, (process.paused_until, self._sequence, process, incarnation, label, run)
         )
 
     def resume(self, process: Process) -> None:
-        """End a pause now. What waits for its end follows at once, in the order in which it was
-        due."""
+        """End a pause now. The deferred events run at once, in their original order."""
         pause_end, process.paused_until = process.paused_until, 0.0
         if pause_end > self.now:
             queue = self._queue
@@ -157,11 +153,11 @@ class Loop:
             heapify(queue)
 
     def switch_to(self, entered: AbstractEventLoop | None) -> None:
-        """Say in which event loop the rest of an event runs; None: in none.
+        """Set the event loop in which the rest of this event runs, or None.
 
-        While the queue runs, asyncio is told of loops alone, and of a change: each call asks the
-        system for the process's id (0.2 us, about a hundredth of a run's time). So asyncio may take
-        the loop of the last member for the running one where there is none.
+        Registering a loop with asyncio calls getpid (0.2 us, about 1% of a run's time). So while
+        the queue runs, only a switch to a different loop is registered, and asyncio may report the
+        last member's loop as running when no loop is.
         """
         self.entered = entered
         if entered is not self._asyncio_loop and (entered is not None or not self._is_running):
@@ -193,7 +189,7 @@ class Loop:
         return self._digest.hexdigest()
 
     def _digest_lines(self) -> None:
-        # Line by line it took a tenth of a run's time.
+        # Hash in batches: hashing each line separately costs a tenth of a run's time.
         lines = self._undigested
         if lines:
             self._digest.update(("\n".join(lines) + "\n").encode())

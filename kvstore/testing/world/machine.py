@@ -1,4 +1,4 @@
-"""What data costs a simulated machine: time in proportion to its size, and memory.
+"""Models the time and memory that data costs a simulated member.
 
 A run is small, so its machines are slow: a hundred kilobytes stand for the gigabytes of a real
 store. The trade-off: bytes alone count, not the number of keys.
@@ -15,7 +15,7 @@ if TYPE_CHECKING:
     from kvstore.testing.world.node import Node
 
 MIN_PAUSE_S: Final = 0.0005
-"""Work that takes less time is added up before it keeps the process busy."""
+"""Shorter work is accumulated, and pauses the process only once it reaches this time."""
 
 
 class Machine:
@@ -55,7 +55,7 @@ class Machine:
     # Memory.
 
     def buffered_bytes(self) -> int:
-        """Return what the process holds for others: writes to commit, messages, answers."""
+        """Return the size of uncommitted writes, and of unsent messages, events and responses."""
         node = self._node
         streams = node.network.streams
         messages = streams.waiting_bytes(node) if streams is not None else 0

@@ -1,8 +1,8 @@
-"""Names in a directory that a crash may take back: those that came or went since its last sync.
+"""Models the loss of directory entries that changed since the directory's last fsync.
 
-POSIX says of a file's sync nothing about its name; ext4 makes it durable all the same, so that no
-power cut there shows a directory that is not synced. Each name that is durable is kept as a hard
-link in a folder beside, so what a lost rename or removal had hidden can come back.
+POSIX does not make a file's name durable when the file is synced. ext4 does, so a power cut on ext4
+cannot reveal a missing directory fsync. Each durable entry is kept as a hard link in a sibling
+folder, so that a crash can undo a rename or an unlink.
 
 The trade-off: every entry is lost or kept by itself, as POSIX allows, where a journal would keep
 them in order.
@@ -30,7 +30,7 @@ class Names:
 
     @contextlib.contextmanager
     def watched(self) -> Iterator[None]:
-        """Note each sync of the directory while something is done."""
+        """Record each fsync of the directory while the context is open."""
         sync = files.sync_file
 
         def sync_and_record(fd: int) -> None:
@@ -45,7 +45,7 @@ class Names:
             files.sync_file = sync
 
     def _mark_durable(self) -> None:
-        """What the directory holds now is durable."""
+        """Record the directory's current entries as durable."""
         current, durable = _inodes(self._folder), _inodes(self._durable_links)
         for name in durable:
             if current.get(name) != durable[name]:
@@ -55,7 +55,7 @@ class Names:
                 os.link(self._folder / name, self._durable_links / name)
 
     def crash(self) -> int:
-        """Take back some of what was not synced; returns how many names."""
+        """Revert a random subset of the unsynced entries, and return their number."""
         current, durable = _inodes(self._folder), _inodes(self._durable_links)
         changed = sorted(
             n for n in current.keys() | durable.keys() if current.get(n) != durable.get(n)

@@ -1,7 +1,7 @@
-"""The network between members: it delays, reorders, drops, doubles, holds back; it can be cut.
+"""The simulated peer network, which can delay, reorder, drop, duplicate and block messages.
 
-Messages cross it as bytes, through the peer transport's codec, so no two members share an object.
-A PROPOSE is never doubled, because the transport sends each frame once.
+Messages cross it as bytes, through the peer transport's codec, so no two members share an object. A
+PROPOSE is never duplicated, because the transport sends each frame once.
 """
 
 from __future__ import annotations
@@ -22,9 +22,9 @@ from raft import Message, MessageKind
 HELD_GAP_S = 0.0005
 """Mean gap between messages that were held back, when they flow again."""
 _LABELS = {kind: kind.name for kind in MessageKind}
-"""An enumeration's own look-up of a name takes six times as long."""
+"""Cached for the trace, because `Enum.name` is six times as slow."""
 OnResponse = Callable[[bytes | Status | None], None]
-"""Gets the answer to a call; None when the connection was lost."""
+"""Gets the response to a call; None when the connection was lost."""
 
 
 class Endpoint(Protocol):
@@ -45,21 +45,21 @@ class Endpoint(Protocol):
 
 
 class Network:
-    """All links, each in one direction."""
+    """All directed links between members."""
 
     def __init__(self, loop: Loop, distance_s: float = 0.0) -> None:
-        """Args: distance_s: the longest way between two members; each link draws its own."""
+        """Args: distance_s: the maximum base latency; each link draws its own below that."""
         self.endpoints: dict[int, Endpoint] = {}
         self.drop = 0.0
-        """Chance of a message to be lost."""
+        """Probability that a message is lost."""
         self.double = 0.0
-        """Chance of a message to arrive twice."""
+        """Probability that a message arrives twice."""
         self.late = 0.0
-        """Chance of a message to arrive much later than its successors."""
+        """Probability that a message arrives much later than its successors."""
         self.delay_s = 0.002
         """Mean delay."""
         self.streams: Streams | None = None
-        """Connections, if members talk over such; else each message travels alone."""
+        """The simulated TCP connections, or None if each message is delivered independently."""
         self._loop = loop
         self._distance_s = distance_s
         self._distances: dict[tuple[int, int], float] = {}
@@ -67,7 +67,7 @@ class Network:
         self._reader = FrameReader()
         self._cut: set[tuple[int, int]] = set()
         self._held: dict[tuple[int, int], list[Callable[[], None]]] = {}
-        """Links that hold messages back -> those that should have arrived."""
+        """For each link on hold, the deliveries that are overdue."""
 
     def cut(self, from_: int, to: int) -> None:
         """Cut one direction."""
@@ -93,7 +93,7 @@ class Network:
             self._loop.after(delay, "a message held back", arrive)
 
     def heal(self) -> None:
-        """Mend every cut, hold nothing back and lose nothing more."""
+        """Undo all cuts and holds, and stop dropping, duplicating and delaying messages."""
         for link in list(self._held):
             self.release(link)
         self._cut.clear()
@@ -101,15 +101,15 @@ class Network:
         self.delay_s = 0.002
 
     def is_cut(self, from_: int, to: int) -> bool:
-        """Whether nothing gets through; also so to a member that has been added but not made."""
+        """Whether a link is cut. A member that is added but has no node yet counts as cut off."""
         return (from_, to) in self._cut or to not in self.endpoints
 
     def passes(self, from_: int, to: int) -> bool:
-        """Whether what is sent now arrives without being held back."""
+        """Whether a link is neither cut nor on hold."""
         return (from_, to) not in self._held and not self.is_cut(from_, to)
 
     def distance(self, from_: int, to: int) -> float:
-        """Return the least time that anything takes from one member to another, seconds."""
+        """Return the base latency of a link, seconds."""
         link = (from_, to)
         if link not in self._distances:
             self._distances[link] = self._random.uniform(0.0, self._distance_s)
@@ -119,18 +119,18 @@ class Network:
         return self.distance(from_, to) + self._loop.random.expovariate(1 / self.delay_s)
 
     def dial(self, from_: int, to: int) -> Standing | None:
-        """What the other end of a connection takes the dialing one for; None without one."""
+        """Return the dialer's membership status as the receiver sees it; None if unreachable."""
         if self.is_cut(from_, to) or self.is_cut(to, from_):
             return None
         return self.endpoints[to].standing(from_)
 
     def has_ended(self, from_: int, to: int) -> bool:
-        """Whether a member hears from the machine of another that its process has ended."""
+        """Whether `from_` would get "connection refused": `to` is reachable but down."""
         cut = self.is_cut(from_, to) or self.is_cut(to, from_)
         return not cut and self.endpoints[to].standing(from_) is None
 
     def _refused(self, from_: int, to: int) -> bool:
-        """Whether the receiver refuses the sender, which hears so if it was removed."""
+        """Whether the receiver refuses the sender, who is notified if it was removed."""
         standing = self.endpoints[to].standing(from_)
         if standing is Standing.BARRED:
             return True
@@ -234,7 +234,7 @@ class Network:
                 receiver.receive_snapshot(decode_message(body), content, answer)
 
         def answer(arrived: bool) -> None:
-            # It may be lost after the snapshot has arrived.
+            # The acknowledgement may be lost even though the snapshot has arrived.
             ok = arrived and not self.is_cut(to, from_) and random.random() >= self.drop
             self._loop.after(self.delay_s, f"{receiver.name} snapshot {ok}", lambda: report(ok))
 

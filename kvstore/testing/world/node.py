@@ -1,7 +1,7 @@
 """One member of the simulation: the server on modelled disk, time and network.
 
-What a life builds is gone after a crash; what survives is `disk` (the log), the backend's last
-commit, its `files` (received snapshots) and its `identity_file`.
+A crash loses all state except `disk` (the log), the backend's last commit, its `files` (received
+snapshots) and its `identity_file`.
 """
 
 from __future__ import annotations
@@ -69,20 +69,20 @@ ELECTION_S = TICK_S * ELECTION_TICKS
 REQUEST_TIMEOUT_S = 2.0
 MIN_TTL_S = 2
 COMMIT_INTERVALS_S = (0.1, 0.1, 1.0)
-"""Between two commits of a member's backend: with long ones much is pending at any time."""
+"""Backend commit intervals to draw from. A long interval keeps many writes uncommitted."""
 COMMIT_S = 0.002
 """Mean time of a backend's commit, and of other work of its thread."""
 HASH_CHECK_S = 7.0
 REAL_COMMIT_INTERVAL_S = 1.0
 REAL_HASH_CHECK_S = 60.0
 REAL_CORRUPT_CHECK_S = 3600.0
-"""Between two comparisons of all members' data."""
+"""Interval of the periodic corruption check."""
 SNAP_DIR = Path("snap")
 DEFAULT_CONFIG = RandomConfig()
 
 
 class Observer:
-    """What the checks want to see of a member; see `checks.Checks`."""
+    """Hooks through which the checks observe a member; see `jepsen.sim.checks`."""
 
     def submitted(self, node: Node, batch: Batch) -> None:
         """The member hands a batch to its log."""
@@ -94,26 +94,26 @@ class Observer:
         """A batch of entries was applied, or a snapshot installed."""
 
     def gone(self, node: Node, peer: int) -> None:
-        """The member takes the process of another one for ended."""
+        """The member has concluded that a peer's process has ended."""
 
     def stalled(self, node: Node) -> None:
-        """An entry or its fan-out will stay half done for a while."""
+        """The member stalls partway through applying an entry or sending its watch events."""
 
     def started(self, node: Node) -> None:
-        """A life begins."""
+        """The member's process has started."""
 
     def changed_users(self, node: Node, body: bytes, index: int) -> None:
         """An entry has changed users or roles, or has logged somebody in."""
 
     def credentials(self, client: str) -> Mapping[str, str]:
-        """Return the metadata by which a client shows who it is."""
+        """Return the gRPC metadata that authenticates a client."""
         return {}
 
     def heard(self, client: str, shown: Mapping[str, str], text: str) -> None:
-        """A client's call has ended with this text."""
+        """A client's call with the credentials `shown` has ended with this status message."""
 
     def count(self, what: str) -> None:
-        """Something worth knowing in the end happened."""
+        """Count a notable event for the run's statistics."""
 
 
 def bootstrapped(
@@ -130,7 +130,7 @@ def bootstrapped(
 
 
 def joining(cluster: Cluster) -> tuple[MemoryBackend, LogState]:
-    """The backend and log of a member that joins a cluster, of which it has been told."""
+    """Return the initial backend and log of a member that joins `cluster`."""
     backend = MemoryBackend()
     members = [replace(info, dir_incarnation=None) for info in cluster.members.values()]
     Cluster.write(backend, cluster.cluster_id, members)
@@ -143,7 +143,7 @@ def joining(cluster: Cluster) -> tuple[MemoryBackend, LogState]:
 class Node:
     """A member and the machine it runs on."""
 
-    # Of the present life.
+    # These are replaced at each start.
     outside: SimOutside
     parts: Parts
     server: Server
@@ -168,8 +168,8 @@ class Node:
         """Args:
         snapshot_count: applied entries between two compactions of the log.
         state: see `bootstrapped` and `joining`.
-        folder: for real files; None: the models of `disk` and `MemoryBackend`.
-        identity_dir: for its identity file; None: it has no identity, and accepts every peer.
+        folder: the directory for real files, or None to use the in-memory models.
+        identity_dir: holds its identity file. With None, it has no identity and accepts every peer.
         """
         tick_ms = round(1000 * around.tick_s * loop.random.uniform(0.97, 1.03))
         self.limits = Limits(
@@ -218,18 +218,18 @@ class Node:
         self.process = Process()
         self.up = False
         self.gone = False
-        """Removed and stopped, or its machine has failed: nothing starts or mends it."""
+        """Whether it is down for good, because it was removed or its machine has failed."""
         self.joins = False
-        """It has joined by itself (``--join``), and does not vote yet."""
+        """Whether it has joined with ``--join``, and does not vote yet."""
         self.published = False
-        """Its life has announced itself to the cluster."""
+        """Whether the current incarnation has published its name and URLs to the cluster."""
         self.has_served = False
-        """Any of its lives has."""
+        """Whether any incarnation has served clients."""
         self.stopping = False
-        """It is ending as it should; see `terminate`."""
+        """Whether a graceful shutdown is in progress; see `terminate`."""
         self.commit_s = COMMIT_S
         self.stalls_until = 0.0
-        """Until this time, some entries and fan-outs pause for long (`processor`)."""
+        """Until this time, `processor` may stall the applying of entries and the watch fan-out."""
         content, log_start = state
         self.backend: MemoryBackend | FileBackend = content
         self.snap_dir = SNAP_DIR
@@ -247,22 +247,22 @@ class Node:
             )
         self.aio = new_event_loop(loop, self.process, name)
         self.calls: dict[Exchange, None] = {}
-        """What clients are asking, as messages."""
+        """The open calls of clients that bypass HTTP/2."""
         self.connections: list[Connection] = []
         """Connections of clients that speak HTTP/2."""
         self.door = ListeningSocket()
         self.receiving: list[Callable[[bool], None]] = []
-        """Who hears how the receipt of a snapshot ends."""
+        """The completion callbacks of the snapshots that are being received."""
         self.on_snapshot_logged: Callable[[], None] = do_nothing
-        """A fault may be waiting for the record of a snapshot to go to the log."""
+        """Hook for faults: called when a snapshot record is submitted to the WAL."""
         self.on_log_released: Callable[[], None] = do_nothing
-        """Or for the log to be shortened."""
+        """Hook for faults: called when old WAL segments are released."""
         self.on_half_applied: Callable[[], float] = no_delay
-        """Or for an entry to pause. It returns for how many seconds; 0: as usual."""
+        """Hook for faults: returns the seconds for which a half-applied entry stalls, or 0."""
         self.on_death: Callable[[], None] = do_nothing
         """Called when the process has ended by itself."""
 
-    # The life's parts.
+    # The parts of the current incarnation.
 
     @property
     def member(self) -> Member:
@@ -298,22 +298,22 @@ class Node:
 
     @property
     def admitted(self) -> bool:
-        """Whether its directory may take part in Raft."""
+        """Whether its data directory has passed the identity check, so that it may run Raft."""
         return self.parts.identities is None or self.parts.identities.admitted.is_set()
 
     @property
     def serves(self) -> bool:
-        """Whether clients may ask it."""
+        """Whether it accepts client requests."""
         return self.up and self.server.serving and self.retirement.serves(self.loop.now)
 
     @property
     def serves_all(self) -> bool:
-        """Whether clients may ask it for more than a learner's reads."""
+        """Whether it accepts all client requests, which a learner does not."""
         return self.serves and not self.member.raft.is_learner
 
     @property
     def min_ttl_s(self) -> int:
-        """The least TTL of a lease that it grants (LSE-01)."""
+        """The minimum lease TTL: 1.5 election timeouts, rounded up (conformance item LSE-01)."""
         return -(-3 * self.config.election_ms // 2000)
 
     @property
@@ -321,10 +321,10 @@ class Node:
         """Whether the process is stopped, or busy."""
         return self.process.paused_until > self.loop.now
 
-    # Life.
+    # Starting and stopping.
 
     def start(self) -> None:
-        """Begin a life with what survived, by the rules of the server's data directory."""
+        """Start a new incarnation, recovering from the durable state as the real server does."""
         recovered = self.disk.recover()
         applied = load_applied(self.backend)
         assert applied is not None
@@ -397,7 +397,7 @@ class Node:
         self.crash()
 
     def enter(self, work: Callable[[], T]) -> T:
-        """Do something in the member's event loop."""
+        """Call `work` in the member's event loop."""
         return self.aio.enter(work)
 
     def propose(self, kind: Kind, body: bytes, done: Callable[[Result], None]) -> None:
@@ -409,7 +409,7 @@ class Node:
     def terminate(self, ended: Callable[[], None]) -> None:
         """Stop the server as SIGTERM does, and call `ended` when its process is gone.
 
-        Raises Violation if it leaves requests without an answer, or applied entries that its
+        Raises Violation if it leaves requests without a response, or applied entries that its
         backend lacks.
         """
 
@@ -433,7 +433,7 @@ class Node:
         self.enter(lambda: self.aio.create_task(stop()))
 
     def crash(self) -> None:
-        """Lose everything that is not durable. What was under way may have been."""
+        """Kill the process, losing all state that is not durable. Writes in flight may persist."""
         self.outside.processor.note("crash")
         self.up = self.stopping = False
         if self.network.streams is not None:
@@ -456,7 +456,7 @@ class Node:
         self.loop.after(0, f"{self.name} is gone", self.aio.close_tasks)
 
     def dies(self, error: DiskFailed) -> None:
-        """The process ends by itself: its disk has failed."""
+        """Exit the process, because its disk has failed."""
         self.observer.count(f"died: {error}")
         self.loop.after(0, f"{self.name} dies", self._die, self.process)
 
@@ -469,16 +469,16 @@ class Node:
         self.process.paused_until = self.loop.now + seconds
 
     def busy(self, at_most_s: float) -> None:
-        """Let the process do nothing else for a while."""
+        """Block the process for a random time of up to `at_most_s`."""
         if at_most_s:
             until = self.loop.now + self.loop.random.uniform(0.0, at_most_s)
             self.process.paused_until = max(self.process.paused_until, until)
 
     def resume(self) -> None:
-        """Continue it, as SIGCONT does."""
+        """Resume the process, as SIGCONT does."""
         self.loop.resume(self.process)
 
-    # What the network brings (Endpoint).
+    # The `Endpoint` interface.
 
     @property
     def _handler(self) -> PeerHandler:
@@ -535,11 +535,11 @@ class Node:
             self.enter(lambda: self._handler.unreachable(peer))
 
     def standing(self, peer: int) -> Standing | None:
-        """What another member is to this one; None when it does not answer."""
+        """Return a peer's membership status as this member sees it; None if this member is down."""
         return self._handler.standing(peer) if self.up else None
 
     def told_removed(self, by: int) -> None:
-        """Another member refused this one as removed."""
+        """Handle a peer's notice that this member was removed."""
         if self.up:
             self.aio.deliver(partial(self._handler.told_removed, by))
 

@@ -1,4 +1,4 @@
-"""What a simulated member has outside its process: a modelled disk, thread and network.
+"""The I/O of a simulated member: a modelled disk, backend thread and network.
 
 Everything else is the server's own code: its assembly, its background tasks, its router of gRPC
 calls.
@@ -37,7 +37,7 @@ WATCH_QUEUE = 4
 
 
 class SimOutside:
-    """The `Outside` of one life of a member."""
+    """The server's I/O interface, `Outside`, for one incarnation of a simulated member."""
 
     def __init__(self, node: Node) -> None:
         self.random = node.loop.random
@@ -83,7 +83,7 @@ class SimOutside:
         return self._transport
 
     def on_full_disk(self, make_room: Callable[[], None]) -> None:
-        """Do nothing: the simulated log always has room."""
+        """Do nothing: the simulated log never runs out of space."""
 
     def backend_thread(self) -> Executor:
         return self._node.thread
@@ -96,17 +96,17 @@ class SimOutside:
             self._node.loop.fail(error)
 
     def begin(self) -> None:
-        """Look for other members, if nothing else does."""
+        """Start dialing peers. Only `SimTransport` needs this; the real transport dials itself."""
         if isinstance(self._transport, SimTransport):
             self._node.aio.create_task(self._transport.dial_forever())
 
     def accept_peer(self) -> Incoming:
-        """Take a connection that another member has dialed."""
+        """Accept a connection that another member has dialed."""
         return Incoming(self._transport)
 
 
 def assemble(node: Node, state: State, outside: SimOutside) -> Parts:
-    """Build the server, with small limits, so that it shows the checks what it does."""
+    """Build the server with small limits, and hook it up to the node's observer."""
     sizes = Sizes(watch_queue=WATCH_QUEUE, slice_keys=node.around.slice_keys)
     if not node.around.unhurried:
         sizes = replace(sizes, checkpoint_interval_s=CHECKPOINT_INTERVAL_S)
@@ -123,7 +123,7 @@ def assemble(node: Node, state: State, outside: SimOutside) -> Parts:
     )
 
     indexes: dict[int, int] = {}
-    """Of the entries whose puts are not finished yet, by revision."""
+    """The log index of each unfinished put, by revision."""
 
     def on_events(first: int, changes: Changes) -> None:
         for revision, events in enumerate(changes, first):
@@ -177,7 +177,7 @@ def assemble(node: Node, state: State, outside: SimOutside) -> Parts:
 def _follow_identities(node: Node, parts: Parts, folder: Path) -> None:
     identities = parts.identities
     assert identities is not None
-    identities._snap_dir = folder  # that of a backend in memory does not exist
+    identities._snap_dir = folder  # an in-memory backend has no real snapshot directory
     meet = identities.meet
 
     def count_introduction(peer: int, introduction: bytes, *, listed: bool) -> str:
@@ -198,7 +198,7 @@ def _follow_users(node: Node, parts: Parts) -> None:
         return response
 
     users.carry_out = carried_out  # type: ignore[method-assign]
-    # Tokens have a part in the length of packets, so they must not differ from run to run.
+    # Auth tokens affect packet lengths, so they must be drawn from the seed.
     serve: Any = parts.router.methods["/etcdserverpb.Auth/Authenticate"].serve
     auth = serve.__self__
     auth._random = node.loop.random
@@ -212,7 +212,7 @@ def _follow_users(node: Node, parts: Parts) -> None:
 
 
 _is_correct = cache(is_correct)
-"""Simulated clients have few passwords, and each check would take a real millisecond."""
+"""Cached, because simulated clients have few passwords, and bcrypt takes a real millisecond."""
 
 
 def _check_leases(node: Node, parts: Parts) -> None:
@@ -221,7 +221,7 @@ def _check_leases(node: Node, parts: Parts) -> None:
 
 
 class SimLogWriter:
-    """Hands batches to the disk, and lets the checks see them (`Log`)."""
+    """The member's `Log`: passes each batch to the observer and to the simulated disk."""
 
     def __init__(self, node: Node) -> None:
         self._node = node
@@ -238,5 +238,5 @@ class SimLogWriter:
         self._node.on_log_released()
 
     async def close(self) -> None:
-        """Write what is queued; the disk is not the process's."""
+        """Flush the queued batches. The disk stays open, since it outlives the process."""
         self._node.writer.close()

@@ -1,11 +1,11 @@
-"""Processor time of a simulated member: the clock of its scheduler, and the check of its budget.
+"""Models a member's CPU time, and checks that no event exceeds the scheduler's time budget.
 
-Work costs time when it is done, whether or not it has asked the scheduler: each step of an entry,
-of a fan-out, of a read and of a job, and each request. A simulated store is small, so its steps are
-a few keys and cost as much as thousands do. Plain puts are free: a real batch of them is one step.
+Each request costs time, and so does each step of an entry, a watch fan-out, a read or a job, even
+if it bypasses the scheduler. A simulated store is small, so a step of a few keys costs as much as
+thousands of real keys. Plain puts are free, because a real batch of them is a single step.
 
-This time uses up budgets, but does not hold the process; `machine` does that. So Raft's
-messages and faults arrive between two steps of an entry, as they do in a long one.
+This time uses up budgets, but does not block the process; `machine` does that. So Raft's messages
+and faults arrive between two steps of an entry, as with a large real entry.
 """
 
 from __future__ import annotations
@@ -31,13 +31,13 @@ ITERATION_S: Final = 0.0001
 """Time until the scheduler's jobs run."""
 ENTRY_STALL_SHARE: Final = 0.15
 FAN_OUT_STALL_SHARE: Final = 0.03
-"""Share of the pauses that last long, while there are faults."""
+"""Share of the gaps between two steps that become stalls, while faults are in force."""
 STALL_S: Final = 0.02
-"""Their mean length."""
+"""Mean length of a stall."""
 EXTRA_STEPS: Final = 2 * (len(Work) + 1)
-"""Steps by which an event may exceed the budget. Nothing interrupts a step. Each class may begin
-two when its share is used up: those of an old job and of a new one, or that of an entry and the
-first of its fan-out. The work that runs at once may do the same."""
+"""Steps by which an event may exceed the budget, since steps cannot be preempted. Each work class
+may begin two steps after its share is used up: for an old and a new job, or for an entry and its
+fan-out. So may the work that runs without being scheduled."""
 
 _DEFERRED: Final = tuple(f"deferred: {work.name.lower()}" for work in Work)
 _MID_ENTRY_METHODS: Final = {
@@ -45,11 +45,11 @@ _MID_ENTRY_METHODS: Final = {
     "replace": "snapshot",
     "stop": "stop",
 }
-"""Methods of the state machine that may find an entry half applied, and their names in counts."""
+"""Methods of the state machine that may find an entry half applied, and their counter names."""
 
 
 class Processor:
-    """The processor in one life of a member.
+    """The processor in one incarnation of a member.
 
     Attributes:
         spent_s: time used so far.
@@ -68,7 +68,7 @@ class Processor:
         """Virtual time at which the work of the last iteration would be over."""
         self._budget_renewed = True
         self._alone = node.loop.random.random() < 0.5
-        """Whether each event passes for the only input of its iteration. Else none does."""
+        """Whether the scheduler treats every event as the only input of its loop iteration."""
         self._half_written = False
         """Whether an entry has written something and is not finished."""
         self._fanning_out = False
@@ -100,7 +100,7 @@ class Processor:
             node.loop.fail(Violation(text))
 
     def _begin_event(self) -> None:
-        """Begin an iteration, unless the event has come while the last one would still work."""
+        """Renew the scheduler's budget, unless the previous iteration would still be running."""
         node = self._node
         if took_s := self.spent_s - self._event_began_s:
             self._idle_at, self._budget_renewed = self._event_at + took_s, False
@@ -111,7 +111,7 @@ class Processor:
             node.parts.scheduler.renew(alone=self._alone)
 
     def meter(self, parts: Parts) -> None:
-        """Let the work of a member cost time, if its surroundings say so."""
+        """Wrap the member's work so that it costs CPU time, if the run's `step_s` is set."""
         machine, node = parts.member.machine, self._node
         if not self._step_s:
             node.aio.on_event = partial(parts.scheduler.renew, alone=self._alone)
@@ -127,7 +127,7 @@ class Processor:
         for name, what in _MID_ENTRY_METHODS.items():
             _wrap(machine, name, partial(self._count_and_call, what))
 
-    # The work.
+    # Wrappers that charge CPU time.
 
     def _apply(self, handler: Handler, body: bytes, answered: bool) -> Response | Steps[Pieces]:
         outcome = handler(body, answered)
@@ -137,7 +137,7 @@ class Processor:
         return self._entry(outcome)
 
     def _entry(self, steps: Steps[Pieces]) -> Steps[Pieces]:
-        """Run the steps of an entry. One that writes more keys than it should costs more."""
+        """Run the steps of an entry. A step that writes too many keys costs more."""
         node, paused = self._node, False
         backend, max_writes = node.backend, 2 * node.around.slice_keys
         try:
@@ -196,7 +196,7 @@ class Processor:
     # Half applied entries.
 
     def note(self, what: str) -> None:
-        """Count something if it happens in the middle of an entry."""
+        """Count an event if it happens while an entry is half applied."""
         if self._half_written:
             self._node.observer.count(f"{what} in a half applied entry")
 
@@ -205,12 +205,12 @@ class Processor:
         method(*arguments)
 
     def _begin_commit(self, begin_commit: Callable[[], T]) -> T:
-        """Restarts, snapshots and backups see what is committed: it must be whole entries."""
+        """Fail if half an entry is committed: restarts, snapshots and backups would see it."""
         if self._half_written:
             self._node.loop.fail(Violation(f"{self._node.name} commits half an entry"))
         return begin_commit()
 
 
 def _wrap(owner: object, name: str, wrapper: Callable[..., Any]) -> None:
-    """Replace a method of one object by a function that gets the original first."""
+    """Replace an object's method with `wrapper`, whose first argument is the original method."""
     setattr(owner, name, partial(wrapper, getattr(owner, name)))

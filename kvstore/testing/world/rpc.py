@@ -1,9 +1,8 @@
-"""Calls of simulated clients: messages to the server's router, over a simulated connection.
+"""Simulated client calls that skip HTTP/2, and pass messages straight to the server's router.
 
-A call is what HTTP/2 would make of it: messages that arrive after a while, answers that come back
-in order, a window that stops a server whose client does not read, and an end of the connection when
-the member dies. Nothing of the router is left out, so deadlines, half-closes, cancellations and
-statuses are the server's own.
+A call keeps HTTP/2's behaviour: messages are delayed and ordered, flow control stops a server whose
+client does not read, and the connection ends when the member dies. The real router runs, so
+deadlines, half-closes, cancellations and statuses are the server's own.
 """
 
 from __future__ import annotations
@@ -25,15 +24,15 @@ if TYPE_CHECKING:
     from kvstore.testing.world.node import Node
 
 DELAY_S = 0.001
-"""Mean time on the way between a client and a member."""
+"""Mean latency between a client and a member."""
 WINDOW = 4
 """Responses that may be on the way or unread before the server must wait."""
 SPLIT_PROBABILITY = 0.1
-"""How often the next part of a request takes a packet of its own, so that the server has to wait
-for it: else headers and body always come together."""
+"""Probability that the next part of a request gets its own packet. Otherwise the server would never
+have to wait for a body after the headers."""
 LOST = "connection lost"
 REFUSED = "refused"
-"""The port is closed. Nobody has looked at the call, so gRPC repeats it elsewhere by itself."""
+"""The port is closed. No server has seen the call, so gRPC transparently retries it elsewhere."""
 
 
 OK = Status(Code.OK, "")
@@ -52,14 +51,14 @@ class MemberEnd:
     peer: str = "client:0"
 
     def push(self, pieces: Sequence[bytes]) -> Awaitable[None]:
-        """Send responses with their prefixes."""
+        """Send responses that already have gRPC's length prefixes."""
         return self.send(unframed(b"".join(pieces)))
 
 
 class ResponseReader:
-    """What the client of a call hears: each message, then the status, once.
+    """The client's end of a call: delivers each response message, then the status once.
 
-    It takes what comes at once, or takes its time (`read_slowly`).
+    It reads responses as soon as they arrive, unless `read_slowly` was called.
     """
 
     def __init__(self, on_message: Callable[[bytes], None], on_end: Callable[[Status], None]):
@@ -67,22 +66,22 @@ class ResponseReader:
         self._on_message = on_message
         self._on_end = on_end
         self._on_arrival: Callable[[], None] | None = None
-        """None: the client takes what comes at once."""
+        """Set by `read_slowly`. If None, responses are read as soon as they arrive."""
         self._unread: deque[ResponseBatch] = deque()
 
     def read_slowly(self, on_arrival: Callable[[], None] = lambda: None) -> None:
-        """Let responses wait until `read_next`; `on_arrival` hears of each packet."""
+        """Buffer responses until `read_next`, and call `on_arrival` for each packet."""
         self._on_arrival = on_arrival
 
     def read_next(self) -> bool:
-        """Read what the member has sent at once; whether there was anything."""
+        """Read one batch of responses, and return whether there was one."""
         if not self._unread:
             return False
         self._read(self._unread.popleft())
         return True
 
     def arrived(self, packet: Sequence[ResponseBatch]) -> None:
-        """Take answers that have come together."""
+        """Handle the responses of one packet."""
         if self._on_arrival is None:
             for batch in packet:
                 self._read(batch)
@@ -101,7 +100,7 @@ class ResponseReader:
             self.end(status)
 
     def _on_consumed(self, size: int) -> None:
-        """Let the member send more."""
+        """Return flow-control credit to the member."""
 
     def end(self, status: Status) -> None:
         """End the call for its client."""
@@ -113,7 +112,7 @@ class ResponseReader:
 class Exchange(ResponseReader):
     """One call, from both sides. To the router it is the `Caller` of a unary call.
 
-    ``work`` is done when the member has finished with the call.
+    The future ``work`` completes when the member has finished with the call.
     """
 
     def __init__(
@@ -131,10 +130,10 @@ class Exchange(ResponseReader):
         super().__init__(on_message, on_end)
         self.peer = "client:0"
         self.streams: dict[int, Any] = {}
-        """The call, while the router has it (`Caller`)."""
+        """Part of the `Caller` interface: holds the call while the router handles it."""
         self.work: asyncio.Future[Any] | None = None
         self.unread_bytes = 0
-        """Bytes of answers on the way, or that the client has not read."""
+        """Bytes of responses that are in flight or unread."""
         self._loop = loop
         self._node = node
         self._aio = node.aio
@@ -148,7 +147,7 @@ class Exchange(ResponseReader):
         self._request: list[Callable[[], None]] = []
         self._request_at = -1.0
         self._unhandled: list[Callable[[], None]] = []
-        """Parts of the request that have reached the member and wait for its time."""
+        """Parts of the request that have reached the member and wait for a time slice."""
         self._response: list[ResponseBatch] = []
         self._response_at = -1.0
         self._requests: deque[bytes | None] = deque()
@@ -170,14 +169,13 @@ class Exchange(ResponseReader):
         self._send_to_member(lambda: self._on_request(None))
 
     def cancel(self) -> None:
-        """Reset the stream; nothing more is heard of it."""
+        """Reset the stream. No callback is called afterwards."""
         if not self.ended:
             self.ended = True
             self._send_to_member(self._reset)
 
     def _send_to_member(self, work: Callable[[], None]) -> None:
-        """Do something at the member, behind what was sent before. What is sent at one moment goes
-        in one packet, mostly."""
+        """Run `work` at the member, in order. Sends at the same instant usually share a packet."""
         loop = self._loop
         if self._request_at == loop.now:
             if loop.random.random() >= SPLIT_PROBABILITY:
@@ -191,7 +189,7 @@ class Exchange(ResponseReader):
         loop.after(self._request_arrival - loop.now, self._label, lambda: self._unpack(packet))
 
     def _unpack(self, packet: list[Callable[[], None]]) -> None:
-        if self._request is packet:  # which leads back here: a cycle
+        if self._request is packet:  # break the reference cycle
             self._request, self._request_at = [], -1.0
         if self._aio.dead or not self._node.up:
             self._lost()
@@ -218,7 +216,7 @@ class Exchange(ResponseReader):
         return False
 
     def _lost(self) -> None:
-        """The member has died, or its port is closed."""
+        """Fail the call, because the member has died or its port is closed."""
         self.end(Status(Code.UNAVAILABLE, LOST if self.work else REFUSED))
 
     # The member.
@@ -245,7 +243,7 @@ class Exchange(ResponseReader):
         self._respond((), status)
 
     def died(self) -> None:
-        """The member's process has ended."""
+        """Fail the call after a delay, because the member's process has ended."""
         self._loop.after(DELAY_S, f"{self._response_label} reset", self._lost)
 
     def _on_request(self, message: bytes | None) -> None:
@@ -270,7 +268,7 @@ class Exchange(ResponseReader):
         return self._requests.popleft()
 
     def ready(self, most: int) -> list[bytes]:
-        """Return further requests that have come."""
+        """Return up to `most` requests that have already arrived."""
         found: list[bytes] = []
         while len(found) < most and self._requests and self._requests[0] is not None:
             found.append(self._requests.popleft() or b"")
@@ -284,13 +282,13 @@ class Exchange(ResponseReader):
             self.work.cancel()
 
     def send_response(self, number: int, message: bytes) -> None:
-        """Take the answer to a unary call (`Caller`)."""
+        """Send the response to a unary call. Part of the `Caller` interface."""
         self.streams.clear()
         self._respond((message,), OK)
         self._finish()
 
     def refuse(self, number: int, status: Status) -> None:
-        """Take an error instead (`Caller`)."""
+        """End the call with an error. Part of the `Caller` interface."""
         self.streams.clear()
         self._respond((), status)
         self._finish()
@@ -300,7 +298,7 @@ class Exchange(ResponseReader):
             self.work.set_result(None)
 
     async def respond(self, messages: Sequence[bytes]) -> None:
-        """Take responses of a streaming call; wait while too many are on the way."""
+        """Send responses of a streaming call, waiting while the window is full."""
         await self._wait_for_window()
         self._respond(messages, None)
 
@@ -323,7 +321,7 @@ class Exchange(ResponseReader):
         self._send_to_client(lambda: self._arrived(packet))
 
     def _send_to_client(self, work: Callable[[], None]) -> None:
-        """Do something at the client, behind what was sent before."""
+        """Run `work` at the client after a delay, in order."""
         loop = self._loop
         delay = loop.random.expovariate(1 / DELAY_S)
         self._response_arrival = max(self._response_arrival, loop.now + delay)
@@ -342,13 +340,13 @@ class Exchange(ResponseReader):
 
 
 class SimPort:
-    """The client port of a member that stops. While the member serves, `Exchange` needs no port."""
+    """Stands in for the client listener at shutdown, so that the server can drain its calls."""
 
     def __init__(self, calls: Mapping[Exchange, None]) -> None:
         self._calls = calls
 
     async def refuse(self) -> None:
-        """Nothing to do: `Exchange` looks whether the member serves."""
+        """Nothing to do: `Exchange` checks whether the member serves."""
 
     async def drained(self, timeout_s: float) -> bool:
         """Wait until all calls have ended. Return whether they did in time."""

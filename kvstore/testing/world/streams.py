@@ -1,10 +1,9 @@
-"""TCP between members, as the server's own `PeerTransport` uses it.
+"""Simulated TCP between members, on which the server's real `PeerTransport` runs.
 
-A connection keeps the order of its bytes and cuts them anywhere. Bytes that a cut link has not
-delivered are sent again, at growing intervals, until the link works or the connection is given up;
-then the receiver has a beginning of them. A process that ends leaves such a beginning, too, and the
-other end may hear of that late. So what was sent on an old connection can arrive while a new one is
-in use.
+A connection keeps its bytes in order, but may split them anywhere. Over a cut link, bytes are
+retransmitted with backoff until the link heals or the connection times out. After a timeout or a
+crash, the receiver has only a prefix of the bytes, and may notice the end late. So data from an old
+connection can arrive while a new connection is in use.
 """
 
 from __future__ import annotations
@@ -34,19 +33,19 @@ P = TypeVar("P", bound=asyncio.Protocol)
 RETRANSMIT_S: Final = 0.2
 """Time until lost bytes are sent again for the first time; it doubles with each attempt."""
 SHORT_READ_PROBABILITY: Final = 0.1
-"""How often a read ends within what has arrived."""
+"""Probability that a read returns only part of the bytes that have arrived."""
 CALLS_BYTES: Final = 50_000
-"""Bytes of calls, answers, heartbeats and votes, which are always sent, that wait on a connection
-until it is given up."""
+"""Allowance above the buffer limit for calls, responses, heartbeats and votes. These are sent even
+if the buffer is full, and pile up until the connection times out."""
 MAX_MOVE_S: Final = 3.0
-"""Longest time from the first look at a member's new address until somebody listens there."""
+"""Longest time from the first dial of a member's new URL until the member listens there."""
 _SOCKET: Final = SimpleNamespace(family=socket.AF_UNIX)
 """A socket without options to set."""
 
 
 class End(asyncio.Transport):
-    """One end of a connection, in one life of a member. It plans the arrival of what it sends as
-    events of the receiver's process, so a paused receiver reads nothing until it goes on."""
+    """One end of a connection. Deliveries are events of the receiver's process, so a paused
+    receiver reads nothing until it resumes."""
 
     other: End
 
@@ -56,9 +55,9 @@ class End(asyncio.Transport):
         self.node = node
         self.protocol = protocol
         self.lost = False
-        """The protocol has heard of the end, or its process has died."""
+        """Whether `connection_lost` was called, or the process has died."""
         self._closing = False
-        """Nothing more is written, and nothing that arrives is read."""
+        """If set, writes and incoming bytes are discarded."""
         self._streams = streams
         self._loop = node.loop
         self._network = node.network
@@ -66,33 +65,30 @@ class End(asyncio.Transport):
         self._peer = peer
         self._label = f"{node.name}~{peer.name}"
         self._sent: deque[tuple[float, bytes]] = deque()
-        """(time of arrival, bytes) on their way."""
+        """The chunks in flight, each with its arrival time."""
         self._largest_write = 0
-        """Most bytes of one write."""
         self.waiting = 0
         """Bytes in `_sent`."""
         self._last_arrival = 0.0
-        """Time at which the last of them arrives."""
         self._ending = False
-        """The other end hears of the end after the last byte: of `_error`, or of a close."""
+        """Whether the peer has yet to get the close, or `_error`, which follows the last byte."""
         self._error: Exception | None = None
         self._is_scheduled = False
         self._reading = True
         self._unacknowledged_since: float | None = None
-        """Since when nothing of what was sent has been acknowledged."""
         self._retransmit_s = RETRANSMIT_S
 
-    # What the server asks of a transport.
+    # The asyncio.Transport interface.
 
     def get_extra_info(self, name: str, default: Any = None) -> Any:
         return _SOCKET if name == "socket" else default
 
     def get_write_buffer_size(self) -> int:
-        """Return the share of the run's small buffer that is full, in bytes of the server's."""
+        """Return the buffered bytes, scaled from the run's small buffer to the server's limit."""
         return self.waiting * MAX_BUFFERED_BYTES // self._streams.around.buffer_bytes
 
     def set_write_buffer_limits(self, high: int | None = None, low: int | None = None) -> None:
-        """Members do not wait for room: they look at the buffer's size."""
+        """Do nothing: members poll the buffer's size instead of using `pause_writing`."""
 
     def set_protocol(self, protocol: asyncio.BaseProtocol) -> None:
         self.protocol = cast(asyncio.Protocol, protocol)
@@ -115,7 +111,7 @@ class End(asyncio.Transport):
             return
         around, now = self._streams.around, self._loop.now
         self._largest_write = max(self._largest_write, len(data))
-        # What an old leader has not taken moves to the new one at once, full buffer or not.
+        # After a leader change, pending proposals are forwarded at once, even into a full buffer.
         forwarded = around.burst * (around.value_bytes + 100)
         if self.waiting > around.buffer_bytes + forwarded + 2 * self._largest_write + CALLS_BYTES:
             raise Violation(f"{self.waiting} bytes wait on a connection: {self._label}")
@@ -131,7 +127,7 @@ class End(asyncio.Transport):
     def abort(self) -> None:
         self.break_off(0.0)
 
-    # What happens to it.
+    # Delivery and failures.
 
     def break_off(self, notice_delay_s: float) -> None:
         """Reset the connection, so that only a prefix of the bytes in flight arrives. The peer
@@ -141,7 +137,7 @@ class End(asyncio.Transport):
         random, sent = self._loop.random, self._sent
         for _ in range(random.randint(0, len(sent))):
             sent.pop()
-        if sent and random.random() < 0.5:  # perhaps within a frame
+        if sent and random.random() < 0.5:  # the prefix may end inside a frame
             at, data = sent.pop()
             sent.append((at, data[: random.randint(1, len(data))]))
         self.waiting = sum(len(data) for _, data in sent)
@@ -163,7 +159,7 @@ class End(asyncio.Transport):
                 self.protocol.connection_lost(error)
 
     def schedule_delivery(self) -> None:
-        """Plan the next arrival, if there is anything to arrive and somebody to read it."""
+        """Schedule the next delivery, if data or a close is pending and the peer is reading."""
         if self._is_scheduled or self.other.lost or not self.other._reading:
             return
         if self._sent:
@@ -201,14 +197,14 @@ class End(asyncio.Transport):
         self.schedule_delivery()
 
     def _time_out_if_due(self) -> bool:
-        """End both sides if nothing was acknowledged for too long; return whether so."""
+        """End both sides if nothing was acknowledged for too long; return whether they ended."""
         now = self._loop.now
         if self._unacknowledged_since is None:
             self._unacknowledged_since = now
         if now - self._unacknowledged_since < PEER_TIMEOUT_S:
             return False
         self._sent.clear()
-        for end in (self, self.other):  # the other one by its own keep-alives
+        for end in (self, self.other):  # the peer times out through TCP keepalive
             end._aio.deliver(partial(end.lose, TimeoutError("nothing was acknowledged")))
         return True
 
@@ -225,7 +221,7 @@ class End(asyncio.Transport):
         return data
 
     def read(self, data: bytes) -> None:
-        """Hand over what has arrived."""
+        """Pass received bytes to the protocol."""
         if not self._closing and self.protocol is not None:
             self.protocol.data_received(data)
 
@@ -245,7 +241,7 @@ class Streams:
         self._network = network
         self._loop = loop
         self._listens_from: dict[str, float] = {}
-        """URL to which a member has been told to move -> time at which it listens there."""
+        """For each new peer URL, the time from which its member listens there."""
         self._ends: list[End] = []
 
     def latency(self, from_: int, to: int) -> float:
@@ -280,7 +276,7 @@ class Streams:
             self._loop.after(self.latency(from_, to), label, work)
 
     def _listens(self, node: Node, url: str) -> bool:
-        """Whether a member has a listener at a URL: always at its first one, later at others."""
+        """Whether a member listens at a URL. At a new URL, it does so only after a delay."""
         if not node.up or url == f"http://{node.name}":
             return node.up
         if url not in self._listens_from:
@@ -288,7 +284,7 @@ class Streams:
         return self._loop.now >= self._listens_from[url]
 
     def _arrive(self, node: Node, peer: int, url: str, dialed: asyncio.Future[End]) -> None:
-        """The kernel of the dialed machine answers, whatever its process does."""
+        """Accept or refuse a connection, as the kernel does even while the process is paused."""
         receiver = cast("Node", self._network.endpoints[peer])
         end: End | None = None
         if self._listens(receiver, url):
@@ -326,8 +322,8 @@ class Streams:
         return end
 
     def sever(self) -> None:
-        """Break about half of the connections, as a proxy that restarts does. Both processes live
-        on, and one of them may hear of it late."""
+        """Break about half of the connections, as a proxy that restarts does. Both processes keep
+        running, and one may notice the break late."""
         random = self._loop.random
         for end in [end for end in self._ends if not end.lost and random.random() < 0.25]:
             notice_delay_s = random.choice((0.0, random.uniform(0.0, PEER_TIMEOUT_S)))
@@ -338,7 +334,7 @@ class Streams:
         return sum(end.waiting for end in self._ends if end.node is node)
 
     def died(self, node: Node) -> None:
-        """A process has ended: its kernel says so at once, unless the machine is gone as well."""
+        """Reset a dead process's connections. Peers notice at once, or late (a power cut)."""
         random = self._loop.random
         for end in [end for end in self._ends if end.node is node and not end.lost]:
             end.break_off(random.choice((0.0, random.uniform(0.0, PEER_TIMEOUT_S))))

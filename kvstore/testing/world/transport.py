@@ -1,7 +1,7 @@
-"""The peer transport of runs in which each message travels alone (`network`).
+"""The peer transport for runs in which `network` delivers each message independently.
 
-The server's own code makes and judges the introductions, but a handshake takes no time here.
-`streams` has the races within one.
+The server's own code writes and validates the identity handshake, but here the handshake is atomic.
+Runs on `streams` cover the races within a handshake.
 """
 
 from __future__ import annotations
@@ -22,11 +22,11 @@ if TYPE_CHECKING:
     from kvstore.testing.world.node import Node
 
 DIAL_S = 0.5
-"""Pause between two looks at who can be reached."""
+"""Interval at which a member polls which peers are reachable."""
 
 
 class _Content:
-    """A snapshot on its way (`Chunks`)."""
+    """A snapshot in transit. It implements `Chunks`."""
 
     def __init__(self, size: int) -> None:
         self.size = size
@@ -41,10 +41,11 @@ class _Content:
 
 
 class SimTransport(PeerTransport):
-    """A `PeerTransport` without connections: a look every `DIAL_S` finds who is connected.
+    """A `PeerTransport` without connections: it polls every `DIAL_S` which peers are reachable.
 
-    With an introducer, it sends only to members with which its last handshake succeeded. That
-    outlasts cuts and their restarts, so links can work one way, and messages reach later processes.
+    If identities are checked, it sends only to peers whose last handshake succeeded. That state
+    survives cuts and peer restarts, so links can be one-way, and messages can reach a later
+    incarnation.
     """
 
     def __init__(self, node: Node, cluster_id: int) -> None:
@@ -56,7 +57,7 @@ class SimTransport(PeerTransport):
         self._redial: SimHandle | None = None
 
     async def listen(self, urls: Sequence[str]) -> None:
-        """There are no ports."""
+        """Do nothing: there are no ports to open."""
 
     def set_peers(self, peers: Mapping[int, tuple[str, ...]]) -> None:
         self._peers = tuple(peer for peer in sorted(peers) if peer != self._node.id)
@@ -93,7 +94,8 @@ class SimTransport(PeerTransport):
             if standing is Standing.REMOVED:
                 self.handler.told_removed(peer)
             if standing in (Standing.MEMBER, Standing.STRANGER):
-                stats.received[peer] += 1  # as a probe would: a silent process loses its id
+                # Count a probe, or another process could take over the silent peer's id.
+                stats.received[peer] += 1
                 if peer not in stats.connected:
                     stats.connect(peer, node.loop.now)
                     self.handler.connected(peer)
@@ -190,7 +192,7 @@ class SimTransport(PeerTransport):
         return waiting.clear
 
     async def send_snapshot(self, message: Message, source: Source) -> bool:
-        """Send it; what is read of the source goes in one piece."""
+        """Read the whole snapshot, send it as one message, and return whether it arrived."""
         if not self._may_send(message.to):
             return False
         aio = self._node.aio
@@ -211,4 +213,4 @@ class SimTransport(PeerTransport):
         return await sent
 
     async def close(self) -> None:
-        """There are no sockets."""
+        """Do nothing: there are no sockets to close."""

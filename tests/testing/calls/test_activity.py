@@ -83,7 +83,7 @@ def test_only_a_holders_write_is_stopped_and_it_arrives_when_it_is_released(etcd
     assert etcd.client().value("total") == "1"
 
 
-def test_each_stop_between_two_writes_tries_another_place(etcd, records):
+def test_each_stop_between_two_writes_tries_another_location(etcd, records):
     client, stopped = etcd.client(timeout_s=60), []
     client.put("start", "")
     for _ in range(3):

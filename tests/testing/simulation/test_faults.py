@@ -100,22 +100,22 @@ async def test_the_limits_are_those_of_a_real_member(sim):
         await etcd.put("large", bytes(1_600_000))
 
 
-async def register(lives):
-    lives.append("started")
+async def register(lifecycle):
+    lifecycle.append("started")
     async with AsyncClient() as etcd:
         try:
             await etcd.put("alive", "", lease=await etcd.lease(ttl=3))
             await asyncio.sleep(1000)
         finally:
-            lives.append("cleaned up")
+            lifecycle.append("cleaned up")
 
 
 @pytest.mark.medium
 @pytest.mark.parametrize("fault", ["kill", "pause", "disconnect"])
 @simulate(seeds=1)
 async def test_a_stopped_process_reaches_nobody_so_its_lease_expires(sim, fault):
-    lives, etcd = [], sim.async_client()
-    sim.spawn("service", register, lives)
+    lifecycle, etcd = [], sim.async_client()
+    sim.spawn("service", register, lifecycle)
     await asyncio.sleep(10)
     with getattr(sim, fault)("service"):
         await asyncio.sleep(1)
@@ -123,7 +123,7 @@ async def test_a_stopped_process_reaches_nobody_so_its_lease_expires(sim, fault)
         await asyncio.sleep(4)
         assert not await etcd.entry("alive")
     await asyncio.sleep(1)
-    assert lives == ["started"] * (2 if fault == "kill" else 1)
+    assert lifecycle == ["started"] * (2 if fault == "kill" else 1)
     assert bool(await etcd.entry("alive")) == (fault == "kill")
 
 

@@ -95,7 +95,7 @@ def global_lock(_, lock=threading.Lock()):  # noqa: B008
 @pytest.mark.medium
 @pytest.mark.parametrize("way", ["coroutine", "thread"])
 @pytest.mark.parametrize("hold", [flock, lockf, transaction, global_lock])
-def test_the_next_life_and_the_next_seed_get_the_locks_of_a_killed_process(hold, way, tmp_path):
+def test_the_next_incarnation_and_seed_get_the_locks_of_a_killed_process(hold, way, tmp_path):
     taken = []
 
     @contextlib.contextmanager

@@ -1,4 +1,4 @@
-"""Clocks and chance are virtual however they were imported, and nothing else escapes unnoticed."""
+"""Clocks and randomness are virtual however they were imported, and nothing else escapes."""
 
 import asyncio
 import contextlib
@@ -43,7 +43,7 @@ CLOCKS = {
     "strftime": lambda: int(time.strftime("%s")),
     "event loop": lambda: asyncio.get_running_loop().time(),
 }
-CHANCE = {
+RANDOM_SOURCES = {
     "random": random.random,
     "imported": imported_random,
     "new generator": lambda: random.Random().random(),
@@ -80,14 +80,14 @@ def test_every_clock_follows_virtual_time():
     assert first[1] == pytest.approx(dict.fromkeys(CLOCKS, 30), abs=1.5)
 
 
-def test_all_chance_repeats_with_the_seed_and_differs_with_another():
+def test_all_randomness_repeats_with_the_seed_and_differs_with_another():
     def program():
-        return {name: draw() for name, draw in CHANCE.items()}
+        return {name: draw() for name, draw in RANDOM_SOURCES.items()}
 
     first, other, again = simulated(in_a_process(program), [1, 2, 1])
     assert first == again
-    assert len(set(first.values())) == len(CHANCE)
-    assert [name for name in CHANCE if first[name] == other[name]] == []
+    assert len(set(first.values())) == len(RANDOM_SOURCES)
+    assert [name for name in RANDOM_SOURCES if first[name] == other[name]] == []
 
 
 def test_a_uuid_holds_the_virtual_time_and_leaves_none_behind():
@@ -116,7 +116,7 @@ def test_a_process_inherits_no_context_variables_but_the_test_has_those_of_its_f
     assert simulated(body) == [("fixture", "unset", "unset")]
 
 
-def test_other_threads_and_later_code_have_the_real_clocks_and_chance():
+def test_other_threads_and_later_code_have_the_real_clocks_and_randomness():
     asked, state = queue.SimpleQueue(), random.getstate()
     answers = queue.SimpleQueue()
     thread = threading.Thread(target=lambda: [asked.get(), answers.put(time.time())])

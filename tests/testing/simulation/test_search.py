@@ -1,4 +1,4 @@
-"""A search says what it has tried, reaches rare places, and fits into daily use with pytest."""
+"""A search says what it has tried, reaches rare states, and fits into daily use with pytest."""
 
 import asyncio
 import contextlib
@@ -217,7 +217,7 @@ def test_each_seed_has_other_kinds_of_faults():
 
 
 @pytest.mark.medium
-def test_timers_change_places_only_if_real_ones_could():
+def test_timers_swap_order_only_if_real_ones_could():
     async def body(sim):
         order = []
 

@@ -26,7 +26,7 @@ def test_what_waits_for_a_paused_process_follows_at_once_when_it_resumes() -> No
     assert ran == [("before both", 1.0), ("first", 1.0), ("second", 1.0), ("later", 3.0)]
 
 
-def test_what_waits_goes_with_the_life_that_planned_it() -> None:
+def test_pending_events_are_dropped_when_their_incarnation_ends() -> None:
     loop, process, ran = Loop(0), Process(), list[float]()
     process.paused_until = 4.0
     loop.at_once("lost", lambda: ran.append(loop.now), process)
@@ -90,7 +90,7 @@ def test_what_a_delivery_makes_ready_runs_at_the_same_moment_and_in_order() -> N
     ]
 
 
-def test_a_delivery_waits_for_a_paused_process_and_goes_with_its_life() -> None:
+def test_a_delivery_waits_for_a_paused_process_and_ends_with_its_incarnation() -> None:
     loop, process, ran = Loop(0), Process(), list[float]()
     aio = new_event_loop(loop, process, "n1")
     process.paused_until = 4.0

@@ -1,6 +1,6 @@
 """Reads objects and watch events in JSON and in protobuf, and writes kube-apiserver's errors.
 
-Whatever cannot be read, such as YAML or CBOR, has no facts, and passes unchanged.
+Whatever cannot be read, such as YAML or CBOR, yields empty `Facts`, and passes unchanged.
 """
 
 from __future__ import annotations
@@ -28,14 +28,14 @@ _LOCK_ANNOTATION: Final = "control-plane.alpha.kubernetes.io/leader"
 _UNREADABLE: Final = (ValueError, TypeError, AttributeError, RecursionError, DecodeError)
 _LENGTH_BYTES: Final = 4
 _DRY_RUN_FIELD: Final = 5
-"""Its number in DeleteOptions."""
+"""The protobuf field number of dryRun in DeleteOptions."""
 
 
 class Facts(NamedTuple):
     """The fields that the proxy needs from an object, a list or a Status.
 
     Attributes:
-        name: or else the prefix of a name that is to be generated.
+        name: the object's name, or else its generateName.
         partial: more pages of the list follow.
     """
 
@@ -113,7 +113,7 @@ class Events:
     """Splits the body of a watch.
 
     Attributes:
-        readable: whether it knows the format. Otherwise an event is whatever has arrived.
+        readable: whether the format is known. If not, each received chunk counts as an event.
     """
 
     def __init__(self, head: Head) -> None:
@@ -149,7 +149,7 @@ class Events:
 
 
 def error(status: str) -> list[Part]:
-    """Return the answer with one of `ERRORS`. Clients that ask for protobuf accept JSON too."""
+    """Return the response with one of `ERRORS`. Clients that ask for protobuf accept JSON too."""
     fields = _status(int(status), *ERRORS[status])
     if status != "429":
         return _response(status, fields)
@@ -157,7 +157,7 @@ def error(status: str) -> list[Part]:
 
 
 def expired(asked: int, oldest: int) -> list[Part]:
-    """Return the answer to a watch whose revision is too old. The error is its only event."""
+    """Return the response to a watch whose revision is too old. The error is its only event."""
     status = _status(410, "Expired", f"too old resource version: {asked} ({oldest})")
     return _response("200", {"type": "ERROR", "object": status})
 

@@ -26,7 +26,7 @@ from kvstore.testing.recording.calls import OK, Action, Ending, Operation
 from kvstore.testing.recording.recorder import Recorder
 
 MAX_BODY_BYTES: Final = 8 * 1024 * 1024
-"""No more of a request is held in memory. kube-apiserver refuses one of over 3 MiB."""
+"""Limit on the buffered part of a request body. kube-apiserver refuses bodies over 3 MiB."""
 MAX_NAME: Final = 253
 BROKEN: Final = "UNAVAILABLE"
 
@@ -38,9 +38,9 @@ class Shared(Interception):
     Attributes:
         held: the number of each caller's requests that its gate has stopped.
         oldest: for a caller and the prefix of a resource, the oldest revision to watch from.
-        written: the resources on which any caller has worked, such as "jobs.batch".
-        deleted: the prefixes of those of which one has deleted an object.
-        lists: counts the lists of each resource.
+        written: the resources that any caller has written, such as "jobs.batch".
+        deleted: the prefixes of the resources in which any caller has deleted an object.
+        lists: the number of list requests for each resource.
     """
 
     activity: Activity = field(default_factory=Activity)
@@ -56,7 +56,7 @@ class Shared(Interception):
 
 
 class Exchange:
-    """See the module docstring."""
+    """One request in flight through the proxy."""
 
     def __init__(
         self, shared: Shared, connection: Connection, head: Head, client: Stream, server: Stream
@@ -69,11 +69,11 @@ class Exchange:
         self._attempt: Attempt | None = None
         self._was_held = self._may_conflict = False
         fields = [each for each in head.fields if each[0].lower() != b"accept-encoding"]
-        # HTTP/2 sends a head as soon as a later stream opens, so that alone must not be a write.
+        # Headers go out as soon as a later stream opens, so they must not complete a write alone.
         server.request = Head(fields, last=head.last and not self._request.is_write)
 
     async def run(self) -> None:
-        """Forward the request, and then the answer."""
+        """Forward the request, and then the response."""
         request, shared = self._request, self._shared
         method = request.verb or request.path
         self._record = record = Record(
@@ -114,7 +114,7 @@ class Exchange:
             return await self._expire(oldest)
         if not await self._pass_breakpoints(name):
             return None
-        with contextlib.suppress(OSError):  # it may have answered before it closed
+        with contextlib.suppress(OSError):  # the server may have answered before it closed
             await self._server.send(body)
             while isinstance(last, bytes):
                 await self._server.send(last)
@@ -170,7 +170,7 @@ class Exchange:
         )
 
     async def _pass_breakpoints(self, name: str) -> bool:
-        """Return False if one drops the request."""
+        """Return False if a breakpoint drops the request."""
         activity, request = self._shared.activity, self._request
         if not (activity.breakpoints and self._is_work()):
             return True
@@ -201,7 +201,7 @@ class Exchange:
         if isinstance(last, End):
             self._record_response(status, body)
             applied = request.is_write and status < HTTPStatus.MULTIPLE_CHOICES
-            if applied and self._attempt and self._is_work():  # it may have turned out to be a lock
+            if applied and self._attempt and self._is_work():  # the response may reveal a lock
                 for each in self._shared.write_rules:
                     if each.loses(self._attempt, body):
                         return await self._respond_with("lose-answer", "504")
@@ -224,7 +224,7 @@ class Exchange:
             del shared.watches[watch]
 
     def _record_response(self, status: int, body: bytes) -> None:
-        """Note kube-apiserver's answer, even if a fault keeps it from the client."""
+        """Note kube-apiserver's response, even if a fault keeps it from the client."""
         request, call, shared = self._request, self._record.call, self._shared
         succeeded = status < HTTPStatus.MULTIPLE_CHOICES
         facts = bodies.facts(body) if succeeded else bodies.Facts()

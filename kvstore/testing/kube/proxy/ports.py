@@ -30,13 +30,13 @@ from kvstore.testing.recording.calls import Call, Ending
 from kvstore.testing.recording.recorder import Recorder
 
 MAX_RECORDED_REQUESTS: Final = 1000
-"""Requests, unless `follow` names another recorder."""
+"""Capacity of the default recorder, which `follow` can replace."""
 _PROTOCOLS: Final = ("h2", "http/1.1")
 Selects = Callable[[OpenWatch], bool]
 
 
 class RequestProxy(Interceptor[Shared]):
-    """All public methods may be called from any other thread."""
+    """The proxy in front of kube-apiserver. Any other thread may call its public methods."""
 
     def __init__(
         self,
@@ -47,9 +47,9 @@ class RequestProxy(Interceptor[Shared]):
     ) -> None:
         """Args:
         serving: kube-apiserver's certificate and key, with which the proxy answers in its place.
-        thread: that of etcd's proxy, if there is one, so that both can use one recorder.
+        thread: the thread of etcd's proxy, if any, so that both can use one recorder.
         """
-        raise_open_files(OPEN_MAX)  # each connection takes two
+        raise_open_files(OPEN_MAX)  # each connection takes two descriptors
         began = time.monotonic_ns()
         recorder = Recorder(lambda: time.monotonic_ns() - began, MAX_RECORDED_REQUESTS)
         super().__init__(Shared(recorder=recorder))
@@ -62,7 +62,7 @@ class RequestProxy(Interceptor[Shared]):
             context.set_alpn_protocols([name])
         self._ports: dict[str, int] = {}
         self._listeners: dict[str, Listener] = {}
-        self._connections = Connections(self._refresh)  # so that one who dials again is refused
+        self._connections = Connections(self._refresh)  # so a redial to a dead server is refused
         self._open: dict[int, Connection] = {}
         self._refused = Counter[str]()
         self._owns_thread, self._thread = thread is None, thread or LoopThread("requests")
@@ -73,15 +73,15 @@ class RequestProxy(Interceptor[Shared]):
 
     @property
     def callers(self) -> list[str]:
-        """Those that have a port."""
+        """The names of the callers that have a port."""
         return list(self._ports)
 
     def watches(self) -> list[OpenWatch]:
-        """Return those that are open."""
+        """Return the open watches."""
         return self._for_each_watch(lambda _: True, lambda _: None)
 
     def written(self) -> set[str]:
-        """Return the resources on which any caller has worked, such as "jobs.batch"."""
+        """Return the resources that any caller has written, such as "jobs.batch"."""
         return self._call(self._shared.written.copy)
 
     def deleted(self) -> set[bytes]:
@@ -114,13 +114,13 @@ class RequestProxy(Interceptor[Shared]):
         self._call_if_open(self._refresh)
 
     def hang(self, caller: str) -> tuple[Callable[[], int], Callable[[], None]]:
-        """Hold back a caller's requests and answers; return their count, and what delivers them."""
+        """Hold back a caller's traffic; return functions that count and deliver the requests."""
         held = self._shared.held
         before, reopen = self._call(lambda: (held[caller], self._shared.gates[caller].close()))
         return lambda: held[caller] - before, partial(self._call_if_open, reopen)
 
     def refuse(self, caller: str, fault: str) -> Callable[[], None]:
-        """Close a caller's port and break its connections; return what opens the port again."""
+        """Close a caller's port and break its connections; return the function that reopens it."""
 
         def change(by: int) -> None:
             self._refused[caller] += by
@@ -165,7 +165,7 @@ class RequestProxy(Interceptor[Shared]):
         return len(self._for_each_watch(selects, compact))
 
     def last_requests(self) -> dict[str, list[Call]]:
-        """Return those of each caller, also after `close`."""
+        """Return each caller's recent requests. This also works after `close`."""
         closed = self._thread.loop.is_closed()
         return self._shared.recorder.calls() if closed else self.recorded(Recorder.calls)
 
@@ -223,7 +223,7 @@ class RequestProxy(Interceptor[Shared]):
         def start(head: Head, downstream: Stream, upstream: Stream) -> Coroutine[Any, Any, None]:
             return Exchange(self._shared, connection, head, downstream, upstream).run()
 
-        if self._refused[caller]:  # since its handshake began
+        if self._refused[caller]:  # the fault began during the handshake
             return connection.reset()
         self._open[id(connection)] = connection
         try:

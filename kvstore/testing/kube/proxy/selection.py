@@ -1,4 +1,4 @@
-"""Turns kubectl's names for a resource into what selects its requests."""
+"""Turns kubectl's names for a resource into a prefix that selects its requests."""
 
 from __future__ import annotations
 
@@ -17,8 +17,8 @@ def prefix_for(text: str, served: Mapping[str, Sequence[Object]]) -> bytes:
 
     Args:
         text: such as "deploy", "deployments.apps", "deployments.v1.apps" or "pods/status".
-        served: the resources of each apiVersion. One that is not among them may be a custom
-            resource that the program is going to define.
+        served: the resources of each apiVersion. An unknown name may be a custom resource that the
+            program is going to define.
     """
     qualified, _, subresource = text.lower().strip("/").partition("/")
     if not qualified:

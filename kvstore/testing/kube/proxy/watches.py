@@ -1,4 +1,4 @@
-"""Forwards the events of one watch, so that faults can hold them back or end it between two.
+"""Forwards one watch event by event, so that faults can hold events back or end the watch.
 
 A client sees only what kube-apiserver could send: events come late or not at all, but never with a
 gap.
@@ -78,7 +78,7 @@ class OpenWatch:
         self._server.deliver(b"")
 
     def end(self, name: str, ending: Ending) -> None:
-        """End it without the events that are held back."""
+        """End the watch without the events that are held back."""
         self.ending = True
         self.record.hit(name)
         self.record.end(self._watch, ending)
@@ -87,10 +87,10 @@ class OpenWatch:
     async def forward(
         self, head: Head, revision: int, send: Callable[[Part], Awaitable[None]], began: float
     ) -> Part:
-        """Return the answer's last part unsent.
+        """Forward the events, and return the response's last part without sending it.
 
         Args:
-            revision: the store's, at which a watch of all objects has begun at the earliest.
+            revision: the store's current revision, where a watch without a resourceVersion starts.
             began: when the request arrived, on the monotonic clock.
         """
         events, watch = Events(head), self._watch

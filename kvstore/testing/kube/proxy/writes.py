@@ -14,7 +14,7 @@ class Attempt:
     """One try of a write that is not on a Lease or an Event.
 
     Attributes:
-        name: that of the object, or the prefix of a name that is to be generated.
+        name: the object's name, or else its generateName.
         lag: silences the watches on its resource for some seconds, and returns their number.
     """
 
@@ -27,7 +27,7 @@ class Attempt:
 
 
 class WriteRule:
-    """The proxy calls it in its event loop."""
+    """Decides which writes fail. The proxy calls these methods in its event loop."""
 
     def refuses(self, attempt: Attempt) -> str:
         """Return the fault that answers with 500 in place of kube-apiserver, or ""."""
