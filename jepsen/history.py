@@ -8,7 +8,7 @@ processes, in virtual time for the simulation.
 
 What an outcome allows you to conclude:
 
-    ok    it happened at some moment between start and end; ``result`` is the answer
+    ok    it happened at some moment between start and end; ``result`` is the response
     fail  it did not happen and never will (RFT-21)
     info  unknown: it may have happened at any moment after start, may still happen, or never will;
           ``end`` is only when the client stopped waiting
@@ -94,7 +94,6 @@ def decode(line: str) -> Record:
 
 
 def write(path: Path, records: Iterable[Record]) -> None:
-    """Write a history file, ordered by start."""
     ordered = sorted(records, key=lambda r: r.time if isinstance(r, Sample) else r.start)
     with path.open("w") as file:
         file.writelines(encode(record) + "\n" for record in ordered)

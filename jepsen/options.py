@@ -26,7 +26,6 @@ def whole(least: int, most: int | None = None) -> Callable[[str], int]:
 
 
 def above_zero(text: str) -> float:
-    """Option type for numbers greater than 0."""
     try:
         number = float(text)
     except ValueError:

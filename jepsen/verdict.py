@@ -22,19 +22,19 @@ class Finding:
     """Short and fixed, such as ``stale read`` or ``lost write``."""
     text: str
     ops: list[Op] = field(default_factory=list)
-    """The operation with the wrong answer comes last."""
+    """The operation with the wrong response comes last."""
     cycle: bool = False
     """Whether the operations contradict each other, so that no single one is to blame."""
 
     @property
     def wrong(self) -> Op | None:
-        """The operation whose answer cannot be right, if there is one."""
+        """The operation whose response cannot be right, if there is one."""
         return self.ops[-1] if self.ops and not self.cycle else None
 
 
 @dataclass(slots=True)
 class Verdict:
-    """A checker's result. ``checked`` counts the operations that it judged."""
+    """A checker's result. ``checked`` counts the operations that it examined."""
 
     checker: str
     validity: Validity

@@ -30,7 +30,6 @@ class TooManyChoices(Exception):
 
 
 def account(number: int) -> str:
-    """Return the name of an account in reads."""
     return f"bank/{number}"
 
 

@@ -39,9 +39,9 @@ def check(ops: Iterable[Op]) -> Verdict:
         checked += len(done)
         writes = [op for op in own if op.client != FINAL_READER and op.outcome is Outcome.OK]
         if workload == "register":
-            findings += _registers(writes, done)
+            findings += _check_registers(writes, done)
         else:
-            findings += _elements(writes, done)
+            findings += _check_elements(writes, done)
     note = f"not looked at: {', '.join(sorted(unread))}" if unread else ""
     if findings:
         return findings.verdict(CHECKER, checked, note)
@@ -49,7 +49,7 @@ def check(ops: Iterable[Op]) -> Verdict:
     return Verdict(CHECKER, validity, checked, note=note or ("" if checked else "no last look"))
 
 
-def _registers(writes: Sequence[Op], reads: Sequence[Op]) -> Iterator[Finding]:
+def _check_registers(writes: Sequence[Op], reads: Sequence[Op]) -> Iterator[Finding]:
     last: dict[str, Op] = {}
     for op in writes:
         if op.f == "write" or (op.f == "cas" and op.result):
@@ -68,9 +68,8 @@ def _registers(writes: Sequence[Op], reads: Sequence[Op]) -> Iterator[Finding]:
             yield Finding("acknowledged write lost", text, [write, read])
 
 
-def _elements(writes: Sequence[Op], reads: Sequence[Op]) -> Iterator[Finding]:
-    """Check that every acknowledged element was read. Sets have one list without a key; appends
-    have a list for each key."""
+def _check_elements(writes: Sequence[Op], reads: Sequence[Op]) -> Iterator[Finding]:
+    """Check that the final reads show every acknowledged element of a set or of a key's list."""
     for read in reads:
         present = {key: set(elements) for key, elements in _lists_read(read)}
         for op in writes:

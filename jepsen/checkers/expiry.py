@@ -21,8 +21,7 @@ from kvstore.testing.recording.records import Validity
 
 EXPIRY: Final = "expiry"
 TTL_S: Final = 2
-"""The shortest TTL under default flags. A cluster that grants more has slower timers, and gets
-more time in proportion."""
+"""The default minimum TTL. A cluster with a higher minimum gets proportionally more time."""
 PROBE_S: Final = 0.2
 """Pause before each probe."""
 LATE_S: Final = 1.0

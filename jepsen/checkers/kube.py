@@ -9,7 +9,7 @@ Each cache is a client of its own: f ``list`` (value: ``[page size]``, result: t
 pages, each ``[key, value, mod_revision, version, create_revision]``, with the revision of the
 list), then ``watch_cache``, one whole stream as in workload ``watch`` (see `checkers.watch`).
 
-Rules, in addition to those of watches:
+Rules, in addition to the watch rules:
     guard    a successful write found the revision that its guard names; a refused one found what
              it returned
     list     a list is the state at its revision: every object once, in order, none missing
@@ -116,7 +116,7 @@ def _collect(
     return reference
 
 
-def _at(key: str, revision: int, reference: Reference) -> tuple[int, Any, Op | None]:
+def _value_at(key: str, revision: int, reference: Reference) -> tuple[int, Any, Op | None]:
     """Return an object's mod_revision and value at a revision (0 and None if it does not exist),
     and the operation that shows it."""
     found = reference.before(key, revision + 1)
@@ -133,7 +133,7 @@ def _may_be_gone(key: str, reference: Reference) -> bool:
 def _check_guard(op: Op, reference: Reference, findings: Findings) -> None:
     succeeded = bool(op.result[0])
     at = op.revision - 1 if succeeded else op.revision
-    modified, value, by = _at(op.key, at, reference)
+    modified, value, by = _value_at(op.key, at, reference)
     reported = guard_of(op) if succeeded else op.result[1]
     others = [op] if by is None else [by, op]
     unseen = reported > modified and any(
@@ -177,7 +177,7 @@ def _compare(
     for key in {*objects, *reference.by_key}:
         if not key.startswith(op.key):
             continue
-        modified, value, by = _at(key, revision, reference)
+        modified, value, by = _value_at(key, revision, reference)
         found = objects.get(key)
         if found == (modified, value) or (found is None and not modified):
             continue
@@ -197,13 +197,13 @@ def _check_caches(
     for op in sorted(ops, key=lambda op: op.start):
         by_client[op.client].append(op)
     for own in by_client.values():
-        reached = _follow(own, reference, findings)
+        reached = _replay_cache(own, reference, findings)
         if last is not None and reached < last.revision:
             text = f"it reached {reached}, and the last write is of {last.revision}"
             findings.append(Finding("cache fell silent", text, [last, own[-1]]))
 
 
-def _follow(ops: Sequence[Op], reference: Reference, findings: Findings) -> int:
+def _replay_cache(ops: Sequence[Op], reference: Reference, findings: Findings) -> int:
     """Follow one cache; return the revision that it reached."""
     objects: _Objects = {}
     revision, before = 0, ops[0]

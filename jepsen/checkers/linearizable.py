@@ -144,7 +144,6 @@ def _calls(ops: Sequence[Op], initial: Any) -> list[_Call]:
 
 
 def _value_read(op: Op) -> Any:
-    """Return the value that a read shows."""
     return op.result[0] if isinstance(op.result, list) else op.result
 
 
@@ -174,7 +173,7 @@ def _settle(calls: list[_Call], initial: Any) -> list[_Call]:
 
     seen: dict[Any, int] = {}
     for call in calls:
-        _witness(call, seen)
+        _note_seen(call, seen)
     settled = dict[int, _Call]()
     waiting = [number for number, call in enumerate(calls) if call.end == FOREVER]
     while True:
@@ -185,7 +184,7 @@ def _settle(calls: list[_Call], initial: Any) -> list[_Call]:
             call = calls[number]
             end = max(seen[_written(call)], call.start)
             settled[number] = replace(call, end=end, result=True if call.f == CAS else call.result)
-            _witness(settled[number], seen)
+            _note_seen(settled[number], seen)
         waiting = [number for number in waiting if number not in settled]
     unseen = {
         value for n in waiting if unique(value := _written(calls[n])) and value not in refuted
@@ -202,7 +201,7 @@ def _settle(calls: list[_Call], initial: Any) -> list[_Call]:
     return kept
 
 
-def _witness(call: _Call, seen: dict[Any, int]) -> None:
+def _note_seen(call: _Call, seen: dict[Any, int]) -> None:
     """Record the value that a call certainly saw, and the earliest end of a call that saw it."""
     if call.f == READ:
         value = call.result
@@ -284,8 +283,7 @@ class _Search:
         self.left = budget
 
     def run(self, calls: Sequence[_Call], initial: Any) -> int | None:
-        """Return None if linearizable, else the number of the call at whose end the search
-        failed."""
+        """Return the number of the call at whose end the search fails; None if linearizable."""
         events: list[tuple[int, int, int]] = []
         for number, call in enumerate(calls):
             events.append((call.start, 0, number))
@@ -353,12 +351,12 @@ def _step(call: _Call, state: Any) -> tuple[Any, bool]:
 
 def _finding(key: str, ops: Sequence[Op], end: int, shrinker: _Shrinker) -> Finding:
     """Report the few operations around the failure, none of which can be left out."""
-    few = [op for op in ops if op.start <= end]
-    few = shrinker.shrink(few if shrinker.impossible(few) else list(ops))
-    wrong = shrinker.unexplained(few)
-    few.sort(key=lambda op: (op is wrong, op.start))
+    example = [op for op in ops if op.start <= end]
+    example = shrinker.shrink(example if shrinker.impossible(example) else list(ops))
+    wrong = shrinker.unexplained(example)
+    example.sort(key=lambda op: (op is wrong, op.start))
     text = f"no order of the operations on {key!r} explains all their answers"
-    return Finding("not linearizable", text, few, cycle=wrong is None)
+    return Finding("not linearizable", text, example, cycle=wrong is None)
 
 
 class _Shrinker:
@@ -366,20 +364,20 @@ class _Shrinker:
 
     def __init__(self, initial: Any, budget: int) -> None:
         self._initial = initial
-        self._left = budget
+        self._budget = budget
 
     def impossible(self, ops: Sequence[Op]) -> bool:
         """Return whether no valid order exists for certain; False if the budget runs out."""
-        search = _Search(granted := min(SHRINK_BUDGET, self._left))
+        search = _Search(granted := min(SHRINK_BUDGET, self._budget))
         try:
             return search.run(_calls(ops, self._initial), self._initial) is not None
         except _BudgetSpent:
             return False
         finally:
-            self._left -= granted - max(search.left, 0)
+            self._budget -= granted - max(search.left, 0)
 
     def unexplained(self, ops: Sequence[Op]) -> Op | None:
-        """Return the first operation whose answer no order explains, or None over budget."""
+        """Return the first operation whose response no order explains, or None over budget."""
         calls = _calls(ops, self._initial)
         try:
             stuck = _Search(SHRINK_BUDGET).run(calls, self._initial)
@@ -392,10 +390,10 @@ class _Shrinker:
     def shrink(self, kept: list[Op]) -> list[Op]:
         """Remove operations while the rest stays impossible, starting with large groups."""
         size = max(1, len(kept) // 2)
-        while self._left > 0:
+        while self._budget > 0:
             before = len(kept)
             at = 0
-            while at < len(kept) and self._left > 0:
+            while at < len(kept) and self._budget > 0:
                 gone, rest = kept[at : at + size], kept[:at] + kept[at + size :]
                 if not _removes_seen_write(gone, rest, self._initial) and self.impossible(rest):
                     kept = rest

@@ -12,7 +12,7 @@ read must agree with every write and every read that ended before it began.
     alarm
 
 An item ends with its parent. Faults add and remove members, so those may come and go at any time,
-but only once. Every alarm refuses writes, so none is raised, and the header's revision is judged.
+but only once. Every alarm refuses writes, so none is raised, and the header's revision is checked.
 """
 
 from __future__ import annotations
@@ -69,8 +69,7 @@ class _Items:
         self._earliest_start: dict[str, int] = {}
         self._earliest_end = defaultdict[str, float](lambda: math.inf, {MEMBER: 0})
         self._present: dict[str, dict[str, Op]] = defaultdict(dict)
-        """Path -> the items that a read of it covers -> the first operation that showed the
-        item."""
+        """Path -> each item that a read of it covers -> the first operation that showed it."""
         self._gone: dict[str, list[Op]] = {}
         """Item -> the two operations that showed it present, and then absent."""
         for op in possible:

@@ -1,4 +1,4 @@
-"""A model of the KV service: the answers that a correct server gives.
+"""A model of the KV service: the responses that a correct server gives.
 
 A single request is a transaction of one operation, so one model covers all of KV: compares see the
 state before the whole transaction, reads see its own writes, and all its events share a revision.

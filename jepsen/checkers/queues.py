@@ -1,11 +1,11 @@
 """Check the Lock and Election services against the queue of keys that they keep (CON-04..14).
 
-The oldest key of a queue holds the lock, or leads. Each answer that names a holder is compared with
-listings of the queue, which the clients take with Range. A lease joins a queue only once, so a key
-that has left never returns.
+The oldest key of a queue holds the lock, or leads. Each response that names a holder is compared
+with listings of the queue, which the clients take with Range. A lease joins a queue only once, so a
+key that has left never returns.
 
 Workloads ``lock-service`` and ``election``. An entry is ``[key, create revision, mod revision,
-value]``. An operation's key is that of its contender, or else the name of the queue.
+value]``. An operation's key is its contender's key, or else the name of the queue.
 
     f                        value                     result
     list                     revision, 0 for now       the entries, oldest first
@@ -16,7 +16,7 @@ value]``. An operation's key is that of its contender, or else the name of the q
     observe                                            [time, entry] for each response
     unlock, resign, revoke
 
-An answer may be delayed, so it need not be true when it arrives, only at some moment of its call.
+A response may be delayed, so it need not be true when it arrives, only at some moment of its call.
 etcd elects a candidate whose key is gone. That is a finding only if the campaign is ``strict``.
 """
 

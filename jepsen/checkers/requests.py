@@ -96,7 +96,7 @@ class Prefix:
         return [kv for key, kv in state.items() if start <= key < end]
 
     def take(self, op: Op) -> Finding | None:
-        """Judge the next operation, and apply it."""
+        """Check the next operation, and apply it."""
         if op.end > self._known_until:
             self.known = False
             return None

@@ -100,9 +100,8 @@ def _add_seen(key: _Key, value: Any, revision: int, op: Op, findings: Findings) 
         findings.append(Finding("value out of nowhere", text, [op]))
 
 
-def _at(key: _Key, revision: int, initial: Any) -> tuple[Any, int, Op | None]:
-    """Return the value at a revision, the revision that wrote it, and an operation that shows
-    this."""
+def _value_at(key: _Key, revision: int, initial: Any) -> tuple[Any, int, Op | None]:
+    """Return the value at a revision, its mod_revision, and an operation that shows them."""
     position = bisect_right(key.revisions, revision)
     if not position:
         return initial, 0, None
@@ -117,7 +116,7 @@ def _check_read(op: Op, key: _Key, initial: Any, findings: Findings) -> None:
         text = f"a read at revision {op.revision} shows a write of the later revision {written}"
         findings.append(Finding("read from the future", text, [op]))
         return
-    expected, newest, by = _at(key, op.revision, initial)
+    expected, newest, by = _value_at(key, op.revision, initial)
     if newest == written and value == expected:
         return
     text = (
@@ -130,7 +129,7 @@ def _check_read(op: Op, key: _Key, initial: Any, findings: Findings) -> None:
 def _check_cas(op: Op, key: _Key, initial: Any, findings: Findings) -> None:
     wanted, applied = op.value[0], op.result is not False
     at = op.revision - 1 if applied else op.revision
-    found, written, by = _at(key, at, initial)
+    found, written, by = _value_at(key, at, initial)
     if (found == wanted) == applied:
         return
     # An unseen write of unknown outcome may have come between, and explain the result.

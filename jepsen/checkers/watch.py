@@ -415,7 +415,7 @@ class Watcher:
 
 
 def _check_resumptions(watchers: Iterable[Op], findings: Findings) -> None:
-    """Check that a client's next stream shows only events after those of its previous stream."""
+    """Check that a client's resumed stream shows only events newer than its previous stream's."""
     last: dict[tuple[int, str], tuple[int, Op]] = {}
     for op in sorted(watchers, key=lambda o: o.start):
         shown = [event.revision for event in events_of(op)]

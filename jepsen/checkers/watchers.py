@@ -1,7 +1,7 @@
 """Check watches of every form: what they showed, and how they ended (WCH-10..15, 43, 48).
 
-Workload ``watchers``. Its operations are those of `checkers.watch`, with one ``watch`` for each
-watch of a stream. No watch resumes another. Rules, in addition to those for events:
+Workload ``watchers``. It records the same operations as `checkers.watch`, with one ``watch`` for
+each watch of a stream. No watch resumes another. Rules, in addition to those for events:
 
     created     only a watch from a negative revision is refused, and kvstore always refuses it
     cancelled   a watch ends only at its client's request, or with a compact revision that somebody
@@ -48,7 +48,7 @@ def check(ops: Iterable[Op], *, compactions: Iterable[Compaction]) -> Verdict:
 
 
 def _check_end(op: Op, details: watch.Details, compactions: Compactions) -> Iterator[Finding]:
-    compacted, needed = details.compact_revision, _needed(op, details)
+    compacted, needed = details.compact_revision, _next_revision(op, details)
     if details.refusal is not None:
         yield Finding("watch refused", details.refusal or "the server gave no reason", [op])
     elif compacted:
@@ -66,7 +66,7 @@ def _check_end(op: Op, details: watch.Details, compactions: Compactions) -> Iter
         yield Finding("slow watch fell silent" if details.slow else "watch fell silent", text, [op])
 
 
-def _needed(op: Op, details: watch.Details) -> int:
+def _next_revision(op: Op, details: watch.Details) -> int:
     """Return the lowest revision that the server could think the watch still needed."""
     passed = [op.value[0] - 1, *(events[-1][0] for _, events in op.result if events)]
     if details.is_kvstore:  # in etcd, progress notifications do not advance a watch

@@ -1,7 +1,7 @@
 """Runs one input through one decoder, and decides whether that is a failure.
 
 A decoder may return anything or raise one of its own errors. Any other exception is a failure, and
-so is an input that takes too much processor time or memory. Processor time does not depend on how
+so is an input that takes too much CPU time or memory. CPU time does not depend on how
 busy the machine is.
 """
 
@@ -16,7 +16,7 @@ from types import FrameType
 from typing import Final
 
 MAX_SECONDS: Final = 1.0
-"""Processor time that one input may take. Normal ones take microseconds."""
+"""CPU time that one input may take. Normal ones take microseconds."""
 MAX_BYTES: Final = 16 << 20
 """Memory that any input may take; a decompressed message may have 2 MB."""
 MAX_BYTES_PER_BYTE: Final = 1000
@@ -66,7 +66,7 @@ def attempt(target: Target, data: bytes, seconds: float = MAX_SECONDS) -> None:
 
 @contextmanager
 def _cpu_limit(seconds: float) -> Iterator[None]:
-    """Raise `TooSlow` in the block once it has taken so much processor time."""
+    """Raise `TooSlow` in the block once it has taken so much CPU time."""
 
     def interrupt(number: int, frame: FrameType | None) -> None:
         raise TooSlow(f"more than {seconds:g} s of processor time")

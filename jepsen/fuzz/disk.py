@@ -98,7 +98,7 @@ def _backend() -> bytes:
         return path.read_bytes()
 
 
-def _pages(data: bytes) -> None:
+def _check_pages(data: bytes) -> None:
     """Check a damaged backend file. If it passes, LMDB must be able to read it all."""
     with file_of(damaged(_backend(), data)) as path:
         check_pages(path)
@@ -163,7 +163,7 @@ TARGETS: Final = (
     ),
     Target(
         "backend-pages",
-        _pages,
+        _check_pages,
         lambda: [
             unchanged(_backend()[: 2 * _PAGE_BYTES], _PAGE_BYTES, 152),  # the meta pages
             unchanged(_backend(), _PAGE_BYTES, 24),

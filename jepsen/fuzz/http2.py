@@ -71,7 +71,7 @@ def _request(path: bytes, *more: tuple[bytes, bytes]) -> bytes:
     return b"".join(indexed(*field) for field in fields)
 
 
-def _connections() -> list[bytes]:
+def _frame_seeds() -> list[bytes]:
     body = framed([b"\n\x01a"])
     block = _request(b"/whole", (b"te", b"trailers"), (b"grpc-timeout", b"1S"))
     again = b"\xc1\xc0\xbf\xbe"
@@ -94,7 +94,7 @@ def _connections() -> list[bytes]:
     ]
 
 
-def _blocks(data: bytes) -> None:
+def _decode_headers(data: bytes) -> None:
     """Decode blocks one after the other, and compare them with the library `hpack`."""
     ours, theirs = Decoder(), Reference(max_header_list_size=1 << 30)
     for block in pieces(data):
@@ -115,7 +115,7 @@ def _block_seeds() -> list[bytes]:
     ]
 
 
-def _splitter(data: bytes) -> None:
+def _check_splitter(data: bytes) -> None:
     """Check that a body splits alike when fed whole or in pieces. Byte 0 is the piece size."""
     size, data = (data[0] or 1, data[1:]) if data else (1, b"")
     whole = _split([data])
@@ -146,24 +146,24 @@ def _message(data: bytes) -> None:
             continue
 
 
-def _packed(bits: int, content: bytes) -> bytes:
+def _compressed(bits: int, content: bytes) -> bytes:
     packer = zlib.compressobj(wbits=bits)
     message = packer.compress(content) + packer.flush()
     return b"\x01" + framed([message])[1:]
 
 
 def _message_seeds() -> list[bytes]:
-    return [framed([b"\n\x01a"]), _packed(31, b"a" * 50), _packed(15, b"a" * 9000)]
+    return [framed([b"\n\x01a"]), _compressed(31, b"a" * 50), _compressed(15, b"a" * 9000)]
 
 
 def _stream_seeds() -> list[bytes]:
     body = framed([b"a", b"", b"bc"])
-    return [b"\x01" + body, b"\x03" + body + _packed(31, b"a" * 50) + body]
+    return [b"\x01" + body, b"\x03" + body + _compressed(31, b"a" * 50) + body]
 
 
 TARGETS: Final = (
-    Target("http2-frames", _connection, _connections),
-    Target("http2-headers", _blocks, _block_seeds, (BadBlock,)),
-    Target("grpc-stream", _splitter, _stream_seeds),
+    Target("http2-frames", _connection, _frame_seeds),
+    Target("http2-headers", _decode_headers, _block_seeds, (BadBlock,)),
+    Target("grpc-stream", _check_splitter, _stream_seeds),
     Target("grpc-message", _message, _message_seeds),
 )

@@ -60,7 +60,7 @@ def _frame_seeds() -> list[bytes]:
 
 
 def _handshake(data: bytes) -> None:
-    """Read a handshake, and judge the versions in it."""
+    """Read a handshake, and check the versions in it."""
     found = handshake.take_handshake(data)
     if found is not None:
         shake, size = found

@@ -81,7 +81,7 @@ def _simple_txn(data: bytes) -> None:
     assert admit_simple(found, _MAX_OPS) == admitted
 
 
-def _guarded(key: bytes, value: bytes, revision: int, *, get: bool) -> bytes:
+def _guarded_put(key: bytes, value: bytes, revision: int, *, get: bool) -> bytes:
     compare = Compare(key=key, target=Compare.MOD, mod_revision=revision)
     put = RequestOp(request_put=PutRequest(key=key, value=value))
     range_ = RequestOp(request_range=RangeRequest(key=key))
@@ -90,15 +90,15 @@ def _guarded(key: bytes, value: bytes, revision: int, *, get: bool) -> bytes:
 
 
 def _txn_seeds() -> list[bytes]:
-    inner = TxnRequest.FromString(_guarded(b"a", b"b", 3, get=True))
+    inner = TxnRequest.FromString(_guarded_put(b"a", b"b", 3, get=True))
     nested = TxnRequest(success=[RequestOp(request_txn=inner)] * 2)
     puts = [PutRequest(key=b"a" * 130, lease=1 << 60), PutRequest(key=b"b", value=b"c")]
     get = RangeRequest(key=b"a", revision=300, serializable=True)
     return [
         TxnRequest(success=[RequestOp(request_put=put) for put in puts]).SerializeToString(),
         TxnRequest(success=[RequestOp(request_range=get)] * 2).SerializeToString(),
-        _guarded(b"a", b"b", 0, get=False),
-        _guarded(b"/registry/a", b"v" * 200, 1 << 40, get=True),
+        _guarded_put(b"a", b"b", 0, get=False),
+        _guarded_put(b"/registry/a", b"v" * 200, 1 << 40, get=True),
         nested.SerializeToString(),
     ]
 
@@ -141,11 +141,11 @@ def _json_seeds() -> list[bytes]:
 
 def _json_stream(data: bytes) -> None:
     """Check that a JSON stream splits the same whole and byte by byte."""
-    whole, split = _objects([data]), _objects([data[at : at + 1] for at in range(len(data))])
+    whole, split = _split_json([data]), _split_json([data[at : at + 1] for at in range(len(data))])
     assert whole == split, f"as a whole {whole}, in pieces {split}"
 
 
-def _objects(parts: Sequence[bytes]) -> tuple[list[bytes], str]:
+def _split_json(parts: Sequence[bytes]) -> tuple[list[bytes], str]:
     splitter, found = Splitter(500), list[bytes]()
     try:
         for part in parts:

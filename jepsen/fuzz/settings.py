@@ -75,7 +75,7 @@ def _token_seeds() -> list[bytes]:
     return [b"Bearer " + issued.encode(), b"abcdefghijklmnop.7"]
 
 
-def _claims(data: bytes) -> None:
+def _jwt_claims(data: bytes) -> None:
     """Read a correctly signed token with an arbitrary payload."""
     token = jwt.PyJWS().encode(data, _SECRET, _METHOD)
     JwtTokens(_METHOD, private=_SECRET, public=b"").identify(token, 1, 0.0)
@@ -134,7 +134,7 @@ def _config_seeds() -> list[bytes]:
     ]
 
 
-def _only(*seeds: bytes) -> Callable[[], list[bytes]]:
+def _fixed_seeds(*seeds: bytes) -> Callable[[], list[bytes]]:
     return lambda: list(seeds)
 
 
@@ -143,8 +143,8 @@ TARGETS: Final = (
     Target("tokens", _tokens, _token_seeds),
     Target(
         "jwt-claims",
-        _claims,
-        _only(b'{"username":"root","revision":3,"exp":9e9,"nbf":0}', b'{"username":"a"}'),
+        _jwt_claims,
+        _fixed_seeds(b'{"username":"root","revision":3,"exp":9e9,"nbf":0}', b'{"username":"a"}'),
         (EtcdError,),
     ),
     Target("certificate", _certificate, lambda: [_certificate_der()], (Refused,)),

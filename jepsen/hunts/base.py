@@ -176,7 +176,7 @@ def hunt(hunted: Hunt, server: Server, directory: Path | None = None) -> Result:
     tries, seen = 0, ""
     with tempfile.TemporaryDirectory(prefix="hunt-", ignore_cleanup_errors=True) as scratch:
         attempts = hunted.drive(
-            ClusterFactory(server, _fresh(directory, hunted.name) or Path(scratch))
+            ClusterFactory(server, _new_directory(directory, hunted.name) or Path(scratch))
         )
         try:
             for seen in attempts:
@@ -193,7 +193,7 @@ def hunt(hunted: Hunt, server: Server, directory: Path | None = None) -> Result:
     )
 
 
-def _fresh(directory: Path | None, name: str) -> Path | None:
+def _new_directory(directory: Path | None, name: str) -> Path | None:
     if directory is None:
         return None
     directory.mkdir(parents=True, exist_ok=True)

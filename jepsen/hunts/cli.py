@@ -1,6 +1,6 @@
 """``python -m jepsen hunts``: look for etcd's known bugs in a server.
 
-``--json`` keeps the results in a file, next to those of other servers. ``--table`` writes them into
+``--json`` keeps the results in a file, next to other servers' results. ``--table`` writes them into
 the table of ``jepsen/results/README.md``, or prints the table outside a source checkout.
 """
 
@@ -46,7 +46,7 @@ def parser() -> argparse.ArgumentParser:
 
 def main(arguments: Sequence[str]) -> int:
     options = parser().parse_args(arguments)
-    if options.json and (why := _unusable(options.json, writing=not options.table)):
+    if options.json and (why := _why_unusable(options.json, writing=not options.table)):
         sys.stderr.write(f"--json: {why}\n")
         return 2
     if options.table:
@@ -80,7 +80,7 @@ def main(arguments: Sequence[str]) -> int:
     return 3 if any(result.outcome is Outcome.NOT_TRIED for result in results) else 0
 
 
-def _unusable(path: Path, *, writing: bool) -> str:
+def _why_unusable(path: Path, *, writing: bool) -> str:
     """Return why a file cannot hold results, or "" if it can."""
     try:
         read(output_file(str(path)) if writing else path)

@@ -33,10 +33,10 @@ def killed_before_a_compaction_is_finished(factory: ClusterFactory) -> Tries:
     with factory.cluster(1, compaction_batch=BATCH) as cluster:
         cluster.start()
         client = cluster.client(0)
-        kept = 1  # the key that `compacted` leaves
+        kept = 1  # the key that `compact_all` leaves
         keys = [b"gone/%d" % key for key in range((STEPS * BATCH - kept) // 2)]
         for number in range(KILLS):
-            compacted(cluster)
+            compact_all(cluster)
             client.put_many(keys)
             for key in keys:
                 revision = client.delete(key).header.revision
@@ -48,7 +48,7 @@ def killed_before_a_compaction_is_finished(factory: ClusterFactory) -> Tries:
             yield seen if now < revision else ""
 
 
-def compacted(cluster: Processes) -> None:
+def compact_all(cluster: Processes) -> None:
     """Compact away everything but one key, so that the next compaction takes full steps."""
     cluster.client(0).compact(cluster.client(0).put(b"marker").header.revision, physical=True)
 
@@ -58,13 +58,13 @@ def deletion_after_a_resumed_compaction(factory: ClusterFactory) -> Tries:
     the restart and must still show the deletion."""
     with factory.cluster(1, compaction_batch=BATCH) as cluster:
         cluster.start()
-        if _lost(cluster, kill_s=None):
+        if _find_lost_deletion(cluster, kill_s=None):
             raise NotPossible("18089 loses that deletion without any kill")
         for number in range(KILLS):
-            yield _lost(cluster, _kill_s(number))
+            yield _find_lost_deletion(cluster, _kill_s(number))
 
 
-def _lost(cluster: Processes, kill_s: float | None) -> str:
+def _find_lost_deletion(cluster: Processes, kill_s: float | None) -> str:
     log, client = WatchLog(), cluster.client(0)
     put(log, client, b"watched/")
     client.put_many([b"other"] * 2 * BATCH)

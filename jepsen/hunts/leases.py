@@ -61,10 +61,10 @@ def leader_that_stands_still_in_a_sync(factory: ClusterFactory) -> Tries:
     with factory.cluster(3, links=True) as cluster:
         cluster.start()
         for number in range(3):
-            yield _stalled(cluster, b"held/%d" % number)
+            yield _stall_leader(cluster, b"held/%d" % number)
 
 
-def _stalled(cluster: Processes, key: bytes) -> str:
+def _stall_leader(cluster: Processes, key: bytes) -> str:
     old = cluster.leader()
     client = cluster.client(next(i for i in range(3) if i != old))
     lease = client.grant(TTL).ID

@@ -39,11 +39,10 @@ class _User:
         return self.call("KV/Txn", rpc_pb2.TxnRequest(success=operations))
 
     def watch(self, request: Any) -> Any:
-        """Start a watch; return its responses."""
-        return self.call("Watch/Watch", _once(request))
+        return self.call("Watch/Watch", _single_request(request))
 
 
-def _once(request: Any) -> Iterator[Any]:
+def _single_request(request: Any) -> Iterator[Any]:
     yield rpc_pb2.WatchRequest(create_request=request)
 
 
@@ -56,11 +55,11 @@ def _member_with_auth(factory: ClusterFactory) -> Iterator[tuple[Client, _User, 
         client.put(SECRET_KEY, SECRET)
         client.put(WRITE_ONLY_KEY, SECRET)
         for name, request in _set_up():
-            _set(client, name, request)
+            _call_auth(client, name, request)
         yield client, _User(client, "root", _PASSWORD), _User(client, _USER, _PASSWORD)
 
 
-def _set(client: Client, name: str, request: Any) -> None:
+def _call_auth(client: Client, name: str, request: Any) -> None:
     try:
         client.call(f"Auth/{name}", request)
     except grpc.RpcError as error:

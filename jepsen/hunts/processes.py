@@ -92,7 +92,7 @@ class Processes(ConnectedCluster):
     def __init__(self, size: int, directory: Path, **options: Any) -> None:
         super().__init__(size, directory, **{"flags": FLAGS, **options})
         self.own_flags: dict[int, Sequence[str]] = {}
-        """Member -> its own flags, which follow those of all members."""
+        """Member -> extra flags, which follow the common flags."""
 
     def command(self, number: int) -> list[str]:
         return [*super().command(number), *self.own_flags.get(number, ())]
@@ -150,8 +150,7 @@ def until_answered(call: Callable[[], Any]) -> Any:
 
 
 def refusal(call: Callable[[], Any]) -> tuple[grpc.StatusCode, str]:
-    """Return the code and text with which a call is refused. Retries while the call is lost or
-    there is no leader."""
+    """Return the code and text of a call's refusal. Retries while the member is unavailable."""
 
     def attempt() -> tuple[grpc.StatusCode, str] | None:
         try:

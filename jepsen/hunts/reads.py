@@ -22,7 +22,7 @@ after 0.5 and 1.0 s: once before and once after the leader has confirmed the fir
 PAUSE_AFTER_S: Final = 0.85
 """By now the leader has answered, and the second repetition has not been sent yet."""
 STALE_S: Final = 2.0
-"""Time-out of the read that may be stale. A read that finds no quorum uses all of it."""
+"""Timeout of the read that may be stale. A read that finds no quorum uses all of it."""
 SETTLE_S: Final = 0.1
 TRIES: Final = 15
 OLD, READER, OTHER = range(3)
@@ -39,16 +39,16 @@ def leader_paused_between_a_read_and_its_repetition(factory: ClusterFactory) -> 
             cluster.own_flags[number] = (f"--election-timeout={timeout_ms}",)
         cluster.start()
         for _ in range(TRIES):
-            yield _try(cluster)
+            yield _try_stale_read(cluster)
             cluster.heal()
             cluster.wait_ready()
 
 
-def _try(cluster: Processes) -> str:
+def _try_stale_read(cluster: Processes) -> str:
     old, reader, other = OLD, READER, OTHER
     links = cluster.links
     assert links is not None
-    until_answered(lambda: _lead(cluster, old))
+    until_answered(lambda: _make_leader(cluster, old))
     cluster.wait_ready()
     cluster.client(reader).put(KEY)
     direct = Client(cluster.members[old].endpoint)
@@ -85,7 +85,7 @@ def _try(cluster: Processes) -> str:
     )
 
 
-def _lead(cluster: Processes, number: int) -> None:
+def _make_leader(cluster: Processes, number: int) -> None:
     leader = cluster.leader()
     if leader != number:
         cluster.client(leader).move_leader(cluster.status(number).header.member_id)

@@ -15,7 +15,7 @@ from jepsen.hunts.watch_log import WatchLog
 from jepsen.hunts.watches import put, read_until
 from kvstore.testing.launch.processes import Member, MemberEnded, NotInTime, wait_until
 
-RECEIVED: Final = "etcd_network_snapshot_receive_success"
+RECEIVED_METRIC: Final = "etcd_network_snapshot_receive_success"
 WATCHED: Final = b"watched/"
 UNWATCHED_KEY: Final = b"away/"
 """Key that is written while the member is cut off. Nobody watches it."""
@@ -28,17 +28,16 @@ FUTURE: Final = 20
 def restored_by_snapshot(cluster: Processes, away: int) -> Iterator[int]:
     """Cut a member off until it needs a snapshot, and yield the last revision. Afterwards wait
     until the member has received the snapshot."""
-    before = cluster.metric(away, RECEIVED)
+    before = cluster.metric(away, RECEIVED_METRIC)
     with cluster.cut_off_until_it_needs_a_snapshot(away, UNWATCHED_KEY) as last:
         yield last
     wait_until(
-        lambda: cluster.metric(away, RECEIVED) > before, PATIENCE_S, "a snapshot is received"
+        lambda: cluster.metric(away, RECEIVED_METRIC) > before, PATIENCE_S, "a snapshot is received"
     )
 
 
 def watch_that_was_in_step(factory: ClusterFactory) -> Tries:
-    """Cut off a member whose watch has already seen events. After the snapshot the watch must
-    continue where it was."""
+    """Cut off a member with a synced watch, which must not repeat events after the snapshot."""
     with factory.cluster(3, links=True) as cluster:
         cluster.start()
         for number in range(3):

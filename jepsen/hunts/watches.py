@@ -59,8 +59,7 @@ def read_until(
 
 
 def deletion_at_the_compact_revision(factory: ClusterFactory) -> Tries:
-    """Delete a key, write it again, and compact at the deletion. A watch from that revision must
-    show the deletion first."""
+    """Compact at a deletion. A watch from that revision must still show the deletion first."""
     with factory.cluster(1) as cluster:
         cluster.start()
         client = cluster.client(0)

@@ -260,14 +260,14 @@ def forgotten_vote(stage: Stage) -> None:
     if not asked or raft(voter).term != raft(leader).term:
         raise Missed
     stage.connect(old, voter)
-    stage.until(lambda: voter.parts.transport.reaches(old.id))  # its answer needs a handshake
+    stage.until(lambda: voter.parts.transport.reaches(old.id))  # its response needs a handshake
     stage.deliver(asked[0])
     stage.run(0.05, 0.1)
     stage.reached()
 
 
 def later_term(stage: Stage) -> None:
-    """Bring back a member whose term is later than that of the current leader."""
+    """Bring back a member whose term is higher than the current leader's."""
     leader, away, _ = stage.roles()
     term = raft(leader).term
     stage.isolate(away)
@@ -446,8 +446,8 @@ def full_log_of_a_lone_leader(stage: Stage) -> None:
 
 
 def read_behind_a_late_answer(stage: Stage) -> None:
-    """Ask a leader for a read, hold back the answers that confirm it, and replace it while it
-    stands still. Then ask it again: the answers arrive, but they are older than this read."""
+    """Ask a leader for a read, hold back the responses that confirm it, and replace it while it
+    stands still. Then ask it again: the responses arrive, but they are older than this read."""
     old, a, b = stage.roles()
     term = raft(old).term
     stage.rule = lambda m: Fate.LATE if m.to == old.id else Fate.PASSES
@@ -576,7 +576,7 @@ def _set_checkpoints(stage: Stage, *, on: bool) -> None:
 
 
 def renewal_before_a_crash(stage: Stage) -> None:
-    """Renew a lease whose checkpoint leaves it little time, and kill the leader at the answer."""
+    """Renew a lease whose checkpoint leaves it little time, and kill the leader at the response."""
     _set_checkpoints(stage, on=True)
     leader, follower, _ = stage.roles()
     lease, began = _grant(stage, leader, ttl_s=8)

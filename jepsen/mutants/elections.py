@@ -14,7 +14,7 @@ from raft.quorum import VoteResult, joint_vote
 from raft.tracker import Tracker
 
 TWO_LEADERS = ("election safety", "log matching", "leader completeness")
-"""Detected as two leaders, or by entries of both."""
+"""The invariants that catch two leaders in one term, directly or by their entries."""
 STORM = Sim(
     faults=("isolate_leader", "crash", "bad_network", "slow_disk", "crash_all", "hold", "unseat"),
     clients=2,
@@ -23,7 +23,7 @@ STORM = Sim(
     watchers=0,
 )
 CRASHES = replace(STORM, crash_at_votes=True)
-"""One election after another."""
+"""Faults that cause one election after another."""
 
 
 @mutant("a member votes once in a term", "Raft 5.2", *TWO_LEADERS, hunt=CRASHES)
@@ -85,7 +85,7 @@ def vote_answered_before_it_is_durable(patch: Patches) -> None:
         del r.messages_after[after:]
 
 
-# Tags would tell the entries of its two leaderships in one term apart.
+# Without identities, since term nonces would tell its two leaderships in one term apart.
 @mutant("a candidate's own vote counts when it is durable", "Raft figure 2", *TWO_LEADERS,
         hunt=aimed("forgotten_candidacy", identities=False))  # fmt: skip
 def own_vote_counted_before_it_is_durable(patch: Patches) -> None:

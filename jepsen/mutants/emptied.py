@@ -83,10 +83,10 @@ def empty(what: str) -> None:
     function: Any = getattr(found, "fget", None) or getattr(found, "__func__", found)
     keyword = "async def" if iscoroutinefunction(function) else "def"
     body = "yield from ()" if isgeneratorfunction(function) else f"return {value}"
-    made: dict[str, Any] = {}
-    exec(f"{keyword} emptied(*arguments, **named): {body}", made)
+    result: dict[str, Any] = {}
+    exec(f"{keyword} emptied(*arguments, **named): {body}", result)
     function.__defaults__ = function.__kwdefaults__ = None
-    function.__code__ = made["emptied"].__code__.replace(
+    function.__code__ = result["emptied"].__code__.replace(
         co_freevars=function.__code__.co_freevars  # such as the cell for `super()`
     )
 
@@ -123,8 +123,7 @@ def noticed(what: Emptied, tests: Sequence[str]) -> str:
 
 
 def main(arguments: Sequence[str]) -> int:
-    """Run the command. Returns 0 if a test noticed each emptied function, 1 if not, 2 if not
-    possible."""
+    """Return 0 if the tests noticed every emptied function, 1 if not, 2 if they cannot run."""
     parser = argparse.ArgumentParser(
         prog="python -m jepsen emptied",
         description="Empty each function of some source files, and check that a test fails.",

@@ -73,8 +73,7 @@ INVARIANTS: Final[tuple[tuple[str, str], ...]] = (
     ("an iteration keeps its budget", r"exceeds its budget"),
     ("a commit has whole entries", r"commits half an entry"),
 )  # fmt: skip
-"""(name, pattern of the simulation's messages). Messages that match none are exceptions in
-members."""
+"""(invariant, pattern of its violation messages). Any other message is a member's exception."""
 MEMBER_FAILS: Final = "a member fails"
 NEVER_CALLED: Final = "no patched function was ever called"
 
@@ -136,7 +135,7 @@ class Found(NamedTuple):
 
 def _hunt(mutant: Mutant, first_seed: int, budget_s: float, likely_seed: int | None) -> Outcome:
     plan = mutant.hunt
-    # Simulations are charged processor time, so the load on the machine does not matter.
+    # Simulations are charged CPU time, so the load on the machine does not matter.
     clock = time.process_time if isinstance(plan, Sim) else time.monotonic
     began = clock()
     if isinstance(plan, Sim):

@@ -1,4 +1,4 @@
-"""Mutants of the guards against an operator's mistakes. `jepsen.sim.mistakes` finds them."""
+"""Mutants of the protections against an operator's mistakes. `jepsen.sim.mistakes` finds them."""
 
 from __future__ import annotations
 
@@ -50,7 +50,7 @@ def _overlook(patch: Patches, relation: Relation) -> None:
 
 
 def _without_half_votes(patch: Patches) -> None:
-    """Leave the grants as the only guard: they admit a new directory with a whole vote."""
+    """Give a new directory a full vote, so that only the voters' grants protect the member id."""
     patch.set(introductions, "offer", lambda view, member_id, applicant: 0)
 
     @patch.around(Founding, "note_decision")
@@ -187,7 +187,7 @@ def removed_member_exits_at_its_start(patch: Patches) -> None:
 def founding_without_pledges(patch: Patches) -> None:
     @patch.around(Founding, "step")
     def step(original: Any, self: Any, own: Identity, now: float) -> Any:
-        """The lowest of a majority founds at once."""
+        """Let the lowest founder of a majority found the cluster without waiting."""
         seen = self._seen
         pledge = self._own_id, own.dir_incarnation.nonce
         self._seen = {

@@ -19,7 +19,7 @@ from kvstore.server.mvcc.keyvalue import TOMBSTONE_SUFFIX, revision_key
 from kvstore.server.mvcc.store import Store, WriteTxn
 from kvstore.server.node.member import Member
 
-ANSWERS = ("answers agree with the history", "acknowledged writes are there",
+RESPONSES = ("answers agree with the history", "acknowledged writes are there",
            "stale read or write")  # fmt: skip
 STATES = ("equal index, equal state", "equal revision, equal events", "dense revisions")
 WATCHED = ("watch delivery",)
@@ -34,7 +34,7 @@ def revision_used_again_after_a_restart(patch: Patches) -> None:
             self.revision = self.newest = self.revision - 1
 
 
-@mutant("a compaction keeps live values", "CMP-05", *ANSWERS, *STATES, "a member fails")
+@mutant("a compaction keeps live values", "CMP-05", *RESPONSES, *STATES, "a member fails")
 def compaction_drops_a_live_value(patch: Patches) -> None:
     @patch.around(KeyRecord, "droppable")
     def droppable(original: Any, self: KeyRecord, revision: int) -> int:
@@ -43,7 +43,7 @@ def compaction_drops_a_live_value(patch: Patches) -> None:
         return count + 1 if newest >> 1 < revision and not newest & 1 and count else count
 
 
-@mutant("a compaction at r keeps a deletion at r", "CMP-05, scenario 16", *WATCHED, *ANSWERS,
+@mutant("a compaction at r keeps a deletion at r", "CMP-05, scenario 16", *WATCHED, *RESPONSES,
         "what a compaction leaves", "a member fails", hunt=Sim(chaos_s=30.0))  # fmt: skip
 def compaction_drops_a_deletion_at_its_revision(patch: Patches) -> None:
     @patch.around(KeyRecord, "droppable")
@@ -52,7 +52,7 @@ def compaction_drops_a_deletion_at_its_revision(patch: Patches) -> None:
         return count + (count < len(self.revisions) and self.revisions[count] == revision << 1 | 1)
 
 
-@mutant("reads below the compaction fail", "RNG-10", *ANSWERS)
+@mutant("reads below the compaction fail", "RNG-10", *RESPONSES)
 def reads_below_the_compaction_answered(patch: Patches) -> None:
     @patch.around(Store, "read_revision")
     def read(original: Any, self: Store, requested: int) -> int:
@@ -61,7 +61,7 @@ def reads_below_the_compaction_answered(patch: Patches) -> None:
         return int(original(self, requested))
 
 
-@mutant("an old revision reads as it was", "RNG-08", *ANSWERS)
+@mutant("an old revision reads as it was", "RNG-08", *RESPONSES)
 def historical_reads_show_the_latest(patch: Patches) -> None:
     @patch.around(Store, "get")
     def get(original: Any, self: Store, key: bytes, revision: int = 0) -> Any:
@@ -107,7 +107,7 @@ def version_starts_again_after_a_restart(patch: Patches) -> None:
             yield [(*before, min(version, 1), lease) for *before, version, lease in found]
 
 
-@mutant("a deleted key is not there", "DEL-01", *ANSWERS, "a member fails")
+@mutant("a deleted key is not there", "DEL-01", *RESPONSES, "a member fails")
 def deleted_key_stays_in_ranges(patch: Patches) -> None:
     @patch.around(KeyIndex, "delete")
     def delete(original: Any, self: KeyIndex, key: bytes, main: int, sub: int) -> Any:
@@ -117,7 +117,7 @@ def deleted_key_stays_in_ranges(patch: Patches) -> None:
         return found
 
 
-@mutant("a count is that of the whole range", "RNG-13", *ANSWERS)
+@mutant("a count is that of the whole range", "RNG-13", *RESPONSES)
 def count_leaves_out_the_last_key(patch: Patches) -> None:
     @patch.around(KeyIndex, "count_live")
     def count(original: Any, self: KeyIndex, start: bytes, end: Any) -> int:
@@ -125,7 +125,7 @@ def count_leaves_out_the_last_key(patch: Patches) -> None:
         return found - (found > 3)
 
 
-@mutant("a count at an old revision is that revision's", "RNG-13", *ANSWERS)
+@mutant("a count at an old revision is that revision's", "RNG-13", *RESPONSES)
 def historical_count_is_the_latest(patch: Patches) -> None:
     @patch.instead(KeyIndex, "count_at")
     def count(self: KeyIndex, start: bytes, end: Any, revision: int) -> Any:
@@ -145,7 +145,7 @@ def physical_compaction_answered_at_once(patch: Patches) -> None:
 
 
 @mutant("a compaction that was cut short goes on", "CMP-09, scenario 17", *STATES, *WATCHED,
-        *ANSWERS, "what a compaction leaves")  # fmt: skip
+        *RESPONSES, "what a compaction leaves")  # fmt: skip
 def compaction_finished_before_it_is(patch: Patches) -> None:
     @patch.around(Store, "compact_step")
     def step(original: Any, self: Store, limit: int) -> bool:
@@ -163,7 +163,7 @@ def compaction_forgets_some_tombstones(patch: Patches) -> None:
         original(self, key, record, count)
 
 
-@mutant("a compaction removes oldest first", "CMP-09, scenario 17", *STATES, *ANSWERS,
+@mutant("a compaction removes oldest first", "CMP-09, scenario 17", *STATES, *RESPONSES,
         "a member fails", hunt=Sim(chaos_s=30.0))  # fmt: skip
 def compaction_removes_tombstones_first(patch: Patches) -> None:
     @patch.around(CompactionPass, "_drop")
@@ -176,7 +176,7 @@ def compaction_removes_tombstones_first(patch: Patches) -> None:
         original(self, key, record, count)
 
 
-@mutant("an index of a restored store is that of its content", "scenario 23", *STATES, *ANSWERS,
+@mutant("an index of a restored store is that of its content", "scenario 23", *STATES, *RESPONSES,
         "a member fails")  # fmt: skip
 def restored_index_keeps_old_keys(patch: Patches) -> None:
     @patch.around(Store, "restore")
@@ -189,7 +189,7 @@ def restored_index_keeps_old_keys(patch: Patches) -> None:
                 self.index.live.add(key)
 
 
-@mutant("a key is written at the transaction's revision", "TXN-17", *STATES, *ANSWERS,
+@mutant("a key is written at the transaction's revision", "TXN-17", *STATES, *RESPONSES,
         "revisions of a key")  # fmt: skip
 def transaction_commits_after_each_write(patch: Patches) -> None:
     for name in ("put_many", "delete_many"):
@@ -202,7 +202,7 @@ def transaction_commits_after_each_write(patch: Patches) -> None:
             return original(self, *arguments)
 
 
-@mutant("a range has the values written last", "RNG-01", *ANSWERS)
+@mutant("a range has the values written last", "RNG-01", *RESPONSES)
 def update_misses_the_values_in_memory(patch: Patches) -> None:
     @patch.around(WriteCache, "add_many")
     def add(original: Any, self: WriteCache, keys: Any, values: Any) -> None:
@@ -211,7 +211,7 @@ def update_misses_the_values_in_memory(patch: Patches) -> None:
             original(self, *zip(*new, strict=True))
 
 
-@mutant("a read has the newest value", "RNG-01", *ANSWERS)
+@mutant("a read has the newest value", "RNG-01", *RESPONSES)
 def plain_puts_leave_what_reads_have_kept(patch: Patches) -> None:
     @patch.around(Store, "finish_puts")
     def finish(original: Any, self: Store) -> None:

@@ -20,7 +20,7 @@ from raft import EntryTerm
 TWICE = ("a value is written once",)
 LIES = ("a refused write never shows",)
 STATES = ("equal index, equal state", "equal revision, equal events", "dense revisions")
-ANSWERS = ("acknowledged writes are there", "answers agree with the history",
+RESPONSES = ("acknowledged writes are there", "answers agree with the history",
            "stale read or write")  # fmt: skip
 
 
@@ -94,7 +94,9 @@ def expired_proposals_stay_queued(patch: Patches) -> None:
         self._queued = queued
 
 
-@mutant("an answer is that of the request's own entry", "GEN-02", *ANSWERS, *LIES, "a member fails")
+@mutant(
+    "an answer is that of the request's own entry", "GEN-02", *RESPONSES, *LIES, "a member fails"
+)
 def members_share_a_life(patch: Patches) -> None:
     @patch.around(Sessions, "find")
     def find(original: Any, self: Sessions, member: int, nonce: int) -> Any:
@@ -102,22 +104,22 @@ def members_share_a_life(patch: Patches) -> None:
         return found and min(self._windows.items())
 
 
-@mutant("each start of a member is a life of its own", "GEN-02", "liveness", "calm", *ANSWERS)
+@mutant("each start of a member is a life of its own", "GEN-02", "liveness", "calm", *RESPONSES)
 def a_restart_goes_on_with_the_last_life(patch: Patches) -> None:
     @patch.around(Proposals, "__init__")
     def init(original: Any, self: Proposals, member_id: int, nonce: int, *rest: Any) -> None:
         original(self, member_id, 1, *rest)
 
 
-@mutant("the header has the revision of the answer", "GEN-04", *ANSWERS)
+@mutant("the header has the revision of the answer", "GEN-04", *RESPONSES)
 def header_revision_lags(patch: Patches) -> None:
     @patch.around(HeaderEncoder, "encode")
     def encode(original: Any, self: HeaderEncoder, revision: int, term: EntryTerm) -> bytes:
         return bytes(original(self, revision - (revision % 16 == 0), term))
 
 
-@mutant("a refusal depends on the replicated state alone", "RFT-11, scenario 33", *STATES, *ANSWERS,
-        *LIES)  # fmt: skip
+@mutant("a refusal depends on the replicated state alone", "RFT-11, scenario 33", *STATES,
+        *RESPONSES, *LIES)  # fmt: skip
 def quota_refuses_when_applied(patch: Patches) -> None:
     @patch.around(Applier, "put")
     def put(original: Any, self: Applier, body: bytes, *rest: Any) -> Any:
@@ -126,7 +128,7 @@ def quota_refuses_when_applied(patch: Patches) -> None:
         return original(self, body, *rest)
 
 
-@mutant("applying does not depend on who leads", "RFT-11", *STATES, *ANSWERS)
+@mutant("applying does not depend on who leads", "RFT-11", *STATES, *RESPONSES)
 def leader_applies_otherwise(patch: Patches) -> None:
     @patch.around(Applier, "lease_revoke_steps")
     def revoke(original: Any, self: Applier, body: bytes, *rest: Any) -> Steps[Pieces]:
@@ -152,7 +154,7 @@ def compaction_depends_on_the_clock(patch: Patches) -> None:
         original(self, max(revision, self.compact_revision + 1))
 
 
-@mutant("entries are applied in order, each once", "RFT-10", *STATES, *TWICE, *ANSWERS)
+@mutant("entries are applied in order, each once", "RFT-10", *STATES, *TWICE, *RESPONSES)
 def batch_applied_twice_after_an_error(patch: Patches) -> None:
     @patch.around(Applier, "put")
     def put(original: Any, self: Applier, body: bytes, *rest: Any) -> Any:
@@ -162,7 +164,7 @@ def batch_applied_twice_after_an_error(patch: Patches) -> None:
         return answer
 
 
-@mutant("an answer comes after its entry is applied", "RFT-09", *ANSWERS, *LIES)
+@mutant("an answer comes after its entry is applied", "RFT-09", *RESPONSES, *LIES)
 def answered_when_proposed(patch: Patches) -> None:
     @patch.around(Member, "propose")
     def propose(original: Any, self: Member, kind: Kind, body: bytes, done: Any, *rest: Any) -> Any:

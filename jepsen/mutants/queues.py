@@ -18,12 +18,12 @@ CONTENDED = Sim(clients=0, transactors=0, watchers=0, contenders=4, chaos_s=10.0
 LAGGING = replace(CONTENDED, contenders=2, faults=("hold", "pause", "slow_disk", "bad_network"))
 """Members apply many entries at once, and the queue is short enough to empty meanwhile."""
 ONE_HOLDER = "one holder at a time"
-LOST_PLACE = "a lost place is not granted"
+LOST_KEY = "a lost place is not granted"
 FRESH = "a reported holder is current"
 
 
 def _skip_the_read_without_a_wait(patch: Patches) -> None:
-    """Take "nobody was ahead at the first look" for "the key was first when it was written"."""
+    """Assume that a key was first in the queue when written, if the first read shows it first."""
     waited: set[Waiter] = set()
 
     @patch.around(WaitQueues, "_wait_for_deletion")
@@ -52,7 +52,7 @@ def real_lock_is_granted_at_the_first_look(patch: Patches) -> None:
     _skip_the_read_without_a_wait(patch)
 
 
-@mutant("a waiter whose lease has ended is not granted", "CON-05", LOST_PLACE, hunt=CONTENDED)
+@mutant("a waiter whose lease has ended is not granted", "CON-05", LOST_KEY, hunt=CONTENDED)
 def waiter_does_not_look_at_its_own_key(patch: Patches) -> None:
     patch.set(Waiters, "holds", lambda self, waiter: True)
 
@@ -63,12 +63,12 @@ def waiter_does_not_look_at_its_own_key(patch: Patches) -> None:
 
 @mutant("a waiter waits for all older keys", "CON-05", ONE_HOLDER, hunt=CONTENDED)
 def waiter_waits_only_for_its_predecessor(patch: Patches) -> None:
-    looked: set[tuple[Store, int]] = set()
+    seen: set[tuple[Store, int]] = set()
 
     @patch.around(queue, "last_created_before_steps")
     def find(original: Any, store: Store, start: bytes, end: bytes, revision: int) -> Any:
-        again = (store, revision) in looked
-        looked.add((store, revision))
+        again = (store, revision) in seen
+        seen.add((store, revision))
         return original(store, start, end, 0 if again else revision)
 
 

@@ -159,7 +159,6 @@ class Chaos:
 
 
 def aimed(adversary: str, *, identities: bool = True) -> Sim:
-    """Return a plan for one adversary."""
     return Sim(
         adversary=adversary,
         clients=0,

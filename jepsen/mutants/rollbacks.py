@@ -1,4 +1,4 @@
-"""Mutants of the ways back from rollbacks, new addresses and failed joins."""
+"""Mutants of the recovery from rollbacks, new addresses and failed joins."""
 
 from __future__ import annotations
 

@@ -16,7 +16,7 @@ from kvstore.server.watch.hub import WatchHub
 from kvstore.testing.world.random_config import RandomConfig
 
 BUDGET: Final = "an iteration keeps its budget"
-ANSWERS: Final = ("answers agree with the history", "a compare tells the truth")
+RESPONSES: Final = ("answers agree with the history", "a compare tells the truth")
 SLOW: Final = Sim(
     around=RandomConfig(step_s=0.005, slice_keys=1, burst=40, value_bytes=100), transactors=2
 )
@@ -53,14 +53,14 @@ def requests_ignore_the_budget(patch: Patches) -> None:
         return original(self, connection, None, secure=secure)
 
 
-@mutant("readers see all of an entry or none", "TXN-17", *ANSWERS, "stale read or write",
+@mutant("readers see all of an entry or none", "TXN-17", *RESPONSES, "stale read or write",
         "acknowledged writes are there", hunt=SLOW)  # fmt: skip
 def readers_see_half_an_entry(patch: Patches) -> None:
     patch.set(Store, "pause_write", lambda self: None)
     patch.set(Store, "resume_write", lambda self: None)
 
 
-@mutant("readers do not trust the index of a paused entry", "TXN-17", *ANSWERS, hunt=SLOW)
+@mutant("readers do not trust the index of a paused entry", "TXN-17", *RESPONSES, hunt=SLOW)
 def readers_trust_a_half_written_index(patch: Patches) -> None:
     newest: dict[Store, int] = {}
 

@@ -155,7 +155,6 @@ class Stage:
                 self.network.cut(other.id, node.id)
 
     def connect(self, a: Node, b: Node) -> None:
-        """Let two members hear each other again."""
         self.network.mend(a.id, b.id)
         self.network.mend(b.id, a.id)
 
@@ -229,7 +228,7 @@ class Stage:
             raise Missed
 
     def read(self, node: Node) -> None:
-        """Request a linearizable read, which the checks judge when it is answered."""
+        """Request a linearizable read, and check its revision when it completes."""
         floor = self.checks.floor
 
         def done(error: Status | None) -> None:

@@ -14,13 +14,13 @@ from kvstore.server.mvcc.keyvalue import length_delimited
 from kvstore.server.mvcc.steps import Steps, drain
 from kvstore.server.mvcc.store import WriteTxn
 
-ANSWERS = ("answers agree with the history", "acknowledged writes are there",
+RESPONSES = ("answers agree with the history", "acknowledged writes are there",
            "stale read or write", "a compare tells the truth")  # fmt: skip
 BROKEN = ("a member fails", "a member fails")
 STATES = ("equal index, equal state", "equal revision, equal events", "dense revisions")
 
 
-@mutant("prev_kv is what was there before", "PUT-06", *ANSWERS)
+@mutant("prev_kv is what was there before", "PUT-06", *RESPONSES)
 def prev_kv_shows_the_new_value(patch: Patches) -> None:
     def put(original: Any, t: WriteTxn, store: Any, lessor: Any, request: Any, *rest: Any) -> bytes:
         body = original(t, store, lessor, request, *rest)
@@ -30,7 +30,7 @@ def prev_kv_shows_the_new_value(patch: Patches) -> None:
     patch.around(txn, "put_in")(put)
 
 
-@mutant("a deletion answers what it deleted", "DEL-04", *ANSWERS)
+@mutant("a deletion answers what it deleted", "DEL-04", *RESPONSES)
 def deletion_answers_without_the_last_prev_kv(patch: Patches) -> None:
     @patch.around(operations, "delete_range_in")
     def delete(
@@ -40,12 +40,12 @@ def deletion_answers_without_the_last_prev_kv(patch: Patches) -> None:
         return pieces if request.range_end else pieces[:1]
 
 
-@mutant("compares see the state before the transaction", "TXN-04", *ANSWERS)
+@mutant("compares see the state before the transaction", "TXN-04", *RESPONSES)
 def compares_of_missing_keys_pass(patch: Patches) -> None:
     patch.set(compares, "_missing_holds", lambda compare: True)
 
 
-@mutant("a compare of equal is equal", "TXN-02", *ANSWERS)
+@mutant("a compare of equal is equal", "TXN-02", *RESPONSES)
 def equal_means_not_less(patch: Patches) -> None:
     @patch.around(compares, "_passes")
     def passes(original: Any, actual: Any, wanted: Any, result: int) -> bool:
@@ -54,19 +54,19 @@ def equal_means_not_less(patch: Patches) -> None:
         return bool(original(actual, wanted, result))
 
 
-@mutant("the usual transaction compares, too", "TXN-02", *ANSWERS)
+@mutant("the usual transaction compares, too", "TXN-02", *RESPONSES)
 def usual_transaction_always_succeeds(patch: Patches) -> None:
     patch.set(fast_path, "all_hold", lambda *_: True)
 
 
-@mutant("a failed compare takes the other branch", "TXN-01", *ANSWERS)
+@mutant("a failed compare takes the other branch", "TXN-01", *RESPONSES)
 def failed_compare_answers_success(patch: Patches) -> None:
     @patch.around(txn, "_plan")
     def plan(original: Any, *arguments: Any) -> Steps[Any]:
         return (yield from original(*arguments))._replace(succeeded=True)
 
 
-@mutant("all compares must hold", "TXN-01", *ANSWERS)
+@mutant("all compares must hold", "TXN-01", *RESPONSES)
 def one_compare_is_enough(patch: Patches) -> None:
     @patch.around(txn, "all_hold")
     def hold(original: Any, store: Any, wanted: Any, *rest: Any) -> Steps[bool]:
@@ -76,7 +76,7 @@ def one_compare_is_enough(patch: Patches) -> None:
         return not wanted
 
 
-@mutant("a compare over a range holds for all of its keys", "TXN-06", *ANSWERS)
+@mutant("a compare over a range holds for all of its keys", "TXN-06", *RESPONSES)
 def range_compare_looks_at_one_key(patch: Patches) -> None:
     @patch.around(compares, "keys_at")
     def keys_at(original: Any, *arguments: Any) -> Any:
@@ -84,7 +84,7 @@ def range_compare_looks_at_one_key(patch: Patches) -> None:
         return found, None if found else cursor
 
 
-@mutant("a transaction sees its own writes", "TXN-08", *ANSWERS)
+@mutant("a transaction sees its own writes", "TXN-08", *RESPONSES)
 def transaction_reads_the_state_before_it(patch: Patches) -> None:
     @patch.around(txn, "_read")
     def read(original: Any, store: Any, request: Any, room: Any) -> Steps[list[bytes]]:
@@ -95,7 +95,7 @@ def transaction_reads_the_state_before_it(patch: Patches) -> None:
         return pieces
 
 
-@mutant("a transaction that fails leaves no trace", "TXN-14, scenario 21", *ANSWERS, *STATES,
+@mutant("a transaction that fails leaves no trace", "TXN-14, scenario 21", *RESPONSES, *STATES,
         *BROKEN, "a refused write never shows")  # fmt: skip
 def failing_transaction_writes_its_first_half(patch: Patches) -> None:
     @patch.around(txn, "_check")
@@ -115,7 +115,7 @@ def failing_transaction_writes_its_first_half(patch: Patches) -> None:
             raise
 
 
-@mutant("a nested transaction compares with the state before the outer one", "TXN-07", *ANSWERS,
+@mutant("a nested transaction compares with the state before the outer one", "TXN-07", *RESPONSES,
         *STATES, hunt=Sim(members=1, transactors=2, watchers=0))  # fmt: skip
 def nested_compares_see_outer_writes(patch: Patches) -> None:
     plan_of = txn._plan
@@ -129,7 +129,7 @@ def nested_compares_see_outer_writes(patch: Patches) -> None:
     def run(
         original: Any, t: WriteTxn, store: Any, lessor: Any, plan: Any, room: Any, work: Any
     ) -> Any:
-        if t.changed:  # only a nested one begins after a write
+        if t.changed:  # only a nested transaction can begin after a write
             before, store.revision = store.revision, store.newest
             again = drain(plan_of(store, plan.request, work))
             store.revision = before
@@ -139,7 +139,7 @@ def nested_compares_see_outer_writes(patch: Patches) -> None:
         return original(t, store, lessor, plan, room, work)
 
 
-@mutant("a deletion of many keys is one revision", "DEL-03", *ANSWERS, *STATES)
+@mutant("a deletion of many keys is one revision", "DEL-03", *RESPONSES, *STATES)
 def range_deletion_takes_several_revisions(patch: Patches) -> None:
     @patch.around(WriteTxn, "delete_many")
     def delete(original: Any, self: WriteTxn, keys: Any) -> None:

@@ -19,16 +19,16 @@ LAGGING: Final = Sim(
     watchers=0,
     faults=("partition", "pause", "one_way"),
 )
-"""Members that do not know yet what has changed."""
+"""Faults that leave members with a stale auth state."""
 UNDISTURBED: Final = replace(
     WITH_USERS, members=1, clients=8, transactors=0, faults=("defragment",), chaos_s=60.0
 )
 """Many requests succeed, so leases get keys and outlive changes of permissions."""
-ANSWERS: Final = "answers agree with the history"
+RESPONSES: Final = "answers agree with the history"
 WRITES: Final = "a refused write never shows"
 
 
-@mutant("requests are checked when they arrive", "AUT-19", ANSWERS, hunt=WITH_USERS)
+@mutant("requests are checked when they arrive", "AUT-19", RESPONSES, hunt=WITH_USERS)
 def no_check_at_arrival(patch: Patches) -> None:
     patch.set(Callers, "check", lambda self, call, request: None)
 
@@ -38,12 +38,12 @@ def no_check_at_apply(patch: Patches) -> None:
     patch.set(as_user, "check", lambda *_: None)
 
 
-@mutant("reads are checked again once the member is up to date", "AUT-19", ANSWERS, hunt=LAGGING)
+@mutant("reads are checked again once the member is up to date", "AUT-19", RESPONSES, hunt=LAGGING)
 def no_check_after_the_read_index(patch: Patches) -> None:
     patch.set(Callers, "check_again", lambda self, call, request: None)
 
 
-@mutant("compares need READ", "AUT-25", ANSWERS, hunt=WITH_USERS)
+@mutant("compares need READ", "AUT-25", RESPONSES, hunt=WITH_USERS)
 def compares_need_no_permission(patch: Patches) -> None:
     @patch.around(checks, "_may_txn")
     def may(original: Any, grants: Any, request: Any, leases: Any, attached: Any) -> Any:
@@ -51,14 +51,14 @@ def compares_need_no_permission(patch: Patches) -> None:
         return original(grants, without, leases, attached)
 
 
-@mutant("permissions hold in nested transactions", "AUT-25", ANSWERS, WRITES, hunt=WITH_USERS)
+@mutant("permissions hold in nested transactions", "AUT-25", RESPONSES, WRITES, hunt=WITH_USERS)
 def nested_transactions_need_no_permission(patch: Patches) -> None:
     @patch.around(checks, "_may_op")
     def may(original: Any, grants: Any, op: Any, leases: Any, attached: Any) -> Any:
         return op.HasField("request_txn") or original(grants, op, leases, attached)
 
 
-@mutant("both branches need permission, whichever is taken", "AUT-25", ANSWERS, hunt=WITH_USERS)
+@mutant("both branches need permission, whichever is taken", "AUT-25", RESPONSES, hunt=WITH_USERS)
 def failure_branch_needs_no_permission(patch: Patches) -> None:
     @patch.around(checks, "_may_txn")
     def may(original: Any, grants: Any, request: Any, leases: Any, attached: Any) -> Any:
@@ -66,7 +66,7 @@ def failure_branch_needs_no_permission(patch: Patches) -> None:
         return original(grants, without, leases, attached)
 
 
-@mutant("the previous value needs READ", "AUT-24", ANSWERS, hunt=WITH_USERS)
+@mutant("the previous value needs READ", "AUT-24", RESPONSES, hunt=WITH_USERS)
 def previous_value_needs_no_permission(patch: Patches) -> None:
     @patch.instead(checks, "_may_put_key")
     def may(grants: Any, request: Any) -> Any:
@@ -78,7 +78,7 @@ def leases_need_no_permission(patch: Patches) -> None:
     patch.set(checks, "may_attach", lambda grants, lease_id, leases: True)
 
 
-@mutant("a watch needs READ on its interval", "WCH-52", ANSWERS, hunt=WITH_USERS)
+@mutant("a watch needs READ on its interval", "WCH-52", RESPONSES, hunt=WITH_USERS)
 def watches_need_no_permission(patch: Patches) -> None:
     @patch.instead(Callers, "check_watch")
     async def check(self: Callers, call: Any, request: Any) -> None:
@@ -93,7 +93,7 @@ def entries_need_no_name(patch: Patches) -> None:
             original(users, identity, *entry)
 
 
-@mutant("a new password ends the tokens of the old one", "AUT-14", ANSWERS, hunt=WITH_USERS)
+@mutant("a new password ends the tokens of the old one", "AUT-14", RESPONSES, hunt=WITH_USERS)
 def tokens_survive_a_new_password(patch: Patches) -> None:
     patch.set(SimpleTokens, "forget_user", lambda self, user: None)
 

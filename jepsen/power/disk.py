@@ -1,9 +1,9 @@
 """A disk whose power can be cut: ext4 in an image file, shut down by ioctl while in use.
 
 ``EXT4_IOC_SHUTDOWN`` without a journal flush makes every later write fail and discards whatever had
-not reached the disk: pages of the page cache, those of memory maps included, and journal
-transactions. After remounting, the files are as a power cut leaves them. It cannot show a drive
-that lies about its own cache. Needs root and loop devices; `missing` reports what is not there.
+not reached the disk: dirty pages, also of memory maps, and journal transactions. After remounting,
+the files are as a power cut leaves them. It cannot show a drive that lies about its own cache.
+Needs root and loop devices; `missing` reports what is not there.
 
 The image takes its space from a small tmpfs. Once `starve` has filled that up, blocks that were
 never written before cannot be allocated: a write still reaches the page cache, but its sync fails
@@ -96,7 +96,6 @@ class Disk:
             self.mounted = False
 
     def remove(self) -> None:
-        """Unmount it and delete the image."""
         try:
             self.unmount()
         except DiskError:  # a process still has a file open; the mount goes away with it

@@ -65,7 +65,7 @@ class Comparison:
         outcome, second = self._reference(progress, Goal(is_patient=self._is_patient))
         self._expected = expected = Expected([first, second])
         if disagreements := expected.disagreements:
-            example = findings.words(disagreements[0], shows_values=self._plan.shows_values)
+            example = findings.describe(disagreements[0], shows_values=self._plan.shows_values)
             more = f", and {len(disagreements) - 1:,} more differ" * bool(disagreements[1:])
             outcome.untested = (
                 f"two runs without faults have ended differently: in the second, {example}{more}."

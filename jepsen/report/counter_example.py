@@ -14,7 +14,7 @@ from kvstore.testing.report.timeline import Timeline
 from kvstore.text.words import count, duration
 
 MAX_OPS: Final = 40
-"""Operations shown for a finding: the last ones, which include the wrong answer."""
+"""Operations shown for a finding: the last ones, which include the wrong response."""
 MAX_VALUE: Final = 120
 _WATCHES: Final = ("watch", "watch_cache")
 STYLES: Final = {Outcome.OK: "ok", Outcome.FAIL: "failed", Outcome.INFO: "unknown"}

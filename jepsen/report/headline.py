@@ -98,7 +98,7 @@ class _StaleRead(NamedTuple):
 
 
 def _stale_read(finding: Finding) -> _StaleRead | None:
-    """Recognize a read of a register that missed what an earlier answer showed."""
+    """Recognize a read of a register that missed what an earlier response showed."""
     read = finding.wrong
     if read is None or read.f != "read" or not (got := _state(read)):
         return None

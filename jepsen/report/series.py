@@ -33,13 +33,12 @@ def length_s(records: Iterable[Op | Sample]) -> float:
 
 
 def intervals(ops: Iterable[Op], length: float, count: int) -> list[Interval]:
-    """Split a run of `length` seconds into `count` equal intervals. Streams are left out: their
-    duration is not a latency."""
-    made = [Interval() for _ in range(count)]
+    """Split a run of `length` seconds into `count` intervals. Streams have no latency to add."""
+    result = [Interval() for _ in range(count)]
     for op in ops:
         if op.f in ("watch", "observe"):
             continue
-        at = made[min(count - 1, int(op.end / NS_PER_S / length * count))]
+        at = result[min(count - 1, int(op.end / NS_PER_S / length * count))]
         if op.outcome is Outcome.OK:
             at.ok += 1
             at.latencies.append((op.end - op.start) / NS_PER_S)
@@ -47,4 +46,4 @@ def intervals(ops: Iterable[Op], length: float, count: int) -> list[Interval]:
             at.fail += 1
         else:
             at.info += 1
-    return made
+    return result

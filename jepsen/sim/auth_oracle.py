@@ -94,7 +94,7 @@ class AuthOracle:
         self.states = [AuthState(0, ("", b""), False, 1, (), {}, {})]
         self._checks = checks
         self._indexes = [0]
-        self._known = 0
+        self._acknowledged = 0
         """Position of the newest state whose change has been acknowledged."""
 
     @property
@@ -173,7 +173,7 @@ class AuthOracle:
                 f"{identity} asked for {keys} before users changed, but it was written at"
                 f" {revision} under {state.revision}"
             )
-        for key in (*keys, *self._attached(revision, events)):
+        for key in (*keys, *self._keys_sharing_leases(revision, events)):
             if not grants.write.covers(key):
                 raise Violation(
                     f"{identity.user} may not write {key!r}, but it was written at {revision},"
@@ -181,7 +181,7 @@ class AuthOracle:
                 )
         self._checks.count("users: write")
 
-    def _attached(self, revision: int, events: Sequence[Event]) -> list[bytes]:
+    def _keys_sharing_leases(self, revision: int, events: Sequence[Event]) -> list[bytes]:
         """Return the existing keys that share a lease with the keys that were put."""
         leases = {KeyValue.FromString(event[2]).lease for event in events if event[0] == PUT}
         if not any(leases):
@@ -192,8 +192,7 @@ class AuthOracle:
     # Checking requests and responses.
 
     def note_request(self, client: str, node: Node, request: Any) -> AuthRequest:
-        """Note a request before it is sent."""
-        known = self._known
+        known = self._acknowledged
         if node.up and not _is_linearizable(request):
             known = min(known, self._position(node.member.applied_index))
         token = self.tokens.get(client, "")
@@ -203,7 +202,7 @@ class AuthOracle:
         """Record an acknowledged change. `since` is the number of states when it was sent."""
         for position, state in enumerate(self.states[since:], since):
             if state.change == change:
-                self._known = max(self._known, position)
+                self._acknowledged = max(self._acknowledged, position)
                 return
         raise Violation(f"{change} was acknowledged, and no member has done it")
 

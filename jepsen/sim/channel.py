@@ -228,7 +228,6 @@ class Call:
         self._exchange.send(self._serialize(request))
 
     def send_only(self, request: Any) -> None:
-        """Send the only request of a call."""
         self._exchange.send(self._serialize(request), last=True)
 
     async def read(self) -> Any:

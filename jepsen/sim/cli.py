@@ -263,7 +263,6 @@ def _show(chosen: Iterable[Plan], *, trace: bool) -> int:
 
 
 def run_one(plan: Plan) -> RunResult:
-    """Run a plan to its end or its failure."""
     started = time.process_time()
     simulation = _simulation(plan)
     failure = ""

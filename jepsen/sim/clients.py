@@ -63,7 +63,6 @@ class Client(ABC):
         """Run one operation through a member. May raise Failed."""
 
     def choose(self) -> Node | None:
-        """Draw a member to ask."""
         up = [
             node
             for node in self.world.nodes
@@ -209,10 +208,10 @@ class WorkloadRunner:
 class Worker(Client):
     """One client of the shared workload."""
 
-    def __init__(self, world: World, number: int, think_s: float, shared: WorkloadRunner) -> None:
-        super().__init__(world, f"{shared.name}{number}", think_s)
+    def __init__(self, world: World, number: int, think_s: float, runner: WorkloadRunner) -> None:
+        super().__init__(world, f"{runner.name}{number}", think_s)
         self._number = number
-        self._shared = shared
+        self._runner = runner
 
     async def step(self, node: Node, connection: Connection) -> None:
-        await self._shared.step(self._number, connection)
+        await self._runner.step(self._number, connection)

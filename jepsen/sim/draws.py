@@ -30,8 +30,7 @@ AUTH_CHANCE = 0.25
 CONTENDERS_CHANCE = 0.25
 """Share of the runs with clients of the Lock and Election services."""
 STEPS_S = (0.0003, 0.001, 0.002, 0.005)
-"""CPU times for one step of long work. The least seldom fills a time slice; the most always
-does."""
+"""CPU times for a step of long work. The least seldom fills a time slice; the most always."""
 MANY_LEASES = 200
 DAYS_TICK_S = 1.0
 MINORITY_FAULTS = ("cut off", "deaf", "mute", "half reached", "dead", "flapping")

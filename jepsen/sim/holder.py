@@ -58,7 +58,7 @@ class Holder(Client):
             self._leases += ids
 
     async def _renew(self, call: Any) -> None:
-        """Send all renewals at once, then read the answers."""
+        """Send all renewals at once, then read the responses."""
         for lease in self._leases:
             await call.write(rpc_pb2.LeaseKeepAliveRequest(ID=lease))
         alive = []

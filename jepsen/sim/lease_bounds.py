@@ -25,7 +25,7 @@ from kvstore.testing.world.node import Node
 LATE_S: Final = 1.0
 """Time allowed after the TTL, at the default heartbeat interval."""
 ENTRY_S: Final = (0.06, 0.2)
-"""Range of the processor time of one slow entry."""
+"""Range of the CPU time of one slow entry."""
 ABANDONED: Final = -1
 RENEWED: Final = -2
 """Lease ids that no client uses."""
@@ -35,7 +35,7 @@ _SLOW: Final = rpc_pb2.DeleteRangeRequest(key=b"slow").SerializeToString()
 def check_lease_bounds(loop: Loop, checks: Checks) -> None:
     """Raise Violation if a bound is broken. The cluster must be healed.
 
-    Nothing is judged if a grant is refused, or if the leader or the voters change meanwhile.
+    The check is skipped if a grant is refused, or if the leader or the voters change meanwhile.
     """
     members = [node for node in checks.members() if node.serves_all]
     leader = next((node for node in members if node.lessor.is_primary), None)

@@ -1,7 +1,7 @@
 """The ledger of simulated time: what was simulated at which commit, and how much of it failed.
 
-A tab-separated file (`jepsen/results/simulated.tsv`), one line for each command that was
-told to write there. Virtual time counts up to the end of each run, or to its failure.
+A tab-separated file (`jepsen/results/simulated.tsv`), one line for each command with ``--ledger``.
+Virtual time counts up to the end of each run, or to its failure.
 """
 
 from __future__ import annotations
@@ -46,17 +46,17 @@ class Line:
 
 def summed(ran: Sequence[RunResult]) -> Line:
     """Return the ledger row for one or more runs of one command."""
-    plan, sizes = ran[0].plan, {one.outcome.members for one in ran}
+    plan, sizes = ran[0].plan, {run.outcome.members for run in ran}
     return Line(
         datetime.now(UTC).date().isoformat(),
         commit_of(Path(__file__).parents[2]),
         "mistakes" if plan.mistakes else "days" if plan.days else "faults",
-        min(one.plan.seed for one in ran),
+        min(run.plan.seed for run in ran),
         len(ran),
         f"{min(sizes)}-{max(sizes)}",
-        round(sum(one.outcome.virtual_s for one in ran) / 3600, 3),
-        sum(bool(one.failure) for one in ran),
-        round(sum(one.seconds for one in ran) / 60, 1),
+        round(sum(run.outcome.virtual_s for run in ran) / 3600, 3),
+        sum(bool(run.failure) for run in ran),
+        round(sum(run.seconds for run in ran) / 60, 1),
     )
 
 

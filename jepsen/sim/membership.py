@@ -62,7 +62,6 @@ class Operator:
         """The numbers of the changes that await a response."""
 
     def start(self) -> None:
-        """Start or resume making changes."""
         self._schedule_next()
 
     def _schedule_next(self) -> None:

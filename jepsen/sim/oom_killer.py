@@ -24,10 +24,7 @@ class OomKiller:
         most_bytes: int,
         crash: Callable[[Node, float], None],
     ) -> None:
-        """Args:
-        most_bytes: memory of a member; 0: no limit.
-        crash: ends a process that starts again after some seconds.
-        """
+        """`most_bytes` is a member's limit, or 0. `crash` kills a member for some seconds."""
         self.stopped = not most_bytes
         self._loop = loop
         self._nodes = nodes

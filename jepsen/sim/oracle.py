@@ -190,7 +190,7 @@ class KeepAliveOracle:
         self._node = node
         self._checks = checks
         self._pending: deque[tuple[int, float]] = deque()
-        """(lease, time) of the renewals without an answer."""
+        """(lease, time) of the renewals without a response."""
 
     def sent(self, request: rpc_pb2.LeaseKeepAliveRequest) -> None:
         self._pending.append((request.ID, self._node.loop.now))

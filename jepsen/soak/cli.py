@@ -101,7 +101,6 @@ def line(result: RoundResult) -> str:
 
 
 def summary(done: Sequence[RoundResult]) -> str:
-    """Describe all rounds, then the totals."""
     lines = [f"{line(result)}\n{'':19}{result.last_line}" for result in done]
     return "\n".join([*lines, "", totals(done), ""])
 

@@ -25,8 +25,7 @@ from jepsen.commands import end
 SIZES: Final = (3, 5)
 FEWEST_FAULTS: Final = 3
 MOST_FAULTS: Final = 6
-"""Bounds for the number of fault kinds in a drawn mix. With fewer kinds, each occurs and meets the
-others more often."""
+"""Range of the number of fault kinds in a drawn mix. Fewer kinds coincide more often."""
 SIM_SEEDS: Final = 100
 CUTS: Final = 20
 """Power cuts in each round."""

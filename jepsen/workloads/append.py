@@ -78,24 +78,24 @@ class Append(Workload):
         ops = [
             rpc_pb2.RequestOp(request_range=rpc_pb2.RangeRequest(key=key.encode())) for key in keys
         ]
-        answer = await connection.call("txn", success=ops)
+        txn = await connection.call("txn", success=ops)
         lists: dict[str, list[Any]] = {}
         revisions: dict[str, int] = {}
-        for key, response in zip(keys, answer.responses, strict=True):
+        for key, response in zip(keys, txn.responses, strict=True):
             kvs = response.response_range.kvs
             lists[key] = json.loads(kvs[0].value) if kvs else []
             revisions[key] = kvs[0].mod_revision if kvs else 0
         return lists, revisions
 
     async def end(self, connections: Sequence[Connection]) -> None:
-        keys = sorted({key for op in self._own() for _, key, _ in op.value})
+        keys = sorted({key for op in self._own_ops() for _, key, _ in op.value})
         for connection in connections:
             for first in range(0, len(keys), LAST_READS):
                 steps = [["r", key, None] for key in keys[first : first + LAST_READS]]
                 op = blank(-1, self.name, "txn", "", steps, connection.name)
                 await self.recorder.op(op, lambda o, c=connection: self._txn(o, c))  # type: ignore[misc]
 
-    def _own(self) -> list[Op]:
+    def _own_ops(self) -> list[Op]:
         return [op for op in self.recorder.ops() if op.workload == self.name]
 
     def judge(self, ops: Sequence[Op]) -> list[Verdict]:

@@ -177,7 +177,7 @@ class _Calls:
     async def run(
         self, f: str, key: str, request: Request, result: Callable[[Any], Any], value: Any = None
     ) -> Op:
-        """Call an RPC. `result` turns the answer into the operation's result."""
+        """Call an RPC. `result` turns the response into the operation's result."""
         rpc, fields = request
         local = rpc in (_LOCAL_IN_KVSTORE if self.workload.is_kvstore else _LOCAL_IN_ETCD)
 

@@ -27,7 +27,7 @@ class Item:
     delete: Request
     get: Request
     parts: Callable[[Any], Iterable[str] | None]
-    """Takes the parts from the answer to `get`. None means that the item does not exist."""
+    """Takes the parts from the response to `get`. None means that the item does not exist."""
     ttl: int = 0
 
 
@@ -81,7 +81,7 @@ LISTINGS: Final[dict[str, tuple[str, Callable[[Any], Iterable[str]]]]] = {
     "user": ("Auth/UserList", lambda response: response.users),
     "role": ("Auth/RoleList", lambda response: response.roles),
 }
-"""For each kind, the RPC that lists it, and how to take the names from the answer."""
+"""For each kind, the RPC that lists it, and how to take the names from the response."""
 
 
 def ttl_part(ttl: int) -> str:

@@ -41,7 +41,7 @@ _REFUSALS: Final = (
     errors.ELECTION_NOT_LEADER.message,
     errors.ELECTION_NO_LEADER.message,
 )
-"""Errors that say something about the queue, and so are recorded as answers."""
+"""Errors that say something about the queue, and so are recorded as responses."""
 
 
 @dataclass(frozen=True, slots=True)

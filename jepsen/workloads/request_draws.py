@@ -36,7 +36,6 @@ class Draws:
         self._is_kvstore = is_kvstore
 
     def request(self) -> Request:
-        """Draw a request of any kind."""
         match self._random.choices([*_WEIGHTS], [*_WEIGHTS.values()])[0]:
             case "put":
                 return "put", self._put(self._random.choice(self._keys))
@@ -106,7 +105,7 @@ class Draws:
         return {"key": start, "range_end": end + b"\0" * self._chance(0.5)}
 
     def _order_and_bounds(self) -> Fields:
-        fields = {bound: self._past() for bound in _BOUNDS if self._chance(0.07)}
+        fields = {bound: self._past_revision() for bound in _BOUNDS if self._chance(0.07)}
         if self._chance(0.3):
             fields["sort_order"] = self._random.randrange(3)
             fields["sort_target"] = self._random.randrange(5)
@@ -153,7 +152,7 @@ class Draws:
         """Draw a creation, an update or a deletion as kube-apiserver sends it."""
         key = self._random.choice(self._keys)
         current = self.state.live.get(key, KeyValue()).mod_revision
-        seen = self._random.choice((current, current, 0, self._past()))
+        seen = self._random.choice((current, current, 0, self._past_revision()))
         write = {"request_put": self._put(key) | {"prev_kv": False}}
         if seen and self._chance(0.3):
             write = {"request_delete_range": {"key": key}}
@@ -164,9 +163,9 @@ class Draws:
         }
 
     def _read_revision(self) -> int:
-        return FUTURE if self._chance(0.07) else self._past()
+        return FUTURE if self._chance(0.07) else self._past_revision()
 
-    def _past(self) -> int:
+    def _past_revision(self) -> int:
         """Draw the revision of a change or the one before, mostly too recent to be compacted."""
         changes = self.state.changes[-3:] if self._chance(0.7) else self.state.changes
         return max(self._random.choice(changes) - self._chance(0.5), 1)

@@ -53,12 +53,12 @@ class Requests(Workload):
                 return
         elif self._read_only and self.random.random() < REREAD_SHARE:
             draws = self._read_only.pop(self.random.randrange(len(self._read_only)))
-            await self._ask(client, connection, draws, draws.read())
+            await self._request(client, connection, draws, draws.read())
         else:
             if not self._active:
                 self._active.append(Draws(self.random, is_kvstore=self.is_kvstore))
             draws = self._active.pop()
-            await self._ask(client, connection, draws, draws.request())
+            await self._request(client, connection, draws, draws.request())
         if draws.state.known:
             (self._read_only if len(draws.state.changes) > CHANGES else self._active).append(draws)
             self._read_only.sort(key=lambda each: each.state.changes[-1])
@@ -67,9 +67,9 @@ class Requests(Workload):
         async def finish(client: int, draws: Draws) -> None:
             for lease in [*draws.state.leases]:
                 connection = self.random.choice(connections)
-                await self._ask(client, connection, draws, ("revoke", {"ID": lease}))
+                await self._request(client, connection, draws, ("revoke", {"ID": lease}))
             for connection in [*connections]:
-                await self._ask(client, connection, draws, ("range", draws.whole))
+                await self._request(client, connection, draws, ("range", draws.whole))
 
         left, self._active, self._read_only = self._active + self._read_only, [], []
         await asyncio.gather(*(finish(*each) for each in enumerate(left, LAST_CLIENT)))
@@ -79,7 +79,7 @@ class Requests(Workload):
 
     async def _clear(self, client: int, connection: Connection, draws: Draws) -> bool:
         """Revoke a lease, or delete the keys if none is left. Returns whether all is gone."""
-        ask = partial(self._ask, client, connection, draws)
+        ask = partial(self._request, client, connection, draws)
         if not draws.state.leases:
             return await ask(("delete", draws.whole | {"prev_kv": True}))
         if await ask(("revoke", {"ID": draws.state.leases[0]})):
@@ -87,7 +87,9 @@ class Requests(Workload):
             await ask(("range", draws.whole | {"revision": draws.state.revision - 1}))
         return False
 
-    async def _ask(self, client: int, connection: Connection, draws: Draws, drawn: Request) -> bool:
+    async def _request(
+        self, client: int, connection: Connection, draws: Draws, drawn: Request
+    ) -> bool:
         """Send a request unless the state is unknown. Returns whether it succeeded."""
         if not draws.state.known:
             return False

@@ -17,7 +17,7 @@ from kvstore.pb import rpc_pb2
 CLIENT: Final = 3000
 """The client number of all these watches."""
 WHOLE_STREAM: Final = -1
-"""The watch ID in the answer to a progress request."""
+"""The watch ID in the response to a progress request."""
 
 
 @dataclass(slots=True)
@@ -48,13 +48,13 @@ class WatchStream:
         """The created watches, by their IDs."""
         self._workload = workload
         self._recorder = workload.recorder
-        self._asked: deque[Watched] = deque()
+        self._pending: deque[Watched] = deque()
         self._ended: set[int] = set()
 
     @property
     def over(self) -> bool:
         """Whether all watches were cancelled."""
-        return bool(self._ended) and not self.live and not self._asked
+        return bool(self._ended) and not self.live and not self._pending
 
     def create(self, create: rpc_pb2.WatchCreateRequest) -> rpc_pb2.WatchRequest:
         """Note a new watch, and return the request for it."""
@@ -67,7 +67,7 @@ class WatchStream:
         )
         op = self._op("watch", create.key.decode())
         op.value, op.result = [create.start_revision], []
-        self._asked.append(Watched(op, details))
+        self._pending.append(Watched(op, details))
         return rpc_pb2.WatchRequest(create_request=create)
 
     def cancel(self, watch_id: int) -> rpc_pb2.WatchRequest:
@@ -78,7 +78,6 @@ class WatchStream:
         return rpc_pb2.WatchRequest(cancel_request=rpc_pb2.WatchCancelRequest(watch_id=watch_id))
 
     def take(self, response: rpc_pb2.WatchResponse) -> None:
-        """Record a response."""
         watch_id = response.watch_id
         if response.created:
             self._created(response)
@@ -86,17 +85,17 @@ class WatchStream:
             for watched in self.live.values():
                 # In etcd, progress can overtake the reply to a cancellation.
                 if watched.details.cancel_sent is None:
-                    self._show(watched, response)
+                    self._add_response(watched, response)
         elif watch_id not in self.live:
             # A compaction and the client may both cancel the same watch.
             if watch_id not in self._ended or (self._workload.is_kvstore and not response.canceled):
-                self._stray(f"a response came for watch {watch_id}, which is not open")
+                self._record_stray(f"a response came for watch {watch_id}, which is not open")
         elif response.canceled:
             self._ended.add(watch_id)
             self.live[watch_id].details.compact_revision = response.compact_revision
             self._record(self.live.pop(watch_id))
         else:
-            self._show(self.live[watch_id], response)
+            self._add_response(self.live[watch_id], response)
 
     def awaiting(self, revision: int) -> list[Watched]:
         """Return the watches that have yet to see a put of all keys at a revision."""
@@ -109,10 +108,10 @@ class WatchStream:
         self.live.clear()
 
     def _created(self, response: rpc_pb2.WatchResponse) -> None:
-        if not self._asked or (response.watch_id in self.live and not response.canceled):
-            self._stray(f"watch {response.watch_id} was created twice, or without a request")
+        if not self._pending or (response.watch_id in self.live and not response.canceled):
+            self._record_stray(f"watch {response.watch_id} was created twice, or without a request")
             return
-        watched = self._asked.popleft()
+        watched = self._pending.popleft()
         watched.details.created = response.header.revision
         if not watched.op.value[0]:
             watched.reached = response.header.revision
@@ -122,7 +121,7 @@ class WatchStream:
         else:
             self.live[response.watch_id] = watched
 
-    def _show(self, watched: Watched, response: rpc_pb2.WatchResponse) -> None:
+    def _add_response(self, watched: Watched, response: rpc_pb2.WatchResponse) -> None:
         header, events = response.header.revision, [*map(event_record, response.events)]
         watched.op.result.append([header, events])
         watched.details.times.append(self._recorder.now())
@@ -133,7 +132,7 @@ class WatchStream:
         watched.op.end = self._recorder.now()
         self._recorder.records.append(watched.op)
 
-    def _stray(self, text: str) -> None:
+    def _record_stray(self, text: str) -> None:
         op = self._op("stray", "")
         op.result = text
         self._recorder.records.append(op)

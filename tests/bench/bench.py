@@ -125,7 +125,7 @@ def table(ours: dict[str, Figure], etcd: dict[str, Figure]) -> str:
 
 def overview(ours: dict[str, Figure], etcd: dict[str, Figure]) -> str:
     """A Markdown table with one row for each kind of work: its rate (or whatever it is measured
-    in), the members' processor time for a call, and the 99th percentile of latency."""
+    in), the members' CPU time for a call, and the 99th percentile of latency."""
     lines = [
         "| | kvstore | etcd | ratio | processor time of a call | etcd | ratio | p99 | etcd |",
         "|:--" + "|--:" * 8 + "|",
@@ -172,9 +172,9 @@ def main(arguments: Sequence[str] | None = None) -> int:
     rounds: dict[str, list[list[Figure]]] = {name: [] for name in servers}
     count = 1 if options.quick else options.rounds or ROUNDS
     try:
-        for turn in range(count):
-            for name in alternating(list(servers), turn):
-                print(f"round {turn + 1} of {count}: {name}", file=sys.stderr, flush=True)
+        for round_ in range(count):
+            for name in alternating(list(servers), round_):
+                print(f"round {round_ + 1} of {count}: {name}", file=sys.stderr, flush=True)
                 figures = run_one(name, servers[name], options)
                 rounds[name].append(figures)
     except (BenchFailed, AssertionError) as error:

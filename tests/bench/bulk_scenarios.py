@@ -1,4 +1,4 @@
-"""The scenarios of `bulk`: each fills a cluster, does one large thing and checks the answers.
+"""The scenarios of `bulk`: each fills a cluster, does one large thing and checks the responses.
 
 All requests go to the leader, because that is where a stall causes an election.
 """

@@ -65,7 +65,7 @@ class Program:
         record.hit(name)
         record.finish(errors.STOPPED)
 
-    def turn(self, number: int) -> None:
+    def iteration(self, number: int) -> None:
         """Make ten calls."""
         who, lease, lock = COPIES[number % 3], number + 1, b"lock/%x" % (number + 1)
         self.put(who, lock, lease)
@@ -110,7 +110,7 @@ def measure(calls: int) -> str:
 
     made = Program(calls)
     for number in range(calls // 10):
-        made.turn(number)
+        made.iteration(number)
     recording = made.recording()
     note("recording")
     found = judge(recording).found

@@ -61,7 +61,7 @@ class Work:
 
 @dataclass(frozen=True, slots=True)
 class Sample:
-    """One load on one server: operations a second, and all members' processor time for each."""
+    """One load on one server: operations a second, and all members' CPU time for each."""
 
     rate: float
     cpu_us: float
@@ -347,8 +347,8 @@ def main(arguments: Sequence[str] | None = None) -> int:
     samples = {name: {server: [] for server in servers} for name in runnable(options.only)}
     if not samples:
         return 2
-    for turn, name in itertools.product(range(options.rounds), samples):
-        for server in alternating(list(servers), turn):
+    for round_, name in itertools.product(range(options.rounds), samples):
+        for server in alternating(list(servers), round_):
             profile = profiles.path(name) if options.profile and server == "kvstore" else None
             program = (*servers[server], *flags)
             try:
@@ -358,7 +358,7 @@ def main(arguments: Sequence[str] | None = None) -> int:
                 return 1
             samples[name][server].append(sample)
             figures = f"{sample.rate:9,.0f}/s {sample.cpu_us:9,.1f} µs"
-            print(f"round {turn + 1}: {name:14}{server:8}{figures}", file=sys.stderr, flush=True)
+            print(f"round {round_ + 1}: {name:14}{server:8}{figures}", file=sys.stderr, flush=True)
     about = machine()
     if "etcd" in servers:
         about["etcd"] = etcd_version(servers["etcd"])

@@ -5,7 +5,7 @@ after it, or the longest gap in acknowledgements for a client that writes to the
 client starts a put every `INTERVAL_S` without waiting, because a put in flight at the kill may hang
 until its timeout.
 
-Both clusters run all the time and take turns, so a busy moment of the machine hits both alike.
+Both clusters run all the time and alternate, so a busy moment of the machine hits both alike.
 """
 
 from __future__ import annotations
@@ -141,10 +141,10 @@ def kill_alternately(
     measure: Callable[[Cluster, Results], str],
 ) -> None:
     """Kill each server's leader `count` times, and start it again each time."""
-    for turn in range(count):
+    for round_ in range(count):
         for name, cluster in clusters.items():
-            said = measure(cluster, results[name])
-            print(f"kill {turn + 1} of {count}: {name:8} {said}", file=sys.stderr, flush=True)
+            outcome = measure(cluster, results[name])
+            print(f"kill {round_ + 1} of {count}: {name:8} {outcome}", file=sys.stderr, flush=True)
             cluster.start()
             time.sleep(SETTLED_S)
 

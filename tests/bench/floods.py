@@ -63,7 +63,7 @@ PIECE_BYTES = 65_536
 SETTLED_S = 1.0
 ALONE = "alone"
 PATIENCE_S = 5.0
-"""Time for an answer, seconds. Without one the latency counts as infinite."""
+"""Time for a response, seconds. Without one the latency counts as infinite."""
 SECONDS = 5.0
 
 
@@ -78,7 +78,7 @@ def requests(authority: str, stream: int) -> bytes:
 
 
 def ranges(authority: str, stream: int) -> bytes:
-    """Short requests with short answers, each of which takes milliseconds."""
+    """Short requests with short responses, each of which takes milliseconds."""
     head = frame(HEADERS, END_HEADERS, stream, header_block(authority, PATH))
     return head + frame(DATA, END_STREAM, stream, SORTED_RANGE)
 

@@ -129,7 +129,7 @@ class Connection(asyncio.Protocol):
     """One HTTP/2 connection.
 
     `on_end(connection, ok, started)` is called for each call that ended; `on_data(stream, bytes)`,
-    when set, for each piece of an answer (streams).
+    when set, for each piece of a response (streams).
     """
 
     def __init__(
@@ -275,7 +275,7 @@ class Load:
         return self.answered / self.seconds if self.seconds else 0.0
 
     def percentile(self, share: float) -> float:
-        """The latency below which `share` (0..1) of the answers lie, in seconds."""
+        """The latency below which `share` (0..1) of the responses lie, in seconds."""
         if not self.latencies:
             return 0.0
         ordered = sorted(self.latencies)
@@ -343,10 +343,10 @@ async def run_load(
     until = count_from + seconds if seconds is not None else float("inf")
     open_calls = outstanding
     rotating = outstanding < per_endpoint * len(endpoints)
-    turn = 0
+    cursor = 0
 
     def on_end(connection: Connection, ok: bool, started: float) -> None:
-        nonlocal open_calls, turn
+        nonlocal open_calls, cursor
         now = time.perf_counter()
         if started >= count_from and now <= until:
             if ok:
@@ -361,8 +361,8 @@ async def run_load(
                 done.set_result(now)
             return
         if rotating:
-            turn = (turn + 1) % len(connections)
-            connection = connections[turn]
+            cursor = (cursor + 1) % len(connections)
+            connection = connections[cursor]
             connection.request(body)
             connection.flush()
         else:

@@ -1,6 +1,6 @@
 """`make growth`: what a call costs as the keys and the members of a cluster grow, beside etcd.
 
-It prints processor time, because that hardly varies from run to run. A cost that grows faster than
+It prints CPU time, because that hardly varies from run to run. A cost that grows faster than
 the logarithm of the keys shows here.
 """
 

@@ -87,8 +87,8 @@ class LargeCluster:
         """Fill all disks until the fullest has `DISK_SHARE` of its bytes in use."""
         used = 0
         for each in self._disks:
-            room = os.statvfs(each.folder)
-            used = max(used, (room.f_blocks - room.f_bfree) * room.f_frsize)
+            space = os.statvfs(each.folder)
+            used = max(used, (space.f_blocks - space.f_bfree) * space.f_frsize)
         self._filler_bytes = int(self._disk_bytes * DISK_SHARE) - used
         if self._filler_bytes <= 0:
             raise BenchFailed(f"{used:,} bytes are too much for disks of {self._disk_bytes:,}")

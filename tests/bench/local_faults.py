@@ -1,6 +1,6 @@
 """What the proxies of ``kvstore local --faults`` cost: ``python -m tests.bench.local_faults``.
 
-Two clusters run all the time and take turns, so a busy moment of the machine hits both alike.
+Two clusters run all the time and alternate, so a busy moment of the machine hits both alike.
 """
 
 from __future__ import annotations

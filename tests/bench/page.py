@@ -49,33 +49,33 @@ def chart(kind: str, servers: Mapping[str, Mapping[str, Figure]]) -> str:
     x_from, x_to = _decades([point[0] for point in every])
     y_from, y_to = _decades([point[1] for point in every])
 
-    def place(latency: float, rate: float) -> tuple[float, float]:
+    def position(latency: float, rate: float) -> tuple[float, float]:
         x = (math.log10(latency) - x_from) / (x_to - x_from)
         y = (math.log10(rate) - y_from) / (y_to - y_from)
         return MARGIN + x * (WIDTH - 2 * MARGIN), HEIGHT - MARGIN - y * (HEIGHT - 2 * MARGIN)
 
     parts = []
     for power in range(x_from, x_to + 1):
-        x, bottom = place(10**power, 10**y_from)
+        x, bottom = position(10**power, 10**y_from)
         parts.append(f'<path class="grid" d="M{x:.0f} {MARGIN}V{bottom:.0f}"/>')
         parts.append(f'<text x="{x:.0f}" y="{bottom + 16:.0f}">{10**power:g} ms</text>')
     for power in range(y_from, y_to + 1):
-        left, y = place(10**x_from, 10**power)
+        left, y = position(10**x_from, 10**power)
         parts.append(f'<path class="grid" d="M{left:.0f} {y:.0f}H{WIDTH - MARGIN}"/>')
         parts.append(f'<text x="2" y="{y + 4:.0f}">{10**power:,}</text>')
     for server, line in lines.items():
         colour = COLOURS[server]
-        places = [place(latency, rate) for latency, rate, _ in line]
-        way = " ".join(f"{x:.0f},{y:.0f}" for x, y in places)
+        positions = [position(latency, rate) for latency, rate, _ in line]
+        way = " ".join(f"{x:.0f},{y:.0f}" for x, y in positions)
         parts.append(f'<polyline points="{way}" fill="none" stroke="{colour}" stroke-width="2"/>')
-        for (x, y), (latency, rate, outstanding) in zip(places, line, strict=True):
+        for (x, y), (latency, rate, outstanding) in zip(positions, line, strict=True):
             title = f"{server}, {outstanding} outstanding: {rate:,.0f}/s, {latency:.2f} ms"
             parts.append(
                 f'<circle cx="{x:.0f}" cy="{y:.0f}" r="4" fill="{colour}"><title>{title}</title>'
                 "</circle>"
             )
-        if places:
-            x, y = places[-1]
+        if positions:
+            x, y = positions[-1]
             parts.append(f'<text x="{x - 20:.0f}" y="{y - 9:.0f}">{server}</text>')
     label = f"{kind}s a second against their mean latency"
     return (

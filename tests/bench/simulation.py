@@ -55,12 +55,12 @@ def find(name: str, first: int) -> None:
 
     failure.shrink = note_the_time
     try:
-        told = run(BUGS[name], 300, first_seed=first)
+        result = run(BUGS[name], 300, first_seed=first)
     finally:
         failure.shrink = shrink
     took = time.process_time() - began
     when = f"found after {found[0]:.1f} s, explained after {took:.1f} s" if found else "not shrunk"
-    print(f"{name}_bug: {when}. {told}", flush=True)
+    print(f"{name}_bug: {when}. {result}", flush=True)
 
 
 def compare_processes(seconds: float) -> None:
@@ -90,11 +90,11 @@ def main() -> None:
         find(name, options.start)
     for name in filter(TWINS.__contains__, options.names if options.seeds else ()):
         began = sum(os.times()[:4])
-        told = run(TWINS[name], options.seeds, processes=options.jobs)
-        told = told or f"passes {options.seeds} seeds"
+        result = run(TWINS[name], options.seeds, processes=options.jobs)
+        result = result or f"passes {options.seeds} seeds"
         rate = 60 * options.seeds / (sum(os.times()[:4]) - began)
         peak = resource.getrusage(resource.RUSAGE_SELF).ru_maxrss / 1024
-        print(f"{name}: {told}; {rate:.0f} a minute; {peak:.0f} MB at most so far", flush=True)
+        print(f"{name}: {result}; {rate:.0f} a minute; {peak:.0f} MB at most so far", flush=True)
 
 
 if __name__ == "__main__":

@@ -1,7 +1,7 @@
 """CPU time of a member's start and of ``kvstore get``: ``python -m tests.bench.start [TREE ...]``.
 
 Each TREE is a checkout of this project, such as a release to compare with; this one comes last.
-They take turns, and a ratio is the median of the rounds' ratios to the first.
+They alternate, and a ratio is the median of the rounds' ratios to the first.
 """
 
 from __future__ import annotations
@@ -52,8 +52,8 @@ def main() -> None:
     for tree in trees:
         for package in ("kvstore", "raft"):
             compileall.compile_dir(tree / package, quiet=1)
-    for turn in range(options.rounds):
-        for tree in alternating(trees, turn):
+    for round_ in range(options.rounds):
+        for tree in alternating(trees, round_):
             samples[tree].append(measure(tree))
     print(f"{machine()}\n\n| Tree | start | ratio | get | ratio |\n|:--|--:|--:|--:|--:|")
     for tree, own in samples.items():

@@ -50,7 +50,7 @@ class Cost:
 
 
 def processor_s(cluster: Cluster) -> dict[int, float]:
-    """Return the processor time of each member by its pid, including its ended children."""
+    """Return the CPU time of each member by its pid, including its ended children."""
     found = {}
     for member in cluster.members:
         pid = member.process.pid
@@ -62,7 +62,7 @@ def processor_s(cluster: Cluster) -> dict[int, float]:
 
 
 def _when_idle(cluster: Cluster) -> dict[int, float]:
-    """Wait for the work that a step leaves behind. Return the processor times at its end."""
+    """Wait for the work that a step leaves behind. Return the CPU times at its end."""
     before = processor_s(cluster)
     for _ in range(IDLE_TRIES):
         time.sleep(IDLE_S)

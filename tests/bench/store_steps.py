@@ -1,6 +1,6 @@
 """The data and the steps of `store_sizes`: what kube-apiserver and an operator do to a store.
 
-Every step checks its answers, so a fast wrong answer has no figure. All calls go to the leader.
+Every step checks its responses, so a fast wrong response has no figure. All calls go to the leader.
 """
 
 from __future__ import annotations

@@ -76,9 +76,9 @@ def beside_slow_writer(cluster, client, seconds):
 def stalled_followers(cluster, client, seconds):
     """Return only the longest call of each stall. The followers stall in turn."""
     longest_puts, longest_gets, others = [], [], cluster.followers()
-    for turn in range(STALLS):
+    for round_ in range(STALLS):
         exchange(client, STALL_S)
-        with cluster.paused(others[turn % len(others)]):
+        with cluster.paused(others[round_ % len(others)]):
             puts, gets = exchange(client, STALL_S)
         longest_puts.append(max(puts))
         longest_gets.append(max(gets))

@@ -1,7 +1,7 @@
 """What the bench measures on a running cluster: one function for each measure.
 
-Each gives a rate, the processor time that all members together spent on a call, and for calls that
-wait for each other the 99th percentile. The processor time hardly varies from run to run; rates do.
+Each gives a rate, the CPU time that all members together spent on a call, and for calls that
+wait for each other the 99th percentile. The CPU time hardly varies from run to run; rates do.
 
 Gets come from h2load, whose own cost is lowest, but which repeats one body. All others come from
 `frames`, with as many different requests as one likes. Requests go to all three endpoints evenly,
@@ -93,7 +93,7 @@ class Meter:
         return seconds, calls
 
     def cost(self, name: str, calls: float = 0.0) -> Figure:
-        """The processor time of a call; `calls` are counted by the members unless given."""
+        """The CPU time of a call; `calls` are counted by the members unless given."""
         seconds, handled = (now - then for now, then in zip(self._read(), self._began, strict=True))
         return Figure(name + COST, seconds / (calls or handled) * 1e6, "µs", "lower")
 

@@ -14,7 +14,7 @@ import pytest
 
 from kvstore.testing.launch.processes import free_ports, wait_until
 from tests.harness.cluster import OURS_ONLY, Cluster, reference_under_test
-from tests.harness.http_client import Answer, LineStream, ask
+from tests.harness.http_client import LineStream, Response, ask
 from tests.server.front.service import RawClient
 
 CORS = "access-control-allow-origin"
@@ -48,7 +48,7 @@ def metrics_port(cluster: Cluster) -> int:
 def alarms(port: int) -> Iterator[Any]:
     """Raises alarms; disarms all of them at the end."""
 
-    def act(action: str, alarm: str) -> Answer:
+    def act(action: str, alarm: str) -> Response:
         member = ask(port, "/v3/maintenance/status", {}).json["header"]["member_id"]
         body = {"action": action, "memberID": member, "alarm": alarm}
         answer = ask(port, "/v3/maintenance/alarm", body)
@@ -427,7 +427,7 @@ def test_a_member_that_has_no_leader_yet_can_be_probed(tmp_path: Path) -> None:
     with Cluster(3, tmp_path, flags=flags) as cluster:
         cluster.launch(0)
 
-        def probed() -> Answer | None:
+        def probed() -> Response | None:
             try:
                 return ask(metrics, "/health")
             except OSError:

@@ -20,7 +20,7 @@ from kvstore.testing.launch.processes import PROGRAM
 from tests.harness.cluster import Cluster
 from tests.harness.etcdctl import distro_binary
 from tests.harness.fixtures import seeds
-from tests.harness.http_client import Answer, ask
+from tests.harness.http_client import Response, ask
 
 SEEDS = seeds(1, 3)
 REQUESTS = 250
@@ -62,12 +62,12 @@ def ordered(text: str) -> list[Any]:
     return [json.loads(line, object_pairs_hook=pairs) for line in text.splitlines()]
 
 
-def both(ports: Ports, path: str, body: Any) -> tuple[Answer, Answer]:
+def both(ports: Ports, path: str, body: Any) -> tuple[Response, Response]:
     etcd, ours = (ask(port, path, body) for port in ports)
     return etcd, ours
 
 
-def assert_equal(ports: Ports, path: str, body: Any) -> Answer:
+def assert_equal(ports: Ports, path: str, body: Any) -> Response:
     """Ask both and compare; the answer is ours."""
     etcd, ours = both(ports, path, body)
     shown = f"{path} {body}\netcd: {etcd.status} {etcd.body}\nours: {ours.status} {ours.body}"

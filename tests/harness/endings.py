@@ -136,7 +136,7 @@ def _post(path, body, length=None):
 
 
 def _http2(path, body, *, end, content_type=b"application/grpc"):
-    """Return a connection's first request, and a PING whose answer shows that it has arrived."""
+    """Return a connection's first request, and a PING whose response shows that it has arrived."""
     fields = {b":method": b"POST", b":scheme": b"http", b":path": path, b":authority": b"a"}
     block = b"".join(literal(*field) for field in fields.items())
     block += literal(b"content-type", content_type)

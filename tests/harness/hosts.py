@@ -140,8 +140,8 @@ class Host:
         """Wait until ``kvstore status`` fails with all these texts, and return its output."""
 
         def output() -> str | None:
-            code, said = self.status()
-            return said if code == 1 and all(text in said for text in texts) else None
+            code, printed = self.status()
+            return printed if code == 1 and all(text in printed for text in texts) else None
 
         return wait_until(output, WAIT_S, f"status reports {texts}")
 

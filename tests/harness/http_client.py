@@ -1,4 +1,4 @@
-"""Plain HTTP requests to a member: what curl would send, with the answer in full."""
+"""Plain HTTP requests to a member: what curl would send, with the response in full."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ from typing import Any, NamedTuple
 TIMEOUT_SECONDS = 15.0
 
 
-class Answer(NamedTuple):
+class Response(NamedTuple):
     """Status, headers (names in lower case) and body of one answer."""
 
     status: int
@@ -24,7 +24,7 @@ class Answer(NamedTuple):
 
 def ask(
     port: int, path: str, body: Any = None, method: str | None = None, **headers: str
-) -> Answer:
+) -> Response:
     """One request on a connection of its own; GET without a body, else POST.
 
     A body that is neither bytes nor text is sent as JSON.
@@ -41,13 +41,13 @@ def ask(
         )
         response = connection.getresponse()
         found = {name.lower(): value for name, value in response.getheaders()}
-        return Answer(response.status, found, response.read().decode())
+        return Response(response.status, found, response.read().decode())
     finally:
         connection.close()
 
 
 class LineStream:
-    """A streaming call of the gateway: its answer line by line. Closing it leaves the call."""
+    """A streaming call of the gateway: its response line by line. Closing it leaves the call."""
 
     def __init__(self, port: int, path: str, *requests: Any) -> None:
         self._connection = http.client.HTTPConnection("127.0.0.1", port, timeout=TIMEOUT_SECONDS)
@@ -56,7 +56,7 @@ class LineStream:
         self.status = self._response.status
 
     def next(self) -> Any:
-        """Return the next line, parsed; AssertionError at the end of the answer."""
+        """Return the next line, parsed; AssertionError at the end of the response."""
         line = self._response.readline()
         assert line.endswith(b"\n"), f"the answer ended: {line!r}"
         return json.loads(line)

@@ -20,7 +20,7 @@ WAIT_SECONDS = 60.0
 
 
 class Locks:
-    """Both services on one channel. Methods return grpcio's future of the answer."""
+    """Both services on one channel. Methods return grpcio's future of the response."""
 
     def __init__(self, client: Client) -> None:
         self._rpcs = client.rpcs
@@ -51,7 +51,7 @@ class Locks:
         return self._call("v3electionpb.Election/Leader", {"name": name}, WAIT_SECONDS)
 
     def observe(self, name: bytes) -> Any:
-        """An iterator of answers, with ``cancel()``."""
+        """An iterator of responses, with ``cancel()``."""
         request = election_pb2.LeaderRequest(name=name)
         return self._rpcs["v3electionpb.Election/Observe"](request, timeout=2 * WAIT_SECONDS)
 

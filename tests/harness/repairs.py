@@ -22,7 +22,7 @@ def remove_failing_member(hosts, members):
     new = add_voter(hosts, "m4", members)
     leader, failing, other = _leader_first(members)
     failing_id = leader.id_of(failing)
-    failing.answers().client.defragment()  # so its next write is that of the removal
+    failing.answers().client.defragment()  # so that its next write is the removal
     resource.prlimit(failing.member.process.pid, resource.RLIMIT_FSIZE, (1, 1))
 
     def ask():

@@ -64,7 +64,7 @@ class Scenario:
         self.until(lambda: not progress.is_heard)
 
     def put(self, node: Node, key: bytes = b"k") -> list[Result]:
-        """Propose a put; the list gets its answer."""
+        """Propose a put; the list gets its response."""
         responses: list[Result] = []
         body = rpc_pb2.PutRequest(key=key, value=key).SerializeToString()
         node.member.propose(Kind.PUT, body, responses.append)

@@ -33,7 +33,7 @@ def revoke(scenario: Scenario, lease_id: int) -> None:
 
 
 def renew(node: Node, lease_id: int) -> list[int | Status]:
-    """Ask for a renewal, and again while the leader says so; the list gets its answer."""
+    """Ask for a renewal, and again while the leader says so; the list gets its response."""
     responses: list[int | Status] = []
 
     def done(result: list[int] | Status) -> None:

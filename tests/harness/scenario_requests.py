@@ -1,4 +1,4 @@
-"""Requests that wait for their answers in a `Scenario`: writes, leases, transactions and
+"""Requests that wait for their responses in a `Scenario`: writes, leases, transactions and
 watches."""
 
 from __future__ import annotations
@@ -22,7 +22,7 @@ TAKE_BYTES = 1 << 20
 
 
 def ask(scenario: Scenario, node: Node, kind: Kind, request: Message) -> Result:
-    """Propose through a member and wait for the answer."""
+    """Propose through a member and wait for the response."""
     responses: list[Result] = []
     node.member.propose(kind, request.SerializeToString(), responses.append)
     scenario.until(lambda: bool(responses))
@@ -62,7 +62,7 @@ def revoke(scenario: Scenario, node: Node, lease: int) -> Result:
 
 
 def renewal(scenario: Scenario, node: Node, lease: int) -> int | Status:
-    """Ask a member to renew a lease, and wait for the answer."""
+    """Ask a member to renew a lease, and wait for the response."""
     responses = begin_renewal(node, lease)
     scenario.until(lambda: bool(responses))
     return responses[0]

@@ -123,7 +123,8 @@ def restore_here(snapshot: Path, cluster: Cluster, *flags: str) -> None:
 
 
 def save(cluster: Cluster, i: int, path: Path) -> Path:
-    """Save a snapshot of one member with the real etcdctl, which checks size and digest place."""
+    """Save a snapshot of one member with the real etcdctl, which checks size and the digest's
+    position."""
     done = cluster.etcdctl("snapshot", "save", str(path), endpoints=[cluster.members[i].endpoint])
     assert done.returncode == 0, done.stdout + done.stderr
     assert "Snapshot saved at" in done.stdout

@@ -75,7 +75,7 @@ def found(
     return results
 
 
-def words(difference: Difference, *, shows_values: bool = False) -> str:
+def describe(difference: Difference, *, shows_values: bool = False) -> str:
     """Return a clause that says how a run differs."""
     expected, actual, name = difference.expected, difference.actual, difference.name
     entry = (actual or expected)[-1]
@@ -107,7 +107,7 @@ def _listed(values: Sequence[str]) -> str:
 
 
 def sentence(clause: str) -> str:
-    """Turn a clause from `words` into a sentence."""
+    """Turn a clause from `describe` into a sentence."""
     return f"T{clause[1:]}." if clause.startswith("the ") else f"The field {clause}."
 
 
@@ -158,7 +158,7 @@ class _Explainer:
             who=failure.who if failure else self._recording.processes[0].name,
             time=cause.time,
             certain_at=self._recording.end,
-            text=sentence(words(difference, shows_values=shows_values)) + why,
+            text=sentence(describe(difference, shows_values=shows_values)) + why,
             calls=[failure.call] if failure else (),
             keys=[each.key for each in difference.actual or difference.expected],
             fault=cause.fault,

@@ -47,8 +47,8 @@ class Baseline:
         """Whether the references' state differs from their first pass through this stage."""
         first = self._first_pass_of(stage := len(self.expected))
         return first < stage and any(
-            self.expected[first].differences(instance.state, with_unknown=True)
-            for instance in self.references
+            self.expected[first].differences(each.state, with_unknown=True)
+            for each in self.references
         )
 
     @property
@@ -57,7 +57,7 @@ class Baseline:
         first = self._first_pass_of(stage := len(self.expected))
         if first == stage or self.differs_from_first_pass:
             return False
-        writes = (instance.writes(stage, self.fixed_words) for instance in self.references)
+        writes = (each.writes(stage, self.fixed_words) for each in self.references)
         return all(map(self._required[first].issubset, writes))
 
     def end_stage(self) -> None:
@@ -69,24 +69,18 @@ class Baseline:
             words.update(
                 {*WORD.findall(" ".join(w.name for s in stages for w in instance.stage_writes[s]))}
             )
-        self.fixed_words = {word for word, instances in words.items() if instances > 1}
+        self.fixed_words = {word for word, n in words.items() if n > 1}
         counts = [self.count(self.references, stage) for stage in stages]
-        self.writes = [
-            [write for write, instances in each.items() if instances > 1] for each in counts
-        ]
+        self.writes = [[write for write, n in each.items() if n > 1] for each in counts]
         self._required = [
-            {
-                w
-                for w, instances in each.items()
-                if instances == len(self.references) and w.ordinal == 1
-            }
+            {w for w, n in each.items() if n == len(self.references) and w.ordinal == 1}
             for each in counts
         ]
 
     def count(self, instances: Sequence[Instance], stage: int) -> Counter[Write]:
         """Count, for each write of a stage, the instances for which the program made it."""
         return Counter(
-            write for instance in instances for write in instance.writes(stage, self.fixed_words)
+            write for each in instances for write in each.writes(stage, self.fixed_words)
         )
 
     def targets(self, stage: int) -> list[Write]:
@@ -113,8 +107,7 @@ class Baseline:
 async def learn(
     work: Workload, samples: Sequence[Sample]
 ) -> tuple[list[Baseline], Remainder | None]:
-    """Return each sample's baseline, and the remainder unless a reference cannot be deleted. Raises
-    ProgramEnded, Untested."""
+    """Return the baselines, and the remainder if deletion works. Raises like `Workload`."""
     baselines = [Baseline([work.instances.add(s) for _ in range(REFERENCES)]) for s in samples]
     await _create(work, baselines, work.run.plan.timeout_s)
     work.writes.anonymous.clear()  # these writes came from the program's start-up
@@ -147,15 +140,15 @@ def disagreement(instance: Instance, difference: Difference, *, shows_values: bo
     return (
         f"instances of the {instance.sample.title} end differently without any fault:"
         f" in one that was {instance.sample.stages[instance.stage].words},"
-        f" {findings.words(difference, shows_values=shows_values)}. Name what may differ with"
+        f" {findings.describe(difference, shows_values=shows_values)}. Name what may differ with"
         " --ignore, or if the instances compete with each other, pass --load"
     )
 
 
 async def _create(work: Workload, baselines: Sequence[Baseline], first_write_s: float) -> None:
-    instances = [instance for each in baselines for instance in each.references]
+    instances = _references(baselines)
     await work.advance(*instances)
-    await work.until(lambda: any(instance.stage_writes[0] for instance in instances), first_write_s)
+    await work.until(lambda: any(each.stage_writes[0] for each in instances), first_write_s)
     await _end_stage(work, baselines)
 
 
@@ -168,31 +161,25 @@ async def _update_and_delete(work: Workload, baselines: Sequence[Baseline]) -> N
 
 
 async def _run_stage(work: Workload, baselines: Sequence[Baseline]) -> None:
-    await work.advance(*(instance for each in baselines for instance in each.references))
+    await work.advance(*_references(baselines))
     await _end_stage(work, baselines)
 
 
 async def _end_stage(work: Workload, baselines: Sequence[Baseline]) -> None:
-    instances, plan = (
-        [instance for each in baselines for instance in each.references],
-        work.run.plan,
-    )
+    instances, plan = _references(baselines), work.run.plan
     began, unchanged_s = time.monotonic(), 0.0
     while True:
         await work.next_state()
         last_s, unchanged_s = unchanged_s, work.unchanged_s(instances)
         if unchanged_s < last_s and last_s > work.settle_s:
             work.settle_s = min(_SETTLE_FACTOR * last_s, work.long_settle_s)
-        if unchanged_s >= MATCHED_SETTLE_S and all(
-            unchanged_s >= _settle_s(work, each) for each in baselines
-        ):
+        settle_times = (_settle_s(work, each) for each in baselines)
+        if unchanged_s >= MATCHED_SETTLE_S and all(unchanged_s >= s for s in settle_times):
             break
         if work.is_overdue(began) and unchanged_s < work.long_settle_s:
             raise work.unsettled_error(instances)
     for baseline in baselines:
-        for each in Expected(
-            [instance.state for instance in baseline.references], WORD
-        ).disagreements:
+        for each in Expected([each.state for each in baseline.references], WORD).disagreements:
             if each.name.kind != SHARED:
                 raise Untested(
                     disagreement(baseline.references[0], each, shows_values=plan.shows_values)
@@ -207,9 +194,8 @@ async def _end_stage(work: Workload, baselines: Sequence[Baseline]) -> None:
 
 
 def _settle_s(work: Workload, baseline: Baseline) -> float:
-    """Return how long the references must stay unchanged. If they differ, work may be
-    unfinished."""
-    expected = Expected([instance.state for instance in baseline.references], WORD)
+    """Return how long the references must stay unchanged: longer while they still differ."""
+    expected = Expected([each.state for each in baseline.references], WORD)
     disagree = any(each.name.kind != SHARED for each in expected.disagreements)
     if disagree or _is_terminating(baseline.references):
         return work.run.plan.patience_s
@@ -221,5 +207,9 @@ def _settle_s(work: Workload, baseline: Baseline) -> float:
     return work.settle_s if expected.differ_only_by_chance else work.long_settle_s
 
 
+def _references(baselines: Sequence[Baseline]) -> list[Instance]:
+    return [instance for each in baselines for instance in each.references]
+
+
 def _is_terminating(instances: Sequence[Instance]) -> bool:
-    return any(entry.is_terminating for instance in instances for entry in instance.state.entries)
+    return any(entry.is_terminating for each in instances for entry in each.state.entries)

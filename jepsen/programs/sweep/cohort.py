@@ -24,24 +24,23 @@ class Comparison:
 
     Attributes:
         wrong: the differences of each instance that has any.
-        reference_differences: how the references differ from each other, or from the baseline.
+        disagreements: how the references differ from each other, or from the baseline.
     """
 
     wrong: dict[Instance, list[Difference]] = field(default_factory=dict)
-    reference_differences: list[Difference] = field(default_factory=list)
+    disagreements: list[Difference] = field(default_factory=list)
     random: set[tuple[str, Path]] = field(default_factory=set)
     unknown_conditions: set[str] = field(default_factory=set)
     checked: Sequence[Instance] = ()
 
     @property
     def differs(self) -> bool:
-        return bool(self.wrong or self.reference_differences)
+        return bool(self.wrong or self.disagreements)
 
 
 @dataclass(eq=False, slots=True, repr=False)
 class Cohort:
-    """The instances of one sample that get their faults in the same `stage`, and advance
-    together."""
+    """The instances of one sample that get their faults in one `stage`, and advance together."""
 
     baseline: Baseline
     stage: int
@@ -68,12 +67,9 @@ class Cohort:
         return bool(common.difference(baseline.writes[first.stage]) and baseline.differences(first))
 
     def has_equal_ages(self, now: float) -> bool:
-        """Return whether the youngest instance is old enough for every change seen in the
-        others."""
-        youngest_s = min(now - instance.acted_at for instance in self.instances)
-        return all(
-            instance.changed_at - instance.acted_at <= youngest_s for instance in self.instances
-        )
+        """Return whether every instance is old enough for any change seen in the others."""
+        youngest_s = min(now - each.acted_at for each in self.instances)
+        return all(each.changed_at - each.acted_at <= youngest_s for each in self.instances)
 
     def drop_incomparable(self) -> None:
         """Drop the instances that entered the stage with other objects than the references.
@@ -101,7 +97,7 @@ class Cohort:
                 return (
                     Comparison({instance: differences})
                     if has_stopped
-                    else Comparison(reference_differences=differences)
+                    else Comparison(disagreements=differences)
                 )
         checked, expected = self.faulted, self._expected([*self.references, *more])
         if more and any(each.name.kind == SHARED for each in expected.disagreements):
@@ -109,7 +105,7 @@ class Cohort:
             checked, expected = self.instances, self._expected(more)
         unstable, passwords = {each.name for each in expected.disagreements}, Passwords(expected)
         result = Comparison(
-            reference_differences=expected.disagreements, random=expected.random, checked=checked
+            disagreements=expected.disagreements, random=expected.random, checked=checked
         )
         result.unknown_conditions = expected.unknown_conditions
         for instance in (each for each in checked if each.stage >= self.stage):

@@ -34,8 +34,7 @@ from kvstore.testing.recording.records import NS_PER_S, Fault
 from kvstore.text.words import count
 
 _HIT_WAIT_S: Final = 0.15
-"""Longest pause between two instances. With a long work queue, a retry would come after the
-fault."""
+"""Longest pause between two instances. Without pauses, queued retries would miss the fault."""
 
 
 def aimed(plan: Plan) -> list[str]:
@@ -92,7 +91,7 @@ class Round:
     async def lag(self) -> None:
         """Inject the stale caches, using the time spent waiting for late damage from the errors."""
         work = self._work
-        lagging = [instance for cell, instance in self.cells.items() if cell.fault == STALE_CACHE]
+        lagging = [each for cell, each in self.cells.items() if cell.fault == STALE_CACHE]
         self._begin(STALE_CACHE)
         for instance in lagging:  # one at a time, since all instances share a cache
             await work.advance(instance)
@@ -116,25 +115,17 @@ class Round:
     async def prepare(self, goals: Mapping[Instance, int]) -> None:
         """Advance each instance to its goal stage, without faults."""
         work, baselines = self._work, self._baselines
-        while behind := [instance for instance, stage in goals.items() if instance.stage < stage]:
+        while behind := [each for each, stage in goals.items() if each.stage < stage]:
             await work.advance(*behind)
             began = time.monotonic()
             while not work.is_overdue(began):
                 await work.next_state()
                 # Only waiting shows that Kubernetes has created all of an instance's objects.
                 waits_for_kubernetes = any(baselines[c.sample].has_foreign_objects for c in behind)
-                is_certain = (
-                    all(instance.has_matched for instance in behind) and not waits_for_kubernetes
-                )
-                is_done = all(baselines[instance.sample].is_done(instance) for instance in behind)
-                settle_s = (
-                    MATCHED_SETTLE_S
-                    if is_certain
-                    else work.settle_s
-                    if is_done
-                    else work.long_settle_s
-                )
-                if work.unchanged_s(behind) >= settle_s:
+                is_certain = all(each.has_matched for each in behind) and not waits_for_kubernetes
+                is_done = all(baselines[each.sample].is_done(each) for each in behind)
+                settle_s = work.settle_s if is_done else work.long_settle_s
+                if work.unchanged_s(behind) >= (MATCHED_SETTLE_S if is_certain else settle_s):
                     break
 
     def _on_change(self, instance: Instance) -> None:
@@ -163,7 +154,7 @@ class Round:
     def _begin(self, *names: str) -> list[Fault]:
         run, records = self._run, []
         for name in (each for each in names if each in aimed(run.plan)):
-            instances = [instance for cell, instance in self.cells.items() if cell.fault == name]
+            instances = [each for cell, each in self.cells.items() if cell.fault == name]
             record = Fault(name, [], run.now(), run.now(), f"at {count(len(instances), 'write')}")
             number = max((step.number for step, _ in run.outcome.steps), default=0) + 1
             run.outcome.steps.append((Step(number, name), record))
@@ -187,7 +178,7 @@ class Round:
             return work.unchanged_s(instances) > 2 * work.settle_s or work.is_overdue(began)
 
         await work.until(
-            lambda: all(instance.is_hit for instance in instances) or should_give_up(), math.inf
+            lambda: all(each.is_hit for each in instances) or should_give_up(), math.inf
         )
 
     def add_bystanders(self) -> dict[Instance, int]:
@@ -199,8 +190,7 @@ class Round:
         return goals
 
     async def _crash(self) -> None:
-        """Inject all crashes with one restart, since each restart can wait for a Lease to
-        expire."""
+        """Inject all crashes with one restart, since a restart may wait for a Lease to end."""
         run, work = self._run, self._work
         run.progress.phase("crashing the program at each write")
         crashing, bystanders = self._aim(CRASH), self.add_bystanders()
@@ -210,13 +200,11 @@ class Round:
             instance.fault = record
 
         def on_exit() -> None:
-            _disarm(instance for instance in crashing if instance.is_hit)
+            _disarm(each for each in crashing if each.is_hit)
 
         run.restarts.instead_of_crash = on_exit
         await self._launch(crashing)
-        callers = {
-            instance.aim.caller for instance in crashing if instance.aim and instance.aim.call
-        }
+        callers = {each.aim.caller for each in crashing if each.aim and each.aim.call}
         victims = {
             p: len(p.exits) for p in run.copies if p.running and (p.name in callers or not callers)
         }
@@ -237,5 +225,5 @@ class Round:
 
 
 def _disarm(instances: Iterable[Instance]) -> None:
-    for aim in filter(None, (instance.aim for instance in instances)):
+    for aim in filter(None, (each.aim for each in instances)):
         aim.is_armed = False

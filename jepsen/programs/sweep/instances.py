@@ -26,8 +26,7 @@ MAX_ORDINAL: Final = 8
 """Further identical writes to one object in one stage count as a heartbeat, and are ignored."""
 _UID: Final = re.compile(r"[0-9a-f]{8}(?:-[0-9a-f]{4}){3}-[0-9a-f]{12}")
 _TIMESTAMP: Final = re.compile(r"\b\d{6,}\b")
-"""Matches a possible timestamp in a name. References that are created together would agree on
-it."""
+"""Matches a possible timestamp in a name, on which simultaneous references would agree."""
 
 
 class Write(NamedTuple):
@@ -152,21 +151,18 @@ class Instances:
         self._mention = re.compile(rf"((?:{names})[-_.]?)(\d{{3,}})", re.IGNORECASE)
         self._original = re.compile(rf"(?<![^\W_])(?:{names})(?![^\W_])")
         applied = {name for each in samples for name in (*each.others, each.manifest.name)}
-        self._reserved_numbers = {
-            int(m[2]) for name in applied for m in self._mention.finditer(name)
-        }
+        self._reserved = {int(m[2]) for name in applied for m in self._mention.finditer(name)}
 
     def add(self, sample: Sample, aim: Aim | None = None) -> Instance:
         """Register and return a new instance, which does not exist in Kubernetes yet."""
         number = max(self.by_number, default=0) + 1
-        while number in self._reserved_numbers:
+        while number in self._reserved:
             number += 1
         instance = self.by_number[number] = Instance(sample, number, aim)
         return instance
 
     def mentioned(self, text: str) -> Counter[Instance]:
-        """Count how often a text contains each instance's name, or the uid of one of its
-        objects."""
+        """Count a text's mentions of each instance, by its name or by an object's uid."""
         # Skip names such as "web-123abc", which is the sample's own name with a hash.
         whole = (m for m in self._mention.finditer(text) if not WORD.match(text, m.end()))
         named = (self.by_number.get(int(m[2][:20])) for m in whole)

@@ -22,9 +22,7 @@ _Piece = tuple[Instance | None, Entry]
 
 
 class Parts:
-    """Attributes:
-    unstable: the shared fields that mention only some instances, such as the last one handled.
-    """
+    """`unstable` names the shared fields that mention only some instances, such as the last."""
 
     def __init__(self, instances: Instances) -> None:
         self._instances = instances

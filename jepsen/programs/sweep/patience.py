@@ -102,7 +102,7 @@ class Patience:
             symptom = results.symptom(instance, differences)
             if symptom not in self._shown and self._work.unchanged_s([instance]) >= SETTLE_S:
                 self._shown.add(symptom)
-                words = results.words(instance, differences, shows_values=run.plan.shows_values)
+                words = results.describe(instance, differences, shows_values=run.plan.shows_values)
                 run.progress.say(f"{run.now() / NS_PER_S:7.1f} s  differs so far: {words}")
 
     def _are_stable(self, cohorts: Sequence[Cohort], seconds: float) -> bool:
@@ -111,7 +111,7 @@ class Patience:
             seconds = self._work.long_settle_s  # a reference may be waiting for Kubernetes
         # A cache that has caught up leaves no retry pending that could do damage later.
         at_risk = (i for i in _instances(cohorts) if not (i.aim and i.aim.fault == STALE_CACHE))
-        return all(self._work.read_at >= instance.changed_at + seconds for instance in at_risk)
+        return all(self._work.read_at >= each.changed_at + seconds for each in at_risk)
 
     def _deadline(self, suspects: _Results) -> float:
         """Return when the suspects' time to converge ends. The references were advanced after all
@@ -119,10 +119,7 @@ class Patience:
         instances = [
             c for cohort, each in suspects.items() for c in (*cohort.references, *each.wrong)
         ]
-        times = (
-            max(instance.acted_at, instance.aim.hit_at if instance.aim else 0.0)
-            for instance in instances
-        )
+        times = (max(each.acted_at, each.aim.hit_at if each.aim else 0.0) for each in instances)
         return max(self._shed_load_at, self._work.restarted_at, *times) + self._run.plan.patience_s
 
     async def _shed_load(self, compared: _Results) -> None:
@@ -131,13 +128,11 @@ class Patience:
             "The program is never idle, so the instances that have passed are deleted."
         )
         for cohort, each in compared.items():
-            if not each.reference_differences:
+            if not each.disagreements:
                 self.retired.update(
                     instance for instance in each.checked if instance not in each.wrong
                 )
-            cohort.faulted = [
-                instance for instance in cohort.faulted if instance not in self.retired
-            ]
+            cohort.faulted = [each for each in cohort.faulted if each not in self.retired]
         await self._work.delete(self.retired)
         self._shed_load_at = time.monotonic()
 
@@ -146,7 +141,7 @@ class Patience:
         wrong = (instance for each in suspects.values() for instance in each.wrong)
         starved = [c for c in wrong if c.aim and c.aim.fault == CRASH and not c.aim.is_resumed]
         for cohort in suspects:
-            cohort.faulted = [instance for instance in cohort.faulted if instance not in starved]
+            cohort.faulted = [each for each in cohort.faulted if each not in starved]
         if starved:
             self._run.outcome.notes.append(
                 f"These instances still differed after {CRASH}, but were not judged:"
@@ -156,4 +151,4 @@ class Patience:
 
 
 def _instances(cohorts: Iterable[Cohort]) -> list[Instance]:
-    return [instance for cohort in cohorts for instance in cohort.instances]
+    return [each for cohort in cohorts for each in cohort.instances]

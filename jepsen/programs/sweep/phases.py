@@ -114,7 +114,7 @@ class _Sweep:
             raise ProgramEnded
         run.progress.phase("deleting the instances, and using their names again")
         while not run.outcome.found and (left := [c for c in round_.cohorts if not c.is_finished]):
-            await work.advance(*(instance for cohort in left for instance in cohort.instances))
+            await work.advance(*(each for cohort in left for each in cohort.instances))
             await self._compare(round_, left, work.settle_s)
         if remainder and remainder.tracked and not run.outcome.found:
             await self._compare_remainder(remainder)
@@ -152,14 +152,14 @@ class _Sweep:
         wrong = {
             instance: own for each in compared.values() for instance, own in each.wrong.items()
         }
-        reference_differences = [
-            (c.references[0], each.reference_differences[0])
+        disagreements = [
+            (c.references[0], each.disagreements[0])
             for c, each in compared.items()
-            if each.reference_differences
+            if each.disagreements
         ]
-        if reference_differences and not wrong:
+        if disagreements and not wrong:
             raise Untested(
-                baseline.disagreement(*reference_differences[0], shows_values=run.plan.shows_values)
+                baseline.disagreement(*disagreements[0], shows_values=run.plan.shows_values)
             )
         run.outcome.found = results.found(run, wrong)
         run.outcome.notes += results.notes(run.plan, wrong)

@@ -18,10 +18,8 @@ class Remainder:
     """
 
     def __init__(self, full: Sequence[State], empty: Sequence[State]) -> None:
-        """Args:
-        full, empty: the remainder while references existed, and after their deletion.
-        """
-        self._full, self._empty = Expected(full), Expected(empty)
+        """`full` and `empty` are the remainders before and after deleting the references."""
+        self._populated, self._empty = Expected(full), Expected(empty)
         unstable = {each.name for each in self._empty.disagreements}
         self.tracked = {
             (each.name, each.path)
@@ -46,7 +44,7 @@ class Remainder:
             return True
         # A map can have one key per instance, such as a hash, without naming the instance.
         is_new = not values_at(difference.expected, path)
-        maps = self._full.maps_with_random_keys(name.kind, path)
+        maps = self._populated.maps_with_random_keys(name.kind, path)
         return is_new and any(not self._keeps_keys(name, each) for each in maps)
 
     def _keeps_keys(self, name: Name, parent: Path) -> bool:

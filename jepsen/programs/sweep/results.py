@@ -39,17 +39,16 @@ _ADVICE: Final = {
 }
 
 
-def words(instance: Instance, differences: Sequence[Difference], *, shows_values: bool) -> str:
+def describe(instance: Instance, differences: Sequence[Difference], *, shows_values: bool) -> str:
     """Describe how an instance differs, and why."""
     worst = _most_severe(differences)
-    what = findings.sentence(findings.words(worst, shows_values=shows_values))
+    what = findings.sentence(findings.describe(worst, shows_values=shows_values))
     is_certain = _has_one_fault(instance) and worst.name.kind != SHARED
     guess = "" if is_certain else f" {findings.GUESS}"
     return instance.with_number(f"{what} {cause(instance)}{guess}")
 
 
 def cause(instance: Instance) -> str:
-    """Describe the fault that an instance got."""
     stages, aim, fault = instance.sample.stages, instance.aim, instance.fault
     if aim and aim.call:
         effect = _EFFECTS[aim.fault].format(instance.with_number(str(aim.write)))
@@ -64,9 +63,7 @@ def cause(instance: Instance) -> str:
     if fault and not aim:
         stage = stages[instance.fault_stage].words
         return f"The {instance.title} was {stage} during the fault {causes.name(fault)}."
-    return (
-        f"The {instance.title} met no fault, so one on the program or on another instance did that."
-    )
+    return f"The {instance.title} got no fault, so one on the program or another instance did that."
 
 
 def symptom(instance: Instance, differences: Sequence[Difference]) -> object:
@@ -90,7 +87,7 @@ def found(run: Run, wrong: Mapping[Instance, Sequence[Difference]]) -> list[Foun
             who=(aim and aim.caller) or run.copies[0].name,
             time=calls[0].start if calls else fault.start if fault else run.now(),
             certain_at=run.now(),
-            text=words(instance, wrong[instance], shows_values=run.plan.shows_values),
+            text=describe(instance, wrong[instance], shows_values=run.plan.shows_values),
             calls=calls,
             keys=[entry.key for entry in worst.actual or instance.state.entries[:1]],
             fault=fault,
@@ -105,9 +102,7 @@ def found(run: Run, wrong: Mapping[Instance, Sequence[Difference]]) -> list[Foun
 def notes(plan: Plan, wrong: Mapping[Instance, Sequence[Difference]]) -> Iterator[str]:
     """Yield notes on command-line options that may explain these differences."""
     in_status = (c for c, own in wrong.items() if all(d.path[:1] == (".status",) for d in own))
-    has_pods = any(
-        entry.kind in _WITH_PODS for instance in in_status for entry in instance.state.entries
-    )
+    has_pods = any(entry.kind in _WITH_PODS for each in in_status for entry in each.state.entries)
     if has_pods and not plan.nodes:
         yield (
             "No pod became ready. If the program repairs a status only then, name the field with"
@@ -119,7 +114,7 @@ def notes(plan: Plan, wrong: Mapping[Instance, Sequence[Difference]]) -> Iterato
 def hidden_values(plan: Plan, differences: Iterable[Sequence[Difference]]) -> Iterator[str]:
     """Yield a note if a finding has left out a value."""
     shown = map(_most_severe, differences)
-    has_text = any(findings.words(d) != findings.words(d, shows_values=True) for d in shown)
+    has_text = any(findings.describe(d) != findings.describe(d, shows_values=True) for d in shown)
     if has_text and not plan.shows_values:
         yield "To see the values that differ, pass --show-values."
 
@@ -146,7 +141,7 @@ def untested_note(writes: Iterable[str]) -> str:
 def in_remainder(run: Run, differences: Sequence[Difference]) -> Found:
     """Return the finding on objects that belong to no instance."""
     worst = _most_severe(differences)
-    what = findings.sentence(findings.words(worst, shows_values=run.plan.shows_values))
+    what = findings.sentence(findings.describe(worst, shows_values=run.plan.shows_values))
     finding = Finding(
         level=Level.ERROR,
         who=run.copies[0].name,

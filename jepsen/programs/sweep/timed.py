@@ -15,12 +15,7 @@ from typing import Final
 from jepsen.programs.plan import Plan
 from jepsen.programs.sweep.cohort import Cohort
 from jepsen.programs.sweep.faults import Round
-from jepsen.programs.sweep.instances import (
-    AIMED_FAULTS,
-    ERROR,
-    LOST_RESPONSE,
-    Instance,
-)
+from jepsen.programs.sweep.instances import AIMED_FAULTS, ERROR, LOST_RESPONSE, Instance
 from jepsen.programs.sweep.workload import Workload
 from kvstore.testing.kinds.kubernetes_kinds import past_lease_s
 from kvstore.testing.recording.records import Fault
@@ -54,8 +49,7 @@ def timed_plan(plan: Plan, *, has_lease: bool, has_anonymous_writes: bool) -> Pl
 
 
 async def inject(work: Workload, round_: Round) -> None:
-    """Inject the timed faults, and add their instances to the cohorts. Raises ProgramEnded,
-    Untested."""
+    """Inject the timed faults, and add the affected instances to the cohorts."""
     run = work.run
     plan = timed_plan(
         run.plan,
@@ -72,7 +66,7 @@ async def inject(work: Workload, round_: Round) -> None:
         ]
         for cohort in round_.cohorts
     }
-    goals = {instance: cohort.stage - 1 for cohort, own in spares.items() for instance in own}
+    goals = {each: cohort.stage - 1 for cohort, own in spares.items() for each in own}
     await round_.prepare(goals | round_.add_bystanders())
     task = asyncio.create_task(_faults(work, plan))
     try:
@@ -114,9 +108,7 @@ async def _keep_busy(
     def is_due() -> bool:
         """A fault such as pause-holder begins only once the program is working."""
         keeps_up = (
-            not newest
-            or any(instance.stage_writes[0] for instance in newest)
-            or work.writes.anonymous
+            not newest or any(each.stage_writes[0] for each in newest) or work.writes.anonymous
         )
         needs_work = nemesis.current or _may_have_two_leaders(work)
         return has_just_begun() or bool(needs_work and keeps_up and time.monotonic() > due)

@@ -68,7 +68,7 @@ class Workload:
         self.settle_s, self.long_settle_s = SETTLE_S, max(SETTLE_S, self._convergence.quiet_s)
         self.on_change: Callable[[Instance], None] = lambda _: None
         self._resource = {s: requests.parse("GET", s.collection).full_resource for s in all_samples}
-        self._served: dict[str, list[Object]] = {}
+        self._api_resources: dict[str, list[Object]] = {}
         self._undeletable: set[Address] = set()
         self._previous: dict[Instance, tuple[State, State]] = {}
 
@@ -166,7 +166,7 @@ class Workload:
     def _allow_for_restart(self) -> None:
         """Extend the deadlines while a supervised program restarts, as it may after each fault."""
         run, now = self.run, time.monotonic()
-        aims = (instance.aim for instance in self.instances.by_number.values() if instance.aim)
+        aims = (each.aim for each in self.instances.by_number.values() if each.aim)
         last = max(aims, key=lambda aim: aim.hit_at, default=None)
         if not (run.plan.supervised and run.deployment and last and last.call):
             return
@@ -204,8 +204,10 @@ class Workload:
                 self._note_change(instance)
                 self.on_change(instance)
         with contextlib.suppress(ApiError):
-            if not all(manifests.collection(self._served, *each.location) for each in garbage):
-                self._served = await asyncio.to_thread(self._api.resources)
+            if not all(
+                manifests.collection(self._api_resources, *each.location) for each in garbage
+            ):
+                self._api_resources = await asyncio.to_thread(self._api.resources)
             await asyncio.gather(*(asyncio.to_thread(self._collect, each) for each in garbage))
         for address in {*state.garbage} - self._undeletable:
             if owner := self.instances.by_uid.get(address.uid):
@@ -219,7 +221,7 @@ class Workload:
 
         Kubernetes' collector may not run, and learns of a new kind only after up to 30 s.
         """
-        collection = manifests.collection(self._served, *address.location) or ""
+        collection = manifests.collection(self._api_resources, *address.location) or ""
         path = f"{collection}/{quote(address.name, safe='')}"
         unchanged = {"uid": address.uid, "resourceVersion": str(address.revision)}
         try:

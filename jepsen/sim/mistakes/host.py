@@ -210,7 +210,7 @@ class Host:
 
     def _observe(self, parts: Parts) -> None:
         """Show the checks what the member receives, applies and refuses."""
-        truth, server_run, machine = self.observer, self.server_run, parts.member.machine
+        truth, run, machine = self.observer, self.server_run, parts.member.machine
         handler, publish, applied = (
             parts.transport.handler,
             parts.store.on_events,
@@ -222,13 +222,13 @@ class Host:
         self.directory.is_provisional = lambda: identities.own.provisional
 
         def receive(message: Message) -> None:
-            truth.received(server_run, self.sender, message)
+            truth.received(run, self.sender, message)
             self.on_message(message)
             handler.receive(message)
 
         def on_events(first: int, changes: Changes) -> None:
             for revision, events in enumerate(changes, first):
-                check_revision(server_run, revision, [key for _, key, *_ in events])
+                check_revision(run, revision, [key for _, key, *_ in events])
             publish(first, changes)
 
         def on_applied() -> None:
@@ -236,7 +236,7 @@ class Host:
             nonlocal checked
             for index in range(checked + 1, parts.member.applied_index + 1):
                 if term := parts.member.raft.log.term_at(index):
-                    check_applied(server_run, index, term)
+                    check_applied(run, index, term)
             checked = parts.member.applied_index
             self._applied()
 

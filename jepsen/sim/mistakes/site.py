@@ -94,27 +94,27 @@ class Site:
 
     def clone(self, directory: Directory) -> Directory:
         """Return a clone of a directory as a crash would leave it."""
-        made = self.truth.new_directory(directory.cluster)
-        made.last_index = directory.last_index
-        shutil.copytree(directory.path, made.path, ignore=shutil.ignore_patterns("*-lock"))
-        return made
+        new = self.truth.new_directory(directory.cluster)
+        new.last_index = directory.last_index
+        shutil.copytree(directory.path, new.path, ignore=shutil.ignore_patterns("*-lock"))
+        return new
 
     def snapshot(self) -> Path:
         return self.clone(self.random.choice(self.members).directory).path / "member/snap/db"
 
     def restored(self, host: Host, snapshot: Path) -> Directory:
         """Return a directory as ``kvstore snapshot restore`` makes it for a host."""
-        made = self.truth.new_directory(
+        new = self.truth.new_directory(
             ClusterIncarnation(f"the snapshot of {snapshot.parents[2].name}")
         )
-        config = replace(host.command, data_dir=str(made.path))
+        config = replace(host.command, data_dir=str(new.path))
         restore_member(config, Restore(str(snapshot), check_digest=False))
-        return made
+        return new
 
     # Clients.
 
     async def ask(self, host: Host, method: str, request: Any) -> bytes | None:
-        """Return the answer to a call, None if it fails."""
+        """Return the response to a call, None if it fails."""
         try:
             return await call("client", host, method, request)
         except (EtcdError, TimeoutError) as error:
@@ -147,12 +147,12 @@ class Site:
         return bool(response)
 
     async def read(self, host: Host) -> bool:
-        server_run, before = host.server_run, list(host.directory.cluster.acknowledged)
+        run, before = host.server_run, list(host.directory.cluster.acknowledged)
         leader, cluster = host.leader, host.directory.cluster
         since_rollback = cluster.acknowledged
         request = rpc_pb2.RangeRequest(key=b"k", range_end=b"l", keys_only=True)
         response = await self.ask(host, "KV/Range", request)
-        if response and host.server_run is server_run and cluster.acknowledged is since_rollback:
+        if response and host.server_run is run and cluster.acknowledged is since_rollback:
             self.truth.count("read checked")
             found = rpc_pb2.RangeResponse.FromString(response).kvs
             if leader is not None and leader is host.leader:

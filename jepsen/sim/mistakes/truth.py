@@ -95,11 +95,9 @@ class GroundTruth:
 
     def new_directory(self, cluster: ClusterIncarnation | None = None) -> Directory:
         """Return a directory that does not exist yet."""
-        made = Directory(
-            self._folder / f"d{len(self.directories)}", cluster or ClusterIncarnation()
-        )
-        self.directories.append(made)
-        return made
+        new = Directory(self._folder / f"d{len(self.directories)}", cluster or ClusterIncarnation())
+        self.directories.append(new)
+        return new
 
     def received(self, receiver: ServerRun, sender: ServerRun, message: Message) -> None:
         """Check a Raft message before its receiver gets it."""

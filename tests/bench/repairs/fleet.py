@@ -22,7 +22,7 @@ class Fleet:
     """Members by their numbers in `cluster`.
 
     Attributes:
-        ids: member -> its member id, once a list or an answer has shown it.
+        ids: member -> its member id, once a list or a response has shown it.
         lists: member -> the list that it reported last.
         latest: the newest list that the operator has seen.
         leader: the last member that was seen to lead.

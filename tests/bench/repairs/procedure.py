@@ -57,7 +57,7 @@ class Step:
     Attributes:
         choice: selects among the members that have the role.
         via: selects the member that gets the request; 0 is the leader, if it runs.
-        awaited: whether the next step waits for the answer to a change.
+        awaited: whether the next step waits for the response to a change.
         pause_s: the pause after the step.
     """
 

@@ -116,9 +116,9 @@ def _missing_keys(fleet: Fleet) -> set[str] | None:
 
 
 def _quorum(fleet: Fleet, lists: dict[int, MemberList]) -> Quorum:
-    # A removal whose answer was lost shows in the member's log. An exit may have other causes.
-    told = {i for i in fleet.started if "permanently removed" in fleet.log(i)}
-    removed = {i for i, acknowledged in fleet.removals.items() if acknowledged or i in told}
+    # A removal whose response was lost shows in the member's log. An exit may have other causes.
+    notified = {i for i in fleet.started if "permanently removed" in fleet.log(i)}
+    removed = {i for i, acknowledged in fleet.removals.items() if acknowledged or i in notified}
     # A member that has stopped answering must not excuse the cluster, so its last list counts.
     earlier = {i: listed for i, listed in fleet.lists.items() if i not in fleet.lost}
     new = {i for i in fleet.started if READY not in fleet.log(i)}

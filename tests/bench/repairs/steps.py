@@ -1,4 +1,4 @@
-"""Carries out the steps of a procedure, as an operator who goes on whatever the answer is."""
+"""Carries out the steps of a procedure, as an operator who goes on whatever the response is."""
 
 from __future__ import annotations
 

@@ -49,8 +49,8 @@ def election(etcd: Client) -> None:
     def lead(_: int) -> None:
         scheduler = etcd.election("scheduler", ttl=TTL_S)
         with etcd.mirror("settings/") as settings, scheduler.campaign(NAME) as term:
-            for turn in range(8):
-                term.put("plan", f"{NAME}, turn {turn}, rate {settings.get('settings/rate')}")
+            for round_ in range(8):
+                term.put("plan", f"{NAME}, turn {round_}, rate {settings.get('settings/rate')}")
                 if term.lost.wait(0.5):
                     return
 

@@ -86,8 +86,8 @@ def appends(count: int, *, far: bool = False) -> list[Op]:
                 lists.setdefault(key, []).extend(elements)
                 lengths.setdefault(key, [0]).append(len(lists[key]))
         value = [[f, key, what if f == "append" else None] for f, key, what in result]
-        told = result if outcome is Outcome.OK else None
-        ops.append(Op(client, "append", "txn", "", value, start, end, outcome, told, 1))
+        reported = result if outcome is Outcome.OK else None
+        ops.append(Op(client, "append", "txn", "", value, start, end, outcome, reported, 1))
     if far:  # one transaction behind all others reads a list as it was first, and appends
         key = "append/0/0"
         last = max(op.end for op in ops)
@@ -142,13 +142,13 @@ def bursts(count: int) -> list[Op]:
         revision += times
         versions[key] = [versions.get(key, [0])[0] + times, revision]
         outcome = _outcome(random)
-        told = revision if outcome is Outcome.OK else 0
-        ops.append(Op(client, "burst", "put", key, 1000, start, end, outcome, None, told))
+        reported = revision if outcome is Outcome.OK else 0
+        ops.append(Op(client, "burst", "put", key, 1000, start, end, outcome, None, reported))
     return ops
 
 
 def banks(count: int) -> list[Op]:
-    """A transfer that is lost as a whole: soon, before what is open makes the answer unknown."""
+    """A transfer that is lost as a whole: soon, before what is open makes the response unknown."""
     random = Random(5)
     balances = [100] * ACCOUNTS
     ops, revision = [], 1
@@ -156,8 +156,10 @@ def banks(count: int) -> list[Op]:
         outcome = _outcome(random)
         if number % 2 == 0:
             found = {f"bank/{n}": balance for n, balance in enumerate(balances)}
-            told = found if outcome is Outcome.OK else None
-            ops.append(Op(client, "bank", "read", "", None, start, end, outcome, told, revision))
+            reported = found if outcome is Outcome.OK else None
+            ops.append(
+                Op(client, "bank", "read", "", None, start, end, outcome, reported, revision)
+            )
             continue
         one, other = random.sample(range(ACCOUNTS), 2)
         amount = random.randint(0, balances[one])
@@ -188,8 +190,8 @@ def leases(count: int, *, each: int = 100) -> list[Op]:
         f = "grant" if number % each == 0 else random.choice(("renew", "look"))
         gone = random.random() < BROKEN_SHARE
         result: Any = (not gone) if f == "look" else 0 if gone and f == "renew" else 5
-        told = result if outcome is Outcome.OK else None
-        ops.append(Op(0, "lease", f, key, 5, start, end, outcome, told))
+        reported = result if outcome is Outcome.OK else None
+        ops.append(Op(0, "lease", f, key, 5, start, end, outcome, reported))
     return ops
 
 
@@ -211,7 +213,7 @@ def locks(count: int) -> list[Op]:
     return ops
 
 
-def watches(count: int, *, watchers: int = 8, lives: int = 20) -> list[Op]:
+def watches(count: int, *, watchers: int = 8, streams: int = 20) -> list[Op]:
     """Streams from which events are missing, or come twice."""
     random = Random(8)
     ops, events = [], []
@@ -224,18 +226,18 @@ def watches(count: int, *, watchers: int = 8, lives: int = 20) -> list[Op]:
         previous = old[0] if old else None
         events.append([revision, "PUT", key, value, version, created, previous])
         outcome = _outcome(random)
-        told = revision if outcome is Outcome.OK else 0
+        reported = revision if outcome is Outcome.OK else 0
         at = 10 * revision
-        ops.append(Op(0, "watch", "put", key, value, at, at + 5, outcome, None, told))
-    each = -(-count // lives)
+        ops.append(Op(0, "watch", "put", key, value, at, at + 5, outcome, None, reported))
+    each = -(-count // streams)
     for client in range(1, watchers + 1):
-        for life in range(lives):
-            own = events[life * each : (life + 1) * each]
+        for stream_number in range(streams):
+            own = events[stream_number * each : (stream_number + 1) * each]
             shown = [
                 [event[0], [event]] for event in own for _ in range(_times_shown(random))
             ]  # fmt: skip
-            start, end = 20 + 10 * life * each, 19 + 10 * (life + 1) * each
-            value = [life * each + 2]
+            start, end = 20 + 10 * stream_number * each, 19 + 10 * (stream_number + 1) * each
+            value = [stream_number * each + 2]
             ops.append(Op(client, "watch", "watch", "a/", value, start, end, Outcome.INFO, shown))
     return ops
 
@@ -245,13 +247,13 @@ def _times_shown(random: Random) -> int:
     return 0 if draw < BROKEN_SHARE / 2 else 2 if draw < BROKEN_SHARE else 1
 
 
-def kube(count: int, *, caches: int = 4, lives: int = 20) -> list[Op]:
+def kube(count: int, *, caches: int = 4, streams: int = 20) -> list[Op]:
     """The streams of `watches` as caches, each with a list before it."""
     ops = []
     objects: dict[str, list[Any]] = {}
     states: dict[int, list[Any]] = {}
-    each = -(-count // lives)
-    for op in watches(count, watchers=caches, lives=lives):
+    each = -(-count // streams)
+    for op in watches(count, watchers=caches, streams=streams):
         op.workload = "kube"
         if op.f == "put":
             revision = op.start // 10

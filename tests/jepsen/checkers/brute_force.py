@@ -14,7 +14,7 @@ from typing import Any
 from jepsen.history import Op, Outcome
 
 Model = Callable[[Any, Op], tuple[Any, bool]]
-"""(state, operation) -> state after it, and whether its answer (if it has one) is right."""
+"""(state, operation) -> state after it, and whether its response (if it has one) is right."""
 
 
 def explained(ops: Sequence[Op], model: Model, initial: Any) -> bool:
@@ -53,8 +53,8 @@ def append_model(
     state: dict[str, tuple[Any, ...]], op: Op
 ) -> tuple[dict[str, tuple[Any, ...]], bool]:
     state = dict(state)
-    told = op.result if op.outcome is Outcome.OK else op.value
-    for f, key, element in told:
+    reported = op.result if op.outcome is Outcome.OK else op.value
+    for f, key, element in reported:
         now = state.get(key, ())
         if f == "append":
             state[key] = (*now, element)
@@ -76,10 +76,12 @@ def claims_hold(ops: Sequence[Op]) -> bool:
     open_ = [op for op in ops if op.outcome is Outcome.INFO and op.f != "read"]
     last = max((op.revision for op in done), default=1) + len(open_)
     free = [revision for revision in range(2, last + 1) if revision not in taken]
-    for places in product([None, *free], repeat=len(open_)):
-        used = [place for place in places if place is not None]
+    for positions in product([None, *free], repeat=len(open_)):
+        used = [position for position in positions if position is not None]
         if len(set(used)) == len(used):
-            happened = {place: op for place, op in zip(places, open_, strict=True) if place}
+            happened = {
+                position: op for position, op in zip(positions, open_, strict=True) if position
+            }
             if _replayed({**taken, **happened}, done, happened):
                 return True
     return False

@@ -72,8 +72,8 @@ def transactions(draw: st.DrawFn) -> list[Op]:
             if step[0] == "r":
                 order = orders[step[1]]
                 step[2] = list(order[: draw(st.integers(0, len(order)))])
-        told = result if outcome is Outcome.OK else None
-        ops.append(Op(0, "append", "txn", "", steps, start, end, outcome, told))
+        reported = result if outcome is Outcome.OK else None
+        ops.append(Op(0, "append", "txn", "", steps, start, end, outcome, reported))
     return ops
 
 
@@ -234,19 +234,19 @@ def served_right(events: list[list[Any]], stream: Op) -> bool:
     progress only where all before it was sent and nothing before it comes."""
     start, sent = stream.value[0], 0
     wanted = [event for event in events if event[0] >= start]
-    told = 0
+    reported = 0
     for header, part in stream.result:
         if part:
-            if part != wanted[sent : sent + len(part)] or part[0][0] <= told:
+            if part != wanted[sent : sent + len(part)] or part[0][0] <= reported:
                 return False
             sent += len(part)
             if part[-1][0] > header:
                 return False
         else:
             behind = [event for event in wanted[sent:] if event[0] <= header]
-            if behind or header < told:
+            if behind or header < reported:
                 return False
-            told = max(told, header)
+            reported = max(reported, header)
     shown = [[event[0] for event in part] for _, part in stream.result if part]
     return all(len(list(same)) == 1 for _, same in groupby(r[-1] for r in shown))
 

@@ -23,8 +23,8 @@ def op(
     return replace(made, **more)
 
 
-def looks(workload: str, f: str, value: Any, *results: Any) -> list[Op]:
-    """The last look on one member after the other."""
+def final_reads(workload: str, f: str, value: Any, *results: Any) -> list[Op]:
+    """Return a final read from each member."""
     return [
         op(workload, f, value, 1000 + n, result, client=-1, member=f"m{n}")
         for n, result in enumerate(results)
@@ -45,16 +45,16 @@ READS = [["r", "x", None], ["r", "y", None]]
 @pytest.mark.parametrize(
     ("ops", "validity"),
     [
-        (WRITES + looks("register", "read", None, [2, 3], [2, 3]), Validity.VALID),
-        (WRITES + looks("register", "read", None, [8, 4], [8, 4]), Validity.VALID),
-        (WRITES + looks("register", "read", None, [2, 3], [1, 2]), Validity.INVALID),
-        (WRITES + looks("register", "read", None, [2, 3], [None, 0]), Validity.INVALID),
-        (WRITES + looks("register", "read", None, [2, 3], [7, 3]), Validity.INVALID),
-        (ADDS + looks("set", "read", None, [1], [1, 2]), Validity.VALID),
-        (ADDS + looks("set", "read", None, [1], [2]), Validity.INVALID),
-        (APPENDS + looks("append", "txn", READS, [["r", "x", [1]]]), Validity.VALID),
-        (APPENDS + looks("append", "txn", READS, [["r", "x", None]]), Validity.INVALID),
-        (APPENDS + looks("append", "txn", READS, [["r", "y", None]]), Validity.VALID),
+        (WRITES + final_reads("register", "read", None, [2, 3], [2, 3]), Validity.VALID),
+        (WRITES + final_reads("register", "read", None, [8, 4], [8, 4]), Validity.VALID),
+        (WRITES + final_reads("register", "read", None, [2, 3], [1, 2]), Validity.INVALID),
+        (WRITES + final_reads("register", "read", None, [2, 3], [None, 0]), Validity.INVALID),
+        (WRITES + final_reads("register", "read", None, [2, 3], [7, 3]), Validity.INVALID),
+        (ADDS + final_reads("set", "read", None, [1], [1, 2]), Validity.VALID),
+        (ADDS + final_reads("set", "read", None, [1], [2]), Validity.INVALID),
+        (APPENDS + final_reads("append", "txn", READS, [["r", "x", [1]]]), Validity.VALID),
+        (APPENDS + final_reads("append", "txn", READS, [["r", "x", None]]), Validity.INVALID),
+        (APPENDS + final_reads("append", "txn", READS, [["r", "y", None]]), Validity.VALID),
         (ADDS, Validity.UNKNOWN),
         ([], Validity.UNKNOWN),
     ],
@@ -68,7 +68,7 @@ def test_acknowledged_writes_are_there_on_every_member(ops: list[Op], validity: 
 
 
 def test_a_member_that_did_not_answer_leaves_it_unknown() -> None:
-    ops = WRITES + looks("register", "read", None, [2, 3], [2, 3])
+    ops = WRITES + final_reads("register", "read", None, [2, 3], [2, 3])
     ops[-1].outcome = Outcome.INFO
     verdict = durability.check(ops)
     assert verdict.validity is Validity.UNKNOWN

@@ -44,7 +44,7 @@ class Server:
         self.states: dict[int, dict[str, list[Any]]] = {1: {}}
 
     def write(self) -> None:
-        """One write, guarded right or wrong, whose answer may be lost; or an expiry."""
+        """One write, guarded right or wrong, whose response may be lost; or an expiry."""
         random = self.random
         leased = random.random() < 0.2
         key = f"{kube.LEASED if leased else PODS}{random.randrange(4)}"
@@ -58,19 +58,19 @@ class Server:
         f = "create" if not guard else random.choice(("update", "update", "delete"))
         fresh = f"v{len(self.ops)}"
         value: Any = {"create": fresh, "update": [guard, fresh], "delete": [guard]}[f]
-        told = op(f, key, value, 10 * self.revision + len(self.ops) % 5)
+        reported = op(f, key, value, 10 * self.revision + len(self.ops) % 5)
         lost = random.random() < 0.1
         if guard == (there[1] if there else 0):
             if not lost or random.random() < 0.5:
                 self.change(key, None if f == "delete" else fresh)
-            told.result = [True]
+            reported.result = [True]
         else:
-            told.result = [False, *((there[1], there[0]) if there else (0, None))]
-        told.revision = self.revision
+            reported.result = [False, *((there[1], there[0]) if there else (0, None))]
+        reported.revision = self.revision
         if lost:
-            told.outcome, told.result, told.revision = Outcome.INFO, None, 0
-        told.end = 10 * self.revision + 9
-        self.ops.append(told)
+            reported.outcome, reported.result, reported.revision = Outcome.INFO, None, 0
+        reported.end = 10 * self.revision + 9
+        self.ops.append(reported)
 
     def change(self, key: str, value: str | None) -> None:
         self.revision += 1
@@ -86,7 +86,8 @@ class Server:
         self.states[self.revision] = copy.deepcopy(self.objects)
 
     def cache(self, client: int, prefix: str) -> None:
-        """A cache's life, after all writes: lists at 1 to 3 revisions and streams behind them."""
+        """A cache's operations, after all writes: lists at 1 to 3 revisions and streams behind
+        them."""
         cuts = sorted(self.random.sample(range(1, self.revision + 1), 3))
         time = 10 * self.revision + 100
         for position, (start, end) in enumerate(zip(cuts, [*cuts[1:], self.revision], strict=True)):

@@ -65,14 +65,14 @@ CASES = {
 
 
 @pytest.mark.parametrize("case", CASES)
-def test_each_rule_blames_only_a_wrong_answer(case):
+def test_each_rule_blames_only_a_wrong_response(case):
     kind, *ops = CASES[case]
     found = [finding.kind for finding in metadata.check_metadata(ops).findings]
     assert found == ([kind] if kind else [])
 
 
 @pytest.mark.parametrize("seed", range(10))
-def test_correct_answers_pass_however_they_are_delayed_or_lost(seed):
+def test_correct_responses_pass_however_they_are_delayed_or_lost(seed):
     random, users, revision, ops = Random(seed), [], 1, []
     for now in range(100, 600):
         f = random.choice(("create", "delete", "read", "read", "auth_status"))

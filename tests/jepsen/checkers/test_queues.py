@@ -1,4 +1,4 @@
-"""The checker of the Lock and Election services accepts a correct queue, and no wrong answer."""
+"""The checker of the Lock and Election services accepts a correct queue, and no wrong response."""
 
 from dataclasses import replace
 from random import Random
@@ -145,7 +145,7 @@ WRONG = {
 
 
 @pytest.mark.parametrize("case", WRONG)
-def test_each_rule_finds_its_wrong_answer_alone(case):
+def test_each_rule_finds_its_wrong_response_alone(case):
     kind, *ops = WRONG[case]
     assert kinds(ops) == {kind}
 

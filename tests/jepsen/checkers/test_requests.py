@@ -1,4 +1,4 @@
-"""The checker of workload ``requests`` accepts the answers of the model, and no others."""
+"""The checker of workload ``requests`` accepts the responses of the model, and no others."""
 
 from __future__ import annotations
 
@@ -47,7 +47,7 @@ REVOKE = answered("revoke", {"ID": 7}, 8)
 HALF_WRONG = {"success": [{"request_delete_range": A}, {"request_put": {"key": "b", "lease": 9}}]}
 
 
-def test_a_wrong_answer_is_reported_once_with_its_field_and_the_last_write():
+def test_a_wrong_response_is_reported_once_with_its_field_and_the_last_write():
     wrong = read(6, KV | {"version": 2})
     [finding] = check_requests([GRANT, PUT, read(6, KV), wrong, wrong]).findings
     assert finding.text.endswith("got 2 as response.kvs[0].version, instead of 1")
@@ -140,7 +140,7 @@ def test_the_lease_of_a_key_without_its_value_is_not_compared():
     assert to_json(KeyValue(key=b"a", lease=7)) == A
 
 
-def test_a_history_without_an_answer_proves_nothing():
+def test_a_history_without_a_response_proves_nothing():
     assert check_requests([refused("range", A, NO_LEADER)]).validity is Validity.UNKNOWN
 
 

@@ -41,9 +41,9 @@ def serve(random: Random, writes: int, watchers: int = 3) -> list[Op]:
             previous = old[0] if old else None
             events.append([revision, "PUT", key, value, version, created, previous])
         outcome = Outcome.OK if random.random() < 0.9 else Outcome.INFO
-        told = revision if outcome is Outcome.OK else 0
+        reported = revision if outcome is Outcome.OK else 0
         start = revision * 10
-        ops.append(Op(0, "watch", f, key, value, start, start + 5, outcome, None, told))
+        ops.append(Op(0, "watch", f, key, value, start, start + 5, outcome, None, reported))
     for number in range(watchers):
         start = random.randint(1, writes)
         prefix = random.choice(("", "a/", "b/1"))

@@ -43,7 +43,7 @@ def test_our_server_has_none_of_etcds_bugs(hunted: Hunt, tmp_path: Path) -> None
 @pytest.mark.long
 @no_etcd_34
 @pytest.mark.parametrize("name", ["18089", "15220"])
-def test_bugs_of_etcd_3_4_are_found_and_told_in_words(name: str, tmp_path: Path) -> None:
+def test_bugs_of_etcd_3_4_are_found_and_described(name: str, tmp_path: Path) -> None:
     server = Server.of(str(ETCD_34))
     assert server.numbers[:2] == (3, 4)
     result = hunt(HUNTS[name], server, tmp_path)

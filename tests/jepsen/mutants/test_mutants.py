@@ -120,14 +120,16 @@ def test_there_are_enough_mutants_and_each_says_what_it_breaks() -> None:
         if isinstance(mutant.hunt, Sim):
             assert set(mutant.caught_by) <= invariants, mutant.name
         else:
-            assert all(": " in told for told in mutant.caught_by), mutant.name
+            assert all(": " in reported for reported in mutant.caught_by), mutant.name
 
 
 def test_power_cuts_can_say_what_mutants_are_caught_by() -> None:
-    said = {f"power: {kind.value}" for kind in Kind}
-    told = {by for mutant in ALL.values() for by in mutant.caught_by if by.startswith("power: ")}
-    assert told
-    assert told <= said
+    possible = {f"power: {kind.value}" for kind in Kind}
+    reported = {
+        by for mutant in ALL.values() for by in mutant.caught_by if by.startswith("power: ")
+    }
+    assert reported
+    assert reported <= possible
 
 
 @pytest.mark.long
@@ -146,10 +148,10 @@ def test_successive_shares_contain_every_simulated_mutant_once() -> None:
 def test_a_share_says_how_to_repeat_it_and_what_it_missed(capsys, monkeypatch) -> None:
     missed = share(ALL, 5)[1]
 
-    def look(mutant: Mutant, how: object) -> Outcome:
+    def run_one(mutant: Mutant, how: object) -> Outcome:
         return Outcome(mutant.name, "sim", "" if mutant is missed else "calm", 1, 0.0)
 
-    monkeypatch.setattr("jepsen.mutants.cli._in_a_process", look)
+    monkeypatch.setattr("jepsen.mutants.cli._in_a_process", run_one)
     kept = (ROOT / RESULTS).read_text()
     assert main([f"--share={5 + SHARES}", "--budget=9"]) == 1
     lines = capsys.readouterr().out.splitlines()

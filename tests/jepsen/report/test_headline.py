@@ -53,7 +53,7 @@ def test_a_read_can_be_stale_against_another_read() -> None:
     assert headline.explain(finding).endswith("712, 4 ms after a read on m1 had returned 744")
 
 
-def test_a_write_of_unknown_outcome_is_never_the_wrong_answer() -> None:
+def test_a_write_of_unknown_outcome_is_never_the_wrong_response() -> None:
     early = register("read", None, 10, 2, [712, 2])
     write = replace(register("write", 712, 100, 0), outcome=Outcome.INFO)
     (finding,) = linearizable.check([early, write]).findings

@@ -168,7 +168,7 @@ def test_the_page_names_faults_and_healing_and_says_unknown() -> None:
     assert not re.search(r"\binfo\b", page)
 
 
-def test_a_long_counter_example_keeps_its_wrong_answer() -> None:
+def test_a_long_counter_example_keeps_its_wrong_response() -> None:
     ops = [register("write", 1000 + n, n, n) for n in range(counter_example.MAX_OPS + 3)]
     ops.append(register("read", None, 0, 1, [712, 1]))
     drawn = counter_example.draw(Finding("stale read", "text", ops))

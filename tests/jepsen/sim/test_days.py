@@ -1,4 +1,4 @@
-"""Lives of days: long leases, schedules and slow leaks, which a minute does not show."""
+"""Runs of days: long leases, schedules and slow leaks, which a minute does not show."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ HOURS = Plan(0, members=3, days=0.05, chaos_s=5.0, changes=False)
 
 
 @pytest.mark.long
-def test_an_hour_of_calm_sees_schedules_and_long_leases() -> None:
+def test_a_fault_free_hour_sees_schedules_and_long_leases() -> None:
     """LSE-20, CMP-12."""
     outcome = simulation_of(HOURS).run()
     assert outcome.virtual_s > 3600.0

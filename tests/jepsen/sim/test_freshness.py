@@ -115,7 +115,7 @@ def test_a_list_of_leases_that_is_older_than_its_member_is_caught(monkeypatch):
 
 @pytest.mark.long
 def test_holders_notice_a_renewal_of_a_lease_that_is_being_revoked(monkeypatch):
-    """The judge sees it earlier, so it has to look away."""
+    """The oracle would catch it first, so its check is disabled."""
     renew = Lessor.renew
     monkeypatch.setattr(Lessor, "checkpoints_due", lambda self, now: [])  # they delay renewals
     monkeypatch.setattr(Lease, "revoking", False)

@@ -29,8 +29,10 @@ def test_each_command_adds_a_line_and_the_document_has_the_sum(
     first, second = ledger.read(file)
     assert (first.kind, first.first_seed, first.seeds, first.findings) == ("faults", 0, 2, 0)
     assert (second.first_seed, second.seeds, second.members) == (7, 1, "3-3")
-    said = capsys.readouterr().out
-    virtual_s = sum(float(line.split()[0]) for line in said.splitlines() if " virtual sec" in line)
+    printed = capsys.readouterr().out
+    virtual_s = sum(
+        float(line.split()[0]) for line in printed.splitlines() if " virtual sec" in line
+    )
     assert first.virtual_hours + second.virtual_hours == pytest.approx(virtual_s / 3600, abs=0.002)
     text = document.DOCUMENT.read_text()
     assert text.startswith("before\n")

@@ -34,7 +34,7 @@ def simulate(seed: int, workload: str, clients: int) -> Outcome:
 
 @pytest.mark.parametrize("workload", rest_long(sorted({*SHARED})))
 def test_every_workload_gets_through_a_simulated_run(workload: str) -> None:
-    """JEP-11: under faults, and up to its last look."""
+    """JEP-11: under faults, and up to its final reads."""
     assert simulate(3, workload, clients=2).counts[f"{workload} succeeded"] > 5
 
 
@@ -48,7 +48,7 @@ def test_the_lock_and_election_services_are_judged_in_a_simulated_run():
 
 @pytest.mark.long
 def test_checkers_of_a_workload_end_a_run_by_themselves(monkeypatch: pytest.MonkeyPatch) -> None:
-    """The judge sees stale reads earlier, so it has to look away."""
+    """The oracle would catch stale reads first, so its check is disabled."""
 
     def read_at_once(self: Member, done: ReadDone) -> None:
         done(None)

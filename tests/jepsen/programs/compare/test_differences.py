@@ -91,7 +91,9 @@ def expected(seed, *ignored):
 
 
 def told(references, state, **options):
-    return [(each.how, findings.words(each, **options)) for each in references.differences(state)]
+    return [
+        (each.how, findings.describe(each, **options)) for each in references.differences(state)
+    ]
 
 
 def lose_a_child(run):

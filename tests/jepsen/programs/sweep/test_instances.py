@@ -29,7 +29,7 @@ def test_a_fault_hits_its_own_write_and_only_what_it_has_dropped_is_missing(faul
         operator = Operator(seed)
         instances, steps = at_each_write(operator, fault), len(operator.steps)
         compared = operator.cohort(instances).compare()
-        assert (len(instances), compared.reference_differences) == (steps, []), seed
+        assert (len(instances), compared.disagreements) == (steps, []), seed
         hit = {
             instance: range(n, steps if fault == CRASH else n + 1)
             for n, instance in enumerate(instances)
@@ -52,7 +52,7 @@ def test_a_cause_is_a_guess_unless_the_instance_has_had_its_own_fault_and_object
         instances, timed_plan = at_each_write(operator, ERROR), operator.create(steps=0)
         timed_plan.fault = Fault("cut-copy", [], 0, 1)
         wrong = operator.cohort([*instances, timed_plan]).compare().wrong
-        *aimed, timed = (results.words(*pair, shows_values=False) for pair in wrong.items())
+        *aimed, timed = (results.describe(*pair, shows_values=False) for pair in wrong.items())
         assert "guess" in timed
         for words, (style, tag) in zip(aimed, operator.steps, strict=True):
             assert tag in words.partition("fail-write answered")[2], words
@@ -120,5 +120,5 @@ def test_a_random_password_must_be_wherever_the_references_have_it():
             with_password(instance)
         [(instance, differences)] = cohort.compare().wrong.items()
         assert instance is cohort.faulted[1]
-        words = results.words(instance, differences, shows_values=True)
+        words = results.describe(instance, differences, shows_values=True)
         assert "lacks the value of .data.password" in words and "db:" not in words
