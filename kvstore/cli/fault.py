@@ -6,7 +6,7 @@ import argparse
 import getpass
 import os
 import sys
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
 from pathlib import Path
 from typing import Final
 
@@ -23,10 +23,12 @@ from kvstore.cli.local_cluster.fault_socket import (
 from kvstore.cli.parser import Parser
 from kvstore.testing.access.security import ROOT
 from kvstore.testing.kinds.catalogue import CATALOGUE, KINDS
+from kvstore.text import quantities
 
 EXIT_INTERRUPTED: Final = 130
 _OWN_COMMANDS: Final = {
     "heal": "End all faults and start ended members. Fails if a fault has hit nothing.",
+    "repair": "Bring back members whose data is lost or damaged. Deletes nothing.",
     "list": "Show the faults that exist, and the injected ones with their hits.",
 }
 
@@ -45,7 +47,7 @@ def parser() -> Parser:
         description="Inject a fault into the cluster of a running kvstore local.",
         epilog="Example: kvstore fault pause leader --for 10s. NAME --help shows its options.",
     )
-    where = f"the cluster's data directory ({DEFAULT_DATA_DIR} or {DEFAULT_TLS_DIR})"
+    where = f"the cluster's data directory ({DEFAULT_DATA_DIR} or {DEFAULT_TLS_DIR}, here or above)"
     parser.add_argument("--data-dir", type=Path, metavar="DIR", help=where)
     parser.set_defaults(for_s=None, user="", password="")
     commands = parser.add_subparsers(dest="name", metavar="NAME", required=True, title="commands")
@@ -61,7 +63,7 @@ def parser() -> Parser:
             command.add_argument(
                 "--for",
                 dest="for_s",
-                type=_lifetime,
+                type=quantities.seconds,
                 metavar="DURATION",
                 help="heal the fault after this time, such as 10s; the command returns at once",
             )
@@ -77,12 +79,6 @@ def parser() -> Parser:
             "--data-dir", type=Path, metavar="DIR", default=argparse.SUPPRESS, help=where
         )
     return parser
-
-
-def _lifetime(text: str) -> float:
-    if seconds := fault_options.duration(text):
-        return seconds
-    raise argparse.ArgumentTypeError("the duration must be more than 0")
 
 
 def _runs_in(data_dir: Path) -> bool:
@@ -101,16 +97,34 @@ def _runs_in(data_dir: Path) -> bool:
 
 def _find_cluster(given: Path | None) -> Path:
     """Return the data directory of the running cluster. Raises FaultError."""
-    candidates = [given] if given else [DEFAULT_DATA_DIR, DEFAULT_TLS_DIR]
-    running = list(filter(_runs_in, candidates))
-    if not running:
-        raise NoCluster(
-            f"no cluster runs in {' or '.join(map(str, candidates))}. Start one with kvstore local,"
-            " or pass the --data-dir that it printed"
-        )
-    if len(running) > 1:
-        raise FaultError(f"clusters run in {running[0]} and {running[1]}: choose with --data-dir")
-    return running[0]
+    for candidates in [[given]] if given else _default_directories():
+        running = list(filter(_runs_in, candidates))
+        if len(running) > 1:
+            both = " and ".join(map(str, running))
+            raise FaultError(f"clusters run in {both}: choose with --data-dir")
+        if running:
+            return running[0]
+    searched = given or f"{DEFAULT_DATA_DIR} or {DEFAULT_TLS_DIR} of {Path.cwd()} or its parents"
+    raise NoCluster(
+        f"no cluster runs in {searched}. Start one with kvstore local, or pass the --data-dir that"
+        " it printed"
+    )
+
+
+def _default_directories() -> Iterator[list[Path]]:
+    """Yield the default data directories of this folder, and then those of each parent."""
+    defaults = [DEFAULT_DATA_DIR, DEFAULT_TLS_DIR]
+    yield defaults
+    for parent in Path.cwd().parents:
+        # In a shared parent such as /tmp, another user's socket must not get root's password.
+        yield [parent / default for default in defaults if _is_own(parent / default)]
+
+
+def _is_own(path: Path) -> bool:
+    try:
+        return path.stat().st_uid == os.geteuid()
+    except OSError:
+        return False
 
 
 def _confirm_rollback(data_dir: Path, snapshot: Path) -> None:
@@ -160,7 +174,7 @@ def main(arguments: Sequence[str]) -> int:
         answer = _send(options)
     except NoCluster as error:
         only_browsing = options.name == "list" and options.data_dir is None
-        answer = Answer("No cluster is running.\n") if only_browsing else Answer(error=str(error))
+        answer = Answer(f"Note: {error}.\n") if only_browsing else Answer(error=str(error))
     except (FaultError, OSError) as error:
         answer = Answer(error=str(error))
     except EOFError:

@@ -14,7 +14,7 @@ from inspect import Parameter
 from pathlib import Path
 from typing import Any, Final
 
-from kvstore.text.go_syntax import ValueSyntaxError, parse_duration_ns
+from kvstore.text.quantities import seconds_or_zero
 
 Fault = Callable[..., object]
 
@@ -24,17 +24,6 @@ _SYNTAX: Final = {
     "Iterable[Target]": "Commas separate the members of a group: infra1,infra2 or leader,follower.",
 }
 """Added to the help of parameters with these annotations."""
-
-
-def duration(text: str) -> float:
-    """Parse a Go duration; return seconds."""
-    try:
-        seconds = parse_duration_ns(text) / 1e9
-    except ValueSyntaxError:
-        seconds = -1
-    if seconds < 0:
-        raise argparse.ArgumentTypeError(f"{text!r} is not a duration such as 500ms, 10s or 1m30s")
-    return seconds
 
 
 def _lease(text: str) -> int:
@@ -77,7 +66,7 @@ def add_parameters(parser: argparse.ArgumentParser, fault: Fault) -> None:
         word, text = name.removesuffix("_s").rstrip("_"), texts.get(name, "")
         kind, syntax = _TYPES[annotation], _SYNTAX.get(annotation, "")
         if name.endswith("_s"):
-            kind, syntax = duration, "A duration such as 200ms."
+            kind, syntax = seconds_or_zero, "A duration such as 200ms."
         elif name == "leases":
             kind, syntax = _lease, "Ids are hex."
         options: dict[str, Any] = {

@@ -23,17 +23,24 @@ from kvstore.cli.local_cluster.directory import (
     locked,
     temporary_directory,
 )
-from kvstore.cli.local_cluster.errors import LocalError
+from kvstore.cli.local_cluster.errors import Damaged, LocalError
 from kvstore.cli.local_cluster.fault_socket import DEFAULT_DATA_DIR, DEFAULT_TLS_DIR, FaultServer
 from kvstore.cli.local_cluster.kubernetes import LocalControlPlane
-from kvstore.cli.local_cluster.layout import member_name
-from kvstore.cli.local_cluster.output import Printer
-from kvstore.cli.local_cluster.ports import DEFAULT_BASE_PORT, MAX_PORT, check_ports, client_ports
-from kvstore.cli.local_cluster.supervisor import StartFailed, Supervisor
+from kvstore.cli.local_cluster.layout import HOST, client_hosts, member_name
+from kvstore.cli.local_cluster.member_flags import parse_flags
+from kvstore.cli.local_cluster.output import Printer, repair_command
+from kvstore.cli.local_cluster.ports import (
+    DEFAULT_BASE_PORT,
+    MAX_PORT,
+    check_ports,
+    client_ports,
+    parse_client_address,
+)
+from kvstore.cli.local_cluster.supervisor import Supervisor
 from kvstore.cli.parser import Parser
+from kvstore.server.flags.sources import parse_command_line
 from kvstore.server.flags.table import BY_ENV
 from kvstore.testing.access.certs import (
-    DEFAULT_HOSTS,
     MAX_YEARS,
     CertsError,
     Folder,
@@ -100,6 +107,27 @@ def parser() -> Parser:
         action="store_true",
         help="add the proxies that kvstore fault needs for faults on links and calls (slower)",
     )
+    # Before there was --flags, this abbreviation was not ambiguous.
+    parser.add_argument("--f", dest="faults", action="store_true", help=argparse.SUPPRESS)
+    parser.add_argument(
+        "--flags",
+        type=parse_flags,
+        action="extend",
+        default=[],
+        help="additional flags for every member: --flags='--max-txn-ops=200 --auto-defrag'",
+    )
+    parser.add_argument(
+        "--client-address",
+        type=parse_client_address,
+        default=HOST,
+        metavar="IP",
+        help="also serve clients on this address of the machine, and advertise it",
+    )
+    parser.add_argument(
+        "--repair",
+        action="store_true",
+        help="first bring back members whose data is lost or damaged; deletes nothing",
+    )
     ui = parser.add_mutually_exclusive_group()
     ui.add_argument(
         "--ui-port", type=int, default=0, help="port of the dashboard (default: a free one)"
@@ -122,17 +150,27 @@ def _arguments(arguments: Sequence[str]) -> argparse.Namespace:
         used.error(f"--size must be 1 to {MAX_SIZE} (set to {options.size})")
     if not 1 <= options.base_port <= MAX_PORT - 1:
         used.error(f"--base-port must be 1 to {MAX_PORT - 1} (set to {options.base_port})")
+    if options.size > 1 and parse_command_line(options.flags).values.get("listen-metrics-urls"):
+        used.error("--flags: members cannot share --listen-metrics-urls; use their client ports")
     return options
 
 
-def _run(options: argparse.Namespace, printer: Printer) -> None:
+def _make_certificates(folder: Folder, client_address: str) -> None:
+    """Make the missing certificates. If they lack a host, the same authority issues them again."""
+    known = folder.hosts()
+    hosts = list(dict.fromkeys([*known, *client_hosts(client_address)]))
+    lacks_host = 0 < len(known) < len(hosts)
+    make_certificates(folder, hosts, [ROOT], datetime.now(UTC), years=MAX_YEARS, force=lacks_host)
+
+
+def _run(options: argparse.Namespace, printer: Printer, to_repair: str) -> None:
     if options.kubernetes:
         require(APISERVER)
     ports = client_ports(options.size, options.base_port)
     has_data = not options.ephemeral and (options.data_dir / SHAPE_FILE).exists()
     if has_data:  # if it needs other ports, freeing these would not help
         claim_data_dir(options.data_dir, options.size, options.base_port, tls=options.tls)
-    check_ports(ports, has_data=has_data)
+    check_ports(ports, has_data=has_data, client_address=options.client_address)
     withheld = os.environ.keys() - child_environment().keys()
     if ignored := ", ".join(sorted(name for name in withheld if name in BY_ENV)):
         printer.write(f"The members ignore {ignored}: they inherit only settings that tune.\n")
@@ -144,13 +182,20 @@ def _run(options: argparse.Namespace, printer: Printer) -> None:
         stack.enter_context(locked(data_dir))
         folder = Folder(data_dir / CERTS_DIR) if options.tls else None
         if folder is not None:
-            make_certificates(folder, DEFAULT_HOSTS, [ROOT], datetime.now(UTC), years=MAX_YEARS)
+            _make_certificates(folder, options.client_address)
         server = None
         try:
             server = stack.enter_context(FaultServer(data_dir))
         except OSError as error:
             printer.write(f"kvstore fault will not reach this cluster: {error}\n")
-        cluster = LocalCluster(ports, data_dir, folder, faults=options.faults)
+        cluster = LocalCluster(
+            ports,
+            data_dir,
+            folder,
+            faults=options.faults,
+            client_address=options.client_address,
+            user_flags=options.flags,
+        )
         stack.callback(cluster.close)
         cluster._disposable = options.ephemeral
         check_log_is_inside(cluster.members[0])  # several members could never share one log
@@ -162,19 +207,27 @@ def _run(options: argparse.Namespace, printer: Printer) -> None:
         if options.kubernetes:
             plane = stack.enter_context(LocalControlPlane(cluster, options.nodes))
         supervisor = Supervisor(
-            cluster, printer, show_logs=options.logs, dashboard=dashboard, plane=plane
+            cluster,
+            printer,
+            show_logs=options.logs,
+            repair_command=to_repair,
+            dashboard=dashboard,
+            plane=plane,
         )
-        supervisor.run(server)
+        supervisor.run(server, repairs=options.repair)
 
 
 def main(arguments: Sequence[str]) -> int:
     """Run ``kvstore local`` with ``arguments``; return the exit code."""
     options = _arguments(arguments)
     printer = Printer(sys.stdout, len(member_name(options.size - 1)), os.environ)
+    to_repair = repair_command(arguments)
     try:
-        _run(options, printer)
-    except (CertsError, ControlPlaneError, LocalError, StartFailed, OSError) as error:
-        sys.stderr.write(f"kvstore local: {error}\n")
+        _run(options, printer, to_repair)
+    except (CertsError, ControlPlaneError, LocalError, OSError) as error:
+        can_repair = isinstance(error, Damaged) and not options.ephemeral
+        step = f". To go on with the newest data:\n  {to_repair}" if can_repair else ""
+        sys.stderr.write(f"kvstore local: {error}{step}\n")
         return 1
     kept = "nothing is kept" if options.ephemeral else f"data and logs are in {options.data_dir}"
     printer.write(f"\nStopped; {kept}. The same command starts the cluster again.\n")

@@ -8,22 +8,35 @@ import threading
 import time
 import warnings
 from collections import deque
-from collections.abc import Callable
+from collections.abc import Callable, Iterator, Sequence
 from typing import Final
 
 import grpc
 
 from kvstore.api import errors
 from kvstore.cli.local_cluster.cluster import LocalCluster
+from kvstore.cli.local_cluster.errors import LocalError
 from kvstore.cli.local_cluster.fault_socket import Answer, Request
+from kvstore.cli.local_cluster.output import fault_command
+from kvstore.cli.local_cluster.repair import repair
+from kvstore.cli.local_cluster.startup import wait_serving
 from kvstore.testing.access.rpc_errors import needs_login
 from kvstore.testing.faults.injection import HIT_S, FaultMissed, FaultUnavailable, Injection
 from kvstore.testing.kinds.catalogue import CATALOGUE
+from kvstore.testing.launch.processes import Member
 from kvstore.text.table import table
 
 MAX_ENDED: Final = 20
 """Ended faults that ``list`` and ``heal`` still report."""
-_FAILURES: Final = (AssertionError, RuntimeError, ValueError, TypeError, OSError, grpc.RpcError)
+_FAILURES: Final = (
+    AssertionError,
+    LocalError,
+    RuntimeError,
+    ValueError,
+    TypeError,
+    OSError,
+    grpc.RpcError,
+)
 
 
 class LocalFaults:
@@ -50,6 +63,9 @@ class LocalFaults:
             known = cluster.root_password  # a timer may need it later
             cluster.root_password = request.root_password or known
             try:
+                cluster.rescue()
+                if request.name == "repair":
+                    return self._repair()
                 return self._heal() if request.name == "heal" else self._inject(request)
             except _FAILURES as error:
                 cluster.root_password = known
@@ -78,6 +94,8 @@ class LocalFaults:
         if request.name not in CATALOGUE:
             raise ValueError("the cluster runs a version of kvstore without this fault")
         injection = CATALOGUE[request.name](self._cluster, *request.arguments, **request.keywords)
+        if request.name == "rollback":
+            self._cluster.record_serving(self._cluster.numbers[0])
         heals_at = time.monotonic() + (request.for_s or 0)
         if injection.unit == "byte" and not injection.active:
             raise FaultMissed(
@@ -114,11 +132,26 @@ class LocalFaults:
         self._active[injection], self._heals_at[injection] = timer, when
         timer.start()
 
+    def _repair(self) -> Answer:
+        cluster = self._cluster
+        for fault in cluster.faults:
+            if fault.name not in ("kill", "nospace"):  # healing these two may need the repair
+                fault.heal()
+        for number, member in enumerate(cluster.members):
+            if member.running:  # it may have been paused from outside
+                cluster.resume(number)
+        text = repair(cluster, wait_serving(cluster))
+        self._write(text)
+        return Answer(text)
+
     def _heal(self) -> Answer:
-        members = self._cluster.members
-        down = [members[i].name for i in self._cluster.numbers if not members[i].running]
-        active = self._cluster.faults
-        self._cluster.heal(members=True)
+        cluster = self._cluster
+        ended_members = [m for m in cluster.members if not m.running and not m.removed]
+        damaged = [m for m in ended_members if cluster.damage(m) or not cluster.may_restart(m)]
+        down = [member.name for member in ended_members if member not in damaged]
+        active = cluster.faults
+        with _left_out(damaged):
+            cluster.heal(members=True)
         self.report()
         ended = list(self._ended)
         self._ended.clear()
@@ -127,6 +160,8 @@ class LocalFaults:
             for each in ended
         ]
         lines += [f"Started: {' '.join(down)}"] if down else []
+        if names := " ".join(member.name for member in damaged):
+            lines += [f"Still down: {names}. To repair:", f"  {fault_command(cluster)} repair"]
         missed = "; ".join(f"{each} hit no {each.unit}" for each in ended if not each.hits)
         output = "\n".join(lines or ["No fault was active."]) + "\n"
         return Answer(output, missed and f"all faults are healed, but {missed}")
@@ -152,6 +187,18 @@ class LocalFaults:
         if not rows:
             return "No fault is active.\n"
         return table([("FAULT", "STATE", "HITS"), *rows]) + "\n"
+
+
+@contextlib.contextmanager
+def _left_out(members: Sequence[Member]) -> Iterator[None]:
+    """Keep members out of `Cluster.numbers`, so that healing does not start them."""
+    for member in members:
+        member.removed = True
+    try:
+        yield
+    finally:
+        for member in members:
+            member.removed = False
 
 
 def _with_proof(injection: Injection) -> str:

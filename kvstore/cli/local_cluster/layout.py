@@ -18,8 +18,14 @@ from kvstore.testing.members.layout import Layout
 from kvstore.tls.certificates import Authority, Pair
 
 HOST: Final = "127.0.0.1"
-LOCAL_HOSTS: Final = "127.0.0.1,localhost"
-"""Host names by which a browser may call a member."""
+CONTAINER_HOSTS: Final = ("host.docker.internal", "host.containers.internal")
+"""Docker's and Podman's names for this machine. No public DNS zone can serve ``.internal``, so a
+web page cannot use them for DNS rebinding."""
+
+
+def client_hosts(client_address: str) -> list[str]:
+    """Return the names and addresses by which clients may call a member."""
+    return list(dict.fromkeys(["localhost", HOST, *CONTAINER_HOSTS, client_address]))
 
 
 def member_name(number: int) -> str:
@@ -54,9 +60,6 @@ class LocalLayout(Layout):
         return [
             *super().flags(member, cluster),
             "--initial-cluster-token=kvstore-local",
-            # A page in the developer's browser reaches these ports, too, and must not write there.
-            f"--cors={self.scheme}://{member.endpoint}",
-            f"--host-whitelist={LOCAL_HOSTS}",
             "--log-format=console",
             "--log-outputs=stderr",
         ]

@@ -8,11 +8,13 @@ import shlex
 import signal
 import sys
 from collections.abc import Mapping, Sequence
+from ipaddress import IPv4Address
 from pathlib import Path
 from typing import Final, TextIO
 
-from kvstore.cli.local_cluster.cluster import LocalCluster, has_data
+from kvstore.cli.local_cluster.cluster import LocalCluster
 from kvstore.cli.local_cluster.fault_socket import DEFAULT_DATA_DIR, DEFAULT_TLS_DIR
+from kvstore.cli.local_cluster.layout import HOST
 from kvstore.testing.access.certs import Folder
 from kvstore.testing.access.security import ROOT
 from kvstore.testing.launch.no_proxy import exemptions
@@ -63,8 +65,8 @@ def greeting(cluster: LocalCluster, roles: Sequence[str]) -> str:
     urls = [f"{scheme}://{member.endpoint}" for member in cluster.members]
     rows = [("NAME", "CLIENT URL", "PEER URL", "PID", "ROLE")]
     rows += [
-        (member.name, url, member.peer_url, str(pid(member)), role)
-        for member, url, role in zip(cluster.members, urls, roles, strict=True)
+        (member.name, cluster.client_url(member), member.peer_url, str(pid(member)), role)
+        for member, role in zip(cluster.members, roles, strict=True)
     ]
     if cluster.folder is None:
         endpoints = ",".join(member.endpoint for member in cluster.members)
@@ -75,18 +77,42 @@ def greeting(cluster: LocalCluster, roles: Sequence[str]) -> str:
         more = "".join(f"  export ETCDCTL_{shlex.quote(variable)}\n" for variable in variables)
     if lists := exemptions(os.environ):
         more += f"  export {' '.join(f'{k}={shlex.quote(hosts)}' for k, hosts in lists.items())}\n"
-    default = cluster.directory in (DEFAULT_DATA_DIR, DEFAULT_TLS_DIR)
-    data_dir = "" if default else f" --data-dir={shlex.quote(str(cluster.directory))}"
     return f"""{table(rows)}
-
+{_exposure(cluster)}
 Try it in another terminal:
 
   export ETCDCTL_ENDPOINTS={endpoints}
 {more}  {command} put greeting hello
   {command} get greeting
-  {command} fault{data_dir} list
+  {fault_command(cluster)} list
 
 """
+
+
+def _exposure(cluster: LocalCluster) -> str:
+    """Say who can reach the data through ``--client-address``."""
+    address = cluster.client_address
+    if address == HOST:
+        return ""
+    who = f"Every machine and container that reaches {address}"
+    if IPv4Address(address).is_loopback:
+        who = "Every program on this machine"
+    if cluster.folder:
+        return f"\n{who} can connect, but needs a certificate from {cluster.folder.path}.\n"
+    return f"\n{who} can read and change all data, unless you enable authentication or use --tls.\n"
+
+
+def fault_command(cluster: LocalCluster) -> str:
+    """Return the ``kvstore fault`` that reaches this cluster, even if both default clusters run."""
+    others = {DEFAULT_DATA_DIR, DEFAULT_TLS_DIR} - {cluster.directory}
+    is_only_default = len(others) == 1 and not others.pop().exists()
+    data_dir = "" if is_only_default else f" --data-dir={shlex.quote(str(cluster.directory))}"
+    return f"{_command()} fault{data_dir}"
+
+
+def repair_command(arguments: Sequence[str]) -> str:
+    """Return the command that repairs and starts a stopped cluster."""
+    return f"{_command()} local {shlex.join([*arguments, '--repair'])}"
 
 
 def log_tail(cluster: LocalCluster, member: Member) -> str:
@@ -94,23 +120,11 @@ def log_tail(cluster: LocalCluster, member: Member) -> str:
     return "".join(f"\n  {line}" for line in cluster.last_lines(member, LOG_TAIL_LINES))
 
 
-def how_it_ended(cluster: LocalCluster, member: Member) -> str:
-    """Say how a member has ended, and how to bring it back."""
-    start = f"kill -USR1 {os.getpid()}"
-    if has_data(member) and not cluster.was_removed(member):
-        code = member.process.returncode if member.process else 0
-        how = f"was killed by {signal.Signals(-code).name}" if code < 0 else f"ended with {code}"
-        return f"{member.name} (pid {pid(member)}) {how}. Start it again: {start}\n"
-    if has_data(member):
-        why = "was removed from the cluster"
-        aside = f"{member.data_dir}.removed-{pid(member)}"
-        remove = f"  {shlex.join(['mv', str(member.data_dir), aside])}\n"
-    else:
-        why, remove = f"could not join the cluster{log_tail(cluster, member)}\nIt has no data", ""
-    return f"""{member.name} {why}. To replace it:
-{remove}  {_command()} member add {member.name} --peer-urls={member.peer_url}
-  {start}
-"""
+def how_it_ended(member: Member) -> str:
+    """Say how a member with sound data has ended, and how to start it again."""
+    code = member.process.returncode if member.process else 0
+    how = f"was killed by {signal.Signals(-code).name}" if code < 0 else f"ended with {code}"
+    return f"{member.name} (pid {pid(member)}) {how}. Start it again: kill -USR1 {os.getpid()}\n"
 
 
 def _command() -> str:

@@ -8,8 +8,11 @@ then.) A member's peer port is its client port plus 1.
 
 from __future__ import annotations
 
+import contextlib
 import errno
+from argparse import ArgumentTypeError
 from collections.abc import Sequence
+from ipaddress import IPv4Address
 from typing import Final
 
 from kvstore.cli.local_cluster.errors import LocalError
@@ -40,15 +43,34 @@ def client_ports(size: int, base_port: int) -> list[int]:
     return ports
 
 
-def check_ports(ports: Sequence[int], *, has_data: bool = False) -> None:
+def parse_client_address(text: str) -> str:
+    """Check the value of ``--client-address``. Raises ArgumentTypeError."""
+    with contextlib.suppress(ValueError, OSError):
+        address = IPv4Address(text)
+        if not (address.is_unspecified or address.is_multicast or address.is_reserved):
+            require_free(text, 0)
+            return text
+    raise ArgumentTypeError(
+        f"{text!r} is not an IPv4 address of this machine. The members advertise it, so name the"
+        " one that clients dial, such as 172.17.0.1 for Docker's bridge on Linux"
+    )
+
+
+def check_ports(
+    ports: Sequence[int], *, has_data: bool = False, client_address: str = HOST
+) -> None:
     """Raise `LocalError` naming each client port, or its peer port, that is not available."""
     problems = []
     for number, client_port in enumerate(ports):
-        for port, use in ((client_port, "client"), (client_port + 1, "peer")):
+        needed = [(HOST, client_port, "client"), (HOST, client_port + 1, "peer")]
+        if client_address != HOST:
+            needed.append((client_address, client_port, f"on {client_address}, client"))
+        for host, port, use in needed:
             try:
-                require_free(HOST, port)
+                require_free(host, port)
             except OSError as error:
-                reason = _holder(port) if error.errno == errno.EADDRINUSE else error.strerror
+                in_use = error.errno == errno.EADDRINUSE
+                reason = _holder(host, port) if in_use else error.strerror
                 problems.append(f"port {port} ({use} port of {member_name(number)}): {reason}")
     if problems:
         advice = "Stop it, try again, or choose another --base-port."
@@ -63,8 +85,8 @@ def check_ports(ports: Sequence[int], *, has_data: bool = False) -> None:
         )
 
 
-def _holder(port: int) -> str:
+def _holder(host: str, port: int) -> str:
     """Say what is using a port."""
-    if has_listener(HOST, port):
+    if has_listener(host, port):
         return "another program listens there"
     return "an outgoing connection is using it for the moment"

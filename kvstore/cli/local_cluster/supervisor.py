@@ -13,30 +13,34 @@ import time
 from collections.abc import Callable
 from typing import Final
 
-from kvstore.cli.local_cluster.cluster import SERVED_FILE, LocalCluster, has_data
+from kvstore.cli.local_cluster.cluster import LocalCluster
 from kvstore.cli.local_cluster.dashboard import LocalDashboard
-from kvstore.cli.local_cluster.fault_socket import FaultServer
+from kvstore.cli.local_cluster.errors import Damaged, LocalError
+from kvstore.cli.local_cluster.fault_socket import FaultServer, socket_path
 from kvstore.cli.local_cluster.faults import LocalFaults
 from kvstore.cli.local_cluster.kubernetes import LocalControlPlane
 from kvstore.cli.local_cluster.logs import Logs
-from kvstore.cli.local_cluster.output import Printer, greeting, how_it_ended, log_tail, pid
+from kvstore.cli.local_cluster.member_data import has_data
+from kvstore.cli.local_cluster.output import (
+    Printer,
+    fault_command,
+    greeting,
+    how_it_ended,
+    pid,
+)
+from kvstore.cli.local_cluster.repair import repair
+from kvstore.cli.local_cluster.rescue import rescued
+from kvstore.cli.local_cluster.startup import POLL_S, serves, start_members
 from kvstore.system.stop_signals import stop_signals
-from kvstore.testing.launch.processes import Member, MemberEnded
+from kvstore.testing.launch.processes import Member, MemberEnded, NotInTime
 from kvstore.testing.members import probes
 
-POLL_S: Final = 0.05
-START_TIMEOUT_S: Final = 60.0
-"""Longest wait until the cluster serves, seconds. A restart may have to replay a long log."""
-MINORITY_S: Final = 10.0
-"""The same once most of the members have ended: the others may still be all that are left."""
+DIAGNOSE_S: Final = 1.0
+"""Time between two searches for damaged members, seconds."""
 HEAL_S: Final = 5.0
 """Time for healing faults before the members are stopped, seconds."""
 STOP_TIMEOUT_S: Final = 10.0
 """Time that a member gets between SIGTERM and SIGKILL, seconds."""
-
-
-class StartFailed(Exception):
-    """The cluster did not start, or has ended; the text says why."""
 
 
 class Supervisor:
@@ -48,13 +52,17 @@ class Supervisor:
         printer: Printer,
         *,
         show_logs: bool,
+        repair_command: str,
         dashboard: LocalDashboard | None = None,
         plane: LocalControlPlane | None = None,
     ) -> None:
         self._dashboard, self._plane = dashboard, plane
         self._cluster, self._printer = cluster, printer
         self._members = cluster.members
-        self._show_logs = show_logs
+        self._show_logs, self._repair_command = show_logs, repair_command
+        self._reported_damage: set[str] = set()
+        self._diagnose_at = 0.0
+        self._rescue_failed = False
         self._logs = Logs(cluster.members, printer.line if show_logs else None)
         self._faults = LocalFaults(cluster, printer.write)
         self._hurry = self._start_again = False
@@ -62,13 +70,13 @@ class Supervisor:
         self._pids: dict[str, int] = {}
         """Each member's process as last reported; 0 once its end was reported."""
 
-    def run(self, server: FaultServer | None) -> None:
+    def run(self, server: FaultServer | None, *, repairs: bool = False) -> None:
         """Run until one of `stop_signals` comes, then give the members time to stop.
 
         After a second signal it returns at once. The caller closes the cluster, which kills them.
 
         Raises:
-            StartFailed: the cluster did not start, or no member is left.
+            LocalError: the cluster did not start, or no member is left.
         """
         for number in (*stop_signals(), signal.SIGUSR1):
             signal.signal(number, self._on_signal)
@@ -76,7 +84,7 @@ class Supervisor:
             with self._cluster.busy:
                 if server is not None:
                     server.serve(self._faults.answer)
-                self._start()
+                self._greet(self._start_repaired() if repairs else self._start())
             while not self._cluster.stopping:
                 self._report()
                 time.sleep(POLL_S)
@@ -84,6 +92,9 @@ class Supervisor:
             pass  # stopped while members were starting
         finally:
             self._stop()
+            if self._cluster.busy.acquire(blocking=False):
+                self._cluster.rescue()
+                self._cluster.busy.release()
 
     def _on_signal(self, number: int, _frame: object) -> None:
         if number == signal.SIGUSR1:
@@ -91,11 +102,27 @@ class Supervisor:
         else:
             self._hurry, self._cluster.stopping = self._cluster.stopping, True
 
-    def _start(self) -> None:
+    def _start(self) -> set[int]:
         cluster = self._cluster
-        cluster.start(wait=False)
-        serving = self._wait_serving()
-        (cluster.directory / SERVED_FILE).touch()
+        was_wiped = cluster.has_served() and not any(has_data(m.data_dir) for m in self._members)
+        serving = start_members(cluster, self._logs.read)
+        cluster.record_serving(min(serving))
+        if was_wiped:
+            self._printer.write("No member has any data left, so the cluster begins empty.\n")
+        return serving
+
+    def _start_repaired(self) -> set[int]:
+        serving: set[int] = set()
+        with contextlib.suppress(Damaged):
+            serving = self._start()
+        try:
+            self._printer.write(repair(self._cluster, serving))
+        except (MemberEnded, NotInTime, ValueError) as error:
+            raise LocalError(f"the repair failed, and has deleted nothing: {error}") from error
+        return set(self._cluster.numbers)
+
+    def _greet(self, serving: set[int]) -> None:
+        cluster = self._cluster
         if cluster.calls is not None:
             cluster.calls.refresh()  # or it might refuse the user's first connection
         self._logs.read()  # the table supersedes the elections so far
@@ -117,40 +144,6 @@ class Supervisor:
             self._printer.write(self._plane.start_and_greet())
         self._printer.write(f"{ui}{logs}Ctrl-C stops the cluster.\n")
 
-    def _wait_serving(self) -> set[int]:
-        """Wait until each member serves or has ended; return those that serve."""
-        give_up_at = time.monotonic() + START_TIMEOUT_S
-        serving: set[int] = set()
-        while time.monotonic() < give_up_at:
-            starting = [i for i, m in enumerate(self._members) if m.running and i not in serving]
-            if not starting:
-                break
-            for number in starting:
-                with contextlib.suppress(MemberEnded):
-                    if probes.serves(self._cluster, number):
-                        serving.add(number)
-                self._logs.read()
-                if self._cluster.stopping:
-                    raise InterruptedError
-            if not self._majority():
-                give_up_at = min(give_up_at, time.monotonic() + MINORITY_S)
-            time.sleep(POLL_S)
-        if not serving:
-            raise StartFailed(self._why_not())
-        return serving
-
-    def _why_not(self) -> str:
-        ended = [member for member in self._members if not member.running]
-        for member in sorted(ended, key=self._cluster.was_removed):
-            return f"{member.name} ended before it served{log_tail(self._cluster, member)}"
-        return f"the cluster is not ready after {START_TIMEOUT_S:.0f} s"
-
-    def _majority(self) -> bool:
-        """Return whether most of the members that were not removed are running."""
-        removed = sum(map(self._cluster.was_removed, self._members))
-        running = sum(member.running for member in self._members)
-        return 2 * running > len(self._members) - removed
-
     def _report(self) -> None:
         elected = self._logs.read()
         if self._dashboard and (ended := self._dashboard.report_end()):
@@ -160,8 +153,10 @@ class Supervisor:
         if self._cluster.busy.acquire(blocking=False):
             try:
                 self._faults.report()
-                self._report_members()
-                if self._start_again:
+                if self._rescue():
+                    self._report_members()
+                    self._diagnose()
+                if self._start_again and not self._rescue_failed:
                     self._start_again = False
                     self._restart_ended()
             finally:
@@ -171,8 +166,46 @@ class Supervisor:
                 self._leader_pid = pid(member)
                 self._printer.write(f"{member.name} (pid {pid(member)}) leads now.\n")
 
+    def _rescue(self) -> bool:
+        """Save the files of members that have lost their directory; return False if that fails."""
+        try:
+            self._cluster.watch_directories()
+        except OSError as error:
+            if not self._rescue_failed:
+                self._printer.write(
+                    f"Cannot save the files of a member that has lost its directory: {error}."
+                    " Correct that before you stop the cluster, or they are gone.\n"
+                )
+            self._rescue_failed = True
+        else:
+            self._rescue_failed = False
+        return not self._rescue_failed
+
+    def _diagnose(self) -> None:
+        """Report each damaged member once, and notice if a quorum has outlived a rescue."""
+        if time.monotonic() < self._diagnose_at:
+            return
+        cluster = self._cluster
+        active = (number for number, member in enumerate(self._members) if member.active)
+        if rescued(cluster.directory) and cluster.majority_runs():
+            serving = next((number for number in active if serves(cluster, number)), None)
+            if serving is not None:
+                with contextlib.suppress(OSError):  # the next search tries again
+                    cluster.record_serving(serving)
+        step = f"To replace it:\n  {fault_command(cluster)} repair"
+        if not self._takes_requests():
+            step = f"To replace it, stop the cluster with Ctrl-C and run:\n  {self._repair_command}"
+        damage = {member.name: why for member in self._members if (why := cluster.damage(member))}
+        for name in sorted(damage.keys() - self._reported_damage):
+            self._printer.write(f"{name} {damage[name]}. {step}\n")
+        self._reported_damage = set(damage)
+        self._diagnose_at = time.monotonic() + DIAGNOSE_S
+
+    def _takes_requests(self) -> bool:
+        return socket_path(self._cluster.directory).is_socket()
+
     def _report_members(self) -> None:
-        """Report members that have started or ended. Raises StartFailed if none is left."""
+        """Report members that have started or ended. Raises LocalError if none is left."""
         cluster, killed = self._cluster, self._faults.killed()
         ended = False
         for member in self._members:
@@ -180,28 +213,31 @@ class Supervisor:
             if now == self._pids[member.name]:
                 continue
             self._pids[member.name] = now
+            self._reported_damage.discard(member.name)
             if now:
                 self._printer.write(f"{member.name} runs again (pid {now})\n")
                 continue
             ended = True
-            member.removed = cluster.was_removed(member) or not has_data(member)
-            if member.name not in killed:
-                self._printer.write(how_it_ended(cluster, member))
-        if not killed and not any(self._pids.values()):
-            raise StartFailed("no member is left")
-        if ended and any(self._pids.values()) and not self._majority():
+            member.removed = cluster.was_removed(member)
+            if member.name not in killed and not cluster.damage(member):
+                self._printer.write(how_it_ended(member))
+        if not any(self._pids.values()):
+            is_damaged = any(map(cluster.damage, self._members))
+            if is_damaged and not self._takes_requests():
+                raise Damaged("no member is left, because their directories were changed")
+            if not is_damaged and not killed:
+                raise LocalError("no member is left")
+        elif ended and not cluster.majority_runs():
             self._printer.write(
                 "Without a majority, nothing can be written, and read only with --consistency=s.\n"
             )
 
     def _restart_ended(self) -> None:
+        cluster = self._cluster
+        self._reported_damage.clear()
         for number, member in enumerate(self._members):
-            if member.running:
-                continue
-            if self._cluster.was_removed(member) and has_data(member):
-                self._printer.write(how_it_ended(self._cluster, member))
-            else:
-                self._cluster.start(number, wait=False)
+            if not member.running and cluster.may_restart(member):
+                cluster.start(number, wait=False)
                 self._pids[member.name] = pid(member)
                 self._printer.write(f"{member.name} runs again (pid {pid(member)})\n")
         if self._plane:

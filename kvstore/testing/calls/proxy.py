@@ -73,6 +73,11 @@ class CallProxy(Control):
         )
         return self._ports[-1]
 
+    def listen_also_on(self, host: str) -> None:
+        """Open the members' ports on another address of this machine too."""
+        for port, member in zip(self._ports, self._members, strict=True):
+            self.thread.call(partial(self._listen, port, member, PROGRAM, host))
+
     def endpoints(self, caller: str) -> list[str]:
         """Open another port for each member, whose calls are recorded under a name."""
         ports = [self.thread.call(partial(self._listen, 0, m, caller)) for m in self._members]
@@ -116,11 +121,11 @@ class CallProxy(Control):
 
     # Connections.
 
-    def _listen(self, port: int, member: _Member, caller: str) -> int:
+    def _listen(self, port: int, member: _Member, caller: str, host: str = "127.0.0.1") -> int:
         def accepted(sock: socket.socket) -> None:
             self.thread.spawn(self._serve(sock, member, caller))
 
-        self._listeners.append(Listener(("127.0.0.1", port), member.accepts, accepted))
+        self._listeners.append(Listener((host, port), member.accepts, accepted))
         return self._listeners[-1].address[1]
 
     def _refresh(self) -> None:

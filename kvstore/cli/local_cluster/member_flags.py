@@ -1,0 +1,47 @@
+"""Checks the server flags that ``kvstore local --flags`` passes to every member."""
+
+from __future__ import annotations
+
+import shlex
+from argparse import ArgumentTypeError
+from collections.abc import Sequence
+from fnmatch import fnmatchcase
+from typing import Final
+
+from kvstore.server.flags.sources import UsageError, parse_command_line
+
+_RESERVED: Final = {
+    "name initial-cluster* discovery*": "use --size",
+    "data-dir wal-dir": "use --data-dir outside of --flags",
+    "*-client-urls *-client-http-urls *-peer-urls": "use --base-port or --client-address",
+    "*cert-file *key-file *trusted-ca-file *client-cert-auth *auto-tls peer-cert-allowed-*": (
+        "use --tls"
+    ),
+    "log-format log-outputs": "use --logs",
+    "join* force-new-cluster": "use --repair",
+    "config-file": "pass the file's settings as flags",
+}
+"""Patterns of the flags that would undo the cluster's layout, and what to do instead."""
+
+
+def parse_flags(text: str) -> list[str]:
+    """Split the value of ``--flags`` as a shell would. Raises ArgumentTypeError."""
+    try:
+        words = shlex.split(text)
+        parsed = parse_command_line(words)
+    except (UsageError, ValueError) as error:
+        raise ArgumentTypeError(str(error)) from None
+    if parsed.help or parsed.positional or "--" in words or "version" in parsed.values:
+        raise ArgumentTypeError(f"expected only settings of kvstore server --help, not {text!r}")
+    for name in parsed.values:
+        for patterns, advice in _RESERVED.items():
+            if any(fnmatchcase(name, pattern) for pattern in patterns.split()):
+                raise ArgumentTypeError(f"kvstore local controls --{name} itself; {advice}")
+    return words
+
+
+def extended_list(name: str, own: Sequence[str], user_flags: Sequence[str]) -> str:
+    """Return a flag whose list has our items and the user's."""
+    given = parse_command_line(user_flags).values.get(name, ())
+    assert isinstance(given, tuple)
+    return f"--{name}={'*' if '*' in given else ','.join([*own, *given])}"

@@ -1,0 +1,127 @@
+"""Saves the data of a member whose directory is removed or replaced while the cluster runs.
+
+The member would go on acknowledging writes into deleted files, which vanish when it exits. So
+``kvstore local`` holds the same files open, kills the member, and copies them. Unlike a snapshot,
+that needs neither a quorum nor a password.
+"""
+
+from __future__ import annotations
+
+import os
+import shutil
+import tempfile
+import time
+from contextlib import suppress
+from pathlib import Path
+from typing import Final
+
+from kvstore.cli.local_cluster.member_data import DATABASE, IDENTITY, SNAP, WAL, segments
+from kvstore.system.files import sync_directory, sync_file
+
+KEEP_DELETED_S: Final = 10.0
+"""Time for which a deleted log segment stays open. At first, an ``rm -r`` looks like the member
+releasing an old segment."""
+_CHUNK_BYTES: Final = 64 << 10
+
+
+def rescued(directory: Path) -> list[Path]:
+    """Return the copies that were saved since a cluster last served."""
+    return sorted(directory.glob("infra?.rescued-*"))
+
+
+class OpenFiles:
+    """Descriptors of the files in one member's data directory, by their relative paths."""
+
+    def __init__(self, data_dir: Path) -> None:
+        self._data_dir = data_dir
+        self._descriptors: dict[Path, int] = {}
+        self._seen_at: dict[Path, float] = {}
+        self._identity_mtime_ns = 0
+
+    def refresh(self) -> bool:
+        """Open the member's new files. Return False if somebody else has changed the directory."""
+        try:
+            log = [WAL / path.name for path in segments(self._data_dir)]
+            if self._descriptors and not self._is_same_directory(log):
+                return False
+            paths = [WAL, SNAP, DATABASE, IDENTITY]
+            if not log or not all((self._data_dir / path).exists() for path in paths):
+                return not self._descriptors
+            now = time.monotonic()
+            for path in (*paths, *log):
+                with suppress(FileNotFoundError):  # the member has just released this segment
+                    self._open(path)
+                    self._seen_at[path] = now
+        except (FileNotFoundError, NotADirectoryError):
+            return not self._descriptors
+        for path, seen_at in list(self._seen_at.items()):
+            if path.parent == WAL and now > seen_at + KEEP_DELETED_S:
+                os.close(self._descriptors.pop(path))
+                del self._seen_at[path]
+        return True
+
+    def are_deleted(self) -> bool:
+        """Return whether the database or the end of the log would vanish with its descriptor."""
+        vital = (DATABASE, self._last_segment())
+        return any(not os.fstat(fd).st_nlink for at, fd in self._descriptors.items() if at in vital)
+
+    def save(self) -> Path:
+        """Copy the files of a stopped member to a new directory, and return it. Raises OSError."""
+        parent = self._data_dir.parent
+        parent.mkdir(parents=True, exist_ok=True)
+        draft = Path(tempfile.mkdtemp(prefix=f".{self._data_dir.stem}.rescued-", dir=parent))
+        try:
+            for folder in (WAL, SNAP):
+                (draft / folder).mkdir(parents=True)
+            for path in self._descriptors.keys() - {WAL, SNAP}:
+                _copy_sparse(self._descriptors[path], draft / path)
+            for folder in (WAL, SNAP, WAL.parent, Path()):
+                sync_directory(draft / folder)
+            saved = draft.rename(parent / draft.name.removeprefix("."))
+        except OSError:
+            shutil.rmtree(draft, ignore_errors=True)
+            raise
+        sync_directory(parent)
+        return saved
+
+    def close(self) -> None:
+        """Close all files. The next `refresh` accepts whichever directory is there then."""
+        self._seen_at.clear()
+        while self._descriptors:
+            os.close(self._descriptors.popitem()[1])
+
+    def _is_same_directory(self, log: list[Path]) -> bool:
+        has_end_of_log = bool(log) and log[-1] >= self._last_segment()
+        # The member replaces this file by renaming, while cp writes into it.
+        identity = self._descriptors.get(IDENTITY)
+        overwritten = identity is None or os.fstat(identity).st_mtime_ns != self._identity_mtime_ns
+        return has_end_of_log and not overwritten and self._is_open(WAL) and self._is_open(SNAP)
+
+    def _last_segment(self) -> Path:
+        return max((path for path in self._descriptors if path.parent == WAL), default=WAL)
+
+    def _is_open(self, path: Path) -> bool:
+        held = self._descriptors.get(path)
+        return held is not None and os.path.samestat(os.fstat(held), (self._data_dir / path).stat())
+
+    def _open(self, path: Path) -> None:
+        if self._is_open(path):
+            return
+        descriptor = os.open(self._data_dir / path, os.O_RDONLY)
+        if path in self._descriptors:
+            os.close(self._descriptors[path])
+        self._descriptors[path] = descriptor
+        if path == IDENTITY:
+            self._identity_mtime_ns = os.fstat(descriptor).st_mtime_ns
+
+
+def _copy_sparse(descriptor: int, target: Path) -> None:
+    """Copy a file durably, with holes for its zeros: most of a log segment is preallocated."""
+    with target.open("xb") as file:
+        while chunk := os.pread(descriptor, _CHUNK_BYTES, file.tell()):
+            if chunk == bytes(len(chunk)):
+                file.seek(len(chunk), os.SEEK_CUR)
+            else:
+                file.write(chunk)
+        file.truncate()
+        sync_file(file.fileno())
