@@ -12,7 +12,7 @@ from kvstore.client.connection import Connection, log
 from kvstore.client.errors import Closed, Compacted, RolledBack, Unavailable
 from kvstore.client.kv import MAX_PAGE_KEYS, AsyncKV, Pages
 from kvstore.client.retries import MAX_PAUSE_S
-from kvstore.client.values import decode, event_of, with_range
+from kvstore.client.values import decode, event_of, with_range, with_revision_ends
 from kvstore.client.watch import Watch, checked
 
 T = TypeVar("T")
@@ -115,7 +115,8 @@ class Replica(Generic[AnyStr]):
             self.stop()
 
     async def _apply_next(self) -> None:
-        events = [event_of(e, self._prefix) for e in checked(await self.watch.read()).events]
+        received = with_revision_ends(checked(await self.watch.read()).events)
+        events = [event_of(event, self._prefix, is_last) for event, is_last in received]
         with self._changing():
             for event in events:
                 if event.value is None:

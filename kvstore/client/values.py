@@ -7,7 +7,8 @@ as in file names, and are written back unchanged.
 from __future__ import annotations
 
 import inspect
-from dataclasses import dataclass
+from collections.abc import Sequence
+from dataclasses import dataclass, field
 from typing import Any, AnyStr, Generic, TypeVar
 
 from kvstore.pb import kv_pb2
@@ -38,6 +39,16 @@ class Event(Generic[AnyStr]):
     revision: int
     previous: AnyStr | None = None
     """The previous value, if the key existed and the watch has ``prev_kv=True``."""
+    last_in_revision: bool = field(default=True, compare=False, repr=False)
+    """False if the watch has more events of the same transaction or range deletion."""
+
+    @property
+    def resume_revision(self) -> int:
+        """The ``start_revision`` with which a new watch misses nothing after this event.
+
+        Unless the event is the last of its revision, that watch repeats the whole revision.
+        """
+        return self.revision + 1 if self.last_in_revision else self.revision
 
     @property
     def deleted(self) -> bool:
@@ -68,11 +79,17 @@ def entry_of(kv: kv_pb2.KeyValue, like: AnyStr) -> Entry[AnyStr]:
     return Entry(key, value, kv.create_revision, kv.mod_revision, kv.version, kv.lease)
 
 
-def event_of(event: kv_pb2.Event, like: AnyStr) -> Event[AnyStr]:
+def event_of(event: kv_pb2.Event, like: AnyStr, last_in_revision: bool = True) -> Event[AnyStr]:
     kv = event.kv
     value = None if event.type == kv_pb2.Event.DELETE else decode(kv.value, like)
     previous = decode(event.prev_kv.value, like) if event.HasField("prev_kv") else None
-    return Event(decode(kv.key, like), value, kv.mod_revision, previous)
+    return Event(decode(kv.key, like), value, kv.mod_revision, previous, last_in_revision)
+
+
+def with_revision_ends(events: Sequence[kv_pb2.Event]) -> list[tuple[kv_pb2.Event, bool]]:
+    """Pair each event of whole revisions with whether it is the last of its revision."""
+    revisions = [*(event.kv.mod_revision for event in events), 0]
+    return [(event, revisions[i] != revisions[i + 1]) for i, event in enumerate(events)]
 
 
 def prefix_end(prefix: Data) -> bytes:

@@ -9,7 +9,7 @@ from typing import Any, AnyStr, Final, Generic, Self
 from kvstore.client.connection import Connection
 from kvstore.client.errors import Closed, Compacted, RolledBack
 from kvstore.client.resource import Resource
-from kvstore.client.values import Event, event_of
+from kvstore.client.values import Event, event_of, with_revision_ends
 from kvstore.client.watch import Watch, checked
 from kvstore.pb import kv_pb2
 
@@ -22,7 +22,7 @@ class _Buffer:
 
     def __init__(self, connection: Connection, watch: Watch) -> None:
         self._connection, self.watch = connection, watch
-        self.events: deque[kv_pb2.Event] = deque()
+        self.events: deque[tuple[kv_pb2.Event, bool]] = deque()
         self.error: Exception | None = None
         self.filled, self.drained = connection.runtime.condition(), connection.runtime.condition()
 
@@ -30,7 +30,10 @@ class _Buffer:
         self._connection.add_closer(self.drained.notify)
         try:
             while True:
-                self.events.extend(checked(await self.watch.read()).events)
+                events: list[kv_pb2.Event] = []
+                while (response := checked(await self.watch.read())).fragment:
+                    events += response.events
+                self.events.extend(with_revision_ends([*events, *response.events]))
                 self.filled.notify()
                 if len(self.events) > READ_AHEAD:
                     await self.drained.wait_for(self._may_read, None)
@@ -82,13 +85,13 @@ class AsyncWatcher(Resource, Generic[AnyStr]):
         while not self._closed:
             ended = buffer.watch.closed
             try:
-                event = buffer.events.popleft()
+                event, is_last = buffer.events.popleft()
             except IndexError:
                 if ended:
                     break
                 buffer.drained.notify()
             else:
-                return event_of(event, self._like)
+                return event_of(event, self._like, is_last)
             if not await buffer.filled.wait_for(
                 lambda: buffer.events or buffer.watch.closed, timeout_s
             ):
