@@ -9,7 +9,7 @@ from kvstore.server.bootstrap import identity_file
 from kvstore.server.members.cluster import Cluster
 from kvstore.server.node.member import store_applied
 from kvstore.server.storage.backend.contract import Backend, store_format
-from kvstore.server.storage.wal.log import Recovered, Wal
+from kvstore.server.storage.wal.log import SEGMENT_BYTES, Recovered, Wal
 from raft import HardState, SnapshotMeta, untagged
 
 
@@ -21,7 +21,12 @@ def create_at(
 
 
 def create_and_open(
-    wal_dir: Path, backend: Backend, cluster: Cluster, member_id: int, position: SnapshotMeta
+    wal_dir: Path,
+    backend: Backend,
+    cluster: Cluster,
+    member_id: int,
+    position: SnapshotMeta,
+    segment_bytes: int = SEGMENT_BYTES,
 ) -> tuple[Wal, Recovered]:
     """Do `create_at`, and return what `Wal.open` would, without reading a segment of zeros."""
     store_format(backend)
@@ -36,5 +41,11 @@ def create_and_open(
     }
     metadata = json.dumps(header).encode()
     hard_state = HardState(term=untagged(position.term), vote=0, commit=position.index)
-    wal = Wal.create(str(wal_dir), metadata, hard_state=hard_state, snapshot=position)
+    wal = Wal.create(
+        str(wal_dir),
+        metadata,
+        hard_state=hard_state,
+        snapshot=position,
+        segment_bytes=segment_bytes,
+    )
     return wal, Recovered(metadata, hard_state, position, [])

@@ -25,7 +25,7 @@ from kvstore.server.storage.backend.contract import (
 )
 from kvstore.server.storage.backend.lmdb import LmdbBackend
 from kvstore.server.storage.durable import sync_directory
-from kvstore.server.storage.wal.log import Wal, remove_log
+from kvstore.server.storage.wal.log import SEGMENT_BYTES, UNSYNCED_SEGMENT_BYTES, Wal, remove_log
 from raft import SnapshotMeta
 
 log = logging.getLogger("server")
@@ -49,10 +49,10 @@ def first_start(config: Config, wal_dir: Path, snap_dir: Path) -> tuple[State, W
         backend = _empty_backend(snap_dir)
         cluster = Cluster.bootstrap(backend, initial, token)
         return _create(
-            wal_dir, snap_dir, backend, cluster, member_id, first_position(cluster.members)
+            config, wal_dir, snap_dir, backend, cluster, member_id, first_position(cluster.members)
         )
     member_id, remote = _join(config, snap_dir) if config.join else find_cluster(config)
-    return _start_empty(wal_dir, snap_dir, member_id, remote)
+    return _start_empty(config, wal_dir, snap_dir, member_id, remote)
 
 
 def is_unused(state: State) -> bool:
@@ -78,20 +78,23 @@ def join_again(config: Config, wal_dir: Path, state: State, wal: Wal) -> tuple[S
     wal.close()
     state.backend.close()
     remove_log(str(wal_dir))
-    return identify(config, wal_dir, *_start_empty(wal_dir, state.snap_dir, member_id, remote))
+    return identify(
+        config, wal_dir, *_start_empty(config, wal_dir, state.snap_dir, member_id, remote)
+    )
 
 
 def _start_empty(
-    wal_dir: Path, snap_dir: Path, member_id: int, remote: Remote
+    config: Config, wal_dir: Path, snap_dir: Path, member_id: int, remote: Remote
 ) -> tuple[State, Wal]:
     """Start with an empty log: the leader sends a snapshot, which contains the configuration."""
     backend = _empty_backend(snap_dir)
     members = [replace(info, dir_incarnation=None) for info in remote.members.values()]
     cluster = Cluster.write(backend, remote.cluster_id, members)
-    return _create(wal_dir, snap_dir, backend, cluster, member_id, SnapshotMeta())
+    return _create(config, wal_dir, snap_dir, backend, cluster, member_id, SnapshotMeta())
 
 
 def _create(
+    config: Config,
     wal_dir: Path,
     snap_dir: Path,
     backend: Backend,
@@ -99,7 +102,8 @@ def _create(
     member_id: int,
     applied: SnapshotMeta,
 ) -> tuple[State, Wal]:
-    wal, recovered = create_and_open(wal_dir, backend, cluster, member_id, applied)
+    segment_bytes = UNSYNCED_SEGMENT_BYTES if config.unsafe_no_fsync else SEGMENT_BYTES
+    wal, recovered = create_and_open(wal_dir, backend, cluster, member_id, applied, segment_bytes)
     return State(member_id, cluster, backend, snap_dir, recovered, applied, True), wal
 
 

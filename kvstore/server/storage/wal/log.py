@@ -68,6 +68,9 @@ __all__ = ["Appended", "Batch", "Recovered", "Wal", "Write"]
 SEGMENT_BYTES = 64 << 20
 """Size of a segment file. A group of batches that needs more gets a larger segment."""
 
+UNSYNCED_SEGMENT_BYTES = 4 << 20
+"""The same for a log without syncs. It starts a segment cheaply, and is often on a small tmpfs."""
+
 ZERO_AHEAD_BYTES = 256 << 10
 """How far zeros are written ahead of the frames. On ext4 with frames of 4 KB, a mean append takes
 139 µs without them and 90 µs with them. Larger values gain nothing more."""
@@ -230,6 +233,7 @@ class Wal:
         After a power cut, `open` then finds the log as it was at some earlier time, or refuses it.
         """
         self._syncs = False
+        self._segment_bytes = min(self._segment_bytes, UNSYNCED_SEGMENT_BYTES)
 
     def sync_segments(self) -> None:
         """Make every segment durable, whoever has written it. Raises OSError."""
