@@ -361,12 +361,7 @@ def test_a_removed_member_is_replaced_as_the_hint_says(tmp_path: Path) -> None:
     with local(tmp_path, *options, port=port) as cluster:
         cluster.read_until(r"^infra3 .* ended$")
         cluster.read_until("^infra3 was removed from the cluster. To replace it:$")
-        hints = [cluster.read_until("^  .*$")[0].strip() for _ in range(3)]
-        subprocess.run(hints[0].split(), cwd=tmp_path, check=True)
-        with Client(f"127.0.0.1:{port}") as client:
-            url = hints[1].partition("--peer-urls=")[2]
-            change(client, "MemberAdd", rpc_pb2.MemberAddRequest(peerURLs=[url]))
-        subprocess.run(hints[2].split(), check=True)
+        subprocess.run(cluster.read_until("^  .*$")[0], shell=True, cwd=tmp_path, check=True)
         cluster.read_until("^infra3 runs again")
         with Client(f"127.0.0.1:{port + 20}", dial_timeout_s=30) as client:
             assert client.get(b"kept").kvs[0].value == b"1"
@@ -392,12 +387,11 @@ def test_members_without_data_never_begin_a_cluster_of_their_own(tmp_path: Path)
         shutil.rmtree(tmp_path / "data" / f"{name}.etcd")
     with local(tmp_path, *options, port=port) as cluster:
         cluster.read_until(r"^infra1 .* leader$")
-        cluster.read_until("^infra2 could not join the cluster")
-        cluster.read_until("member count is unequal")
-        cluster.read_until("^infra3 could not join the cluster")
+        cluster.read_until("^infra2 has no data")
+        cluster.read_until("^infra3 has no data")
         with Client(f"127.0.0.1:{port}") as client:
             assert client.get(b"kept").kvs[0].value == b"1"
-            url = cluster.read_until("--peer-urls=(.*)$")[1]
+            url = f"http://127.0.0.1:{port + 21}"
             client.call("Cluster/MemberAdd", rpc_pb2.MemberAddRequest(peerURLs=[url]))
         cluster.process.send_signal(signal.SIGINT)
         assert cluster.end() == 0

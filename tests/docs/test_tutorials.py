@@ -63,7 +63,7 @@ def test_the_simulated_example_fails_and_is_fixed(terminal):
 @needs_curl
 def test_the_commands_for_a_local_cluster_work(terminal):
     page = "docs/local-cluster.md"
-    for heading in ("Start it", "Read and write", "Inject faults"):
+    for heading in ("Start it", "Read and write", "Inject faults", "Repair it"):
         terminal.follow(blocks(page, heading))
     terminal.close()
     terminal.follow(blocks(page, "Break links and calls"))

@@ -2,16 +2,14 @@
 
 from kvstore.testing.launch.processes import PORTS_OF_A_PROCESS, free_ports
 
-SPAN = 22
-"""From the first member's client port to the third member's peer port."""
 
-
-def free_base_port():
-    """Return a base port for three members, within the range that this process has reserved."""
+def free_base_port(size=3):
+    """Return a base port for `size` members, within the range that this process has reserved."""
+    span = 10 * (size - 1) + 2  # from the first client port to the last peer port
     row = []
     for _ in range(2 * PORTS_OF_A_PROCESS):
         [port] = free_ports(1)
         row = [*row, port] if row and row[-1] == port - 1 else [port]
-        if len(row) == SPAN:
+        if len(row) == span:
             return row[0]
-    raise OSError(f"no {SPAN} free ports in a row on 127.0.0.1")
+    raise OSError(f"no {span} free ports in a row on 127.0.0.1")
