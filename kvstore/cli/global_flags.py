@@ -12,6 +12,7 @@ from collections.abc import Callable, Mapping
 from typing import Any, Final, NamedTuple
 
 from kvstore.text.go_syntax import ValueSyntaxError, parse_bool, parse_duration_ns, parse_int
+from kvstore.text.quantities import plain_bytes
 
 
 def boolean(text: str) -> bool:
@@ -29,11 +30,21 @@ def integer(text: str) -> int:
         raise argparse.ArgumentTypeError(f"{text!r} is not an integer of 64 bits") from None
 
 
+def byte_count(text: str) -> int:
+    """Parse a size of etcdctl, which has no unit."""
+    try:
+        return parse_int(text)
+    except ValueSyntaxError:
+        raise argparse.ArgumentTypeError(f"{text!r} is not {plain_bytes(text)}") from None
+
+
 def _seconds(text: str) -> float:
     try:
         return parse_duration_ns(text) / 1e9
     except ValueSyntaxError:
-        raise argparse.ArgumentTypeError(f"{text!r} is not a duration such as 1.5s") from None
+        raise argparse.ArgumentTypeError(
+            f"{text!r} is not a duration with a unit, such as 1.5s"
+        ) from None
 
 
 def _listed(text: str) -> str:
@@ -67,8 +78,8 @@ FLAGS: Final[Mapping[str, GlobalFlag]] = {
     "command-timeout": GlobalFlag("5s", "time allowed for a request", _seconds),
     "keepalive-time": GlobalFlag("30s", "silence before a ping, at least 10s; 0: never", _seconds),
     "keepalive-timeout": GlobalFlag("20s", "time allowed to answer a ping", _seconds),
-    "max-request-bytes": GlobalFlag("0", "largest request; 0: no limit", integer),
-    "max-recv-bytes": GlobalFlag("0", "largest response; 0: no limit", integer),
+    "max-request-bytes": GlobalFlag("0", "largest request; 0: no limit", byte_count),
+    "max-recv-bytes": GlobalFlag("0", "largest response; 0: no limit", byte_count),
     "insecure-transport": GlobalFlag("true", "with =false, connect only over TLS", boolean),
     "debug": GlobalFlag("false", "print the settings and each failed endpoint", boolean),
     "insecure-skip-tls-verify": GlobalFlag("false", "refused with TLS: use --cacert", boolean),

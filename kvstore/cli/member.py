@@ -14,7 +14,11 @@ from kvstore.pb import rpc_pb2
 
 
 def _id(call: Invocation) -> int:
-    return number(call.words[0], "the member's ID", base=16, signed=False)
+    # A name cannot stand in for the ID, because a name such as "db1" is a valid ID too.
+    try:
+        return number(call.words[0], "the member's ID", base=16, signed=False)
+    except BadArguments as error:
+        raise BadArguments(f"{error}: kvstore member list shows it in the first column") from None
 
 
 def _peer_urls(call: Invocation) -> str:

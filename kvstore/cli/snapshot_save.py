@@ -38,7 +38,12 @@ def save(options: argparse.Namespace, progress: Progress = unreported) -> str:
     filename = options.filename
     target = Path(filename)
     _check_replaceable(target)
-    descriptor, name = tempfile.mkstemp(".part", f"{target.name}.", target.parent)
+    try:
+        descriptor, name = tempfile.mkstemp(".part", f"{target.name}.", target.parent)
+    except FileNotFoundError:
+        raise SnapshotError(f"the folder {target.parent} does not exist: create it") from None
+    except OSError as error:
+        raise SnapshotError(f"cannot write into {target.parent}: {error.strerror}") from None
     part = Path(name)
     try:
         with open(descriptor, "w+b") as file:

@@ -236,6 +236,14 @@ def may_have_applied(error: grpc.RpcError) -> bool:
     return is_transient(error) and details not in NOT_PROPOSED and not never_sent(error)
 
 
+def port_hint(error: grpc.RpcError) -> str:
+    """Return advice if the server answered in another protocol than gRPC, or ""."""
+    signs = ("Expected SETTINGS frame", "Trying to connect an http1.x server")
+    if not any(sign in str(error.details()) for sign in signs):
+        return ""
+    return "this is not a client port; use the port of --listen-client-urls, not the peer port"
+
+
 def tls_hint(error: grpc.RpcError, secure: bool) -> str:
     """Return a likely cause if the server hung up while the client connected, or ""."""
     signs = ("Socket closed", "Unwrap failed", "TSI_DATA_CORRUPTED")

@@ -9,7 +9,7 @@ from typing import Final
 import grpc
 
 from kvstore.client.dialer import PAUSE_S
-from kvstore.client.errors import Unavailable, Unreachable, tls_hint
+from kvstore.client.errors import Unavailable, Unreachable, port_hint, tls_hint
 
 MAX_PAUSE_S: Final = 0.5
 MIN_ATTEMPT_S: Final = 0.5
@@ -60,5 +60,6 @@ class Retries:
                 (Unavailable, self._server_error) if self._server_error else (Unreachable, error)
             )
             hint = f"endpoints: {', '.join(self._targets)}{tls_hint(cause, secure)}"
+            hint += f"; {advice}" if (advice := port_hint(cause)) else ""
             raise kind(str(cause.details()), cause.code(), hint) from cause
         return min(PAUSE_S + (now - self._started) / 20, MAX_PAUSE_S) if tried_all else 0

@@ -8,7 +8,9 @@ shows. The repository's jepsen/README.md has a map of all fault tools.
 Names are imported on first use, because every pytest run in the environment loads this package.
 """
 
+import sys
 from importlib import import_module
+from pathlib import Path
 from typing import TYPE_CHECKING
 
 from kvstore._old_paths import MOVED
@@ -43,8 +45,17 @@ else:
             if name in names:
                 if module.startswith("simulation.") and (why := needs_posix(name)):
                     raise ImportError(why)
-                return getattr(import_module(f"{__name__}.{module}"), name)
+                try:
+                    return getattr(import_module(f"{__name__}.{module}"), name)
+                except (ImportError, AttributeError):
+                    _require_our_raft()
+                    raise
         raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
+
+    def _require_our_raft() -> None:
+        path = getattr(sys.modules.get("raft"), "__file__", None)
+        if path and Path(path).parent != Path(__file__).parents[2] / "raft":
+            raise ImportError(f"{path} hides kvstore's package raft: rename your module") from None
 
     def __dir__() -> list[str]:
         return [*globals(), *__all__]

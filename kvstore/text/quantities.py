@@ -8,12 +8,11 @@ from __future__ import annotations
 import math
 import re
 from argparse import ArgumentTypeError
-from fractions import Fraction
 from typing import Final
 
 from kvstore.text.go_syntax import parse_duration_ns
 
-_SIZE: Final = re.compile(r"(\d{1,20}(?:\.\d{1,20})?) ?(?:([KMGT])(I?))?B?", re.ASCII)
+_SIZE: Final = re.compile(r"(\d{1,20})(?:\.(\d{1,20}))? ?(?:([KMGT])(I?))?B?", re.ASCII)
 
 
 def seconds_or_zero(text: str) -> float:
@@ -43,9 +42,15 @@ def size(text: str) -> int:
     found = _SIZE.fullmatch(text.upper())
     if found is None:
         raise ArgumentTypeError(f"{text!r} is not a size such as 4096, 64MiB or 8GB")
-    number, prefix, binary = found.groups()
+    whole, fraction, prefix, binary = found.groups("")
     power = "KMGT".index(prefix) + 1 if prefix else 0
-    return int(Fraction(number) * (1024 if binary else 1000) ** power)
+    return int(int(whole + fraction) * (1024 if binary else 1000) ** power // 10 ** len(fraction))
+
+
+def plain_bytes(text: str) -> str:
+    """Say what etcd's flags for sizes expect instead of `text`."""
+    example = f", such as {size(text)}" if _SIZE.fullmatch(text.upper()) else ""
+    return f"a number of bytes without a unit{example}"
 
 
 def _duration(text: str, unit_s: int) -> float:

@@ -123,9 +123,9 @@ def test_all_problems_of_flags_and_variables_are_reported_at_once(tmp_path: Path
     assert done.returncode == USAGE_EXIT
     assert done.stderr.partition("Usage:")[0].splitlines() == [
         "flag provided but not defined: -data-dri (did you mean --data-dir?)",
-        'invalid value "x" for flag -snapshot-count: parse error',
+        'invalid value "x" for flag -snapshot-count: parse error (expected a whole number)',
         "'false' is not a valid flag",
-        'invalid value "many" for ETCD_MAX_TXN_OPS: parse error',
+        'invalid value "many" for ETCD_MAX_TXN_OPS: parse error (expected a whole number)',
         f"flag --proxy is refused: {REASONS['proxy']}",
         "auth: invalid auth options: 'basic' is neither simple nor jwt (--auth-token)",
         "--heartbeat-interval must be >0 (set to 0ms)",

@@ -93,9 +93,9 @@ def test_the_help_of_an_option_is_its_whole_entry_in_the_docstring() -> None:
     [
         ("explode", "invalid choice: 'explode'"),
         ("kill", "required: MEMBER"),
-        ("pause leader --for 10", "'10' is not a duration such as 500ms"),
+        ("pause leader --for 10min", "'10min' is not a duration such as 30, 500ms"),
         ("pause leader --for=-1s", "'-1s' is not a duration"),
-        ("pause leader --for 0s", "must be more than 0"),
+        ("pause leader --for 0s", "is not greater than 0"),
         ("slow leader soon", "'soon' is not a duration"),
         ("restart leader --for 1s", "unrecognized arguments: --for"),
         ("expire-lease xyz", "'xyz' is not a lease id in hex"),
@@ -108,7 +108,7 @@ def test_bad_arguments_are_named(words: str, complaint: str) -> None:
 
 def test_without_a_cluster_the_places_that_were_tried_are_named() -> None:
     assert "no cluster runs in .kvstore/local or .kvstore/tls" in fault("heal", code=1)
-    assert fault("list").endswith("No cluster is running.\n")
+    assert f"of {Path.cwd()} or its parents" in fault("list")
     with socket.socket(socket.AF_UNIX) as stale:
         stale.bind(SOCKET_FILE)
     assert "no cluster runs in .." in fault("--data-dir=.", "list", code=1)

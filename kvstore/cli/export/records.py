@@ -20,6 +20,10 @@ from kvstore.client import Entry
 from kvstore.text.spelling import did_you_mean, meant
 
 _FIELDS: Final = frozenset({"key", "key_base64", "value", "value_base64", "lease"})
+_EXPECTED_FORM: Final = (
+    '; expected one object for each key, such as {"key": "a", "value": "1"}.'
+    " `jq 'map_values(tostring) | to_entries'` converts a flat object"
+)
 _READABLE: Final = json.JSONEncoder(ensure_ascii=False).encode
 
 
@@ -79,7 +83,8 @@ def _converted(found: Any) -> tuple[bytes, bytes, bool]:
         found = {f"{name}_base64": found.get(name, "") for name in ("key", "value")}
     elif unknown := found.keys() - _FIELDS:
         name = min(unknown)
-        raise ValueError(f"there is no field {name!r}{did_you_mean(meant(name, _FIELDS))}")
+        similar = meant(name, _FIELDS) if found.keys() & _FIELDS else ""
+        raise ValueError(f"there is no field {name!r}{did_you_mean(similar) or _EXPECTED_FORM}")
     if not (key := _data(found, "key")):
         raise ValueError("the key is empty")
     return key, _data(found, "value"), leased

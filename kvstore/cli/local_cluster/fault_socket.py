@@ -36,7 +36,7 @@ _POLL_S: Final = 0.1
 
 @dataclass(frozen=True, slots=True)
 class Request:
-    """A fault of the catalogue with its arguments, "heal", "repair", "list" or "state" (as JSON)."""
+    """A fault with its arguments, "heal", "repair", "list" or "state" (as JSON)."""
 
     name: str
     arguments: list[Any] = field(default_factory=list)

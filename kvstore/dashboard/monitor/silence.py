@@ -8,6 +8,7 @@ from typing import Final
 import grpc
 
 from kvstore.client import never_sent
+from kvstore.client.errors import port_hint
 
 TIMED_OUT: Final = "timed out"
 REFUSED: Final = "connection refused"
@@ -24,6 +25,8 @@ _HINTS: Final[Mapping[str, str]] = {
 
 def explain_silence(error: grpc.RpcError) -> str:
     """Return why there was no connection."""
+    if advice := port_hint(error):
+        return advice
     details = str(error.details()).removesuffix(": OK")
     hint = next((hint for sign, hint in _HINTS.items() if sign in details), "")
     cause = details.rpartition(": ")[2]

@@ -20,7 +20,7 @@ from yaml.constructor import SafeConstructor
 from kvstore.server.config.config import ConfigError, Report, fail
 from kvstore.server.flags.deprecated import DEPRECATED_BY_CONFIG_KEY
 from kvstore.server.flags.table import BY_CONFIG_KEY, BY_NAME, Flag, Kind
-from kvstore.server.flags.values import Notice, Settings, Value, parse_value
+from kvstore.server.flags.values import Notice, Settings, Value, expected_form, parse_value
 from kvstore.text.go_syntax import MAX_INT64, MAX_UINT32, MAX_UINT64, parse_duration_ns
 from kvstore.text.spelling import nearest
 
@@ -169,7 +169,7 @@ def _value(flag: Flag, node: Node) -> Value:
             raise ValueError("must be true or false")
         return _BOOLEANS[text.lower()]
     if flag.kind in _RANGES:
-        return _number(flag.kind, text)
+        return _number(flag, text)
     try:
         return parse_value(flag, text)
     except ValueError as error:
@@ -189,9 +189,10 @@ def _text(node: Node, expected: str) -> str:
         raise ValueError("must be valid Unicode") from None
 
 
-def _number(kind: Kind, text: str) -> int:
+def _number(flag: Flag, text: str) -> int:
     """Parse an integer. Helm and other tools write large ones as floats: ``8.589934592e+09``."""
-    expected = "an integer"
+    kind, form = flag.kind, expected_form(flag, text)
+    expected = f"an integer: {form}" if "unit" in form else "an integer"
     if kind is Kind.DURATION:
         expected = "a duration such as 5s, or an integer number of nanoseconds"
         with suppress(ValueError):

@@ -19,7 +19,7 @@ from typing import Final
 from kvstore.server.config.config import ConfigError, Report, fail
 from kvstore.server.flags.deprecated import DEPRECATED, DEPRECATED_BY_ENV, move_to_successors
 from kvstore.server.flags.table import BY_ENV, BY_NAME, FLAGS, REMOVED_BY_NAME, Flag, Kind, Status
-from kvstore.server.flags.values import Notice, Settings, Value, parse_value
+from kvstore.server.flags.values import Notice, Settings, Value, expected_form, parse_value
 from kvstore.server.main.command_line import MASK, SECRET_FLAGS
 from kvstore.text.spelling import meant, nearest
 
@@ -86,9 +86,16 @@ def _parse_flag(name: str, text: str | None, rest: deque[str]) -> Value:
     try:
         return parse_value(flag, text)
     except ValueError as error:
+        why = _explained(error, flag, text)
         if flag.kind is Kind.BOOL:
-            raise UsageError(f'invalid boolean value "{text}" for -{flag.name}: {error}') from None
-        raise UsageError(f'invalid value "{text}" for flag -{flag.name}: {error}') from None
+            raise UsageError(f'invalid boolean value "{text}" for -{flag.name}: {why}') from None
+        raise UsageError(f'invalid value "{text}" for flag -{flag.name}: {why}') from None
+
+
+def _explained(error: ValueError, flag: Flag, text: str) -> str:
+    """Return Go's reason for refusing a value, and what the flag takes."""
+    form = "" if "out of range" in str(error) else expected_form(flag, text)
+    return f"{error} (expected {form})" if form else str(error)
 
 
 def _undefined(name: str) -> str:
@@ -146,7 +153,7 @@ def _add_environment(settings: Settings, environment: Mapping[str, str], report:
             try:
                 settings.values[flag.name] = parse_value(flag, text)
             except ValueError as error:
-                problem = f'invalid value "{text}" for {key}: {error}'
+                problem = f'invalid value "{text}" for {key}: {_explained(error, flag, text)}'
                 if key in BY_ENV and flag.status is not Status.IGNORED:
                     settings.invalid.add(flag.name)
                     report(ConfigError(problem))

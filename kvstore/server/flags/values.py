@@ -23,6 +23,7 @@ from kvstore.text.go_syntax import (
     parse_int,
     parse_uint,
 )
+from kvstore.text.quantities import plain_bytes
 
 Value = str | bool | int | tuple[str, ...]
 """A parsed value; durations are integer nanoseconds."""
@@ -70,6 +71,14 @@ def _parse_urls(text: str) -> tuple[str, ...]:
     return sort_urls(dict.fromkeys(map(normal_url, text.split(",")))) if text else ()
 
 
+_UNITS: Final = {
+    "heartbeat-interval": "milliseconds",
+    "election-timeout": "milliseconds",
+    "auth-token-ttl": "seconds",
+    "cert-validity": "years",
+    "megabytes": "megabytes",
+}
+"""The units of integer flags, by the end of the flag's name."""
 _LEVEL_ALIASES: Final = {"warning": "warn", "dpanic": "panic"}
 _PARSERS: Final[Mapping[Kind, Callable[[str], Value]]] = {
     Kind.STRING: str,
@@ -99,6 +108,22 @@ def parse_value(flag: Flag, text: str) -> Value:
     if flag.name == "cors" and text == "*":
         return ("*",)
     return _PARSERS[flag.kind](text)
+
+
+def expected_form(flag: Flag, text: str) -> str:
+    """Describe the values that `flag` takes instead of `text`; "" if its parser explains that."""
+    if flag.choices:
+        return " or ".join(filter(None, flag.choices))
+    if flag.kind is Kind.BOOL:
+        return "true or false"
+    if flag.kind is Kind.DURATION:
+        return "a duration with a unit, such as 500ms, 30s or 5m"
+    if flag.kind not in (Kind.INT, Kind.UINT, Kind.UINT32):
+        return ""
+    if flag.name.endswith("-bytes"):
+        return plain_bytes(text)
+    unit = next((unit for ending, unit in _UNITS.items() if flag.name.endswith(ending)), "")
+    return f"a number of {unit} without a unit" if unit else "a whole number"
 
 
 def default_value(flag: Flag) -> Value:

@@ -182,22 +182,22 @@ class Cluster:
         """`endpoints` with ``http://`` or ``https://``."""
         return self._clients_made.urls(self.numbers)
 
-    def client(self, *numbers: int, **options: Any) -> Client:
+    def client(self, *numbers: Target, **options: Any) -> Client:
         """Return a new client of members (by default all), which is closed with the cluster.
 
         `options` are passed to `Client`. If the cluster has users, the client logs in as root.
         ``user="app"`` selects another user, and ``user=""`` none. Raises ValueError for an unknown
         user without a password.
         """
-        return self._clients_made.open(numbers, options)
+        return self._clients_made.open(self.resolve(*numbers), options)
 
-    def async_client(self, *numbers: int, **options: Any) -> AsyncClient:
+    def async_client(self, *numbers: Target, **options: Any) -> AsyncClient:
         """Return a new `AsyncClient`. The arguments are the same as for `client`."""
-        return self._clients_made.open_async(numbers, options)
+        return self._clients_made.open_async(self.resolve(*numbers), options)
 
-    def channel(self, number: int) -> grpc.Channel:
+    def channel(self, number: Target) -> grpc.Channel:
         """Return a reusable gRPC channel to one member, which bypasses any proxy for clients."""
-        self._require(number)
+        [number] = self.resolve(number)
         if number not in self._channels:
             endpoint = self.members[number].own_endpoint
             self._channels[number] = open_channel(endpoint, self.tls)
@@ -290,31 +290,34 @@ class Cluster:
             raise
         return number
 
-    def promote_member(self, number: int, timeout_s: float = membership.CHANGE_S) -> None:
+    def promote_member(self, number: Target, timeout_s: float = membership.CHANGE_S) -> None:
         """Let a learner vote once it has caught up, and wait until it serves as a voter.
 
         Raises NotInTime after `timeout_s`, and MemberEnded if the member exits.
         """
+        [number] = self.resolve(number)
         self._begin("promote", number)
         membership.promote(self, number, timeout_s)
         self.wait_ready(number, timeout_s=timeout_s)
 
-    def remove_member(self, number: int, timeout_s: float = membership.CHANGE_S) -> None:
+    def remove_member(self, number: Target, timeout_s: float = membership.CHANGE_S) -> None:
         """Remove a member from the cluster, running or not, and wait until its process ends.
 
         It keeps its number; `replace_member` brings it back. Raises NotInTime.
         """
+        [number] = self.resolve(number)
         self._begin("remove", number)
         membership.remove(self, number, timeout_s)
 
     def replace_member(
-        self, number: int, *, learner: bool = False, timeout_s: float = membership.CHANGE_S
+        self, number: Target, *, learner: bool = False, timeout_s: float = membership.CHANGE_S
     ) -> None:
         """Replace a member as after a lost disk: kill it, remove it, and add it without data.
 
         The member gets a new id. This also brings back a removed member. Returns once the member
         serves. Raises NotInTime after `timeout_s`, and MemberEnded if the member exits.
         """
+        [number] = self.resolve(number)
         self._begin("replace", number)
         self.members[number].kill()
         if not self.members[number].removed:
@@ -363,8 +366,9 @@ class Cluster:
 
     # Status.
 
-    def status(self, number: int, timeout_s: float = PROBE_TIMEOUT_S) -> Any:
+    def status(self, number: Target, timeout_s: float = PROBE_TIMEOUT_S) -> Any:
         """Return a member's StatusResponse. Raises grpc.RpcError."""
+        [number] = self.resolve(number)
         return self._admin.call(number, "Maintenance/Status", rpc_pb2.StatusRequest(), timeout_s)
 
     def leader(self, timeout_s: float = START_S) -> int:
@@ -382,7 +386,7 @@ class Cluster:
         """Wait for a leader, and return the numbers of the active peers that it can reach."""
         return followers(self)
 
-    def wait_ready(self, *numbers: int, timeout_s: float = START_S) -> None:
+    def wait_ready(self, *numbers: Target, timeout_s: float = START_S) -> None:
         """Wait until members (by default all running ones) answer a linearizable read.
 
         Learners need to answer only a serializable read. While a member computes, or waits for a
@@ -392,8 +396,7 @@ class Cluster:
             MemberEnded: a member has exited.
             NotInTime: a member does not serve within `timeout_s`.
         """
-        self._require(*numbers)
-        chosen = numbers or [i for i in self.numbers if self.members[i].running]
+        chosen = self.resolve(*numbers) or [i for i in self.numbers if self.members[i].running]
         for number in chosen:
             probes.wait_until_serving(self, number, timeout_s)
         if self._admin.users_pending and chosen:

@@ -14,7 +14,6 @@ from kvstore.testing.access.security import ROOT, User
 from kvstore.testing.faults import calls, links, store
 from kvstore.testing.faults.backend import Backend
 from kvstore.testing.faults.injection import Injection, Target
-from kvstore.testing.faults.targets import require_members
 from kvstore.testing.simulation import fibers
 from kvstore.testing.simulation.chaos import Chaos
 from kvstore.testing.simulation.faults import SimulatedCluster
@@ -115,12 +114,11 @@ class Simulation:
         __tracebackhide__ = True
         self._world.invariants.sometimes(name, condition)
 
-    def async_client(self, *numbers: int, **options: Any) -> AsyncClient:
+    def async_client(self, *numbers: Target, **options: Any) -> AsyncClient:
         """Return a new client of members (by default all). With users, it logs in as root."""
         user = options.get("user", ROOT if self._users else "")
         password = self._users[user].password if user in self._users else ""
-        require_members(self._cluster, *numbers)
-        endpoints = [self.endpoints[number] for number in numbers] or self.endpoints
+        endpoints = [self.endpoints[i] for i in self._cluster.resolve(*numbers)] or self.endpoints
         defaults: dict[str, Any] = {"endpoints": endpoints, "user": user, "password": password}
         return AsyncClient(**defaults | options)
 

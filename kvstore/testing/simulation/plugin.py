@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import argparse
 import hashlib
-import math
 import os
 import secrets
 import textwrap
@@ -15,6 +14,7 @@ from typing import Any, Final
 import pytest
 
 from kvstore.testing.simulation.settings import Settings, using
+from kvstore.text.quantities import seconds
 
 SECTION: Final = "simulate"
 _SETTINGS: Final = pytest.StashKey[Settings]()
@@ -25,7 +25,7 @@ _MAX_RANDOM_SEED: Final = 1_000_000_000
 def add_options(parser: pytest.Parser) -> None:
     add = parser.getgroup("simulate", "kvstore.testing.simulate").addoption
     add("--simulate-seeds", type=_count, metavar="N", help="seeds that must pass in each test")
-    add("--simulate-seconds", type=_seconds, metavar="S", help="try seeds for this long in each")
+    add("--simulate-seconds", type=seconds, metavar="S", help="try seeds for this long in each")
     add("--simulate-start", type=_start, default=1, metavar="SEED", help="first seed, or random")
     add("--simulate-jobs", type=_jobs, default=1, metavar="N", help="processes for each, or auto")
 
@@ -46,16 +46,6 @@ def _start(text: str) -> int | None:
 
 def _jobs(text: str) -> int:
     return (os.cpu_count() or 1) if text == "auto" else _whole_number(text, 1, ", or auto")
-
-
-def _seconds(text: str) -> float:
-    try:
-        seconds = float(text.removesuffix("s"))
-    except ValueError:
-        seconds = 0
-    if not 0 < seconds < math.inf:
-        raise argparse.ArgumentTypeError(f"expected seconds above 0: {text!r}")
-    return seconds
 
 
 def pytest_configure(config: pytest.Config) -> None:

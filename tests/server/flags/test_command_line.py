@@ -110,7 +110,7 @@ def test_a_word_behind_a_boolean_is_no_flag() -> None:
 def test_a_bad_command_line_gets_the_text_of_etcd(arguments: list[str], text: str) -> None:
     with pytest.raises(UsageError) as raised:
         parse_command_line(arguments)
-    assert str(raised.value) == text
+    assert str(raised.value).partition(" (expected ")[0] == text
 
 
 @pytest.mark.parametrize("word", ["-h", "--help", "-help"])
@@ -250,7 +250,10 @@ def test_the_log_tells_what_became_of_every_variable() -> None:
 def test_a_bad_variable_is_named() -> None:
     with pytest.raises(ConfigError) as raised:
         config_of(ETCD_HEARTBEAT_INTERVAL="x")
-    assert str(raised.value) == 'invalid value "x" for ETCD_HEARTBEAT_INTERVAL: parse error'
+    assert str(raised.value) == (
+        'invalid value "x" for ETCD_HEARTBEAT_INTERVAL: parse error'
+        " (expected a number of milliseconds without a unit)"
+    )
 
 
 def test_secrets_of_the_command_line_are_not_logged() -> None:

@@ -1,0 +1,98 @@
+"""The mistakes of new users get a message that names the cause and the next step."""
+
+from __future__ import annotations
+
+import io
+import subprocess
+import sys
+
+import pytest
+
+from kvstore.cli.commands import COMMANDS
+from kvstore.cli.export.records import BadFile, read_records
+from kvstore.client import Client, Unreachable
+from kvstore.testing import Cluster
+from tests.cli.here import run_here
+
+
+@pytest.mark.parametrize(
+    ("line", "advice"),
+    [
+        ("member remove m3", "kvstore member list shows it"),
+        ("member promote m3", "kvstore member list shows it"),
+        ("move-leader m2", "kvstore member list shows it"),
+        ("snapshot save nodir/b.db", "the folder nodir does not exist"),
+        ("snapshot restore b.db --mark-compacted", "--bump-revision"),
+        ("server --quota-backend-bytes 8GB", "bytes without a unit, such as 8000000000"),
+        ("server --election-timeout 1s", "milliseconds without a unit"),
+        ("server --backend-batch-interval 5", "a duration with a unit"),
+        ("server --log-level loud", "debug or info"),
+        ("server --config-file sizes.yml", "bytes without a unit, such as 2147483648"),
+        ("get a --max-recv-bytes 1MiB", "bytes without a unit, such as 1048576"),
+    ],
+)
+def test_a_bad_argument_gets_advice(tmp_path, monkeypatch, line, advice):
+    monkeypatch.chdir(tmp_path)
+    (tmp_path / "sizes.yml").write_text("quota-backend-bytes: 2Gi\n")
+    done = run_here(line.split(), {"ETCDCTL_ENDPOINTS": f"unix://{tmp_path}/none"})
+    assert done.returncode
+    assert advice in done.stderr
+
+
+def test_every_flag_has_help():
+    modules = [command.load() for command in COMMANDS.values() if command.module]
+    parsers = [module.parser() for module in modules if hasattr(module, "parser")]
+    parsers += [each for parser in parsers for each in parser.commands().values()]
+    flags = [action for parser in parsers for action in parser._actions if action.option_strings]
+    assert [flag.option_strings for flag in flags if not (flag.help or "").strip()] == []
+
+
+def test_the_import_of_a_flat_object_shows_the_expected_form():
+    with pytest.raises(BadFile, match=r'one object for each key, such as \{"key": "a"'):
+        list(read_records(io.BytesIO(b'{"db/host": "a"}')))
+
+
+@pytest.mark.medium
+def test_a_peer_port_is_said_not_to_be_a_client_port(tmp_path):
+    with Cluster(1, tmp_path, links=False) as cluster:
+        cluster.start()
+        url = cluster.members[0].peer_url
+        for words in (["get", "a"], ["status"], ["snapshot", "save", str(tmp_path / "b.db")]):
+            done = run_here(words, {"ETCDCTL_ENDPOINTS": url})
+            assert "not a client port" in " ".join((done.stdout + done.stderr).split())
+        with Client(url) as client, pytest.raises(Unreachable, match="not a client port"):
+            client.get("a")  # --join logs this error
+
+
+@pytest.mark.medium
+def test_the_fixture_takes_names_and_roles_where_it_takes_numbers(tmp_path):
+    with Cluster(2, tmp_path, links=False) as cluster:
+        cluster.start()
+        cluster.wait_ready("m0", "m1")
+        assert cluster.client("leader").status().header.member_id == cluster.status("m0").leader
+        assert cluster.channel("m1") is cluster.channel(1)
+
+
+@pytest.mark.medium
+def test_a_config_file_with_accents_works_under_an_ascii_locale(tmp_path):
+    config = tmp_path / "config.yml"
+    with Cluster(1, tmp_path, links=False, flags=[f"--config-file={config}"]) as cluster:
+        urls = [flag[2:].replace("=", ": ") for flag in cluster.command(0) if "-urls=" in flag]
+        config.write_text("\n".join([*urls, "name: café", f"data-dir: {tmp_path}/café"]), "utf-8")
+        cluster.program = (sys.executable, "-m", "kvstore", "server")
+        cluster.members[0].environment |= {"LC_ALL": "C", "PYTHONUTF8": "0"}
+        cluster.start()
+    assert (tmp_path / "café/member/snap/db").exists()
+
+
+@pytest.mark.medium
+def test_a_module_that_hides_our_raft_is_named_or_bypassed(tmp_path):
+    def python(*words):
+        return subprocess.run(
+            [sys.executable, *words], cwd=tmp_path, capture_output=True, text=True
+        )
+
+    (tmp_path / "raft.py").touch()
+    failed = python("-c", "from kvstore.testing import simulate")
+    assert f"{tmp_path}/raft.py hides kvstore's package raft" in failed.stderr
+    assert python("-m", "kvstore", "local", "--help").returncode == 0
