@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import errno
 import io
 import os
 import shutil
@@ -18,13 +19,15 @@ import grpc
 import pytest
 
 from kvstore.cli.local import MAX_SIZE, main
-from kvstore.cli.local_cluster.cluster import LocalCluster
+from kvstore.cli.local_cluster.cluster import LocalCluster, blames_data
 from kvstore.cli.local_cluster.directory import claim_data_dir
 from kvstore.cli.local_cluster.errors import LocalError
 from kvstore.cli.local_cluster.output import Printer
 from kvstore.cli.local_cluster.ports import check_ports, client_ports
 from kvstore.client import Client
 from kvstore.pb import rpc_pb2
+from kvstore.server import formats
+from kvstore.server.identity import advice
 from kvstore.testing.launch.processes import wait_until
 from tests.cli.local_process import ROOT, local
 from tests.harness.http_client import ask
@@ -67,6 +70,32 @@ def test_members_know_each_other(tmp_path: Path) -> None:
     assert all(initial in command for command in commands)
     assert f"--data-dir={tmp_path / 'infra2.etcd'}" in commands[1]
     assert "--listen-client-urls=http://127.0.0.1:4010" in commands[1]
+
+
+def test_a_member_counts_as_refused_from_the_servers_advice_until_it_has_a_leader(tmp_path) -> None:
+    forked = advice.no_quorum(1, 1, diverged=True)
+    with LocalCluster([4000], tmp_path, None, faults=False) as cluster:
+        [member] = cluster.members
+        for log, is_refused in {
+            advice.OTHER_DATA: True,
+            advice.left_behind("a", ["b"]): True,
+            forked: True,
+            f"{forked}\nraft.node: 1 elected leader 2 at term 3": False,
+            advice.no_quorum(1, 1, diverged=False): False,
+        }.items():
+            member.log_path.write_text(log)
+            assert cluster.is_refused(member) == is_refused, log
+
+
+def test_no_repair_is_advised_for_sound_data_that_a_member_cannot_use() -> None:
+    for reason, is_damage in {
+        "is damaged": True,
+        os.strerror(errno.ENOSPC): False,
+        os.strerror(errno.EACCES): False,
+        formats.DATABASE.problem(1000): False,
+        formats.too_old_for(2, 1): False,
+    }.items():
+        assert blames_data(f"now\tfatal\ta.etcd: {reason}", Path("a.etcd")) == is_damage, reason
 
 
 def test_every_taken_port_is_named() -> None:

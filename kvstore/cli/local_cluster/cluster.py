@@ -47,7 +47,10 @@ REMOVAL_S: Final = 1.0
 """Time for an ``rm -r`` to finish, which might otherwise delete the rescued files too."""
 _TAIL_BYTES: Final = 64 << 10
 _REMOVED: Final = "permanently removed"
-_REFUSED: Final = re.compile("will never accept this directory|than the members that serve at")
+_REFUSED: Final = re.compile(
+    "will never accept this directory|than the members that serve at|each side may have writes"
+)
+"""Phrases of `server.identity.advice` for a member that waits in vain."""
 _NOT_DAMAGE: Final = re.compile(
     r"No space left|quota exceeded|Permission denied|Read-only|is in use|by an? \w+ kvstore|levels"
 )

@@ -52,8 +52,8 @@ def has_data(data_dir: Path) -> bool:
 def cluster_incarnation(data_dir: Path) -> str:
     """Return the id of a directory's cluster incarnation; "" if it is unknown."""
     with suppress(DataDirError, OSError):
-        if (identity := identity_file.load(data_dir / SNAP)) and identity.history:
-            return f"{identity.history.id:x}"
+        if (identity := identity_file.load(data_dir / SNAP)) and identity.cluster_incarnation:
+            return f"{identity.cluster_incarnation.id:x}"
     return ""
 
 
