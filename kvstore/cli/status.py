@@ -38,7 +38,9 @@ def parser(environment: Mapping[str, str] = os.environ) -> FlagParser:
     )
     add_flags(parser, environment, channel=False)
     out = "json" if environment.get("ETCDCTL_WRITE_OUT") == "json" else "simple"
-    parser.add_argument("-w", "--write-out", choices=("simple", "table", "json"), default=out)
+    parser.add_argument(
+        "-w", "--write-out", choices=("simple", "table", "json"), default=out, help="output format"
+    )
     return parser
 
 
