@@ -48,7 +48,7 @@ class Need(StrEnum):
     LOGIN = "a login"
 
 
-_SHOWN_BY: Final = {
+_NEEDS_BY_METHOD: Final = {
     "Watch": (Need.WATCH,),
     "watch": (Need.WATCH,),
     "LeaseGrant": (Need.LEASE, Need.WRITE),
@@ -146,7 +146,7 @@ class Activity:
 
     def on_request(self, caller: str, member: str, method: str) -> None:
         """Note a request."""
-        self.shown.update(_SHOWN_BY.get(method, ()))
+        self.shown.update(_NEEDS_BY_METHOD.get(method, ()))
         self.member = member
         if (killed_at := self._killed_at.get(caller)) is not None:
             now = time.monotonic()
@@ -169,7 +169,7 @@ class Activity:
 
     def stops(self, caller: str, method: str, request: Any) -> Breakpoint | None:
         """Return the breakpoint that stops a request, if any."""
-        if not self.breakpoints or not (keys := dict(_written(request, None))):
+        if not self.breakpoints or not (keys := dict(_written_keys(request, None))):
             return None
         return self.stops_write(caller, method, keys)
 
@@ -212,7 +212,7 @@ class Activity:
             key = response.key if call.method == "Lock" else response.leader.key
             self._add_leased_key(caller, key, request.lease, response.header.revision)
         elif call.revision:
-            self.on_write(caller, call, dict(_written(request, response)))
+            self.on_write(caller, call, dict(_written_keys(request, response)))
 
     def on_lease(self, caller: str, call: Call) -> None:
         """Note that a caller has written a Lease of Kubernetes, whose holder is `call.holder`."""
@@ -304,7 +304,7 @@ class Activity:
         return bool(leased.ended) and any(at > leased.ended for at in others)
 
 
-def _written(request: Any, response: Any) -> Iterator[tuple[bytes, int]]:
+def _written_keys(request: Any, response: Any) -> Iterator[tuple[bytes, int]]:
     """Yield each written key with its lease. Without a response, include both Txn branches."""
     match request.DESCRIPTOR.name:
         case "PutRequest":
@@ -317,7 +317,7 @@ def _written(request: Any, response: Any) -> Iterator[tuple[bytes, int]]:
                 taken = (request.success, ()) if response.succeeded else ((), request.failure)
             for operation in (*taken[0], *taken[1]):
                 if kind := operation.WhichOneof("request"):
-                    yield from _written(getattr(operation, kind), None)
+                    yield from _written_keys(getattr(operation, kind), None)
 
 
 def _shape(method: str, keys: dict[bytes, int]) -> Shape:

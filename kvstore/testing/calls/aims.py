@@ -14,16 +14,16 @@ MAX_LEASE_S: Final = 15
 
 def before_a_write(on_hit: Callable[[Write], bool], *, skip: int = 0) -> Breakpoint:
     """Return a breakpoint for a write by the holder of a leased key, after `skip` such writes."""
-    return Breakpoint("pause-holder", _after(skip, lambda w: w.leased and w.shape), on_hit)
+    return Breakpoint("pause-holder", _skipping(skip, lambda w: w.leased and w.shape), on_hit)
 
 
 def between_writes(on_hit: Callable[[Write], bool], *, skip: int = 0) -> Breakpoint:
     """Return a breakpoint for the second of two writes, after `skip` such pairs."""
     return Breakpoint(
-        "kill-copy", _after(skip, lambda w: w.previous and (w.previous, w.shape)), on_hit
+        "kill-copy", _skipping(skip, lambda w: w.previous and (w.previous, w.shape)), on_hit
     )
 
 
-def _after(skip: int, location: Callable[[Write], object]) -> Callable[[Write], object]:
+def _skipping(skip: int, location: Callable[[Write], object]) -> Callable[[Write], object]:
     seen = itertools.count()
     return lambda write: found if (found := location(write)) and next(seen) >= skip else None

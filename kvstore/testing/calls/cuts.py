@@ -18,7 +18,7 @@ class WatchCut:
     """
 
     def __init__(self, shared: Shared, prefix: bytes, delay_s: float, again: int) -> None:
-        self._shared, self._prefix, self._again = shared, prefix, again
+        self._shared, self._prefix, self._extra_cuts = shared, prefix, again
         self._rule = Rule("cut-watch", frozenset({"Watch"}), prefix, None, 1.0, 0, error="stopped")
         self._rule.quota = self._quota = Counter[str]()
         self._silenced = self._watches()
@@ -51,7 +51,7 @@ class WatchCut:
         for stream in dict.fromkeys(watch.stream for watch in self._watches()):
             if (call := self._shared.watch_streams[stream]).cut(self._rule):
                 self._rule.hits += 1
-                self._quota[call.caller] += self._again
+                self._quota[call.caller] += self._extra_cuts
         self._resume()
 
     def _resume(self) -> None:

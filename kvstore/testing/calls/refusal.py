@@ -41,13 +41,13 @@ class Refusal(Rule):
         self.has_begun: Callable[[], object] = never
         self.tried: set[str] = set()
         self._first_tries: dict[str, dict[_Step, float]] = defaultdict(dict)
-        self._unrepeated: set[tuple[str, _Step]] = set()
+        self._awaiting_retry: set[tuple[str, _Step]] = set()
         self._last_progress = 0.0
 
     @property
     def is_overcome(self) -> bool:
         """Whether each refused step has worked since, and no further one has followed."""
-        return not self._unrepeated and time.monotonic() > self._last_progress + NEXT_STEP_S
+        return not self._awaiting_retry and time.monotonic() > self._last_progress + NEXT_STEP_S
 
     def selects(self, caller: str, names: Sequence[str], ranges: Collection[Range]) -> bool:
         if not self.has_begun():
@@ -64,10 +64,10 @@ class Refusal(Rule):
         if step not in first_tries and len(first_tries) >= MAX_STEPS:
             return False
         if now < first_tries.setdefault(step, now) + REFUSAL_S:
-            self._unrepeated.add((caller, step))
+            self._awaiting_retry.add((caller, step))
             self.hits += 1
             return True
-        if (caller, step) in self._unrepeated:
+        if (caller, step) in self._awaiting_retry:
             self._last_progress = now
-            self._unrepeated.remove((caller, step))
+            self._awaiting_retry.remove((caller, step))
         return False

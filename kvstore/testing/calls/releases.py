@@ -13,7 +13,7 @@ class Releases:
     """The keys that callers have asked to write under a lease, and those leases."""
 
     def __init__(self) -> None:
-        self._own: dict[tuple[str, bytes | int], None] = {}
+        self._owned: dict[tuple[str, bytes | int], None] = {}
 
     def is_release(self, caller: str, method: str, request: Any) -> bool:
         """Track a request, and return whether it releases one of the caller's leased keys."""
@@ -23,24 +23,24 @@ class Releases:
         if method in ("Lock", "Campaign"):
             self._remember(caller, request.lease)
         if method == "LeaseRevoke":
-            return (caller, request.ID) in self._own
+            return (caller, request.ID) in self._owned
         return method in ("Unlock", "Resign")
 
     def _on_write(self, caller: str, write: Any) -> bool:
         if write.DESCRIPTOR.name == "DeleteRangeRequest":
-            return (caller, write.key) in self._own
+            return (caller, write.key) in self._owned
         if write.lease:
             self._remember(caller, write.key)
             self._remember(caller, write.lease)
         elif not write.ignore_lease:
-            self._own.pop((caller, write.key), None)
+            self._owned.pop((caller, write.key), None)
         return False
 
     def _remember(self, caller: str, key_or_lease: bytes | int) -> None:
-        self._own.pop((caller, key_or_lease), None)
-        self._own[caller, key_or_lease] = None
-        if len(self._own) > MAX_REMEMBERED:
-            self._own = dict.fromkeys(list(self._own)[MAX_REMEMBERED // 2 :])
+        self._owned.pop((caller, key_or_lease), None)
+        self._owned[caller, key_or_lease] = None
+        if len(self._owned) > MAX_REMEMBERED:
+            self._owned = dict.fromkeys(list(self._owned)[MAX_REMEMBERED // 2 :])
 
 
 def _writes(request: Any) -> Iterator[Any]:

@@ -156,7 +156,7 @@ class Rule:
 
     @property
     def active(self) -> bool:
-        """Whether it holds a response back, or may hit more calls."""
+        """Whether the rule holds a response back, or may hit more calls."""
         return self.hits != self._count or self._holding > 0
 
     def selects(self, caller: str, names: Sequence[str], ranges: Collection[Range]) -> bool:

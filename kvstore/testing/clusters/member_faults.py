@@ -16,7 +16,7 @@ from kvstore.client import Rpcs
 from kvstore.pb import rpc_pb2
 from kvstore.testing.access.rpc_errors import needs_login
 from kvstore.testing.faults.injection import FaultMissed, Injection, Target
-from kvstore.testing.launch.processes import DETACHED, PROGRAM, START_S, Member, wait_until
+from kvstore.testing.launch.processes import DETACHED_ADVICE, PROGRAM, START_S, Member, wait_until
 from kvstore.testing.members import probes
 
 if TYPE_CHECKING:
@@ -164,7 +164,7 @@ def require_silence(cluster: Cluster, number: int, after: str) -> None:
             if not needs_login(error):
                 return
     raise FaultMissed(
-        f"{member.name} still answers on {member.own_endpoint} after {after}: {DETACHED}"
+        f"{member.name} still answers on {member.own_endpoint} after {after}: {DETACHED_ADVICE}"
     )
 
 

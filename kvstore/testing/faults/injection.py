@@ -59,7 +59,7 @@ class Injection:
     ) -> None:
         self.name, self.targets, self.detail, self.unit = name, list(targets), detail, unit
         self._hits, self._undo, self._lasts = hits, undo, lasts
-        self._healing = threading.RLock()
+        self._heal_lock = threading.RLock()
 
     def __str__(self) -> str:
         return " ".join(filter(None, [self.name, *self.targets, self.detail]))
@@ -85,7 +85,7 @@ class Injection:
 
     def heal(self) -> None:
         """End this fault and leave the others. After an error, it may be called again."""
-        with self._healing:
+        with self._heal_lock:
             if self._undo is not None:
                 self._undo()
                 self._undo = None

@@ -30,7 +30,7 @@ _EVERY_MIX: Final = Mix.PROGRAM | Mix.SIMULATION | Mix.KUBERNETES
 _on_calls = partial(kind, Reach.CALLS, requires=Requires.PROXY)
 
 
-def _member(scene: Scene) -> int:
+def _choose_member(scene: Scene) -> int:
     """Choose the leader, or the member that the program uses, or else a follower."""
     cluster = scene.cluster
     role, leader = scene.random.choice(["leader", "follower"]), cluster.leader_now()
@@ -64,13 +64,13 @@ def draw_seed(scene: Scene) -> int:
 @kind(Reach.MEMBERS, method=member_faults.kill, ends_members=True)
 def kill(scene: Scene) -> Script:
     """Kill the leader or a follower, then start it."""
-    yield scene.cluster.kill(_member(scene))
+    yield scene.cluster.kill(_choose_member(scene))
 
 
 @kind(Reach.MEMBERS, method=member_faults.pause, mixes=_EVERY_MIX, idle_without=Need.CALL)
 def pause(scene: Scene) -> Script:
     """Freeze the leader or a follower."""
-    yield scene.cluster.pause(_member(scene))
+    yield scene.cluster.pause(_choose_member(scene))
 
 
 @kind(
@@ -83,7 +83,7 @@ def pause(scene: Scene) -> Script:
 )
 def restart(scene: Scene) -> Script:
     """Restart the leader or a follower."""
-    yield scene.cluster.restart(_member(scene))
+    yield scene.cluster.restart(_choose_member(scene))
 
 
 @kind(
@@ -96,13 +96,13 @@ def restart(scene: Scene) -> Script:
 )
 def partition(scene: Scene) -> Script:
     """Cut the leader or a follower off from the other members."""
-    yield links.partition(scene.cluster, [_member(scene)])
+    yield links.partition(scene.cluster, [_choose_member(scene)])
 
 
 @kind(Reach.MEMBERS, method=links.cut, requires=Requires.LINKS, idle_without=Need.CALL, weight=0.5)
 def cut(scene: Scene) -> Script:
     """Cut one direction between the leader and a follower."""
-    cluster, member = scene.cluster, _member(scene)
+    cluster, member = scene.cluster, _choose_member(scene)
     others = [number for number in cluster.numbers if number != member]
     other = leader if (leader := cluster.leader_now()) in others else scene.random.choice(others)
     assert other is not None
@@ -119,7 +119,7 @@ def cut(scene: Scene) -> Script:
 )
 def slow(scene: Scene) -> Script:
     """Delay the links of the leader or a follower by 0.1 to 0.2 s."""
-    yield links.slow(scene.cluster, _member(scene), LINK_DELAY_S, LINK_DELAY_S)
+    yield links.slow(scene.cluster, _choose_member(scene), LINK_DELAY_S, LINK_DELAY_S)
 
 
 @_on_calls(method=calls.lose_answer, mixes=_EVERY_MIX, needs=Need.WRITE, weight=3)

@@ -47,7 +47,7 @@ def silence_each(scene: Scene, plane: ControlPlane) -> Script:
     silence, end = _Silence(proxy), time.monotonic() + MAX_RESOURCES * scene.usual_s
     silence.move_to(resources[0])
     injection = plane.etcd._injections.add(
-        NAME, [], _words(resources), unit="watch", hits=lambda: silence.hits, undo=silence.end
+        NAME, [], _describe(resources), unit="watch", hits=lambda: silence.hits, undo=silence.end
     )
     yield injection
     outcomes = []
@@ -60,7 +60,7 @@ def silence_each(scene: Scene, plane: ControlPlane) -> Script:
         if silence.is_behind():  # the program needs time to act on the stale cache
             yield Wait(max(share_s / 2, now + share_s - time.monotonic()))
         outcomes.append(resource if silence.is_behind() else f"{resource} (no event)")
-    injection.detail = _words(outcomes)
+    injection.detail = _describe(outcomes)
 
 
 def _choose(proxy: RequestProxy, seed: int) -> list[str]:
@@ -69,7 +69,7 @@ def _choose(proxy: RequestProxy, seed: int) -> list[str]:
     return order((watch.request.full_resource for watch in watches), proxy.written(), seed)
 
 
-def _words(resources: Iterable[str]) -> str:
+def _describe(resources: Iterable[str]) -> str:
     return f"on {', then '.join(resources)}"
 
 

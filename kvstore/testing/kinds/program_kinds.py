@@ -51,11 +51,11 @@ def _draw_copy(scene: Scene, copies: list[Copy]) -> Copy:
     return copies[int(draw * len(copies))]
 
 
-def _named(copies: list[Copy], name: str) -> Copy | None:
+def _find_copy(copies: list[Copy], name: str) -> Copy | None:
     return next((copy for copy in copies if copy.name == name), None)
 
 
-def _hit(
+def _register(
     scene: Scene, name: str, copy: Copy, undo: Callable[[], None], detail: str = ""
 ) -> Injection:
     return scene.cluster._injections.on_processes(name, [copy.name], undo, detail)
@@ -67,7 +67,7 @@ def pause_copy(scene: Scene) -> Script:
     copy, paused = _draw_copy(scene, list(scene.copies())), list[Injection]()
 
     def pause(_: str, line: str) -> None:
-        paused.append(_hit(scene, "pause-copy", copy, copy.pause(), f"at {line}" * bool(line)))
+        paused.append(_register(scene, "pause-copy", copy, copy.pause(), f"at {line}" * bool(line)))
 
     yield from _at_a_line(scene, lambda name: name == copy.name, pause, lambda: paused)
     if not paused:
@@ -96,7 +96,7 @@ def _at_a_line(
 def cut_copy(scene: Scene) -> Script:
     """Cut one copy of the program off from all members."""
     copy = _draw_copy(scene, list(scene.copies()))
-    yield _hit(scene, "cut-copy", copy, copy.cut())
+    yield _register(scene, "cut-copy", copy, copy.cut())
 
 
 @_on_copies(
@@ -117,14 +117,16 @@ def freeze_holder(scene: Scene, expiry_s: Callable[[int], float]) -> Script:
     activity, paused = scene.activity, list[tuple[Injection, LeasedKey]]()
 
     def pause(leased: LeasedKey | None, remark: str = "") -> bool:
-        if leased is None or (copy := _named(list(scene.copies()), leased.caller)) is None:
+        if leased is None or (copy := _find_copy(list(scene.copies()), leased.caller)) is None:
             return False
         detail = f"holding {quoted(leased.key)} with a lease of {leased.ttl_s} s{remark}"
-        paused.append((_hit(scene, "pause-holder", copy, copy.pause(), detail), leased))
+        paused.append((_register(scene, "pause-holder", copy, copy.pause(), detail), leased))
         return True
 
     def holds(name: str) -> bool:
-        return activity.held(name) is not None and _named(list(scene.copies()), name) is not None
+        return (
+            activity.held(name) is not None and _find_copy(list(scene.copies()), name) is not None
+        )
 
     def at_line(name: str, line: str) -> None:
         pause(activity.held(name), f", at {line}")
@@ -176,10 +178,10 @@ def kill_at_write(scene: Scene, at_work: Callable[[], bool]) -> Script:
 
     def kill(copy: Copy, detail: str = "") -> None:
         activity.on_kill(copy.name)
-        killed.append(_hit(scene, "kill-copy", copy, copy.crash(), detail))
+        killed.append(_register(scene, "kill-copy", copy, copy.crash(), detail))
 
     def at_write(write: Write) -> bool:
-        if copy := _named(recovered(), write.caller):
+        if copy := _find_copy(recovered(), write.caller):
             kill(copy, "between two writes")
         return copy is not None
 

@@ -15,7 +15,7 @@ from kvstore.testing.kube.proxy.ports import RequestProxy
 
 STABLE_S: Final = 1.0
 """Age at which a watch counts as stable. Before that, it may get 410 and make client-go relist."""
-_Subject = tuple[bytes, str, str]
+_WatchTarget = tuple[bytes, str, str]
 """The first key of a watch, and its selectors."""
 
 
@@ -24,7 +24,7 @@ class Settling:
 
     def __init__(self, proxy: RequestProxy, activity: Activity) -> None:
         self._proxy, self._activity = proxy, activity
-        self._expected: set[tuple[str, _Subject]] = set()
+        self._expected: set[tuple[str, _WatchTarget]] = set()
         self._overlap_until = 0.0
 
     def note_thaw(self) -> None:
@@ -56,7 +56,7 @@ class Settling:
             lacks_watch = any(caller in running for caller, _ in expected - stable)
         return "the program to watch again" if lacks_watch else ""
 
-    def _open(self, for_s: float) -> set[tuple[str, _Subject]]:
+    def _open(self, for_s: float) -> set[tuple[str, _WatchTarget]]:
         found, latest = set(), time.monotonic() - for_s
         for watch in self._proxy.watches():
             if watch.opened <= latest:

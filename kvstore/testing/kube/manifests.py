@@ -32,7 +32,7 @@ RETRY_S: Final = 10.0
 """Time to wait for a dependency that a controller creates, such as a default service account."""
 _POLL_S: Final = 0.1
 _CRD: Final = "CustomResourceDefinition"
-_ORDER: Final = {
+_INSTALL_ORDER: Final = {
     "Namespace": -3,
     _CRD: -2,
     **dict.fromkeys(("ServiceAccount", "PriorityClass", "RuntimeClass"), -1),
@@ -79,7 +79,9 @@ def read(path: str | os.PathLike[str]) -> list[Manifest]:
             for kustomization in (each for each in entries if each.name in _KUSTOMIZATIONS):
                 if not files or _needs_kustomize(kustomization):
                     hint = hint if not files else ""
-                    raise ValueError(f"{path} is a folder for kustomize{hint}. {_build(path)}")
+                    raise ValueError(
+                        f"{path} is a folder for kustomize{hint}. {_kustomize_advice(path)}"
+                    )
         found = [manifest for file in files for manifest in _read(file)]
     except OSError as error:
         raise ValueError(f"{error.filename or path}: {error.strerror}") from None
@@ -104,7 +106,7 @@ def _needs_kustomize(kustomization: Path) -> bool:
     return False
 
 
-def _build(folder: Path) -> str:
+def _kustomize_advice(folder: Path) -> str:
     """Say how to turn a folder for kustomize into objects."""
     kubectl = KUBECTL if shutil.which(KUBECTL) else find(KUBECTL) or KUBECTL
     command = shlex.join([kubectl, "kustomize", str(folder)])
@@ -133,7 +135,7 @@ def _objects(file: Path, document: Document, node: yaml.Node) -> Iterator[Manife
         return
     where, metadata = f"{file}, line {document.line_of(node)}", fields_of(fields.get("metadata"))
     if api_version.startswith("kustomize.config") or (file.name in _KUSTOMIZATIONS and not kind):
-        raise ValueError(f"{where}: this is a file for kustomize. {_build(file.parent)}")
+        raise ValueError(f"{where}: this is a file for kustomize. {_kustomize_advice(file.parent)}")
     name, namespace = (text_of(metadata.get(each)) for each in ("name", "namespace"))
     named = name or text_of(metadata.get("generateName"))
     for what, value in {"apiVersion": api_version, "kind": kind, "metadata.name": named}.items():
@@ -152,7 +154,7 @@ def install(api: Api, manifests: Iterable[Manifest]) -> None:
     """Create or update objects, and wait until new kinds are served. Raises ControlPlaneError."""
     resources: dict[str, list[Object]] = {}
     unserved: dict[Manifest, Object] = {}
-    for manifest in sorted(manifests, key=lambda each: _ORDER.get(each.kind, 0)):
+    for manifest in sorted(manifests, key=lambda each: _INSTALL_ORDER.get(each.kind, 0)):
         if manifest.kind != _CRD:
             _await_served(api, unserved)
         try:

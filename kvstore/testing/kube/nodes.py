@@ -40,7 +40,7 @@ _NODES: Final = "/api/v1/nodes"
 _LEASES: Final = "/apis/coordination.k8s.io/v1/namespaces/kube-node-lease/leases"
 _AS_KUBELET: Final = "?fieldManager=kubelet"
 """This field manager lets the comparison of runs tell these writes from the program's."""
-_APPLYING: Final = f"{_AS_KUBELET}&force=true"
+_APPLY_QUERY: Final = f"{_AS_KUBELET}&force=true"
 _NOT_READY: Final = "node.kubernetes.io/not-ready"
 _POD_NETWORK: Final = ipaddress.IPv4Network("198.18.0.0/16")
 """It is reserved for tests (RFC 2544). A Service's endpoints cannot be loopback addresses."""
@@ -62,13 +62,13 @@ def register(api: Api, count: int) -> None:
             for pod in api.request("GET", f"/api/v1/pods?fieldSelector=spec.nodeName={name}")[
                 "items"
             ]:
-                with _unless_outdated():
+                with _ignoring_stale():
                     api.request("DELETE", _path(pod), {"gracePeriodSeconds": 0})
     for name in names(count):
         system = {"hostname": name, "os": "linux", "arch": "amd64"}
         labels = {LABEL: "true", **{f"kubernetes.io/{key}": v for key, v in system.items()}}
         node = {"apiVersion": "v1", "kind": "Node", "metadata": {"name": name, "labels": labels}}
-        api.request("PATCH", f"{_NODES}/{name}{_APPLYING}", node, APPLY)
+        api.request("PATCH", f"{_NODES}/{name}{_APPLY_QUERY}", node, APPLY)
         _heartbeat(api, name)
 
 
@@ -85,7 +85,7 @@ def _heartbeat(api: Api, name: str) -> None:
     owner = {"apiVersion": "v1", "kind": "Node", "name": name, "uid": node["metadata"]["uid"]}
     lease = {"apiVersion": "coordination.k8s.io/v1", "kind": "Lease", "spec": spec}
     lease["metadata"] = {"name": name, "ownerReferences": [owner]}
-    api.request("PATCH", f"{_LEASES}/{name}{_APPLYING}", lease, APPLY)
+    api.request("PATCH", f"{_LEASES}/{name}{_APPLY_QUERY}", lease, APPLY)
     if not _conditions(node).get("Ready"):
         pressures = ("MemoryPressure", "DiskPressure", "PIDPressure")
         conditions = [_condition("Ready", True), *(_condition(each, False) for each in pressures)]
@@ -103,7 +103,7 @@ def _heartbeat(api: Api, name: str) -> None:
     if (others := [taint for taint in taints if taint["key"] != _NOT_READY]) != taints:
         version = {"resourceVersion": node["metadata"]["resourceVersion"]}
         patch = {"metadata": version, "spec": {"taints": others}}
-        with _unless_outdated():
+        with _ignoring_stale():
             api.request("PATCH", f"{_NODES}/{name}{_AS_KUBELET}", patch, MERGE)
 
 
@@ -119,13 +119,13 @@ class Kubelets:
     def beat_forever(self) -> None:
         while True:
             for name in self._nodes:
-                with _logged(), _unless_outdated():  # a node that was deleted stays so
+                with _logging_errors(), _ignoring_stale():  # a node that was deleted stays so
                     _heartbeat(self._api, name)
             time.sleep(HEARTBEAT_S)
 
     def follow_forever(self) -> None:
         while True:
-            with _logged():
+            with _logging_errors():
                 self._follow()
 
     def _follow(self) -> None:
@@ -157,15 +157,15 @@ class Kubelets:
         if phase in ("Succeeded", "Failed"):
             if deleted and metadata.get("deletionGracePeriodSeconds"):
                 options = {"gracePeriodSeconds": 0, "preconditions": {"uid": metadata["uid"]}}
-                with _unless_outdated():
+                with _ignoring_stale():
                     self._api.request("DELETE", _path(pod), options)
         elif deleted or (of_job and phase == "Running"):
-            status = _ended(pod, succeeded=not (deleted and of_job))
+            status = _terminated_status(pod, succeeded=not (deleted and of_job))
         elif phase != "Running" or _conditions(pod).get("Ready") != _gates_are_open(pod):
-            status = _running(pod, self._address_of(pod))
+            status = _running_status(pod, self._address_of(pod))
         if status is not None:
             patch = {"metadata": {"resourceVersion": metadata["resourceVersion"]}, "status": status}
-            with _unless_outdated():
+            with _ignoring_stale():
                 self._api.request("PATCH", f"{_path(pod)}/status{_AS_KUBELET}", patch, STRATEGIC)
 
     def _address_of(self, pod: Object) -> str:
@@ -181,7 +181,7 @@ def _path(pod: Object) -> str:
     return f"/api/v1/namespaces/{pod['metadata']['namespace']}/pods/{pod['metadata']['name']}"
 
 
-def _running(pod: Object, address: str) -> Object:
+def _running_status(pod: Object, address: str) -> Object:
     spec, since = pod["spec"], pod["status"].get("startTime") or _now()
     running = {"running": {"startedAt": since}}
     done = {"terminated": {"exitCode": 0, "reason": "Completed", "finishedAt": since}}
@@ -201,7 +201,7 @@ def _running(pod: Object, address: str) -> Object:
     }
 
 
-def _ended(pod: Object, *, succeeded: bool) -> Object:
+def _terminated_status(pod: Object, *, succeeded: bool) -> Object:
     how = {"exitCode": 0, "reason": "Completed"} if succeeded else {"exitCode": 143}
     state = {
         "terminated": how | {"startedAt": pod["status"].get("startTime"), "finishedAt": _now()}
@@ -247,7 +247,7 @@ def _now(*, micro: bool = False) -> str:
 
 
 @contextlib.contextmanager
-def _unless_outdated() -> Iterator[None]:
+def _ignoring_stale() -> Iterator[None]:
     """Ignore 404 and 409. Only log a rejected object, so that it does not block the others."""
     try:
         yield
@@ -259,7 +259,7 @@ def _unless_outdated() -> Iterator[None]:
 
 
 @contextlib.contextmanager
-def _logged() -> Iterator[None]:
+def _logging_errors() -> Iterator[None]:
     try:
         yield
     except ApiError as error:

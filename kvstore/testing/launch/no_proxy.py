@@ -24,13 +24,17 @@ def exemptions(environment: Mapping[str, str]) -> dict[str, str]:
     lower, upper = environment.get("no_proxy", ""), environment.get("NO_PROXY", "")
     lists = {"no_proxy": lower or upper, "NO_PROXY": upper or lower}
     # "*" matches all hosts only if it stands alone. gRPC ignores "*", and prefers no_grpc_proxy.
-    wanted = {name: hosts if hosts == "*" else _extended(hosts) for name, hosts in lists.items()}
+    wanted = {
+        name: hosts if hosts == "*" else _with_loopback(hosts) for name, hosts in lists.items()
+    }
     if "no_grpc_proxy" in environment or wanted["no_proxy"] == "*":
-        wanted["no_grpc_proxy"] = _extended(environment.get("no_grpc_proxy") or lists["no_proxy"])
+        wanted["no_grpc_proxy"] = _with_loopback(
+            environment.get("no_grpc_proxy") or lists["no_proxy"]
+        )
     return {name: hosts for name, hosts in wanted.items() if hosts != environment.get(name)}
 
 
-def _extended(hosts: str) -> str:
+def _with_loopback(hosts: str) -> str:
     missing = [host for host in _HOSTS if host not in map(str.strip, hosts.split(","))]
     return ",".join(filter(None, [hosts, *missing]))
 

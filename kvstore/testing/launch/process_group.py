@@ -35,7 +35,7 @@ class ProcessGroup(subprocess.Popen[bytes]):
         """Start the command with its output appended to a log. Raises OSError."""
         self._log_path = log_path.absolute()
         self._ended = False
-        self._polling = threading.RLock()
+        self._poll_lock = threading.RLock()
         with (
             log_path.open("ab") as log,
             subprocess.Popen(_PLACEHOLDER, stdin=subprocess.PIPE, process_group=0) as placeholder,
@@ -61,7 +61,7 @@ class ProcessGroup(subprocess.Popen[bytes]):
                 placeholder.kill()
 
     def poll(self) -> int | None:
-        with self._polling:
+        with self._poll_lock:
             if not self._ended and super().poll() is not None and not self._log_is_open():
                 self._signal_group(signal.SIGKILL)  # for children that closed the log
                 for group in self._groups:
@@ -78,7 +78,7 @@ class ProcessGroup(subprocess.Popen[bytes]):
         return code
 
     def send_signal(self, sig: int) -> None:
-        with self._polling:
+        with self._poll_lock:
             if self.poll() is None:
                 self._find_groups()
                 self._signal_group(sig)

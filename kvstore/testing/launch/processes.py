@@ -33,7 +33,7 @@ START_S: Final = 30.0
 """Longest wait until a member serves, seconds."""
 STOP_S: Final = 20.0
 """Longest wait until a process ends after it was told to, seconds."""
-DETACHED: Final = (
+DETACHED_ADVICE: Final = (
     "its wrapper runs the server outside its process group. Start the server with exec, not as a"
     " daemon or in docker"
 )
@@ -216,7 +216,7 @@ class Member:
         try:
             code = self.process.wait(timeout_s)
         except subprocess.TimeoutExpired:
-            why = "" if self.process.returncode is None else f": {DETACHED}"
+            why = "" if self.process.returncode is None else f": {DETACHED_ADVICE}"
             raise NotInTime(f"{self.name} is still running after {timeout_s} s{why}") from None
         remove_lmdb_semaphores(self.data_dir)
         return code

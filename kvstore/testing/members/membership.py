@@ -36,7 +36,7 @@ def add(cluster: ClusterView, number: int, learner: bool, timeout_s: float) -> N
     # A joining etcd contacts any peer, and exits if that peer has not applied the addition yet.
     for other in cluster.numbers:
         if cluster.members[other].running:
-            knows_member = partial(_knows, cluster, other, member.peer_url)
+            knows_member = partial(_lists_peer, cluster, other, member.peer_url)
             retry(knows_member, timeout_s, f"{cluster.members[other].name} knows {member.name}")
     member.removed, member.learner = False, learner
     initial_cluster = [cluster.members[i] for i in cluster.numbers]
@@ -59,7 +59,7 @@ def promote(cluster: ClusterView, number: int, timeout_s: float) -> None:
     member = cluster.members[number]
 
     def promoted() -> bool:
-        listed = _listed(cluster, number)
+        listed = _list_entry(cluster, number)
         if listed is None or not listed.isLearner:
             return listed is not None
         request = rpc_pb2.MemberPromoteRequest(ID=listed.ID)
@@ -103,7 +103,7 @@ def wipe(cluster: ClusterView, number: int) -> None:
     shutil.rmtree(member.data_dir, ignore_errors=True)
 
 
-def _knows(cluster: ClusterView, other: int, url: str) -> bool:
+def _lists_peer(cluster: ClusterView, other: int, url: str) -> bool:
     request = rpc_pb2.MemberListRequest(linearizable=False)
     response = cluster._admin.call(other, "Cluster/MemberList", request)
     return any(url in member.peerURLs for member in response.members)
@@ -130,7 +130,7 @@ def _call_other_member(cluster: ClusterView, excluded: int, method: str, request
     raise failure
 
 
-def _listed(cluster: ClusterView, number: int) -> Any:
+def _list_entry(cluster: ClusterView, number: int) -> Any:
     """Return a member's entry in its peers' member list, or None if it is not listed."""
     url = cluster.members[number].peer_url
     request = rpc_pb2.MemberListRequest(linearizable=True)
@@ -140,5 +140,5 @@ def _listed(cluster: ClusterView, number: int) -> Any:
 
 def id_of(cluster: ClusterView, number: int) -> int | None:
     """Return a member's id, or None if the others do not list it. Raises grpc.RpcError."""
-    listed = _listed(cluster, number)
+    listed = _list_entry(cluster, number)
     return None if listed is None else int(listed.ID)

@@ -121,7 +121,7 @@ class Namespaces:
         if [name for _, name in socket.if_nameindex()] != ["lo"]:
             raise NamespaceError("not in a network namespace of its own; see unshare.enter")
         self._links: dict[tuple[int, int], Link] = {}
-        self._lost: set[_Connection] = set()
+        self._half_open: set[_Connection] = set()
         self._networks: dict[int, int] = {}
         self._pids: dict[int, int] = {}
         self._lock = threading.Lock()
@@ -130,7 +130,7 @@ class Namespaces:
         _ip("link set lo up", f"link add {_BRIDGE} address 02:00:00:00:00:fe type bridge")
         try:
             _ip(f"address add {_BRIDGE_HOST}/24 dev {_BRIDGE}", f"link set {_BRIDGE} up")
-            self._filter()
+            self._apply_rules()
         except BaseException:
             _ip(f"link delete {_BRIDGE}")
             raise
@@ -138,7 +138,7 @@ class Namespaces:
     def place(self, member: int) -> Place:
         """Create a member's namespace and link; return its address and how to start it there."""
         self._networks[member] = new_network()
-        inside = self._inside(member)
+        inside = self._nsenter_prefix(member)
         try:
             _ip(
                 f"link add m{member} type veth peer name eth0 netns {self._path(member)}",
@@ -188,7 +188,7 @@ class Namespaces:
                 raise NamespaceError(self.lacks(Ability.DELAY))
             before, self._links = self._links, changed
             try:
-                self._filter()
+                self._apply_rules()
             except BaseException:
                 self._links = before
                 raise
@@ -221,11 +221,11 @@ class Namespaces:
         """
         with self._lock:
             chosen = {c for c in self._connections_of(member) if c.other != CLIENTS}
-            before, self._lost = self._lost, self._lost | chosen
+            before, self._half_open = self._half_open, self._half_open | chosen
             try:
-                self._filter()
+                self._apply_rules()
             except BaseException:
-                self._lost = before
+                self._half_open = before
                 raise
         return len(chosen)
 
@@ -239,8 +239,8 @@ class Namespaces:
         if dialer is not None:
             listens = (CLIENT_PORT, PEER_PORT)
             chosen = {c for c in chosen if c.other == dialer and c.port in listens}
-        inside = self._inside(member)
-        _nft(_RESETS + "".join(map(_rejections, chosen)), inside=inside)
+        inside = self._nsenter_prefix(member)
+        _nft(_RESET_CHAINS + "".join(map(_reset_rules, chosen)), inside=inside)
 
         def surviving() -> set[_Connection]:
             return chosen & set(self._connections_of(member))
@@ -253,25 +253,27 @@ class Namespaces:
 
     # Rules.
 
-    def _filter(self) -> None:
+    def _apply_rules(self) -> None:
         """Replace all rules with those for the current links, in one transaction."""
         open_now = {c for member in self._pids for c in self._connections_of(member)}
-        self._lost = {c for c in self._lost if c in open_now or c.mirrored in open_now}
+        self._half_open = {c for c in self._half_open if c in open_now or c.mirrored in open_now}
         counters = [f"add counter {_TABLE} {_counter(pair)}" for pair in self._pairs()]
-        lost = [c for connection in self._lost for c in (connection, connection.mirrored)]
+        lost = [c for connection in self._half_open for c in (connection, connection.mirrored)]
         rules = [
             *(f"{chain} ether type != ip accept" for chain in ("forward", "input", "output")),
-            *(rule for pair, link in self._links.items() for rule in _losses(pair, link)),
+            *(rule for pair, link in self._links.items() for rule in _drop_rules(pair, link)),
             *(f"forward {_packets_of(c)} {_drop((c.member, c.other))}" for c in lost),
         ]
         added = [f"add rule {_TABLE} {rule}" for rule in rules]
         _nft("\n".join([_CHAINS, *counters, *added]))
 
     def _pairs(self) -> set[tuple[int, int]]:
-        lost = {pair for c in self._lost for pair in ((c.member, c.other), (c.other, c.member))}
+        lost = {
+            pair for c in self._half_open for pair in ((c.member, c.other), (c.other, c.member))
+        }
         return set(self._links) | lost
 
-    def _inside(self, member: int) -> tuple[str, ...]:
+    def _nsenter_prefix(self, member: int) -> tuple[str, ...]:
         return ("nsenter", f"--net={self._path(member)}")
 
     def _path(self, member: int) -> str:
@@ -292,14 +294,14 @@ class Namespaces:
                 yield _Connection(member, _address(local)[1], hosts[host], port)
 
 
-_RESETS: Final = """
+_RESET_CHAINS: Final = """
 add table ip resets
 add chain ip resets input { type filter hook input priority 0; }
 add chain ip resets output { type filter hook output priority 0; }
 """
 
 
-def _rejections(c: _Connection) -> str:
+def _reset_rules(c: _Connection) -> str:
     """Return rules for a member's namespace that answer a connection's next packet with RST."""
     packets = ((_packets_of(c), "output"), (_packets_of(c.mirrored), "input"))
     return "".join(
@@ -316,7 +318,7 @@ def _packets_of(c: _Connection) -> str:
     )
 
 
-def _losses(pair: tuple[int, int], link: Link) -> Iterator[str]:
+def _drop_rules(pair: tuple[int, int], link: Link) -> Iterator[str]:
     """Yield the rules for a directed link's faults."""
     from_, to = pair
     if from_ == CLIENTS:

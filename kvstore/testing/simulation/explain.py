@@ -25,15 +25,15 @@ from kvstore.testing.simulation.trial import Outcome
 from kvstore.text.words import count, printable
 
 REPLAY: Final = "KVSTORE_REPLAY"
-LEFT_OVER: Final = (
+LEFTOVER_STATE_ADVICE: Final = (
     "Earlier seeds have passed, and may have left state in a global or in a fixture such as"
     " tmp_path. tempfile.mkdtemp() gives each seed a directory of its own."
 )
-_SQLITE: Final = (
+_SQLITE_ADVICE: Final = (
     "SQLite waits for a lock in real time, which cannot be simulated: its holder never gets to run."
     " Do not wait for anything inside a transaction, or retry with timeout=0 and a sleep."
 )
-REMEDY: Final = (
+NONDETERMINISM_ADVICE: Final = (
     "The usual causes are state that outlives a run (a global, a fixture or a file) and iterating"
     " over a set."
 )
@@ -47,7 +47,7 @@ def explain(outcome: Outcome, name: str, notes: Sequence[str], *, shrunk_from: i
     if shrunk_from > len(outcome.steps):
         sentence += f" Shrinking has left out {count(shrunk_from - len(outcome.steps), 'other')}."
     if getattr(outcome.error, "sqlite_errorname", "") == "SQLITE_BUSY":
-        notes = [*notes, _SQLITE]
+        notes = [*notes, _SQLITE_ADVICE]
     if outcome.verdict.failed_check and outcome.verdict.needs_patience:
         notes = [*notes, "If the process waits longer on purpose, raise patience_s."]
     if outcome.broken:

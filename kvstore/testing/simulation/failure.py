@@ -28,17 +28,17 @@ def smallest(test: Test, found: Outcome) -> tuple[Outcome, list[str]]:
     """Return the shrunk failure, with a note if it does not reproduce."""
     pass_on_skips(found)
     again, shrunk = test.run(found.drawn), found
-    if _same(found, again) and not isinstance(found.error, Escape | SimulationError):
+    if _same_failure(found, again) and not isinstance(found.error, Escape | SimulationError):
         shrunk = shrink(found, test.run)
         again = again if shrunk is found else test.run(shrunk.drawn)
-    if _same(shrunk, again):
+    if _same_failure(shrunk, again):
         return again, []
     how = "failed in another way" if again.error else "passed"
-    note = f"This failure does not repeat: the same seed {how} the second time. {explain.REMEDY}"
-    return shrunk, [note + explain.difference(shrunk, again)]
+    note = f"This failure does not repeat: the same seed {how} the second time. "
+    return shrunk, [note + explain.NONDETERMINISM_ADVICE + explain.difference(shrunk, again)]
 
 
-def _same(one: Outcome, other: Outcome) -> bool:
+def _same_failure(one: Outcome, other: Outcome) -> bool:
     return (one.digest, one.failure) == (other.digest, other.failure)
 
 

@@ -70,7 +70,7 @@ def _send(
     return method.response.FromString(responses[0])
 
 
-class _Recorded(Injections):
+class _RecordedInjections(Injections):
     """`Injections` that also records each fault for the report."""
 
     def __init__(self, world: World) -> None:
@@ -109,7 +109,7 @@ class SimulatedCluster:
         self.numbers = list(range(len(self.members)))
         self.root_password = users[ROOT].password if users else ""
         self._admin = Admin(self, users, partial(_send, self.members))
-        self._injections = _Recorded(world)
+        self._injections = _RecordedInjections(world)
         self._link_faults = LinkFaults(self)
 
     def records(self) -> list[Fault]:
@@ -148,11 +148,11 @@ class SimulatedCluster:
         """Wait until every member answers a linearizable read."""
         for number, member in enumerate(self.members):
             end = self._world.loop.now + START_S
-            while not (_block(START_S, partial(_serves, member.node)) and self._reads(number)):
+            while not (_block(START_S, partial(_serves, member.node)) and self._can_read(number)):
                 if self._world.loop.now > end:
                     raise NotInTime(f"not within {START_S:g} s: {member.name} serves")
 
-    def _reads(self, number: int) -> bool:
+    def _can_read(self, number: int) -> bool:
         try:
             self._admin.call(number, "KV/Range", rpc_pb2.RangeRequest(key=b"health"))
         except grpc.RpcError as error:
@@ -180,7 +180,7 @@ class SimulatedCluster:
             raise ValueError("a process cannot inject a fault into itself")
         return found
 
-    def _hit(
+    def _register(
         self, name: str, processes: Sequence[Process], undo: Callable[[], object]
     ) -> Injection:
         return self._injections.on_processes(name, [each.name for each in processes], undo)
@@ -189,7 +189,7 @@ class SimulatedCluster:
         if processes := self._processes(targets):
             for process in processes:
                 process.kill()
-            return self._hit("kill-copy", processes, partial(_start_processes, processes))
+            return self._register("kill-copy", processes, partial(_start_processes, processes))
         chosen = list(dict.fromkeys(self.resolve(*targets) or self.numbers))
         nodes = [self.members[number].node for number in chosen if self.members[number].running]
         for node in nodes:
@@ -213,17 +213,14 @@ class SimulatedCluster:
             if node.up and not node.stopping:
                 node.resume()
                 node.terminate(lambda: None)
-                if not _block(
-                    START_S,
-                    lambda n=node, incarnation=incarnation: n.process.incarnation != incarnation,
-                ):  # type: ignore[misc]
+                if not _block(START_S, partial(_has_ended, node, incarnation)):
                     node.crash()
         injection.heal()
         return injection
 
     def pause(self, target: Target) -> Injection:
         if processes := self._processes([target]):
-            return self._hit("pause-copy", processes, processes[0].pause())
+            return self._register("pause-copy", processes, processes[0].pause())
         [number] = self.resolve(target)
         node = self.members[number].node
         if not self.members[number].active:
@@ -260,7 +257,7 @@ class SimulatedCluster:
         if not (processes := self._processes([name])):
             known = ", ".join(self._world.processes)
             raise ValueError(f"there is no process {name!r}, only {known}")
-        return self._hit("cut-copy", processes, processes[0].cut())
+        return self._register("cut-copy", processes, processes[0].cut())
 
 
 def _has_committed(node: Node, index: int) -> bool:

@@ -26,11 +26,11 @@ from kvstore.testing.simulation.incarnation import Incarnation, Thread
 
 T = TypeVar("T")
 
-BLOCKS: Final = (
+BLOCKING_WAIT_ERROR: Final = (
     "a blocking wait in a coroutine",
     "use await asyncio.sleep or asyncio.Event, or wait in asyncio.to_thread",
 )
-_CLIENT_BLOCKS: Final = (
+_BLOCKING_CLIENT_ERROR: Final = (
     "a call of the blocking Client in a coroutine",
     "use AsyncClient, or sim.spawn",
 )
@@ -67,7 +67,7 @@ def wait(awaitable: Awaitable[T]) -> T:
     if not in_fiber():
         if asyncio.iscoroutine(awaitable):
             awaitable.close()
-        refuse(*_CLIENT_BLOCKS)
+        refuse(*_BLOCKING_CLIENT_ERROR)
     result: T = current_greenlet().parent.switch(awaitable)
     return result
 
@@ -136,7 +136,7 @@ class Fibers(runtime.Tasks):
 
     def prepare(self) -> None:
         if not in_fiber():
-            refuse(*_CLIENT_BLOCKS)
+            refuse(*_BLOCKING_CLIENT_ERROR)
         super().prepare()
 
     def _require_own_loop(self) -> None:

@@ -45,8 +45,8 @@ class _Descriptors(dict[int, tuple[Incarnation, os.stat_result]]):
                     free(descriptor)
 
 
-_locked: Final = _Descriptors()
-_raw: Final = _Descriptors()
+_locked_descriptors: Final = _Descriptors()
+_raw_descriptors: Final = _Descriptors()
 """The descriptors from `os.open` that no file object will close."""
 
 
@@ -60,7 +60,7 @@ class _Files:
         self.undo_at_kill: list[Callable[[], object]] = []
         incarnation.on_exit.append(self._free)
         incarnation.on_teardown.append(
-            lambda: _raw.release_all(
+            lambda: _raw_descriptors.release_all(
                 incarnation, os.close if incarnation.killed else lambda _: None
             )
         )
@@ -70,7 +70,7 @@ class _Files:
             with contextlib.suppress(OSError, ValueError):  # already closed
                 (_lose_buffer if self._incarnation.killed else type(file).flush)(file)
         self.open.clear()
-        _locked.release_all(self._incarnation, _unlock)
+        _locked_descriptors.release_all(self._incarnation, _unlock)
         while self.databases:
             _release_database(self.databases.pop())
         while self._incarnation.killed and self.undo_at_kill:
@@ -117,18 +117,18 @@ def _files() -> _Files:
 
 def _open(original: Function, *args: Any, **kwargs: Any) -> Any:
     file = original(*args, **kwargs)
-    _raw.pop(file.fileno(), None)
+    _raw_descriptors.pop(file.fileno(), None)
     _files().open[file] = None
     return file
 
 
 def _open_raw(original: Function, *args: Any, **kwargs: Any) -> Any:
-    _raw.add(descriptor := original(*args, **kwargs))
+    _raw_descriptors.add(descriptor := original(*args, **kwargs))
     return descriptor
 
 
 def _close_raw(original: Function, fd: int) -> None:
-    _raw.pop(fd, None)
+    _raw_descriptors.pop(fd, None)
     original(fd)
 
 
@@ -148,7 +148,7 @@ def _lock(attempt: Function, file: Any, operation: int, *byte_range: int) -> Non
             if operation & fcntl.LOCK_NB:
                 raise
         else:
-            return _locked.add(descriptor)
+            return _locked_descriptors.add(descriptor)
         time.sleep(LOCK_POLL_S)
 
 

@@ -19,7 +19,7 @@ from kvstore.testing.simulation.event_loop import running
 from kvstore.testing.simulation.incarnation import Incarnation
 from kvstore.testing.simulation.patching import Patches, inside
 
-_MULTICAST: Final = 1 << 40
+_MULTICAST_BIT: Final = 1 << 40
 """The bit that marks a UUID's node field as random, not a MAC address."""
 _UUID_STATE: Final = [name for name in vars(uuid) if name.startswith("_last_")]
 _tempfile: Final[Any] = tempfile
@@ -70,7 +70,7 @@ def _create(original: Function, *args: Any, **kwargs: Any) -> Any:
 
 def patches() -> Patches:
     """Yield the replacements in `uuid` and `tempfile`."""
-    node = inside(lambda _: _MULTICAST | zlib.crc32(running().name.encode()))
+    node = inside(lambda _: _MULTICAST_BIT | zlib.crc32(running().name.encode()))
     yield patching.function(uuid.getnode, node)
     yield patching.function(uuid.uuid1, inside(_uuid1))
     for name in ("uuid6", "uuid7"):

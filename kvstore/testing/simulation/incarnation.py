@@ -86,6 +86,6 @@ class Incarnation:
         return [task for loop in self.loops for task in loop.tasks]
 
     def exit(self) -> None:
-        """Free its locks and files."""
+        """Release the process's locks and files."""
         for free in self.on_exit:
             free()

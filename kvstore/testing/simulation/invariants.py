@@ -54,7 +54,7 @@ class View:
 
     def __init__(self, contents: Contents) -> None:
         self._contents, self.revision = contents, contents.revision
-        self._read: dict[Span, None] = {}
+        self._spans_read: dict[Span, None] = {}
 
     def value(self, key: AnyStr) -> AnyStr | None:
         """Return a key's value, or None if the key is missing."""
@@ -78,7 +78,7 @@ class View:
     def _contents_for(self, span: Span) -> Contents:
         if self._contents.revision != self.revision:
             raise RuntimeError(f"the view of revision {self.revision} was kept beyond its check")
-        self._read[span] = None
+        self._spans_read[span] = None
         return self._contents
 
 
@@ -106,7 +106,7 @@ class Invariants:
         if not callable(check) or not _takes_a_view(check):
             raise TypeError(f"always: expected a function that takes the store, not {check!r}")
         self._always.append(check)
-        self._require(check)
+        self._run_check(check)
 
     def sometimes(self, name: str, condition: object) -> None:
         """See `Simulation.sometimes`."""
@@ -123,7 +123,7 @@ class Invariants:
         """Evaluate all conditions at the current revision. An exception fails the run."""
         try:
             for check in self._always:
-                self._require(check)
+                self._run_check(check)
             for name, functions in self._sometimes.items():
                 results = (
                     _require_plain("sometimes", each(View(self._contents))) for each in functions
@@ -139,7 +139,7 @@ class Invariants:
         self._always.clear()
         self._sometimes.clear()
 
-    def _require(self, check: Callable[[View], object]) -> None:
+    def _run_check(self, check: Callable[[View], object]) -> None:
         view, name = View(self._contents), _name(check)
         try:
             result = _require_plain("always", result_of(check, view))
@@ -147,7 +147,7 @@ class Invariants:
                 advice = _NONE_ADVICE if result is None else ""
                 raise Broken(f"{name} returned {result!r} at revision {view.revision}{advice}")
         except BaseException:
-            self.broken = self.broken or (name, view.revision, list(view._read))
+            self.broken = self.broken or (name, view.revision, list(view._spans_read))
             raise
 
 

@@ -37,7 +37,7 @@ _holders: Final[dict[Any, Incarnation]] = {}
 """The holder of each `Lock`. It is global, because any thread may release a `Lock`."""
 
 
-class _Held(dict[Any, list[Thread]]):
+class _HeldLocks(dict[Any, list[Thread]]):
     """The owner of each `RLock` in one process, listed once per recursion level."""
 
     def __init__(self, incarnation: Incarnation) -> None:
@@ -61,7 +61,7 @@ class _Held(dict[Any, list[Thread]]):
 
 def has_just_taken(loop: ProgramLoop) -> bool:
     """Return whether the loop's process holds a `Lock` that it acquired at this virtual instant."""
-    held = loop.incarnation.singleton(_Held)
+    held = loop.incarnation.singleton(_HeldLocks)
     taken = held.taken if held.taken_at == loop.world.now else ()
     return any(_holders.get(lock) is loop.incarnation for lock in taken)
 
@@ -96,7 +96,7 @@ def wait_until(key: object, done: Callable[[], bool], timeout_s: float = math.in
         wait = stalls.wait
     elif not fibers.in_fiber():
         if not loop.may_block or loop.dead or fibers.has_threads(loop.incarnation):
-            refuse(*fibers.BLOCKS)
+            refuse(*fibers.BLOCKING_WAIT_ERROR)
         return loop.block(timeout_s, done)
     while not done():
         if loop.time() >= end:
@@ -126,7 +126,7 @@ def _acquire_lock(lock: Any, blocking: bool = True, timeout: float = -1) -> bool
             )
         elif not wait_until(lock, partial(_acquire, lock, False), timeout_s):
             return False
-    held = loop.incarnation.singleton(_Held)
+    held = loop.incarnation.singleton(_HeldLocks)
     if held.taken_at != loop.world.now:
         held.taken, held.taken_at = [], loop.world.now
     held.taken.append(lock)
@@ -144,7 +144,7 @@ def _release_lock(lock: Any, *_: object) -> None:
 def _acquire_rlock(lock: Any, blocking: bool = True, timeout: float = -1) -> bool:
     if (loop := current()) is None:
         return _real_rlock_acquire(lock, blocking, timeout)  # type: ignore[no-any-return]
-    held, thread = loop.incarnation.singleton(_Held), fibers.this_thread(loop)
+    held, thread = loop.incarnation.singleton(_HeldLocks), fibers.this_thread(loop)
     if lock in held and held[lock][0] is not thread:
         timeout_s = _timeout_s(blocking, timeout)
         if not timeout_s or not wait_until(lock, lambda: lock not in held, timeout_s):
@@ -157,11 +157,11 @@ def _acquire_rlock(lock: Any, blocking: bool = True, timeout: float = -1) -> boo
 
 def _depth(lock: Any) -> int:
     loop = running()
-    return loop.incarnation.singleton(_Held).get(lock, []).count(fibers.this_thread(loop))
+    return loop.incarnation.singleton(_HeldLocks).get(lock, []).count(fibers.this_thread(loop))
 
 
 def _release_rlock(lock: Any, *_: object) -> None:
-    if (loop := current()) is not None and lock in (held := loop.incarnation.singleton(_Held)):
+    if (loop := current()) is not None and lock in (held := loop.incarnation.singleton(_HeldLocks)):
         if (owners := held[lock])[0] is not fibers.this_thread(loop):
             raise RuntimeError("cannot release un-acquired lock")
         owners.pop()

@@ -58,7 +58,7 @@ def _trampoline(cells: int) -> types.CodeType:
 
 
 @contextmanager
-def _python(function: types.FunctionType, wrap: Wrap) -> Iterator[None]:
+def _patch_python_function(function: types.FunctionType, wrap: Wrap) -> Iterator[None]:
     """Swap a function's code. It may be a closure if a tool such as coverage has wrapped it."""
     code, cells = function.__code__, function.__closure__
     original = types.FunctionType(code, function.__globals__, None, function.__defaults__, cells)
@@ -76,7 +76,7 @@ def _python(function: types.FunctionType, wrap: Wrap) -> Iterator[None]:
 def function(target: Any, wrap: Wrap) -> Iterator[None]:
     """Replace a built-in function, or a function of a module."""
     is_builtin = isinstance(target, types.BuiltinFunctionType)
-    with (replaced_builtin if is_builtin else _python)(target, wrap):
+    with (replaced_builtin if is_builtin else _patch_python_function)(target, wrap):
         yield
 
 

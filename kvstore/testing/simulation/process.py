@@ -160,7 +160,7 @@ class Process:
         self._world.proxy.forget(self.name)
 
     def crash(self) -> Callable[[], None]:
-        """Kill it; return the function that starts it again."""
+        """Kill the process; return the function that starts it again."""
         self.kill()
         return self.start
 

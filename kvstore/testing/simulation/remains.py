@@ -19,7 +19,7 @@ from typing import Any, Final
 
 from kvstore.system.cpython import skip_finalizers, without_handlers
 
-_SHARED: Final = (type, types.ModuleType, types.CodeType)
+_SHARED_TYPES: Final = (type, types.ModuleType, types.CodeType)
 
 
 def disarm(objects: Iterable[object], shared: object) -> None:
@@ -58,7 +58,7 @@ def _reachable(roots: Iterable[object], seen: dict[int, object]) -> list[object]
     found, pending = [], list(roots)
     while pending:
         each = pending.pop()
-        if id(each) in seen or not gc.is_tracked(each) or issubclass(type(each), _SHARED):
+        if id(each) in seen or not gc.is_tracked(each) or issubclass(type(each), _SHARED_TYPES):
             continue
         seen[id(each)] = each
         if type(each) is types.FunctionType:

@@ -90,7 +90,7 @@ def _call(function: Callable[[Any], object], argument: object) -> object:
 
 
 def _is_procedure(function: object) -> bool:
-    """Return whether it is a built-in that never has a result."""
+    """Return whether a function is a built-in that never has a result."""
     return isinstance(function, BuiltinFunctionType) and (
         function in _PROCEDURES
         or (function.__name__ in _MUTATORS and isinstance(function.__self__, _MUTABLE))
@@ -144,13 +144,13 @@ def _returns_nothing(
     return body.has_no_value(end)
 
 
-class _Holders(NamedTuple):
+class _ValueLocations(NamedTuple):
     """Where a value is: at these distances from the top of the stack, and in these variables."""
 
     slots: frozenset[int]
     variables: frozenset[str]
 
-    def after(self, instruction: dis.Instruction, *, jump: bool) -> _Holders:
+    def after(self, instruction: dis.Instruction, *, jump: bool) -> _ValueLocations:
         name, operand = instruction.opname, instruction.argval
         if name == "SWAP":
             swapped = {0: operand - 1, operand - 1: 0}
@@ -161,17 +161,19 @@ class _Holders(NamedTuple):
         lowest = 0 if name.startswith(_NO_RESULT) else 1  # a result overwrites the top
         return self._replace(slots=self._moved(growth, lowest))
 
-    def _after_access(self, name: str, operand: str | tuple[str, str]) -> _Holders:
+    def _after_access(self, name: str, operand: str | tuple[str, str]) -> _ValueLocations:
         """Load, store or delete variables. From Python 3.13 on, one instruction can do two."""
-        holders, names = self, [operand] if isinstance(operand, str) else operand
+        locations, names = self, [operand] if isinstance(operand, str) else operand
         for verb, variable in zip(name.split("_FAST"), names, strict=False):
             if verb.endswith("LOAD"):
-                loaded = {0} if variable in holders.variables else set()
-                holders = holders._replace(slots=holders._moved(1) | loaded)
+                loaded = {0} if variable in locations.variables else set()
+                locations = locations._replace(slots=locations._moved(1) | loaded)
             elif verb.endswith("STORE"):
-                stored = {variable} if 0 in holders.slots else set()
-                holders = _Holders(holders._moved(-1), holders.variables - {variable} | stored)
-        return holders
+                stored = {variable} if 0 in locations.slots else set()
+                locations = _ValueLocations(
+                    locations._moved(-1), locations.variables - {variable} | stored
+                )
+        return locations
 
     def _moved(self, growth: int, lowest: int = 0) -> frozenset[int]:
         return frozenset(slot + growth for slot in self.slots if slot + growth >= lowest)
@@ -223,24 +225,26 @@ class _Body:
         """Return whether a return gets the result of a call, on every path between them."""
         if not self.instructions[call].opname.startswith("CALL"):
             return False
-        seen = {(call + 1, _Holders(frozenset({0}), frozenset()))}
+        seen = {(call + 1, _ValueLocations(frozenset({0}), frozenset()))}
         pending = list(seen)
         while pending:
-            following = set(self._following(*pending.pop())) - seen
+            following = set(self._successors(*pending.pop())) - seen
             seen |= following
             pending += following
-        arrivals = [holders for index, holders in seen if index == end]
-        return bool(arrivals) and all(0 in holders.slots for holders in arrivals)
+        arrivals = [locations for index, locations in seen if index == end]
+        return bool(arrivals) and all(0 in locations.slots for locations in arrivals)
 
-    def _following(self, index: int, holders: _Holders) -> Iterator[tuple[int, _Holders]]:
+    def _successors(
+        self, index: int, locations: _ValueLocations
+    ) -> Iterator[tuple[int, _ValueLocations]]:
         instruction = self.instructions[index]
         if instruction.opcode in _JUMPS:
-            yield self.index(instruction.argval), holders.after(instruction, jump=True)
+            yield self.index(instruction.argval), locations.after(instruction, jump=True)
         if not instruction.opname.startswith(_EXITS + _ALWAYS_JUMP):
-            yield index + 1, holders.after(instruction, jump=False)
+            yield index + 1, locations.after(instruction, jump=False)
         for handler in self._handlers:
             if handler.start <= instruction.offset < handler.end:
-                yield self.index(handler.target), holders._replace(slots=frozenset())
+                yield self.index(handler.target), locations._replace(slots=frozenset())
 
 
 def _is_none(instruction: dis.Instruction) -> bool:

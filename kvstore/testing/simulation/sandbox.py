@@ -110,7 +110,7 @@ def _sleep(_: Function, seconds: float) -> None:
     elif (loop := running()).may_block:
         loop.block(seconds)
     else:
-        refuse(*fibers.BLOCKS)
+        refuse(*fibers.BLOCKING_WAIT_ERROR)
 
 
 def _start_thread(_: Function, thread: threading.Thread) -> None:
@@ -207,7 +207,7 @@ class Sandbox:
         # Find the `Random` instances and bound date methods that exist already, as from imports.
         preexisting = gc.get_referrers(random.Random, datetime.datetime, datetime.date)
         self._generators = _by_name([each for each in preexisting if type(each) is random.Random])
-        self._adopted: list[Connection] = []
+        self._inherited_connections: list[Connection] = []
         for generator in self._generators.values():
             stack.callback(generator.setstate, generator.getstate())
         for method in preexisting:
@@ -231,7 +231,7 @@ class Sandbox:
 
     def _in_this_process(self, original: Function, connection: Connection) -> Any:
         if connection.inherited and not connection._in_children:
-            self._adopted.append(connection)
+            self._inherited_connections.append(connection)
         return original(connection)
 
     @contextmanager
@@ -244,8 +244,8 @@ class Sandbox:
         finally:
             locks.forget_waiters()
             freezes.traps.clear()
-            while self._adopted:
-                self._adopted.pop()._in_children.clear()
+            while self._inherited_connections:
+                self._inherited_connections.pop()._in_children.clear()
 
 
 def _by_name(generators: list[random.Random]) -> dict[str, random.Random]:

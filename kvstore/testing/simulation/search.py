@@ -86,7 +86,7 @@ def simulate(
             given = signature.bind(*args, **kwargs).arguments
             call: Callable[..., Awaitable[object]] = function
             refuse_real_times(given)
-            with _prepared() as (sandbox, watchdog):
+            with _sandboxed() as (sandbox, watchdog):
                 runs = Test(
                     body=functools.partial(_call, call, given),
                     timeout_s=timeout_s,
@@ -119,7 +119,7 @@ def _call(function: Callable[..., Awaitable[object]], given: Mapping[str, Any], 
 
 
 @contextlib.contextmanager
-def _prepared() -> Iterator[tuple[Sandbox, Watchdog]]:
+def _sandboxed() -> Iterator[tuple[Sandbox, Watchdog]]:
     if current() is not None:
         raise SimulationError("one simulation cannot run inside another")
     with contextlib.ExitStack() as stack:
@@ -215,7 +215,7 @@ class _Search:
             )
         outcome, notes = failure.smallest(self._test, found)
         if self._tally.seeds and not notes and not any(f.effect for f in outcome.recording.faults):
-            notes.append(explain.LEFT_OVER)
+            notes.append(explain.LEFTOVER_STATE_ADVICE)
         self._report(outcome, notes, shrunk_from=len(found.steps))
 
     def _report(self, outcome: Outcome, notes: list[str], shrunk_from: int = 0) -> NoReturn:

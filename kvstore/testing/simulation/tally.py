@@ -79,7 +79,7 @@ class Work:
             if holders:
                 self.queued.add(lock)
                 # Clients wait for every older key under a lock's name, with a lease or without.
-                others = [history.versions[key] for key in _under(plain, lock + b"/")]
+                others = [history.versions[key] for key in _with_prefix(plain, lock + b"/")]
                 lasting = [v[0].change.revision for v in others if v[-1].change.value is not None]
                 blocked_from = min(lasting, default=float("inf"))
                 self.locks += sum(holder.since.revision < blocked_from for holder in holders)
@@ -114,7 +114,7 @@ def _is_lock(history: KeyHistory, change: Change) -> bool:
     return lock is not None and (lock != change.key or len(history.users[lock]) > 1)
 
 
-def _under(keys: list[bytes], prefix: bytes) -> list[bytes]:
+def _with_prefix(keys: list[bytes], prefix: bytes) -> list[bytes]:
     return keys[bisect_left(keys, prefix) : bisect_left(keys, prefix + b"\xff")]
 
 

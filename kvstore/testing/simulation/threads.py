@@ -31,7 +31,7 @@ class _ThreadObject(threading.Thread):
         return f"<Thread({self.name}, started {self.ident})>"
 
 
-def _identifying(original: Function) -> Function:
+def _patch_thread_id(original: Function) -> Function:
     """Patch a thread id function. Each main thread keeps the real id, as seen at import time."""
 
     def identify() -> Any:
@@ -114,7 +114,7 @@ def _delete(original: Function, local: Any, name: str) -> None:
 def patches() -> Patches:
     """Yield the replacements in `threading`."""
     for identify in (_thread.get_ident, _thread.get_native_id):
-        yield patching.function(identify, _identifying)
+        yield patching.function(identify, _patch_thread_id)
     yield patching.function(threading.current_thread, inside(_current_thread))
     yield mutable(threading.local)
     yield patching.method(threading.local, "__getattribute__", inside(_get))

@@ -31,7 +31,7 @@ def was_raised(error: BaseException | None) -> bool:
     )
 
 
-class _Raised(NamedTuple):
+class _FailureTime(NamedTuple):
     """When a future failed, in virtual time and in virtual time without the process's pauses."""
 
     at: float
@@ -48,14 +48,14 @@ class Failures:
     def __init__(self, world: Loop) -> None:
         self._world = world
         self.paused_s = 0.0
-        self._futures: weakref.WeakKeyDictionary[asyncio.Future[Any], _Raised]
+        self._futures: weakref.WeakKeyDictionary[asyncio.Future[Any], _FailureTime]
         self._futures = weakref.WeakKeyDictionary()
-        self._jobs: dict[object, tuple[BaseException, _Raised]] = {}
+        self._jobs: dict[object, tuple[BaseException, _FailureTime]] = {}
 
-    def _now(self) -> _Raised:
-        return _Raised(self._world.now, self._world.now - self.paused_s)
+    def _now(self) -> _FailureTime:
+        return _FailureTime(self._world.now, self._world.now - self.paused_s)
 
-    def _all(self) -> list[tuple[BaseException | None, _Raised]]:
+    def _all(self) -> list[tuple[BaseException | None, _FailureTime]]:
         kept = [(f._exception, at) for f, at in self._futures.items() if f._log_traceback]
         return [*kept, *self._jobs.values()]
 

@@ -110,7 +110,7 @@ class Socket(asyncio.Transport):
         self._is_writing_paused = False
 
     def setblocking(self, flag: bool) -> None:
-        """Nothing to do: it never blocks."""
+        """Do nothing: a simulated socket never blocks."""
 
     def attach(self, protocol: asyncio.BaseProtocol) -> None:
         """Connect a protocol, as `loop.connect_accepted_socket` does."""

@@ -218,9 +218,9 @@ class Node:
         self.process = Process()
         self.up = False
         self.gone = False
-        """Whether it is down for good, because it was removed or its machine has failed."""
+        """Whether the member is down for good, because it was removed or its machine has failed."""
         self.joins = False
-        """Whether it has joined with ``--join``, and does not vote yet."""
+        """Whether the member has joined with ``--join``, and does not vote yet."""
         self.published = False
         """Whether the current incarnation has published its name and URLs to the cluster."""
         self.has_served = False
@@ -303,12 +303,12 @@ class Node:
 
     @property
     def serves(self) -> bool:
-        """Whether it accepts client requests."""
+        """Whether the member accepts client requests."""
         return self.up and self.server.serving and self.retirement.serves(self.loop.now)
 
     @property
     def serves_all(self) -> bool:
-        """Whether it accepts all client requests, which a learner does not."""
+        """Whether the member accepts all client requests, which a learner does not."""
         return self.serves and not self.member.raft.is_learner
 
     @property

@@ -39,7 +39,7 @@ EXTRA_STEPS: Final = 2 * (len(Work) + 1)
 may begin two steps after its share is used up: for an old and a new job, or for an entry and its
 fan-out. So may the work that runs without being scheduled."""
 
-_DEFERRED: Final = tuple(f"deferred: {work.name.lower()}" for work in Work)
+_DEFERRED_COUNTERS: Final = tuple(f"deferred: {work.name.lower()}" for work in Work)
 _MID_ENTRY_METHODS: Final = {
     "between_entries": "commit or look",
     "replace": "snapshot",
@@ -67,7 +67,7 @@ class Processor:
         self._idle_at = 0.0
         """Virtual time at which the work of the last iteration would be over."""
         self._budget_renewed = True
-        self._alone = node.loop.random.random() < 0.5
+        self._is_only_input = node.loop.random.random() < 0.5
         """Whether the scheduler treats every event as the only input of its loop iteration."""
         self._half_written = False
         """Whether an entry has written something and is not finished."""
@@ -108,13 +108,13 @@ class Processor:
         self._event_at = node.loop.now
         if not self._budget_renewed and self._event_at >= self._idle_at:
             self._budget_renewed = True
-            node.parts.scheduler.renew(alone=self._alone)
+            node.parts.scheduler.renew(alone=self._is_only_input)
 
     def meter(self, parts: Parts) -> None:
         """Wrap the member's work so that it costs CPU time, if the run's `step_s` is set."""
         machine, node = parts.member.machine, self._node
         if not self._step_s:
-            node.aio.on_event = partial(parts.scheduler.renew, alone=self._alone)
+            node.aio.on_event = partial(parts.scheduler.renew, alone=self._is_only_input)
             return
         node.aio.on_event = self._begin_event
         for kind, handler in machine.handlers.items():
@@ -185,7 +185,7 @@ class Processor:
         return (yield from begin())
 
     def _submit(self, submit: Callable[..., None], work: Work, job: Job, **options: bool) -> None:
-        self._node.observer.count(_DEFERRED[work])
+        self._node.observer.count(_DEFERRED_COUNTERS[work])
         submit(work, partial(self._job, job) if work >= Work.WATCHES else job, **options)
 
     def _job(self, job: Job) -> bool:

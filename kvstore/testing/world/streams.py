@@ -70,7 +70,7 @@ class End(asyncio.Transport):
         self.waiting = 0
         """Bytes in `_sent`."""
         self._last_arrival = 0.0
-        self._ending = False
+        self._close_pending = False
         """Whether the peer has yet to get the close, or `_error`, which follows the last byte."""
         self._error: Exception | None = None
         self._is_scheduled = False
@@ -146,7 +146,7 @@ class End(asyncio.Transport):
 
     def _finish(self, error: Exception | None) -> None:
         if not self._closing:
-            self._closing = self._ending = True
+            self._closing = self._close_pending = True
             self._error = error
             self.schedule_delivery()
             self._aio.call_soon(self.lose, None)
@@ -164,7 +164,7 @@ class End(asyncio.Transport):
             return
         if self._sent:
             at = self._sent[0][0]
-        elif self._ending:
+        elif self._close_pending:
             at = self._last_arrival
         else:
             return
@@ -191,8 +191,8 @@ class End(asyncio.Transport):
         data = self._take_due()
         if data:
             self.other._aio.deliver(partial(self.other.read, data))
-        elif not self._sent and self._ending:
-            self._ending = False
+        elif not self._sent and self._close_pending:
+            self._close_pending = False
             self.other._aio.deliver(partial(self.other.on_peer_closed, self._error))
         self.schedule_delivery()
 
@@ -260,7 +260,7 @@ class Streams:
         """Dial a member. Raises NobodyListens if its process has ended or does not listen at this
         URL yet; waits for ever where a link is cut."""
         dialed: asyncio.Future[End] = node.aio.create_future()
-        self._later(
+        self._send_if_connected(
             node.id, peer, f"{node.name} dials", lambda: self._arrive(node, peer, url, dialed)
         )
         end = await dialed
@@ -271,7 +271,7 @@ class Streams:
         protocol.connection_made(end)
         return end, protocol
 
-    def _later(self, from_: int, to: int, label: str, work: Callable[[], None]) -> None:
+    def _send_if_connected(self, from_: int, to: int, label: str, work: Callable[[], None]) -> None:
         if self._network.passes(from_, to):
             self._loop.after(self.latency(from_, to), label, work)
 
@@ -305,7 +305,9 @@ class Streams:
                 dialed.set_result(end)
 
         aio = node.aio
-        self._later(peer, node.id, f"{node.name} has dialed", lambda: aio.deliver(finish_dial))
+        self._send_if_connected(
+            peer, node.id, f"{node.name} has dialed", lambda: aio.deliver(finish_dial)
+        )
 
     def join(
         self, node: Node, ours: asyncio.Protocol | None, peer: Node, theirs: asyncio.Protocol

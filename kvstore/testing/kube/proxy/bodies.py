@@ -105,7 +105,7 @@ class Event(NamedTuple):
 
     @property
     def is_bookmark(self) -> bool:
-        """Whether it has a revision, but no object."""
+        """Whether the event has a revision, but no object."""
         return bool(self.facts.revision) and not self.facts.name
 
 

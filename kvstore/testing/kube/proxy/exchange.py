@@ -98,7 +98,7 @@ class Exchange:
         self._read_delete_options(body)
         request = self._request
         facts = bodies.facts(body)
-        self._name(name := request.name or facts.name[:MAX_NAME])
+        self._record_name(name := request.name or facts.name[:MAX_NAME])
         self._may_conflict = bool(facts.revision)
         await self._pass_gate()
         if (rule := self._select("fail")) is not None:
@@ -128,7 +128,7 @@ class Exchange:
         if deletes and (is_dry_run := bodies.asks_for_dry_run(body)) is not None:
             self._request = replace(self._request, is_dry_run=is_dry_run)
 
-    def _name(self, name: str) -> None:
+    def _record_name(self, name: str) -> None:
         """A request that creates an object is recorded under the object's path."""
         if self._request.verb == "create" and not self._request.name and name:
             self._record.call.key = f"{self._request.path}/{name}".encode(errors="replace")
@@ -228,7 +228,7 @@ class Exchange:
         request, call, shared = self._request, self._record.call, self._shared
         succeeded = status < HTTPStatus.MULTIPLE_CHOICES
         facts = bodies.facts(body) if succeeded else bodies.Facts()
-        self._name(facts.name)
+        self._record_name(facts.name)
         lease = bodies.lease(request.resource, body) if succeeded and facts.name else None
         if lease is not None and request.verb != "delete":
             call.holder, call.ttl = lease[0][:MAX_NAME], lease[1]
