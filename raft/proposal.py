@@ -109,7 +109,6 @@ def joint_leave_due(r: Raft) -> bool:
 
 
 def leave_joint(r: Raft) -> None:
-    """Append the entry that ends the joint configuration."""
     change = ConfChange()
     _append_conf_change(r, change, confchange.encode(change))
 

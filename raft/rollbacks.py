@@ -6,7 +6,7 @@ rolled back reuses terms for different entries. Three rules keep such forked log
 - A leader adds a random *tag* to the term of its entries, in the bits above `TERM_MASK`. Entries
   are equal only with equal tags, but they are ordered without them. Elections, the hard state and
   `Message.term` have no tags, so elections go as they always do.
-- Answers name their sender's last committed entry. A member that lacks this entry neither counts
+- Responses name their sender's last committed entry. A member that lacks this entry neither counts
   the response nor serves the read, and a candidate that lacks it gets no vote from its sender.
 - The driver holds back writes while its member `awaits_first_commit`.
 """

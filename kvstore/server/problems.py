@@ -1,7 +1,6 @@
 """Limit how often a problem is logged.
 
-A faulty or hostile client or member can cause a problem thousands of times a second, which must not
-fill the disk.
+A faulty or hostile client or member can cause thousands a second, which must not fill the disk.
 """
 
 from __future__ import annotations
@@ -29,7 +28,7 @@ class Problems:
         if last is not None and now < last + REPEAT_S:
             return False
         if len(logged) >= MAX_PROBLEMS:
-            logged = {found: at for found, at in logged.items() if now < at + REPEAT_S}
+            logged = {key: at for key, at in logged.items() if now < at + REPEAT_S}
             self._logged = logged
             if len(logged) >= MAX_PROBLEMS:
                 return False

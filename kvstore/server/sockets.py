@@ -114,9 +114,11 @@ def listen_tcp(host: str, port: int, options: SocketOptions) -> socket.socket:
     """
     if host in _EVERYWHERE and socket.has_dualstack_ipv6():
         host = "::"
-    found = socket.getaddrinfo(host or None, port, type=socket.SOCK_STREAM, flags=socket.AI_PASSIVE)
+    addresses = socket.getaddrinfo(
+        host or None, port, type=socket.SOCK_STREAM, flags=socket.AI_PASSIVE
+    )
     # Like Go, prefer the IPv4 address of a name that has both (localhost).
-    family, kind, protocol, _, address = min(found, key=lambda info: info[0] != socket.AF_INET)
+    family, kind, protocol, _, address = min(addresses, key=lambda info: info[0] != socket.AF_INET)
     bound = socket.socket(family, kind, protocol)
     try:
         bound.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)

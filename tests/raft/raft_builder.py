@@ -23,12 +23,12 @@ from raft.types import TERM_MASK
 ELECTION_TICK = 10
 
 
-def tagged(term: int, branch: int = 0) -> int:
+def tagged(term: int, fork: int = 0) -> int:
     """`term` with a tag, unless it has one. Later terms get smaller tags, so code that orders terms
-    by their tags always gets the wrong answer. Another `branch` reuses a term after a rollback."""
+    by their tags always gets the wrong answer. Another `fork` reuses a term after a rollback."""
     if not 0 < term <= TERM_MASK:
         return term
-    return (1000 - 10 * term + branch) * (TERM_MASK + 1) + term
+    return (1000 - 10 * term + fork) * (TERM_MASK + 1) + term
 
 
 def entries_of(*terms: int) -> list[Entry]:

@@ -82,7 +82,7 @@ class Member:
     flushed: int
     """The applied index that a crash returns to."""
     raft: Raft | None = None
-    life: int = 0
+    incarnation: int = 0
     writing: list[Batch] = field(default_factory=list)
     commit_seen: int = 0
     role_seen: Role = Role.FOLLOWER
@@ -155,7 +155,7 @@ class Cluster:
         m = self.members[member]
         if m.raft is not None:
             return
-        m.life += 1
+        m.incarnation += 1
         applied = max(m.flushed, m.disk.snapshot.index)
         m.raft = Raft(
             m.config,
@@ -337,18 +337,18 @@ class Cluster:
         return True
 
     def deliver(self, at: int) -> None:
-        message, life = self.network.pop(at)
+        message, incarnation = self.network.pop(at)
         target = self.members[message.to]
         ok = target.raft is not None and (message.from_, message.to) not in self.cut
         self.on_deliver(message, ok)
         if ok:
             target.up.step(message)
             self.observe(target)
-        self._report(message, life, ok)
+        self._report(message, incarnation, ok)
 
     def drop(self, at: int) -> None:
-        message, life = self.network.pop(at)
-        self._report(message, life, ok=False)
+        message, incarnation = self.network.pop(at)
+        self._report(message, incarnation, ok=False)
 
     def duplicate(self, at: int) -> None:
         message, _ = self.network[at]
@@ -356,9 +356,9 @@ class Cluster:
         if message.kind is MessageKind.PROPOSE:
             self.doubled.update(data for _, _, data in message.entries)
 
-    def _report(self, message: Message, life: int, ok: bool) -> None:
+    def _report(self, message: Message, incarnation: int, ok: bool) -> None:
         sender = self.members[message.from_]
-        if sender.raft is None or sender.life != life:
+        if sender.raft is None or sender.incarnation != incarnation:
             return
         if message.kind is MessageKind.SNAPSHOT:
             sender.raft.report_snapshot(message.to, ok)
@@ -381,7 +381,7 @@ class Cluster:
             assert snapshot_term is not None and message.snapshot is not None
             assert index >= message.snapshot.index
             message.snapshot = SnapshotMeta(index, snapshot_term, self.conf_at(index))
-        self.network.append((message, m.life))
+        self.network.append((message, m.incarnation))
 
     def _write(self, m: Member, ready: Ready) -> None:
         m.disk.write(ready)
@@ -485,7 +485,7 @@ class Cluster:
         return max(leaders, key=lambda raft: raft.term, default=None)
 
     def elect(self, member: int) -> Raft:
-        """Make `member` the leader of a quiet cluster."""
+        """Make `member` the leader of an idle cluster."""
         self.campaign(member)
         self.run(20)
         raft = self.members[member].up

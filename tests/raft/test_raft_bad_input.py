@@ -30,7 +30,7 @@ def any_message(random: Random, term: int) -> Message:
         return random.choice((-1, 0, 0, 0, 1, 2, 3, 4, 5, 8, LAST))
 
     def entry_term() -> int:
-        return random.choice((tagged(1), tagged(2), tagged(term), tagged(2, branch=1), number()))
+        return random.choice((tagged(1), tagged(2), tagged(term), tagged(2, fork=1), number()))
 
     conf = ConfState(random.choice([(), (1, 2, 3), (4,)]), random.choice([(), (1,)]))
     return Message(

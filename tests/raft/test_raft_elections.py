@@ -208,17 +208,17 @@ def test_only_the_end_of_another_member_that_leads_is_acted_on():
         assert (leader.leader, follower.leader) == (1, 0 if peer == 2 else 2)
 
 
-def test_a_member_takes_no_turn_without_pre_vote_or_a_vote_or_once_it_has_a_leader():
+def test_a_member_does_not_campaign_without_pre_vote_or_a_vote_or_once_it_has_a_leader():
     for member, pre_vote, is_back in product((1, 4), (False, True), (False, True)):
         raft = following(make(member, conf=ConfState((1, 2, 3), learners=(4,)), pre_vote=pre_vote))
         raft.report_gone(2)
         if is_back:
             following(raft)
-        turns = ticks_with(raft, K.PRE_VOTE if pre_vote else K.VOTE, ELECTION_TICK - 1)
-        assert bool(turns) == (member == 1 and pre_vote and not is_back)
+        campaigns = ticks_with(raft, K.PRE_VOTE if pre_vote else K.VOTE, ELECTION_TICK - 1)
+        assert bool(campaigns) == (member == 1 and pre_vote and not is_back)
 
 
-def test_a_successor_that_has_won_its_pre_vote_takes_no_further_turn():
+def test_a_successor_that_has_won_its_pre_vote_asks_no_more():
     raft = following(make(pre_vote=True))
     raft.report_gone(2)
     assert ticks_with(raft, K.PRE_VOTE, 1)
@@ -226,7 +226,7 @@ def test_a_successor_that_has_won_its_pre_vote_takes_no_further_turn():
     assert not ticks_with(raft, K.PRE_VOTE, ELECTION_TICK - 1)
 
 
-def test_each_successor_that_lacks_entries_brings_the_later_turns_forward_by_one():
+def test_each_successor_that_lacks_entries_brings_the_later_campaigns_forward_by_one():
     for member, waited, kind in product((3, 4, 5), (0, 1), RESPONSE):
         raft = following(make(member, (1, 2, 3, 4, 5), log=(1,), pre_vote=True), 1)
         raft.be_thrifty()

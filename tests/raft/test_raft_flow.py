@@ -145,8 +145,8 @@ def test_an_unreachable_follower_is_probed_not_streamed_to() -> None:
 
 
 def test_max_uncommitted_bytes_refuses_a_whole_batch_and_accepts_again_after_a_commit() -> None:
-    room = 3 * (10 + ENTRY_OVERHEAD)
-    leader = streaming_leader(max_uncommitted_bytes=room)
+    capacity = 3 * (10 + ENTRY_OVERHEAD)
+    leader = streaming_leader(max_uncommitted_bytes=capacity)
     leader.propose([bytes(10)] * 2)
     with pytest.raises(ProposalDropped) as refusal:
         leader.propose([bytes(10)] * 2)

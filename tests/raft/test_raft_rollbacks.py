@@ -1,4 +1,4 @@
-"""Any members go back to copies of their disks, and no log or read mixes two branches."""
+"""Any members go back to copies of their disks, and no log or read mixes two forks."""
 
 from collections import Counter
 from dataclasses import replace
@@ -136,7 +136,7 @@ class Rollbacks:
         return self.seen
 
 
-def test_no_rollback_mixes_the_entries_of_two_branches():
+def test_no_rollback_mixes_the_entries_of_two_forks():
     seen = sum((Rollbacks(seed).run() for seed in range(60)), Counter())
     assert seen["diverged"] > 100 and seen["reads"] > 100
 
@@ -147,7 +147,7 @@ def test_without_tags_the_same_rollbacks_do_mix_them():
 
 
 @pytest.mark.parametrize("holds_back", [True, False])
-def test_a_write_outlasts_an_old_branch_only_if_it_waited_for_the_first_commit(holds_back):
+def test_a_write_outlasts_an_old_fork_only_if_it_waited_for_the_first_commit(holds_back):
     """The scenario in the docstring of `awaits_first_commit`."""
     cluster = Rollbacks(seed=0)
     a, b, c = cluster.members

@@ -95,16 +95,16 @@ def test_without_tags_all_bits_of_a_term_count():
 @pytest.mark.parametrize("role", Role)
 def test_a_message_is_dropped_if_it_names_a_committed_entry_that_should_be_here_but_is_not(role):
     first = SnapshotMeta(2, tagged(1), ConfState((1, 2, 3)))
-    for kind, commit, branch in product(K, range(7), (0, 1)):
+    for kind, commit, fork in product(K, range(7), (0, 1)):
         raft = in_role(role, first=first, log=(1, 1), commit=3)
-        raft.step(Message(kind, 1, 2, raft.term, tagged(1, branch), raft.last_index, commit=commit))
-        lacks = commit > 4 or (branch and commit >= first.index)
+        raft.step(Message(kind, 1, 2, raft.term, tagged(1, fork), raft.last_index, commit=commit))
+        lacks = commit > 4 or (fork and commit >= first.index)
         as_leader = kind in TO_LEADER and role is Role.LEADER
         if lacks and (as_leader or (kind in TO_CANDIDATE and commit <= 3)):
             assert raft.has_ready() and raft.ready() == Ready(diverged=2)
             assert not raft.has_ready()
         else:
-            assert not raft.ready().diverged, (kind, commit, branch)
+            assert not raft.ready().diverged, (kind, commit, fork)
 
 
 @pytest.mark.parametrize("tags", [True, False])
@@ -162,7 +162,7 @@ def test_a_forwarded_read_names_the_last_committed_entry():
 
 
 def test_entries_that_differ_only_in_their_tags_conflict():
-    other = tagged(2, branch=1)
+    other = tagged(2, fork=1)
     for acknowledged, hint in ((1, 2), (2, 1), (3, 1)):
         follower = make(log=(1, 2))
         follower.step(replace(append(follower, 2, other), reject_hint=acknowledged))

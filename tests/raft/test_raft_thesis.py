@@ -428,7 +428,7 @@ def test_9_6_a_member_that_returns_from_a_partition_disturbs_nobody() -> None:
 
 def test_9_6_the_voters_that_a_dead_leader_leaves_ask_for_pre_votes_in_turn() -> None:
     """Two that ask at once would both vote for themselves."""
-    turns: dict[int, list[int]] = {}
+    campaigns: dict[int, list[int]] = {}
     for member in (2, 3, 4, 5):
         survivor = make(member, (1, 2, 3, 4, 5), term=1, pre_vote=True, check_quorum=True)
         survivor.step(Message(K.HEARTBEAT, member, 1, term=1))
@@ -437,8 +437,8 @@ def test_9_6_the_voters_that_a_dead_leader_leaves_ask_for_pre_votes_in_turn() ->
         for tick in range(1, 2 * ELECTION_TICK):
             survivor.tick()
             if of_kind(settle(survivor), K.PRE_VOTE):
-                turns.setdefault(tick, []).append(member)
-    assert turns == {1: [2], 3: [3], 5: [4], 7: [5], 9: [2], 11: [3], 13: [4], 15: [5], 17: [2],
+                campaigns.setdefault(tick, []).append(member)
+    assert campaigns == {1: [2], 3: [3], 5: [4], 7: [5], 9: [2], 11: [3], 13: [4], 15: [5], 17: [2],
                      19: [3]}  # fmt: skip
 
 

@@ -148,7 +148,7 @@ def test_a_follower_with_clients_gets_everything_at_once_until_they_have_gone():
     assert write(leader) == [2]
 
 
-def test_a_quiet_follower_that_reads_gets_its_entries_at_once():
+def test_an_idle_follower_that_reads_gets_its_entries_at_once():
     leader = leading()
     write(leader)
     ack(leader, 2)
@@ -171,7 +171,7 @@ def test_a_leader_that_is_only_lazy_asks_all():
 
 
 @pytest.mark.parametrize("thrifty", [True, False])
-def test_a_successor_does_not_wait_out_the_turn_of_one_that_lacks_entries(thrifty):
+def test_a_successor_does_not_wait_out_the_campaign_delay_of_one_that_lacks_entries(thrifty):
     member = make(3, log=(1, 1), pre_vote=True)
     if thrifty:
         member.be_thrifty()

@@ -45,7 +45,7 @@ def test_client_ports_share_what_is_left(limits: tuple[int, int]) -> None:
     assert client_connections(2) == (1024 - KEPT) // 2
 
 
-def test_a_low_limit_leaves_room_for_clients(limits: tuple[int, int]) -> None:
+def test_a_low_limit_leaves_capacity_for_clients(limits: tuple[int, int]) -> None:
     allow(256, limits[1])
     assert (client_connections(1), reserved_connections(PEER_CONNECTIONS)) == (100, 33)
     allow(350, limits[1])

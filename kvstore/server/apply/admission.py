@@ -21,8 +21,6 @@ _serializable = itemgetter(2)
 
 
 class Admitted(NamedTuple):
-    """The properties of an accepted transaction."""
-
     read_only: bool
     """Both branches hold only ranges, so it does not enter the log (TXN-21, TXN-23)."""
     serializable: bool

@@ -64,7 +64,6 @@ class Alarms:
         ]
 
     def has(self, member_id: int, alarm: int) -> bool:
-        """Return whether exactly this alarm is raised."""
         return (alarm, member_id) in self._active
 
     def refuse(self, *, grows: bool) -> None:

@@ -39,9 +39,9 @@ def _interval_holds(store: Store, compare: Compare, at: int, work: Slice) -> Ste
     cursor, end = interval(compare.key, compare.range_end)
     empty, max_keys = True, 1
     while cursor is not None:
-        found, cursor = keys_at(store, cursor, end, at, max_keys)
+        keys, cursor = keys_at(store, cursor, end, at, max_keys)
         max_keys = min(8 * max_keys, work.keys)  # the first key often decides
-        for key, _, _ in found:
+        for key, _, _ in keys:
             empty = False
             holds, size = _key_holds(store, compare, key, at)
             if not holds:

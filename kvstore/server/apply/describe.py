@@ -30,7 +30,6 @@ _TEXTS: Final = (FieldDescriptor.TYPE_BYTES, FieldDescriptor.TYPE_STRING)
 
 
 def describe(message: Message) -> str:
-    """Return a one-line description of a request."""
     text = ""
     for piece in _fields(message):
         text += piece

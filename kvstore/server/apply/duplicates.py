@@ -101,25 +101,25 @@ def collect_writes(branch: Writes | None) -> WriteSet:
     Raises:
         EtcdError: DUPLICATE_KEY.
     """
-    found = WriteSet()
+    writes = WriteSet()
     if branch is None:
-        return found
+        return writes
     puts, deletes, nested = branch
     _check_flat_writes(puts, deletes)
     for start, end in deletes:
-        found.delete(start, end)
+        writes.delete(start, end)
     for success, failure in nested:
         # Only one of the two branches runs. So check both against the earlier writes, but not
         # against each other.
         then, otherwise = collect_writes(success), collect_writes(failure)
-        found.refuse_puts(then.puts)
-        found.refuse_puts(otherwise.puts)
+        writes.refuse_puts(then.puts)
+        writes.refuse_puts(otherwise.puts)
         then.merge(otherwise)
-        found.merge(then)
+        writes.merge(then)
     own = SortedList(puts)
-    found.refuse_puts(own)
-    found.puts.update(own)
-    return found
+    writes.refuse_puts(own)
+    writes.puts.update(own)
+    return writes
 
 
 def _check_flat_writes(puts: list[bytes], deletes: list[tuple[bytes, bytes]]) -> None:

@@ -1,6 +1,6 @@
 """The fast path of simple transactions (`apply.simple`): permissions, compares, reads, responses.
 
-It needs no messages, plan or steps, and its results are those of `apply.txn`, byte for byte. It has
+It needs no messages, plan or steps, and its results match `apply.txn`, byte for byte. It has
 no errors of its own: a transaction that would fail or have to pause is left to `apply.txn`, before
 anything has changed. The trade-off: a change to the meaning of a transaction must cover both paths.
 """
@@ -27,8 +27,7 @@ _COUNT_ONE: Final = b"\x20\x01"
 _PUT_HEADS: Final = [
     bytes((0x1A, size + 5, 0x12, size + 3, 0x0A, size + 1, 0x18)) for size in range(11)
 ]
-"""The bytes of a put's `responses` field that precede its revision, indexed by that varint's
-size."""
+"""Size of a revision's varint -> the bytes that precede it in a put's `responses` field."""
 
 
 def is_permitted(txn: SimpleTxn, grants: Grants, leases: Leases) -> bool:
@@ -104,17 +103,17 @@ def gets_response(store: Store, gets: list[Get], succeeded: bool) -> bytes | Non
     for key, revision, _ in gets:
         record = records.get(key)
         if record is None:
-            found = b""
+            body = b""
         elif 0 < revision < record.revisions[-1] >> 1:
             value = store.get(key, revision)
-            found = b"" if value is None else length_delimited(b"\x12", value) + _COUNT_ONE
+            body = b"" if value is None else length_delimited(b"\x12", value) + _COUNT_ONE
         else:
-            found = store.live_field(key) + _COUNT_ONE if record.version else b""
-        size = len(header) + len(found)
+            body = store.live_field(key) + _COUNT_ONE if record.version else b""
+        size = len(header) + len(body)
         total += size
         if total > SLICE_BYTES:
             return None
         length = varint(size)
-        parts += (b"\x1a", varint(1 + len(length) + size), b"\n", length, header, found)
+        parts += (b"\x1a", varint(1 + len(length) + size), b"\n", length, header, body)
     store.ranges += len(gets)
     return b"".join(parts)

@@ -40,7 +40,7 @@ DELETE_COST: Final = 3
 """Deleting a key takes as long as reading this many keys."""
 
 
-def response_capacity(answered: bool) -> ResponseBudget:
+def response_budget(answered: bool) -> ResponseBudget:
     """Return the size budget for a write's response: zero if no caller waits on this member."""
     return ResponseBudget(MAX_RESPONSE_BYTES if answered else 0)
 
@@ -74,7 +74,10 @@ def range_body_steps(
 
 
 def range_response_steps(
-    store: Store, request: RangeRequest, room: ResponseBudget | None = None, now: int | None = None
+    store: Store,
+    request: RangeRequest,
+    budget: ResponseBudget | None = None,
+    now: int | None = None,
 ) -> Steps[Pieces]:
     """Like `range_body_steps`, but return the body in pieces. For `now`, see `range_steps`."""
     store.ranges += 1
@@ -82,9 +85,9 @@ def range_response_steps(
     if now is None or now == store.newest:
         body = _short_range_body(store, request)
     if body is None:
-        found = yield from range_steps(store, request, now, room)
-        return found.revision, (yield from _encode_steps(found))
-    if room is not None and not room.take(len(body)):
+        result = yield from range_steps(store, request, now, budget)
+        return result.revision, (yield from _encode_steps(result))
+    if budget is not None and not budget.take(len(body)):
         raise EtcdError(errors.RESPONSE_TOO_LARGE)
     return store.newest, [body]
 
@@ -231,8 +234,7 @@ def put_in(
 def apply_delete_range(
     store: Store, lessor: Lessor, request: DeleteRangeRequest, answered: bool = True
 ) -> Response:
-    """Delete all keys of an interval in one revision. Deleting nothing creates no revision
-    (DEL-02).
+    """Delete an interval in one revision. Without keys, no revision is created (DEL-02).
 
     Raises:
         EtcdError: ANSWER_TOO_LARGE, after the deletion.
@@ -244,15 +246,17 @@ def delete_range_steps(
     store: Store, lessor: Lessor, request: DeleteRangeRequest, answered: bool
 ) -> Steps[Pieces]:
     """Do `apply_delete_range` in steps. Nothing else may write between them."""
-    txn, room = store.begin(), response_capacity(answered)
-    pieces = yield from delete_range_in(txn, store, lessor, request, room, Slice(store.slice_keys))
-    return finish(txn, room, answered), pieces
+    txn, budget = store.begin(), response_budget(answered)
+    pieces = yield from delete_range_in(
+        txn, store, lessor, request, budget, Slice(store.slice_keys)
+    )
+    return finish(txn, budget, answered), pieces
 
 
-def finish(txn: WriteTxn, room: ResponseBudget, answered: bool) -> int:
+def finish(txn: WriteTxn, budget: ResponseBudget, answered: bool) -> int:
     """Commit and return the revision. Raises ANSWER_TOO_LARGE if the response is incomplete."""
     revision = txn.commit()
-    if answered and not room.left:
+    if answered and not budget.left:
         raise EtcdError(errors.RESPONSE_TOO_LARGE)
     return revision
 
@@ -262,7 +266,7 @@ def delete_range_in(
     store: Store,
     lessor: Lessor,
     request: DeleteRangeRequest,
-    room: ResponseBudget,
+    budget: ResponseBudget,
     work: Slice,
 ) -> Steps[list[bytes]]:
     """Delete in an open transaction. Return the DeleteRangeResponse without its header.
@@ -275,7 +279,7 @@ def delete_range_in(
     deleted, max_keys = 0, work.keys // DELETE_COST or 1
     while keys := list(islice(store.index.live.irange(start, end, (True, False)), max_keys)):
         if request.prev_kv:
-            yield from _append_prev_kvs(store, keys, room, work, pieces)
+            yield from _append_prev_kvs(store, keys, budget, work, pieces)
         _delete(txn, lessor, keys)
         deleted += len(keys)
         if work.fills(DELETE_COST * len(keys)):
@@ -286,15 +290,15 @@ def delete_range_in(
 
 
 def _append_prev_kvs(
-    store: Store, keys: Sequence[bytes], room: ResponseBudget, work: Slice, pieces: list[bytes]
+    store: Store, keys: Sequence[bytes], budget: ResponseBudget, work: Slice, pieces: list[bytes]
 ) -> Steps[None]:
     """Append the field `prev_kvs` for live keys."""
     parts: list[bytes] = []
     for key in keys:
-        if not room.left:
+        if not budget.left:
             break
         previous = store.get(key) or b""
-        if room.take(len(previous)):
+        if budget.take(len(previous)):
             parts += (b"\x1a", varint(len(previous)), previous)
         if work.fills(1, len(previous)):
             pieces.append(b"".join(parts))

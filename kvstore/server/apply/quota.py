@@ -11,7 +11,6 @@ PUT_OVERHEAD_BYTES: Final = 256
 """Cost of a put in addition to its key and value."""
 
 LEASE_COST_BYTES: Final = 64
-"""Cost of a lease."""
 
 MAX_COST_PER_BYTE: Final = 64
 """Maximum cost of a log entry per byte. The shortest put in a transaction costs 257 for 7 bytes."""

@@ -81,18 +81,16 @@ class DedupWindow:
 
     def gaps(self) -> list[tuple[int, int]]:
         """Return `missing` as ranges (first, last)."""
-        found: list[tuple[int, int]] = []
+        ranges: list[tuple[int, int]] = []
         for number in self.missing:
-            if found and found[-1][1] == number - 1:
-                found[-1] = (found[-1][0], number)
+            if ranges and ranges[-1][1] == number - 1:
+                ranges[-1] = (ranges[-1][0], number)
             else:
-                found.append((number, number))
-        return found
+                ranges.append((number, number))
+        return ranges
 
 
 class Sessions:
-    """The current session of each member."""
-
     def __init__(self, backend: Backend) -> None:
         self._by_member: dict[int, tuple[int, int]] = {}
         """Member id -> (session, nonce)."""
@@ -130,12 +128,10 @@ class Sessions:
         return window.take(number)
 
     def is_current(self, session: int) -> bool:
-        """Whether a session has begun and not ended."""
         return session in self._windows
 
     def find(self, member: int, nonce: int) -> tuple[int, DedupWindow] | None:
-        """Return the session of the process with this nonce, unless a later session has ended
-        it."""
+        """Return the session of the process with this nonce, or None if it has ended."""
         session, known_nonce = self._by_member.get(member, (NO_SESSION, -1))
         return (session, self._windows[session]) if known_nonce == nonce else None
 

@@ -27,7 +27,7 @@ from kvstore.server.apply.operations import (
     finish,
     put_in,
     range_response_steps,
-    response_capacity,
+    response_budget,
     run_to_end,
 )
 from kvstore.server.apply.ports import Lessor
@@ -98,9 +98,9 @@ def txn_steps(store: Store, lessor: Lessor, request: TxnRequest, answered: bool)
     store.txns += 1
     if not answered and all(tag is _RANGE for tag, _ in plan.ops):
         return store.revision, []
-    txn, room = store.begin(), response_capacity(answered)
-    pieces = yield from _run(txn, store, lessor, plan, room, work)
-    return finish(txn, room, answered), pieces
+    txn, budget = store.begin(), response_budget(answered)
+    pieces = yield from _run(txn, store, lessor, plan, budget, work)
+    return finish(txn, budget, answered), pieces
 
 
 def read_only_txn_body(store: Store, request: TxnRequest) -> Response:
@@ -122,7 +122,7 @@ def read_only_txn_steps(store: Store, request: TxnRequest) -> Steps[Response]:
 
 def read_only_response_steps(store: Store, request: TxnRequest) -> Steps[Pieces]:
     """Like `read_only_txn_steps`, but return the body in pieces."""
-    now, work, room = store.revision, Slice(), ResponseBudget(MAX_RESPONSE_BYTES)
+    now, work, budget = store.revision, Slice(), ResponseBudget(MAX_RESPONSE_BYTES)
     compacted = store.compact_revision
     with store.pinned(max(compacted, 0)):  # pin every revision that may be read
         succeeded = yield from all_hold(store, request.compare, now, work)
@@ -131,7 +131,7 @@ def read_only_response_steps(store: Store, request: TxnRequest) -> Steps[Pieces]
             _check_range(read, now, compacted)
         header, pieces = inner_header(now), [SUCCEEDED] if succeeded else []
         for read in reads:
-            _, body = yield from range_response_steps(store, read, room, now)
+            _, body = yield from range_response_steps(store, read, budget, now)
             size = _respond(pieces, _RANGE, header, body)
             if _fills(work, read, size) and read is not reads[-1]:
                 yield
@@ -205,7 +205,7 @@ def _check_range(request: RangeRequest, now: int, compacted: int) -> None:
 
 
 def _run(
-    txn: WriteTxn, store: Store, lessor: Lessor, plan: _Plan, room: ResponseBudget, work: Slice
+    txn: WriteTxn, store: Store, lessor: Lessor, plan: _Plan, budget: ResponseBudget, work: Slice
 ) -> Steps[list[bytes]]:
     """Run the plan. Return the TxnResponse without its header; nothing if the budget runs out."""
     pieces = [SUCCEEDED] if plan.succeeded else []
@@ -214,27 +214,27 @@ def _run(
         if tag is _PUTS:
             _put_all(txn, lessor, op)
         elif tag is _RANGE:
-            body = yield from _read(store, op, room)
+            body = yield from _read(store, op, budget)
         elif tag is _PUT:
-            body = [put_in(txn, store, lessor, op, room.left > 0)]
-            room.take(len(body[0]))
+            body = [put_in(txn, store, lessor, op, budget.left > 0)]
+            budget.take(len(body[0]))
         elif tag is _DELETE_RANGE:
-            body = yield from delete_range_in(txn, store, lessor, op, room, work)
+            body = yield from delete_range_in(txn, store, lessor, op, budget, work)
         else:
-            body = yield from _run(txn, store, lessor, op, room, work)
+            body = yield from _run(txn, store, lessor, op, budget, work)
         size = 0
-        if room.left:
+        if budget.left:
             header = _EMPTY_HEADER if tag is _TXN else inner_header(store.newest)
             size = _respond(pieces, _PUT if tag is _PUTS else tag, header, body)
             if tag is _PUTS:
                 pieces[-1] *= len(op)
-        if tag is _RANGE and room.left:
+        if tag is _RANGE and budget.left:
             full = _fills(work, op, size)
         else:
             full = work.fills(len(op) if tag is _PUTS else 1, size)
         if full:
             yield
-    return pieces if room.left else []
+    return pieces if budget.left else []
 
 
 def _put_all(txn: WriteTxn, lessor: Lessor, puts: list[tuple[bytes, bytes, int]]) -> None:
@@ -244,14 +244,14 @@ def _put_all(txn: WriteTxn, lessor: Lessor, puts: list[tuple[bytes, bytes, int]]
             lessor.attach(lease, key)
 
 
-def _read(store: Store, request: RangeRequest, room: ResponseBudget) -> Steps[list[bytes]]:
+def _read(store: Store, request: RangeRequest, budget: ResponseBudget) -> Steps[list[bytes]]:
     """Return the RangeResponse without its header; nothing if the budget runs out."""
-    if not room.left:
+    if not budget.left:
         return []
     try:
-        return (yield from range_response_steps(store, request, room))[1]
+        return (yield from range_response_steps(store, request, budget))[1]
     except EtcdError:
-        assert not room.left, "the checks before the first write refuse any other error"
+        assert not budget.left, "the checks before the first write refuse any other error"
         return []
 
 

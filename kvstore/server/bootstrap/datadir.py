@@ -230,9 +230,9 @@ def _holds_data(path: Path) -> bool:
 
 def _reopen(config: Config, wal_dir: Path, snap_dir: Path) -> tuple[State, Wal]:
     with reading(snap_dir / "db") as reader, ExitStack() as opened:
-        found = _check_and_open(config, wal_dir, snap_dir, reader, opened)
+        state_and_wal = _check_and_open(config, wal_dir, snap_dir, reader, opened)
         opened.pop_all()
-    return found
+    return state_and_wal
 
 
 def _check_and_open(

@@ -95,8 +95,8 @@ class Registry:
                 raise DiscoveryFailed("discovery: cluster is full")
             if len(members) >= size:
                 return ",".join(list(members.values())[:size])
-            found = {"cluster-size": size, "found-peers": len(members)}
-            log.info("waiting for peers from discovery service", extra=found)
+            fields = {"cluster-size": size, "found-peers": len(members)}
+            log.info("waiting for peers from discovery service", extra=fields)
             self._retry(partial(self._wait, revision))
 
     def _wait(self, revision: int) -> None:
@@ -109,11 +109,11 @@ class Registry:
         return f"{self._prefix}/members".encode()
 
     def _size(self) -> int:
-        found = self._client.get(f"{self._prefix}/_config/size".encode())
-        if not found.kvs:
+        response = self._client.get(f"{self._prefix}/_config/size".encode())
+        if not response.kvs:
             raise DiscoveryFailed("discovery: size key not found")
         try:
-            size = int(found.kvs[0].value)
+            size = int(response.kvs[0].value)
         except ValueError:
             size = 0
         if size <= 0:
@@ -123,15 +123,15 @@ class Registry:
     def _members(self) -> tuple[dict[bytes, str], int]:
         """Return the members in the order of their registration, and the revision seen."""
         key = self._members_key()
-        found = self._client.get(key, range_end=prefix_end(key))
+        response = self._client.get(key, range_end=prefix_end(key))
         members = {}
-        for kv in sorted(found.kvs, key=lambda kv: kv.create_revision):
+        for kv in sorted(response.kvs, key=lambda kv: kv.create_revision):
             value = kv.value.decode(errors="replace").strip()
             if "=" in value:
                 members[kv.key.strip()] = value
             else:
                 log.warning("invalid peer info from discovery service", extra={"info": value})
-        return members, found.header.revision
+        return members, response.header.revision
 
     def _retry(self, call: Callable[[], T]) -> T:
         """Retry a call with exponential back-off until it succeeds."""

@@ -57,22 +57,19 @@ def first_start(config: Config, wal_dir: Path, snap_dir: Path) -> tuple[State, W
 
 def is_unused(state: State) -> bool:
     """Return whether a directory has no data, and has never taken part in a cluster."""
-    return (
-        state.identity is not None
-        and state.identity.cluster_incarnation is None
-        and not state.identity.seed
-    )
+    identity = state.identity
+    return identity is not None and identity.cluster_incarnation is None and not identity.seed
 
 
 def join_again(config: Config, wal_dir: Path, state: State, wal: Wal) -> tuple[State, Wal]:
     """Resume an interrupted join, or start over if the cluster does not list this directory."""
     assert state.identity is not None
-    dir_incarnation = state.identity.dir_incarnation
+    incarnation = state.identity.dir_incarnation
     with closed_on_error(state, wal):
-        member_id, remote = _join(config, state.snap_dir, dir_incarnation)
+        member_id, remote = _join(config, state.snap_dir, incarnation)
     same = (member_id, remote.cluster_id) == (state.member_id, state.cluster.cluster_id)
     if same and (
-        state.identity.seed is None or remote.members[member_id].dir_incarnation == dir_incarnation
+        state.identity.seed is None or remote.members[member_id].dir_incarnation == incarnation
     ):
         return state, wal
     wal.close()
@@ -108,12 +105,12 @@ def _create(
 
 
 def _join(
-    config: Config, snap_dir: Path, dir_incarnation: DirectoryIncarnation | None = None
+    config: Config, snap_dir: Path, incarnation: DirectoryIncarnation | None = None
 ) -> tuple[int, Remote]:
     # Imported late, so that other starts need no grpcio.
     from kvstore.server.bootstrap.self_join import join
 
-    joined = join(config, dir_incarnation)
+    joined = join(config, incarnation)
     (snap_dir / JOINING).touch()
     sync_directory(str(snap_dir))
     return joined

@@ -69,22 +69,13 @@ def begin_cluster_incarnation(state: State) -> State:
     """Store a new cluster incarnation, before the log changes. Raises DataDirError."""
     assert state.identity is not None
     # Exceed every known number, so that this directory owns the id even if a clone has run.
-    dir_incarnations = [
-        state.identity.dir_incarnation,
-        state.cluster.members[state.member_id].dir_incarnation,
-    ]
-    dir_incarnations += [
-        dir_incarnation
-        for dir_incarnation, _ in dir_incarnations_in(state.recovered.entries, state.member_id)
-    ]
-    dir_incarnation = DirectoryIncarnation(
-        1 + max(each.number for each in dir_incarnations if each), identity_file.draw()
-    )
-    cluster_incarnation = ClusterIncarnation(identity_file.draw(), seed=FORCED)
+    known = [state.identity.dir_incarnation, state.cluster.members[state.member_id].dir_incarnation]
+    known += [logged for logged, _ in dir_incarnations_in(state.recovered.entries, state.member_id)]
+    number = 1 + max(each.number for each in known if each)
     identity = replace(
         state.identity,
-        dir_incarnation=dir_incarnation,
-        cluster_incarnation=cluster_incarnation,
+        dir_incarnation=DirectoryIncarnation(number, identity_file.draw()),
+        cluster_incarnation=ClusterIncarnation(identity_file.draw(), seed=FORCED),
         earlier=(),
         provisional=False,
     )

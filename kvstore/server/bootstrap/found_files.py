@@ -39,10 +39,10 @@ def sync_found(config: Config, wal_dir: Path) -> None:
     data_dir = Path(config.data_dir)
     paths: list[Path] = []
     for folder in (data_dir / "member" / "snap", wal_dir, data_dir / "fixtures"):
-        found = [folder, *_below(folder, _DEPTH)]
-        paths += found
+        contents = [folder, *_below(folder, _DEPTH)]
+        paths += contents
         paths += _parents(folder.absolute())
-        for path in (folder, *filter(os.path.islink, found)):
+        for path in (folder, *filter(os.path.islink, contents)):
             paths += _parents(Path(os.path.realpath(path)))
     for path in dict.fromkeys(paths):
         _sync(path)

@@ -127,7 +127,7 @@ def for_start(
     identity = stored or Identity(directory, DirectoryIncarnation(1, draw()), None, seed, urls=urls)
     if identity.cluster_incarnation is None and (not directory or entries or cluster.decided):
         identity = replace(identity, cluster_incarnation=UNNAMED)  # an earlier release has run here
-    logged = [dir_incarnation for dir_incarnation, _ in dir_incarnations_in(entries, member_id)]
+    logged = [incarnation for incarnation, _ in dir_incarnations_in(entries, member_id)]
     identity = next_start(identity, recorded, logged, urls, draw)
     try:
         if identity != stored:

@@ -220,7 +220,7 @@ def fetch(urls: Iterable[str], timeout_s: float, tls: TlsSettings = NO_TLS) -> R
             members = {info.id: info for info in map(_member, json.loads(body))}
             cluster_id = int(headers["X-Etcd-Cluster-Id"] or "", 16)
             level = int(headers[CLUSTER_LEVEL_HEADER] or 0)
-            cluster_incarnation = int(headers[CLUSTER_INCARNATION_HEADER] or "0", 16)
+            incarnation = int(headers[CLUSTER_INCARNATION_HEADER] or "0", 16)
             connected = frozenset(int(i, 16) for i in (headers[CONNECTED_HEADER] or "").split())
             for text in (headers[DIR_INCARNATIONS_HEADER] or "").split():
                 member_id, number, nonce = (int(part, 16) for part in text.split(":"))
@@ -233,17 +233,15 @@ def fetch(urls: Iterable[str], timeout_s: float, tls: TlsSettings = NO_TLS) -> R
         if members:
             ours = headers[PEER_PROTOCOL_HEADER] is not None
             seed = headers[SEED_HEADER] or ""
-            return Remote(
-                cluster_id, members, url, ours, level, cluster_incarnation, seed, connected
-            )
+            return Remote(cluster_id, members, url, ours, level, incarnation, seed, connected)
     return None
 
 
-def _member(found: dict[str, Any]) -> MemberInfo:
+def _member(record: dict[str, Any]) -> MemberInfo:
     return MemberInfo(
-        int(found["id"]),
-        str(found.get("name", "")),
-        tuple(map(str, found["peerURLs"])),
-        tuple(map(str, found.get("clientURLs", ()))),
-        bool(found.get("isLearner", False)),
+        int(record["id"]),
+        str(record.get("name", "")),
+        tuple(map(str, record["peerURLs"])),
+        tuple(map(str, record.get("clientURLs", ()))),
+        bool(record.get("isLearner", False)),
     )

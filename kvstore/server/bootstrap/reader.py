@@ -66,10 +66,10 @@ class Reader:
     def _revisions(self) -> Iterator[list[Revision]]:
         while encoded := self._slices.get():
             try:
-                found = marshal.loads(encoded)
+                revisions = marshal.loads(encoded)
             except (EOFError, TypeError, ValueError) as error:
                 raise _EndedEarly from error
-            yield found
+            yield revisions
         if encoded is None:
             raise _EndedEarly
 
@@ -127,8 +127,9 @@ def reading(path: Path) -> Iterator[Reader | None]:
 
 def send(tables: Readable, into: IO[bytes]) -> None:
     """Send what `Reader` expects. Raises `CorruptBackend`, and `OSError` if nobody reads."""
-    for found in read_revisions(tables):
-        encoded = marshal.dumps(found, 2)  # later formats are slower: they look for shared objects
+    for revisions in read_revisions(tables):
+        # Later formats are slower: they look for shared objects.
+        encoded = marshal.dumps(revisions, 2)
         into.write(_SIZE.pack(len(encoded)))
         into.write(encoded)
     into.write(_SIZE.pack(0))

@@ -73,11 +73,11 @@ class _StillConnected(_NotYet):
     """The member to be replaced is still connected to a peer, or has only just stopped."""
 
 
-def join(config: Config, dir_incarnation: DirectoryIncarnation | None = None) -> tuple[int, Remote]:
+def join(config: Config, incarnation: DirectoryIncarnation | None = None) -> tuple[int, Remote]:
     """Return this member's id and its cluster. It waits for as long as that takes.
 
     Args:
-        dir_incarnation: set if an earlier attempt has already created the data directory.
+        incarnation: set if an earlier attempt has already created the data directory.
 
     Raises:
         JoinError: waiting would not help; the text says what does.
@@ -88,7 +88,7 @@ def join(config: Config, dir_incarnation: DirectoryIncarnation | None = None) ->
     with _connect(config, endpoints) as client:
         while True:
             try:
-                if joined := _step(config, client, dir_incarnation):
+                if joined := _step(config, client, incarnation):
                     return joined
                 continue
             except _StillConnected as error:
@@ -119,7 +119,7 @@ def join(config: Config, dir_incarnation: DirectoryIncarnation | None = None) ->
 
 
 def _step(
-    config: Config, client: Client, dir_incarnation: DirectoryIncarnation | None
+    config: Config, client: Client, incarnation: DirectoryIncarnation | None
 ) -> tuple[int, Remote] | None:
     own = config.initial_advertise_peer_urls
 
@@ -132,8 +132,7 @@ def _step(
     except Unreachable:
         raise
     except (Unavailable, OutcomeUnknown):
-        # After `member add`, the quorum may need this very voter. A stale list suffices to start
-        # it.
+        # The quorum may need this voter after `member add`. A stale list suffices to start it.
         listed = client.call("Cluster/MemberList", rpc_pb2.MemberListRequest())
         step = next_step(_members(listed), config.name, has_own_url)
         if step not in [Start(each.id) for each in _members(listed) if not each.is_learner]:
@@ -145,9 +144,9 @@ def _step(
     others.sort(key=lambda each: each.id != listed.header.member_id)
     remote = next(_views(config, others, cluster_id), None)
     if remote is not None:
-        dir_incarnations = {each.id: each.dir_incarnation for each in remote.members.values()}
-        members = [replace(each, dir_incarnation=dir_incarnations.get(each.id)) for each in members]
-    step = next_step(members, config.name, has_own_url, dir_incarnation)
+        incarnations = {each.id: each.dir_incarnation for each in remote.members.values()}
+        members = [replace(each, dir_incarnation=incarnations.get(each.id)) for each in members]
+    step = next_step(members, config.name, has_own_url, incarnation)
     if isinstance(step, Refuse):
         raise JoinError(f"--join: {step.reason}. {advice.UPDATE_FIRST}")
     if isinstance(step, Add) and config.join is not None and config.join.replace:
@@ -274,10 +273,8 @@ def check_own_cluster(config: Config, cluster: Cluster, member_id: int, own: Ide
     """Raise JoinError if the ``--join`` endpoints belong to a different cluster than this member's
     data, or have recorded another directory for this member."""
     assert config.join is not None
-    mismatches, cluster_incarnation = (
-        [],
-        own.cluster_incarnation.id if own.cluster_incarnation else 0,
-    )
+    mismatches = []
+    incarnation = own.cluster_incarnation.id if own.cluster_incarnation else 0
     for endpoint in config.join.endpoints:
         try:
             with _connect(config, (endpoint,), timeout_s=RESPONSE_TIMEOUT_S) as client:
@@ -291,9 +288,9 @@ def check_own_cluster(config: Config, cluster: Cluster, member_id: int, own: Ide
             continue
         asked = [members[responder_id]] if responder_id in members else []
         remote = next(_views(config, asked, cluster.cluster_id), None)
-        if remote is None or not cluster_incarnation or not remote.cluster_incarnation:
+        if remote is None or not incarnation or not remote.cluster_incarnation:
             return
-        if remote.cluster_incarnation == cluster_incarnation:
+        if remote.cluster_incarnation == incarnation:
             # Check only a sole voter. Others learn this in the handshake, which detects forks too.
             alone = [info.id for info in cluster.voters()] == [member_id]
             info = remote.members.get(member_id)
@@ -307,7 +304,7 @@ def check_own_cluster(config: Config, cluster: Cluster, member_id: int, own: Ide
     if mismatches:
         raise JoinError(
             f"--join: {mismatches[0]}, but the data in {config.data_dir} is of another cluster"
-            f" (id {cluster.cluster_id:x}, history {cluster_incarnation:016x})."
+            f" (id {cluster.cluster_id:x}, history {incarnation:016x})."
             " To join, move that data aside. To keep it, correct or remove --join"
         )
 

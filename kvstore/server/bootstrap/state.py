@@ -73,8 +73,8 @@ class Header(NamedTuple):
 
 def read_header(wal_dir: Path, raw: bytes) -> Header:
     try:
-        found = json.loads(raw)
-        ids = int(found["member_id"]), int(found["cluster_id"])
-        return Header(*ids, int(found.get("directory", 0)), found.get("seed"))
+        record = json.loads(raw)
+        ids = int(record["member_id"]), int(record["cluster_id"])
+        return Header(*ids, int(record.get("directory", 0)), record.get("seed"))
     except (ValueError, KeyError, TypeError):
         raise StorageError(f"{wal_dir}: the log was not written by this server") from None

@@ -47,32 +47,28 @@ class Admissions:
         nonce = self._granted.get(member_id, 0)
         return nonce if nonce and _may_grant(view, member_id) else 0
 
-    def has_lapsed(self, view: View, member_id: int, dir_incarnation: DirectoryIncarnation) -> bool:
+    def has_lapsed(self, view: View, member_id: int, incarnation: DirectoryIncarnation) -> bool:
         """Return whether this member gave a directory a grant that is no longer valid."""
-        return self._granted.get(member_id) == dir_incarnation.nonce and not self.granted(
-            view, member_id
-        )
+        was_granted = self._granted.get(member_id) == incarnation.nonce
+        return was_granted and not self.granted(view, member_id)
 
     def step(self, view: View) -> list[bytes]:
         """Give grants where that is safe. Return the incarnation entries to propose instead."""
         proposals = []
         for member_id, (applicant, seen_at) in list(self.pending.items()):
-            info, dir_incarnation = view.cluster.members.get(member_id), applicant.dir_incarnation
+            info, incarnation = view.cluster.members.get(member_id), applicant.dir_incarnation
             # A running applicant keeps asking. Forget one that has stopped, or it would take over
             # the id when the currently connected member restarts.
             stale = view.now > seen_at + INTRODUCTION_TTL_S or member_id in self._connected
-            if info is None or info.dir_incarnation == dir_incarnation or stale:
+            if info is None or info.dir_incarnation == incarnation or stale:
                 del self.pending[member_id]
             elif _may_grant(view, member_id):
-                self._granted[member_id] = dir_incarnation.nonce
+                self._granted[member_id] = incarnation.nonce
             elif view.raft.role is Role.LEADER and view.cluster.level >= INCARNATIONS_LEVEL:
                 held = effective_incarnation(view, member_id)
-                if held != dir_incarnation and not applicant.is_id_taken(held, info.started):
-                    proposals.append(
-                        encode_dir_incarnation(
-                            member_id, dir_incarnation, new=applicant.cluster_incarnation is None
-                        )
-                    )
+                if held != incarnation and not applicant.is_id_taken(held, info.started):
+                    new = applicant.cluster_incarnation is None
+                    proposals.append(encode_dir_incarnation(member_id, incarnation, new=new))
         return proposals
 
 
@@ -88,12 +84,12 @@ def effective_incarnation(view: View, member_id: int) -> DirectoryIncarnation | 
 
 def last_logged(view: View, member_id: int) -> DirectoryIncarnation | None:
     """Return an id's directory incarnation as it would be with the whole log applied."""
-    info, found = view.cluster.members.get(member_id), view.recorded(member_id)
+    info, latest = view.cluster.members.get(member_id), view.recorded(member_id)
     if info is not None:
-        for dir_incarnation, new in dir_incarnations_in(view.unapplied(), member_id):
-            if not (new and info.started) and not dir_incarnation.is_superseded_by(found):
-                found = dir_incarnation
-    return found
+        for incarnation, new in dir_incarnations_in(view.unapplied(), member_id):
+            if not (new and info.started) and not incarnation.is_superseded_by(latest):
+                latest = incarnation
+    return latest
 
 
 def _may_grant(view: View, member_id: int) -> bool:
@@ -117,15 +113,9 @@ def next_start(
     known, elsewhere = last.dir_incarnation == recorded, urls != last.urls
     # A moved directory may be a clone, so it must not reuse the original's incarnation, which may
     # have been recorded since.
-    if (
-        known
-        or last.dir_incarnation in logged
-        or (elsewhere and not last.moved and last.cluster_incarnation is not None)
-    ):
+    just_moved = elsewhere and not last.moved and last.cluster_incarnation is not None
+    if known or last.dir_incarnation in logged or just_moved:
         earlier = (last.dir_incarnation.nonce, *last.earlier)[:MAX_EARLIER_NONCES]
-        last = replace(
-            last,
-            dir_incarnation=DirectoryIncarnation(last.dir_incarnation.number + 1, draw()),
-            earlier=earlier,
-        )
+        successor = DirectoryIncarnation(last.dir_incarnation.number + 1, draw())
+        last = replace(last, dir_incarnation=successor, earlier=earlier)
     return replace(last, urls=urls, moved=elsewhere or (last.moved and not known))

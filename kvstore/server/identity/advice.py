@@ -160,8 +160,8 @@ def _explain_other_data(own: Identity, theirs: Introduction, has_quorum: bool) -
 
 
 def _describe_origin(identity: Identity) -> str:
-    cluster_incarnation = identity.cluster_incarnation
-    if cluster_incarnation is not None:
+    incarnation = identity.cluster_incarnation
+    if incarnation is not None:
         return f"continues {_describe_incarnation(identity)}, which began with other data"
     return f"has the restored data {identity.seed}" if identity.seed else "is empty"
 

@@ -25,11 +25,8 @@ class ForkDetector:
         self._peer_commit_index: dict[int, int] = {}
 
     def entry_requested_by(self, view: View, peer: int) -> Position | None:
-        return (
-            committed_at(view, self._peer_commit_index[peer])
-            if peer in self._peer_commit_index
-            else None
-        )
+        index = self._peer_commit_index.get(peer)
+        return None if index is None else committed_at(view, index)
 
     def compare(self, view: View, peer: int, theirs: Introduction) -> Relation:
         """Compare the logs. Return UNKNOWN if the peer is ahead and sent no comparable entry."""
@@ -40,11 +37,8 @@ class ForkDetector:
         if len(self._peer_commit_index) > MAX_REMEMBERED:
             del self._peer_commit_index[next(iter(self._peer_commit_index))]
         last_shared = min(theirs.committed.log_index, view.raft.commit_index)
-        entry = (
-            theirs.committed
-            if theirs.committed.log_index == last_shared
-            else theirs.requested_entry
-        )
+        peer_is_ahead = theirs.committed.log_index > last_shared
+        entry = theirs.requested_entry if peer_is_ahead else theirs.committed
         own = committed_at(view, entry.log_index) if entry else None
         if entry is None or own is None:
             return Relation.UNKNOWN

@@ -46,12 +46,12 @@ class Founding:
         self, own: Identity, peer: int, theirs: Introduction, decision: Decision, now: float
     ) -> Identity:
         """Join the peer's cluster incarnation if it admits this directory, or else `step`."""
-        cluster_incarnation = theirs.identity.cluster_incarnation
-        if cluster_incarnation is not None and decision.action is Action.WAIT:
-            if self._is_admitted_by(own, theirs, cluster_incarnation):
-                return replace(own, cluster_incarnation=cluster_incarnation)
-            if self._is_admitted_provisionally_by(own, peer, theirs, cluster_incarnation):
-                return replace(own, cluster_incarnation=cluster_incarnation, provisional=True)
+        incarnation = theirs.identity.cluster_incarnation
+        if incarnation is not None and decision.action is Action.WAIT:
+            if self._is_admitted_by(own, theirs, incarnation):
+                return replace(own, cluster_incarnation=incarnation)
+            if self._is_admitted_provisionally_by(own, peer, theirs, incarnation):
+                return replace(own, cluster_incarnation=incarnation, provisional=True)
             self.postpone(now)
         # A restored directory is meant to replace a running cluster, but an empty one is not.
         if decision is Decision.REFUSE_OTHER_SEED and own.seed == NO_DATA:
@@ -61,20 +61,16 @@ class Founding:
         return self.step(own, now)
 
     def _is_admitted_by(
-        self, own: Identity, theirs: Introduction, cluster_incarnation: ClusterIncarnation
+        self, own: Identity, theirs: Introduction, incarnation: ClusterIncarnation
     ) -> bool:
-        is_founder = (self._own_id, own.dir_incarnation.nonce) in cluster_incarnation.founders
-        records_no_incarnations = cluster_incarnation == UNNAMED
+        is_founder = (self._own_id, own.dir_incarnation.nonce) in incarnation.founders
+        records_no_incarnations = incarnation == UNNAMED
         return theirs.recorded == own.dir_incarnation or is_founder or records_no_incarnations
 
     def _is_admitted_provisionally_by(
-        self,
-        own: Identity,
-        peer: int,
-        theirs: Introduction,
-        cluster_incarnation: ClusterIncarnation,
+        self, own: Identity, peer: int, theirs: Introduction, incarnation: ClusterIncarnation
     ) -> bool:
-        grant = cluster_incarnation.id, theirs.voters
+        grant = incarnation.id, theirs.voters
         if theirs.granted == own.dir_incarnation.nonce and peer in self._founders:
             self._grants[peer] = grant
         granted_by_half = 0 < theirs.voters <= 2 * list(self._grants.values()).count(grant)
@@ -98,18 +94,12 @@ class Founding:
         if own.seed is None or own.cluster_incarnation is not None:
             return own
         seed = own.seed
-        seen = {
-            peer: each for peer, (each, at) in self._seen.items() if now < at + INTRODUCTION_TTL_S
-        }
+        seen = {i: each for i, (each, at) in self._seen.items() if now < at + INTRODUCTION_TTL_S}
         if own.pledge is not None:
             if _is_binding(own.pledge, seen):
                 return own
             own = replace(own, pledge=None)
-        peers = {
-            i: each
-            for i, each in seen.items()
-            if each.cluster_incarnation is None and each.seed == seed
-        }
+        peers = {i: p for i, p in seen.items() if p.cluster_incarnation is None and p.seed == seed}
         present, majority = {**peers, self._own_id: own}, len(self._founders) // 2 + 1
         if len(present) < majority or self.is_postponed(now):
             return own
@@ -120,9 +110,7 @@ class Founding:
             return replace(own, pledge=pledge)
         if 1 + sum(each.pledge == pledge for each in peers.values()) < majority:
             return own
-        named = tuple(
-            sorted((member, each.dir_incarnation.nonce) for member, each in present.items())
-        )
+        named = tuple(sorted((i, each.dir_incarnation.nonce) for i, each in present.items()))
         self.drawn = ClusterIncarnation(self._draw(), seed=seed, founders=named, level=self._level)
         return replace(own, cluster_incarnation=self.drawn)
 
@@ -130,9 +118,8 @@ class Founding:
 def _is_binding(pledge: tuple[int, int], seen: dict[int, Identity]) -> bool:
     """Return whether the founder that received a pledge may still rely on it."""
     member, nonce = pledge
-    found = seen.get(member)
-    return found is None or (
-        found.dir_incarnation.nonce,
-        found.pledge,
-        found.cluster_incarnation,
-    ) == (nonce, None, None)
+    receiver = seen.get(member)
+    if receiver is None:
+        return True
+    is_collecting = receiver.pledge is None and receiver.cluster_incarnation is None
+    return is_collecting and receiver.dir_incarnation.nonce == nonce

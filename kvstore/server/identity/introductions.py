@@ -96,10 +96,8 @@ class Introductions:
             # they keep all writes that the earlier directory acknowledged.
             earlier = view.reported_incarnation(theirs)
             assert earlier is not None
-            own = replace(
-                own,
-                dir_incarnation=DirectoryIncarnation(earlier.number + 1, own.dir_incarnation.nonce),
-            )
+            successor = DirectoryIncarnation(earlier.number + 1, own.dir_incarnation.nonce)
+            own = replace(own, dir_incarnation=successor)
         if decision.action is not Action.STOP:
             if self.processes.is_preferred(peer, theirs.process):
                 self.founding.note_introduction(peer, theirs.identity, view.now)
@@ -108,9 +106,8 @@ class Introductions:
 
     def decide_on_earlier_release(self, view: View, theirs: Introduction) -> Decision:
         """Decide on a peer too old to send an identity. It can only be in an `UNNAMED` cluster."""
-        fits = view.own.cluster_incarnation == UNNAMED or (
-            view.own.cluster_incarnation is None and view.is_empty
-        )
+        incarnation = view.own.cluster_incarnation
+        fits = incarnation == UNNAMED or (incarnation is None and view.is_empty)
         relation = Relation.UNKNOWN if fits else Relation.EARLIER_RELEASE
         decision = decide(view.facts(theirs, relation))
         if decision is Decision.WAIT_FOR_ADMISSION:

@@ -44,16 +44,14 @@ class Moves:
     def note_introduction(self, view: View, peer: int, theirs: Introduction) -> None:
         """Count a peer towards the majority of moved members. The peer was not refused."""
         if self._may_be_a_clone(view, peer, theirs) and not self._original_may_run(peer, theirs):
-            self._moved = self._still_moved(view) | {
-                peer: (theirs.identity.dir_incarnation, view.now)
-            }
+            self._moved = self._still_moved(view)
+            self._moved[peer] = theirs.identity.dir_incarnation, view.now
 
     def _may_be_a_clone(self, view: View, peer: int, theirs: Introduction) -> bool:
         """Return whether the peer's directory has moved, with no proof that it is the original."""
         can_be_recorded = peer in view.cluster.members and view.cluster.level >= INCARNATIONS_LEVEL
-        moved = theirs.identity.cluster_incarnation is not None and view.has_moved(
-            peer, theirs.identity
-        )
+        is_admitted = theirs.identity.cluster_incarnation is not None
+        moved = is_admitted and view.has_moved(peer, theirs.identity)
         accepted = self._processes.live_process(peer) == theirs.process
         granted = self._admissions.granted(view, peer) == theirs.identity.dir_incarnation.nonce
         at_listed_url = self._processes.is_at_listed_url(peer, theirs.process)
@@ -74,9 +72,9 @@ class Moves:
 
     def _still_moved(self, view: View) -> dict[int, tuple[DirectoryIncarnation, float]]:
         return {
-            peer: (dir_incarnation, at)
-            for peer, (dir_incarnation, at) in self._moved.items()
-            if view.recorded(peer) != dir_incarnation
+            peer: (incarnation, at)
+            for peer, (incarnation, at) in self._moved.items()
+            if view.recorded(peer) != incarnation
             if view.now < at + INTRODUCTION_TTL_S or self._processes.live_process(peer)
         }
 
@@ -106,11 +104,11 @@ class Moves:
 
 def urls_to_relay(accepted: Mapping[int, Identity]) -> tuple[tuple[int, str], ...]:
     """Return (member id, URL) of the accepted peers, for a receiver with an older member list."""
-    found = (
+    urls = (
         (peer, identity.urls[0])
         for peer, identity in accepted.items()
         # Skip the default URL: a restart may omit --initial-advertise-peer-urls.
         if identity.urls and identity.urls[0] != DEFAULT_LISTEN_PEER_URL
         if len(identity.urls[0].encode()) <= MAX_URL_BYTES
     )
-    return tuple(islice(found, MAX_RELAYED_URLS))
+    return tuple(islice(urls, MAX_RELAYED_URLS))

@@ -33,20 +33,16 @@ def offer(view: View, member_id: int, applicant: Identity) -> int:
 
     If half a vote cannot complete a quorum, the directory waits to be committed instead.
     """
-    cluster_incarnation, voters = view.own.cluster_incarnation, view.raft.conf_state.voters
-    if cluster_incarnation is None or applicant.cluster_incarnation is not None:
+    incarnation, voters = view.own.cluster_incarnation, view.raft.conf_state.voters
+    if incarnation is None or applicant.cluster_incarnation is not None:
         return 0
     # A founder has a full vote even before its directory incarnation is committed.
-    known = {member for member, _ in cluster_incarnation.founders}
-    known |= {
-        info.id for info in view.cluster.members.values() if info.dir_incarnation or info.started
-    }
+    known = {member for member, _ in incarnation.founders}
+    known |= {i for i, info in view.cluster.members.items() if info.dir_incarnation or info.started}
     unrecorded = set(voters) - known
     completes_quorum = len(voters) % 2 == 0 or len(unrecorded) > 1
-    is_free = member_id in unrecorded and last_logged(view, member_id) in (
-        None,
-        applicant.dir_incarnation,
-    )
+    logged = last_logged(view, member_id)
+    is_free = member_id in unrecorded and logged in (None, applicant.dir_incarnation)
     return applicant.dir_incarnation.nonce if is_free and completes_quorum else 0
 
 

@@ -106,15 +106,13 @@ class Identity:
 
     def is_recorded_by(self, recorded: DirectoryIncarnation | None) -> bool:
         """Return whether `recorded` belongs to this directory or a successor, not a predecessor."""
-        return recorded is not None and recorded.number >= self.dir_incarnation.number - len(
-            self.earlier
-        )
+        oldest = self.dir_incarnation.number - len(self.earlier)
+        return recorded is not None and recorded.number >= oldest
 
     def is_id_taken(self, recorded: DirectoryIncarnation | None, started: bool) -> bool:
         """Return whether the member list gives this directory's member id to another directory."""
-        started_elsewhere = (
-            started and self.cluster_incarnation is None and recorded != self.dir_incarnation
-        )
+        is_new = self.cluster_incarnation is None
+        started_elsewhere = started and is_new and recorded != self.dir_incarnation
         return started_elsewhere or self.is_superseded_by(recorded)
 
     def relation_to(self, other: Identity) -> Relation:
@@ -218,11 +216,11 @@ def decode_introduction(data: bytes) -> Introduction:
 
 
 def _parse_identity(record: Any) -> Identity:
-    cluster_incarnation, seed, pledge = record["history"], record["seed"], record["pledge"]
+    incarnation, seed, pledge = record["history"], record["seed"], record["pledge"]
     return Identity(
         parse_uint64(record["directory"]),
         parse_dir_incarnation(record["claim"]),
-        None if cluster_incarnation is None else _parse_cluster_incarnation(cluster_incarnation),
+        None if incarnation is None else _parse_cluster_incarnation(incarnation),
         None if seed is None else str(seed),
         None if pledge is None else parse_pair(pledge),
         tuple(map(str, record["urls"])),
@@ -238,13 +236,9 @@ def _parse_optional_incarnation(record: Any) -> DirectoryIncarnation | None:
 
 def _parse_cluster_incarnation(record: Any) -> ClusterIncarnation:
     founders = tuple(map(parse_pair, record["founders"]))
-    inherited, level = (
-        bool(record["inherited"]),
-        parse_uint64(record.get("level", INCARNATIONS_LEVEL)),
-    )
-    return ClusterIncarnation(
-        parse_uint64(record["id"]), inherited, str(record["seed"]), founders, level
-    )
+    inherited, seed = bool(record["inherited"]), str(record["seed"])
+    level = parse_uint64(record.get("level", INCARNATIONS_LEVEL))
+    return ClusterIncarnation(parse_uint64(record["id"]), inherited, seed, founders, level)
 
 
 def _parse_position(record: Any) -> Position | None:

@@ -37,26 +37,24 @@ class View(NamedTuple):
         )
 
     def _serves(self, relation: Relation) -> bool:
-        cluster_incarnation, has_served = (
-            self.own.cluster_incarnation,
-            self.recorded(self.raft.id) is not None,
-        )
-        if cluster_incarnation is None:
+        incarnation = self.own.cluster_incarnation
+        has_served = self.recorded(self.raft.id) is not None
+        if incarnation is None:
             return False
         if not relation.may_share_cluster:
             # Ignore the current leader: an obsolete peer keeps dialing, and would otherwise stop
             # this member during its next election or restart.
             return has_served
         # Directory incarnations are only recorded once the upgrade is complete.
-        is_upgrading = cluster_incarnation.inherited and not has_served
+        is_upgrading = incarnation.inherited and not has_served
         return bool(self.raft.leader) and (self.is_recorded or is_upgrading)
 
     @property
     def is_empty(self) -> bool:
-        cluster_incarnation = self.own.cluster_incarnation
-        if cluster_incarnation is None:
+        incarnation = self.own.cluster_incarnation
+        if incarnation is None:
             return not self.own.seed
-        return not (cluster_incarnation.seed or cluster_incarnation.inherited or self.has_data)
+        return not (incarnation.seed or incarnation.inherited or self.has_data)
 
     @property
     def is_recorded(self) -> bool:

@@ -58,7 +58,7 @@ class Waiting:
         self.advice, self._log_at = "", 0.0
         self._directories = directories
         self._advice_delay_s = max(ADVICE_DELAY_S, ADVICE_DELAY_ELECTIONS * election_s)
-        self._recent_decisions: dict[int, tuple[Introduction, Decision, float]] = {}
+        self._decisions: dict[int, tuple[Introduction, Decision, float]] = {}
         self._had_leader_at = self._introduced_at = now
         self._provisional: frozenset[int] = frozenset()
 
@@ -66,19 +66,18 @@ class Waiting:
         self, view: View, peer: int, theirs: Introduction, decision: Decision
     ) -> None:
         if peer in view.cluster.members:
-            self._recent_decisions[peer] = theirs, decision, view.now
+            self._decisions[peer] = theirs, decision, view.now
         elif theirs.has_quorum:  # all non-members share id 0, to bound the memory
-            self._recent_decisions[0] = theirs, decision, view.now
+            self._decisions[0] = theirs, decision, view.now
 
     def members(self, own_id: int) -> dict[int, Reason]:
         """Return the members that are known to wait, this one included."""
-        found = {
-            peer: _REASONS.get(decision)
-            for peer, (_, decision, _) in self._recent_decisions.items()
+        reasons = {
+            peer: _REASONS.get(decision) for peer, (_, decision, _) in self._decisions.items()
         }
-        found |= {own_id: self.reason}
+        reasons |= {own_id: self.reason}
         provisional = dict.fromkeys(self._provisional if self.advice else (), Reason.PROVISIONAL)
-        return provisional | {i: reason for i, reason in found.items() if i and reason}
+        return provisional | {i: reason for i, reason in reasons.items() if i and reason}
 
     def take_due_reintroduction(self, now: float) -> bool:
         """Return whether to repeat the handshakes, to learn if the peers have found a quorum."""
@@ -93,15 +92,15 @@ class Waiting:
             cluster_exists: this directory is not admitted, and a peer has data that it may need.
         """
         now, self._provisional = view.now, view.raft.tracker.provisional
-        self._recent_decisions = {
+        self._decisions = {
             i: recent
-            for i, recent in self._recent_decisions.items()
+            for i, recent in self._decisions.items()
             if now < recent[2] + INTRODUCTION_TTL_S
         }
         if view.raft.leader:
             self._had_leader_at, self.reason, self.others_serve, self.advice = now, None, False, ""
             return False
-        others_serve = any(theirs.has_quorum for theirs, _, _ in self._recent_decisions.values())
+        others_serve = any(theirs.has_quorum for theirs, _, _ in self._decisions.values())
         reason, text = self._diagnose(view, others_serve, cluster_exists)
         if now < self._had_leader_at + self._advice_delay_s and reason is not Reason.FORKED:
             return False
@@ -117,7 +116,7 @@ class Waiting:
     def _diagnose(
         self, view: View, others_serve: bool, cluster_exists: bool
     ) -> tuple[Reason | None, str]:
-        own, raft, recent = view.own, view.raft, self._recent_decisions.values()
+        own, raft, recent = view.own, view.raft, self._decisions.values()
         if raft.id in view.cluster.removed:
             return None, advice.retiring(raft.id)
         forked = [each for each, decision, _ in recent if decision is Decision.REFUSE_FORKED]
@@ -141,8 +140,6 @@ class Waiting:
         new = {i for i, reason in waits if reason is Reason.NEW} - {raft.id}
         new = (new | self._provisional) & set(raft.conf_state.voters)
         term, diverged = untagged(raft.log.last_term), bool(forked or other_data)
-        missing = [
-            i for i in view.cluster.voters() if i.id not in (raft.id, *self._recent_decisions)
-        ]
+        missing = [i for i in view.cluster.voters() if i.id not in (raft.id, *self._decisions)]
         text = advice.no_quorum(term, raft.last_index, diverged=diverged, new=new, missing=missing)
         return None, text

@@ -104,9 +104,8 @@ class AutoDefrag:
             freed_space.forget(self._backend)
         well_below = quota.size + self._backend.uncommitted_bytes <= WELL_BELOW * quota.limit
         freed = freed_space.is_noted(self._backend)
-        running = self._defragmenter.running or not (
-            self._defrag_task is None or self._defrag_task.done()
-        )
+        has_task = self._defrag_task is not None and not self._defrag_task.done()
+        running = self._defragmenter.running or has_task
         return _SPACE.pack(*Space(self._wants_defrag(), running, well_below, freed))
 
     def _wants_defrag(self) -> bool:

@@ -31,7 +31,6 @@ class Collector:
         self._promotions = _promotions()
 
     async def run(self, scheduler: Scheduler) -> None:
-        """Collect until cancelled."""
         while True:
             await asyncio.sleep(INTERVAL_S)
             await scheduler.turn(Work.BACKGROUND)

@@ -10,7 +10,6 @@ MASK: Final = "********"
 
 
 def shown_arguments(arguments: Sequence[str]) -> list[str]:
-    """Return a command line with its secrets masked."""
     shown: list[str] = []
     secret = False
     for argument in arguments:

@@ -68,7 +68,6 @@ class Conversion:
             raise await self._failure(line) from None
 
     async def end(self) -> None:
-        """Kill the process if it is still running."""
         if self._process.returncode is None:
             self._process.kill()
             await self._process.wait()

@@ -40,8 +40,6 @@ class DataInconsistency(Exception):
 
 
 class CorruptionChecker:
-    """The three checks and the alarm that they raise."""
-
     def __init__(
         self, core: Core, calls: PeerCalls, hash_kv: Callable[[int], Awaitable[HashKV]]
     ) -> None:
@@ -61,12 +59,12 @@ class CorruptionChecker:
         deadline = loop.time() + CATCH_UP_S
         while revision > store.revision and loop.time() < deadline:
             await asyncio.sleep(POLL_S)
-        found = await self._local_hash(revision)
+        local = await self._local_hash(revision)
         response = rpc_pb2.HashKVResponse(
             header=rpc_pb2.ResponseHeader(revision=store.revision),
-            hash=found.hash,
-            compact_revision=found.compact_revision,
-            hash_revision=found.hash_revision,
+            hash=local.hash,
+            compact_revision=local.compact_revision,
+            hash_revision=local.hash_revision,
         )
         return response.SerializeToString()
 
@@ -78,7 +76,6 @@ class CorruptionChecker:
             raise
 
     async def _ask_all(self, revision: int) -> HashResponses:
-        """Ask every other member at the same time."""
         own_id = self._core.member.raft.id
         others = [peer for peer in sorted(self._core.cluster.members) if peer != own_id]
         responses = await asyncio.gather(*(self._ask(peer, revision) for peer in others))
@@ -98,8 +95,8 @@ class CorruptionChecker:
             )
             return None
         response = rpc_pb2.HashKVResponse.FromString(raw)
-        found = HashKV(response.hash, response.compact_revision, response.hash_revision)
-        return HashResponse(found, response.header.revision)
+        remote = HashKV(response.hash, response.compact_revision, response.hash_revision)
+        return HashResponse(remote, response.header.revision)
 
     # The initial check.
 
@@ -124,11 +121,11 @@ class CorruptionChecker:
         others = [peer for peer in self._core.cluster.members if peer != own_id]
         while not all(map(connected, others)) and loop.time() < deadline:
             await asyncio.sleep(POLL_S)
-        found = differing(own, await self._ask_all(own.hash_revision))
-        if found:
+        mismatched = differing(own, await self._ask_all(own.hash_revision))
+        if mismatched:
             raise DataInconsistency(
                 f"{own_id:x} found data inconsistency with peers"
-                f" {', '.join(f'{member_id:x}' for member_id in found)}"
+                f" {', '.join(f'{member_id:x}' for member_id in mismatched)}"
                 f" at revision {own.hash_revision}"
             )
         log.info("initial corruption checking passed; no corruption")

@@ -47,10 +47,14 @@ def _raft_status(raft: Raft) -> dict[str, Any]:
     progress = {}
     if raft.role is Role.LEADER:
         for peer in (*raft.conf_state.voters, *raft.conf_state.learners):
-            found = raft.progress(peer)
-            if found is not None:
-                state = "State" + found.state.name.title()
-                progress[f"{peer:x}"] = {"match": found.match, "next": found.next, "state": state}
+            tracked = raft.progress(peer)
+            if tracked is not None:
+                state = "State" + tracked.state.name.title()
+                progress[f"{peer:x}"] = {
+                    "match": tracked.match,
+                    "next": tracked.next,
+                    "state": state,
+                }
     return {
         "id": f"{raft.id:x}",
         "term": raft.term,

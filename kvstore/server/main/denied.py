@@ -64,15 +64,15 @@ def _obstacle(path: Path) -> Path:
 
 
 def _permission_remedy(obstacle: Path, directory: Path | None) -> str:
-    found, user = obstacle.stat(), os.geteuid()
+    status, user = obstacle.stat(), os.geteuid()
     state = (
-        f"This member runs as {_name(user)}, and {obstacle} is {stat.filemode(found.st_mode)}"
-        f" and belongs to {_name(found.st_uid)}"
+        f"This member runs as {_name(user)}, and {obstacle} is {stat.filemode(status.st_mode)}"
+        f" and belongs to {_name(status.st_uid)}"
     )
     if directory is None or not obstacle.is_relative_to(directory):
         return f"{state}. Give that user access to it, or use another path"
     # Use the numeric uid, because a container's host does not know the user's name.
-    command = "chmod -R u+rwX" if found.st_uid == user else f"chown -R {user}"
+    command = "chmod -R u+rwX" if status.st_uid == user else f"chown -R {user}"
     return f"{state}. If the directory is this member's: {command} {shlex.quote(str(directory))}"
 
 

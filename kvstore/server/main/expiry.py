@@ -23,15 +23,15 @@ log = logging.getLogger("server")
 
 def certificate_files(config: Config) -> dict[str, Path]:
     """Return the files with the certificates that this member uses, by the name of their flag."""
-    found = {}
+    files = {}
     for settings in (config.client_tls, config.peer_tls):
         for field in ("cert_file", "client_cert_file", "trusted_ca_file"):
             if path := getattr(settings, field):
-                found[settings.flag(field).lstrip("-")] = Path(path)
+                files[settings.flag(field).lstrip("-")] = Path(path)
         if settings.auto and not settings.cert_file:
             name = settings.flag("auto_tls").lstrip("-")
-            found[name] = Path(config.data_dir, *settings.auto_directory, OWN_CERTIFICATE)
-    return found
+            files[name] = Path(config.data_dir, *settings.auto_directory, OWN_CERTIFICATE)
+    return files
 
 
 def seconds_left(files: Mapping[str, Path]) -> dict[str, float]:
@@ -40,15 +40,15 @@ def seconds_left(files: Mapping[str, Path]) -> dict[str, float]:
     Files without a certificate are left out: one may be half written at the moment, and at start
     they are an error.
     """
-    now, found = datetime.now(UTC), {}
+    now, seconds = datetime.now(UTC), {}
     for name, path in files.items():
         from kvstore.tls.certificates import valid_until  # `cryptography` is slow to import
 
         try:
-            found[name] = (valid_until(path.read_bytes()) - now).total_seconds()
+            seconds[name] = (valid_until(path.read_bytes()) - now).total_seconds()
         except (OSError, ValueError):
             continue
-    return found
+    return seconds
 
 
 def warn_of_expiry(files: Mapping[str, Path]) -> None:

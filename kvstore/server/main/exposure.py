@@ -17,15 +17,15 @@ def peer_warnings(config: Config) -> list[str]:
     """Return a warning for each way in which the peer ports are unprotected."""
     plain, secure = _open_addresses(config.listen_peer_urls)
     danger = "whoever reaches it controls the cluster"
-    found = []
+    warnings = []
     if plain:
-        found.append(f"peer port open on {plain} without TLS: {danger}")
+        warnings.append(f"peer port open on {plain} without TLS: {danger}")
     if secure and not config.peer_tls.asks_clients:
-        found.append(
+        warnings.append(
             f"peer port open on {secure} to clients without a certificate: {danger} "
             "(--peer-trusted-ca-file demands one)"
         )
-    return found
+    return warnings
 
 
 def client_warnings(config: Config, *, checks_users: bool) -> list[str]:
@@ -39,14 +39,14 @@ def client_warnings(config: Config, *, checks_users: bool) -> list[str]:
         danger = "whoever listens on the network gets passwords, tokens and data"
         return [f"client port open on {plain} without TLS: {danger}"] if plain else []
     danger = "whoever reaches it can read and change all data"
-    found = []
+    warnings = []
     if plain:
-        found.append(f"client port open on {plain} without TLS or authentication: {danger}")
+        warnings.append(f"client port open on {plain} without TLS or authentication: {danger}")
     if secure and not config.client_tls.asks_clients:
-        found.append(
+        warnings.append(
             f"client port open on {secure} without client certificates or authentication: {danger}"
         )
-    return found
+    return warnings
 
 
 def _open_addresses(urls: Iterable[str]) -> tuple[str, str]:

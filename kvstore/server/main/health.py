@@ -22,8 +22,6 @@ _ONE_KEY = rpc_pb2.RangeRequest(key=b"\0", range_end=b"\0", limit=1, keys_only=T
 
 
 class HealthChecks:
-    """The checks of one member, with counts of their results."""
-
     def __init__(self, core: Core, alarms: Alarms) -> None:
         self._core = core
         self._alarms = alarms

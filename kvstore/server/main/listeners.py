@@ -147,9 +147,9 @@ def check_addresses(config: Config) -> None:
     )
     with ExitStack() as bound:
         for url, *_ in (same for urls in kinds for same in _addresses(urls).values()):
-            found = _bind(url, config)
-            bound.callback(found.close)
-            bound.callback(close_unix, found)
+            listener = _bind(url, config)
+            bound.callback(listener.close)
+            bound.callback(close_unix, listener)
 
 
 @dataclass(frozen=True, slots=True)
@@ -185,10 +185,10 @@ def _listeners(
 
 def _addresses(urls: tuple[str, ...]) -> dict[str, list[str]]:
     """Group URLs by address, ignoring the scheme."""
-    found: dict[str, list[str]] = {}
+    addresses: dict[str, list[str]] = {}
     for url in urls:
-        found.setdefault(url.partition("://")[2], []).append(url)
-    return found
+        addresses.setdefault(url.partition("://")[2], []).append(url)
+    return addresses
 
 
 def _tls_settings(config: Config) -> TlsSettings:

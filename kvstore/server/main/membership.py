@@ -43,7 +43,7 @@ FRESH_S = 1.0
 
 
 class Membership:
-    """See the module docstring.
+    """Reacts to changes of the member list.
 
     Attributes:
         retirement: progress of this member's own removal.
@@ -157,28 +157,23 @@ class Membership:
             if self._core.member.raft.leader:
                 async with asyncio.timeout(FRESH_S):
                     await self._core.read_index()
-        dir_incarnations = (
-            (i, *info.dir_incarnation)
-            for i, info in self._cluster.members.items()
-            if info.dir_incarnation
-        )
+        listed = self._cluster.members.items()
+        recorded = ((i, *info.dir_incarnation) for i, info in listed if info.dir_incarnation)
         headers = {
             "X-Etcd-Cluster-Id": f"{self._cluster.cluster_id:x}",
             PEER_PROTOCOL_HEADER: VERSION,
             CLUSTER_LEVEL_HEADER: str(self.level()),
             CLUSTER_INCARNATION_HEADER: f"{self.cluster_incarnation():x}",
             SEED_HEADER: self._identities.seed if self._identities else "",
-            DIR_INCARNATIONS_HEADER: " ".join(
-                "{:x}:{:x}:{:x}".format(*dir_incarnation) for dir_incarnation in dir_incarnations
-            ),
+            DIR_INCARNATIONS_HEADER: " ".join("{:x}:{:x}:{:x}".format(*each) for each in recorded),
             CONNECTED_HEADER: " ".join(f"{peer:x}" for peer in self._transport.stats.connected),
         }
         members = [_json_member(info) for _, info in sorted(self._cluster.members.items())]
         return Page(json.dumps(members, separators=(",", ":")).encode() + b"\n", headers)
 
     async def _version(self) -> Page:
-        found = versions(self._cluster.version)
-        return Page(json.dumps(found, separators=(",", ":")).encode(), {})
+        document = versions(self._cluster.version)
+        return Page(json.dumps(document, separators=(",", ":")).encode(), {})
 
 
 def _json_member(info: MemberInfo) -> dict[str, object]:

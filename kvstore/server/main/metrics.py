@@ -83,7 +83,6 @@ class ServerMetrics:
         self._cached_scrape = None
 
     def metrics(self) -> Mapping[str, Value]:
-        """Return the values by etcd's names (`MetricsSource`)."""
         return {
             **self._server_metrics(),
             **self._mvcc(),
@@ -174,11 +173,11 @@ class ServerMetrics:
         timings["ReadonlyTxn"] = self._services.kv.read_only_txn_times
         range_timing = self._router.methods[RANGE_PATH].timing
         timings["Range"] = range_timing or Timing()
-        found: dict[tuple[str, ...], float | Histogram] = {}
+        durations: dict[tuple[str, ...], float | Histogram] = {}
         for kind, timing in timings.items():
             if timing.ok.count or timing.failed.count:
-                found.update(request_durations(timing, kind))
-        return found
+                durations.update(request_durations(timing, kind))
+        return durations
 
     def _mvcc(self) -> dict[str, Value]:
         store, hub, backend = self._core.store, self._core.hub, self._backend

@@ -54,8 +54,6 @@ _WORD = re.compile(r"(?<=[a-z])(?=[A-Z])")
 
 @dataclass(slots=True)
 class Services:
-    """The services whose state or counters other parts need."""
-
     kv: KVService
     lease: LeaseService
     cluster: ClusterService
@@ -139,8 +137,8 @@ def register(
     """
     for rpc in rpcs_of(service):
         name = _WORD.sub("_", rpc.name).lower()
-        found = (getattr(part, name) for part in parts if hasattr(part, name))
-        handler: Any = next(found, otherwise)
+        methods = (getattr(part, name) for part in parts if hasattr(part, name))
+        handler: Any = next(methods, otherwise)
         if handler is None:
             raise TypeError(f"no part serves {rpc.path}")
         parse = rpc.request.FromString

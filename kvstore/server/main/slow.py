@@ -32,7 +32,6 @@ class SlowRequests:
         self._all = config.log_level == "debug"
 
     def watch(self, router: GrpcRouter) -> None:
-        """Start logging the unary calls of a router."""
         router.slow_call_s = -1.0 if self._all else min(self._warning_s, self._times.warning_s)
         router.on_slow_call = self._took
 

@@ -91,7 +91,6 @@ class MemberSnapshots:
     # Sending.
 
     def send(self, message: Message) -> None:
-        """Start sending a snapshot to the recipient of a SNAPSHOT message."""
         self._tasks.spawn(self._send(message))
 
     async def _send(self, message: Message) -> None:

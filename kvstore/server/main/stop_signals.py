@@ -16,7 +16,6 @@ HANGUP_EXIT: Final = 128 + signal.SIGHUP
 
 
 def log_signal(number: int) -> None:
-    """Log a signal in etcd's words."""
     log.info("received signal; shutting down", extra={"signal": signal.Signals(number).name})
 
 

@@ -4,7 +4,7 @@
     remove, promote  {"id"}
     update           {"id", "peer_urls"}
     publish          {"id", "name", "client_urls"}
-    claim            {"id", "claim", "new"}
+    incarnation      {"id", "claim", "new"}
 
 The cluster level is a decimal number.
 
@@ -41,7 +41,6 @@ def decode_add(body: bytes) -> tuple[MemberInfo, int]:
 
 
 def encode_id(member_id: int) -> bytes:
-    """Encode a removal or promotion."""
     return json.dumps({"id": member_id}).encode()
 
 
@@ -70,9 +69,9 @@ def decode_publish(body: bytes) -> tuple[int, str, tuple[str, ...]]:
 
 
 def encode_dir_incarnation(
-    member_id: int, dir_incarnation: DirectoryIncarnation, *, new: bool
+    member_id: int, incarnation: DirectoryIncarnation, *, new: bool
 ) -> bytes:
-    return json.dumps({"id": member_id, "claim": dir_incarnation, "new": new}).encode()
+    return json.dumps({"id": member_id, "claim": incarnation, "new": new}).encode()
 
 
 def decode_dir_incarnation(body: bytes) -> tuple[int, DirectoryIncarnation, bool]:

@@ -266,7 +266,7 @@ class Cluster:
             self._store(replace(info, name=name, client_urls=client_urls))
 
     def record_dir_incarnation(
-        self, member_id: int, dir_incarnation: DirectoryIncarnation, new: bool
+        self, member_id: int, incarnation: DirectoryIncarnation, new: bool
     ) -> None:
         """Apply a directory's new incarnation, unless another directory has the member id.
 
@@ -274,16 +274,14 @@ class Cluster:
             new: the directory has yet to be admitted, so it must not take a started member's id.
         """
         info = self.members.get(member_id)
-        if (
-            info is None
-            or (new and info.started)
-            or dir_incarnation.is_superseded_by(info.dir_incarnation)
-        ):
+        if info is None or (new and info.started):
             return
-        self._store(replace(info, dir_incarnation=dir_incarnation))
+        if incarnation.is_superseded_by(info.dir_incarnation):
+            return
+        self._store(replace(info, dir_incarnation=incarnation))
         if not self.first_nonce:
-            self.first_nonce = dir_incarnation.nonce
-            self._backend.put(META, _FIRST_NONCE, str(dir_incarnation.nonce).encode())
+            self.first_nonce = incarnation.nonce
+            self._backend.put(META, _FIRST_NONCE, str(incarnation.nonce).encode())
 
     def raise_level(self, level: int) -> None:
         """Apply the leader's decision on the level. A lower one than before has no effect."""
@@ -301,5 +299,4 @@ class Cluster:
         return lowest if lowest > self.level or not self.decided else None
 
     def to_pb(self) -> list[rpc_pb2.Member]:
-        """Return the member list for the Cluster service's replies, sorted by id (CLU-01)."""
         return [info.to_pb() for _, info in sorted(self.members.items())]

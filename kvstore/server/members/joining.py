@@ -41,16 +41,16 @@ def next_step(
     members: Iterable[MemberInfo],
     name: str,
     has_own_url: Callable[[MemberInfo], bool],
-    dir_incarnation: DirectoryIncarnation | None = None,
+    incarnation: DirectoryIncarnation | None = None,
 ) -> Add | Start | Replace | Refuse:
     """Return what the member with this name has to do.
 
     Args:
-        dir_incarnation: set if an earlier attempt has already created the data directory.
+        incarnation: set if an earlier attempt has already created the data directory.
     """
     members = list(members)
     for each in members:
-        if dir_incarnation is not None and each.dir_incarnation == dir_incarnation:
+        if incarnation is not None and each.dir_incarnation == incarnation:
             return Start(each.id)
     same = [each for each in members if each.name == name or has_own_url(each)]
     if not same:

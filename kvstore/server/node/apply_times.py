@@ -59,7 +59,6 @@ _MESSAGES: Final[dict[int, Any]] = {
 
 
 def operation(kind: int) -> str:
-    """Return etcd's name for a kind of request."""
     return OPERATIONS.get(Kind(kind)) or Kind(kind).name
 
 

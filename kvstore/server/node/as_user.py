@@ -72,9 +72,9 @@ def find_request(data: bytes, revision: int) -> int:
     kind is the byte before. Returns 0 for other entries, and for empty or non-ASCII user names."""
     if data[0] != Kind.AS_USER or len(data) < _NAME_AT:
         return 0
-    found, size = _USER.unpack_from(data, HEADER_SIZE)
+    entry_revision, size = _USER.unpack_from(data, HEADER_SIZE)
     start = _NAME_AT + size + 1
-    if found != revision or not size or start > len(data):
+    if entry_revision != revision or not size or start > len(data):
         return 0
     return start if data[_NAME_AT : start - 1].isascii() else 0
 
@@ -117,11 +117,8 @@ def check(users: Users, identity: Identity | None, data: bytes, request: Any = N
         EtcdError: USER_EMPTY, PERMISSION_DENIED, AUTH_OLD_REVISION or UNREADABLE_ENTRY.
     """
     kind = data[0]
-    if (
-        kind not in AUTHORIZED_KINDS
-        or identity is SERVER
-        or (identity is not None and not identity.user)
-    ):
+    is_server = identity is not None and not identity.user
+    if kind not in AUTHORIZED_KINDS or is_server:
         return
     path, parse = AUTHORIZED_KINDS[kind]
     body = data[HEADER_SIZE:]

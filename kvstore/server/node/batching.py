@@ -95,7 +95,6 @@ class ProposalBatching:
             self._later(WAIT_S, partial(self._on_timeout, self._round))
 
     def leader_changed(self) -> None:
-        """Forget the rounds in flight."""
         self._in_flight = 0
 
     def waits(self) -> bool:

@@ -163,7 +163,6 @@ class ChangeQueue:
         return own.done if own is not None else None
 
     def finish(self, request_id: int, error: Status) -> None:
-        """Fail one of the changes requested from this member."""
         own = self._own.pop(request_id, None)
         if own is not None:
             own.done(error)
@@ -182,6 +181,5 @@ class ChangeQueue:
             self.finish(request_id, TIMEOUT)
 
     def stop(self, error: Status) -> None:
-        """Fail all changes requested from this member."""
         for request_id in list(self._own):
             self.finish(request_id, error)

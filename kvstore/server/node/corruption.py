@@ -1,6 +1,6 @@
 """Compare members' hashes: find out which members differ and which to blame (MNT-23, MNT-24).
 
-Pure functions on the members' answers to HashKV. Hashes can only be compared at equal compact
+Pure functions on the members' responses to HashKV. Hashes can only be compared at equal compact
 revisions (MNT-21); a hash that cannot be compared proves nothing. The trade-off: the majority is
 assumed to be right, so two members with the same damage would blame the third.
 """
@@ -17,8 +17,6 @@ WHOLE_CLUSTER: Final = 0
 
 
 class HashResponse(NamedTuple):
-    """A member's response to the hash request."""
-
     hash: HashKV
     revision: int
     """The revision of the member's store when it answered."""

@@ -16,13 +16,13 @@ def dir_incarnations_in(
     entries: Iterable[Entry], member_id: int
 ) -> list[tuple[DirectoryIncarnation, bool]]:
     """Return an id's incarnations in log order, each with whether its directory was new."""
-    found = []
+    incarnations = []
     for _, kind, data in entries:
         if kind != CONF_CHANGE and data[:1] == _KIND:
             try:
-                entry_member_id, dir_incarnation, new = decode_dir_incarnation(data[HEADER_SIZE:])
+                entry_member_id, incarnation, new = decode_dir_incarnation(data[HEADER_SIZE:])
             except (ValueError, KeyError, TypeError, RecursionError):
                 continue  # applying skips an unreadable entry too
             if entry_member_id == member_id:
-                found.append((dir_incarnation, new))
-    return found
+                incarnations.append((incarnation, new))
+    return incarnations

@@ -80,8 +80,7 @@ class LeaseKeeper:
             body = encoding.encode_expiry(lease_id, lessor.grant_of(lease_id))
             member.propose_as_leader(Kind.LEASE_EXPIRE, body)
             self.expired += 1
-        # If more leases are due, do not wait for the next tick, unless clients' writes would
-        # starve.
+        # If more leases are due, do not wait for the next tick, unless that would starve writes.
         if lessor.has_due(expired_by) and member.raft.last_index - member.applied_index < BACKLOG:
             member.confirm_leadership(partial(self._revoke, expired_by))
 

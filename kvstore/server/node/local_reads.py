@@ -4,8 +4,7 @@ A follower without clients gets its entries in batches (`raft.thrifty`). Its fir
 notice the lag, or it could miss its own write, or keep a permission that was just revoked. So that
 client waits for a read index, which also tells the leader to send everything at once from then on.
 
-The wait ends after one batch interval at the latest, because these reads must work without a
-leader.
+The wait lasts at most one batch interval, because these reads must work without a leader.
 """
 
 from __future__ import annotations

@@ -73,28 +73,10 @@ class Proposals:
         full: whether requests should be refused because the waiting ones take too much memory.
     """
 
-    __slots__ = (
-        "_added_bytes",
-        "_begun_at",
-        "_election_s",
-        "_large",
-        "_large_bytes",
-        "_lead_lost_at",
-        "_member_id",
-        "_next",
-        "_oldest",
-        "_proposed_to",
-        "_queued",
-        "_timeout_s",
-        "_unsent",
-        "failed",
-        "full",
-        "nonce",
-        "parsed",
-        "repeated",
-        "session",
-        "waiting",
-    )  # fmt: skip
+    __slots__ = ("_added_bytes", "_begun_at", "_election_s", "_large", "_large_bytes",
+                 "_lead_lost_at", "_member_id", "_next", "_oldest", "_proposed_to", "_queued",
+                 "_timeout_s", "_unsent", "failed", "full", "nonce", "parsed", "repeated",
+                 "session", "waiting")  # fmt: skip
 
     def __init__(self, member_id: int, nonce: int, timeout_s: float, election_s: float) -> None:
         self.waiting: dict[int, Waiter] = {}
@@ -130,7 +112,6 @@ class Proposals:
         now: float,
         is_cancelled: IsCancelled | None = None,
     ) -> int:
-        """Queue a request and return its number."""
         number = self._next
         self._next = number + 1
         entry = encode(kind, body, self.session, number)
@@ -167,7 +148,6 @@ class Proposals:
 
     @property
     def queued(self) -> int:
-        """Number of requests that wait to be handed over."""
         return len(self._queued)
 
     def is_due(self, raft: Raft) -> bool:
@@ -208,10 +188,8 @@ class Proposals:
     def _begin_session(self, raft: Raft, now: float) -> None:
         """Propose the entry that begins this process's session, unless it is in flight. A duplicate
         is harmless. `follow` is called once the entry is applied."""
-        if (
-            self._proposed_to == (raft.term, raft.leader)
-            and now < self._begun_at + self._election_s
-        ):
+        same_leader = self._proposed_to == (raft.term, raft.leader)
+        if same_leader and now < self._begun_at + self._election_s:
             return
         body = encode_begin(self._member_id, self.nonce, self._unsent)
         with suppress(ProposalDropped):
@@ -283,7 +261,6 @@ class Proposals:
     # Responses.
 
     def fail(self, number: int, status: Status) -> None:
-        """Answer a request with an error, if a caller is waiting for it."""
         waiter = self.waiting.pop(number, None)
         if waiter is not None:
             self.failed += 1
@@ -320,14 +297,11 @@ class Proposals:
             return
         self._queued = [entry for entry in self._queued if _number(entry) not in expired]
         for number, since in expired.items():
-            # Never handed to Raft, so the plain gRPC deadline code is safe (GEN-11).
-            never_proposed = number >= self._unsent
-            self.fail(
-                number,
-                CONTEXT_DEADLINE_EXCEEDED
-                if never_proposed
-                else self._timeout_status(since, has_leader),
-            )
+            # If Raft has never seen the request, the plain gRPC deadline code is safe (GEN-11).
+            if number >= self._unsent:
+                self.fail(number, CONTEXT_DEADLINE_EXCEEDED)
+            else:
+                self.fail(number, self._timeout_status(since, has_leader))
 
     def _timeout_status(self, since: float, has_leader: bool) -> Status:
         """Return the time-out error that names the likely cause (RFT-06)."""
@@ -336,7 +310,6 @@ class Proposals:
         return TIMEOUT if has_leader else TIMEOUT_DUE_TO_CONNECTION_LOST
 
     def stop(self, status: Status) -> None:
-        """Answer all waiting requests with `status`."""
         for number in list(self.waiting):
             self.fail(number, status)
 

@@ -85,8 +85,7 @@ class ReadQueue:
 
     def answered(self, context: int, index: int, applied: int) -> None:
         """Handle a read index from Raft. The reads may be served once it is applied."""
-        # A response to any copy of this round is valid: all its reads arrived before the first copy
-        # was sent.
+        # Accept a response to any resend of this round: all its reads predate the first send.
         if not self._round or not self._first <= context <= self._context:
             return
         served, self._round = self._round, []
@@ -148,7 +147,6 @@ class ReadQueue:
         return [read for read in reads if read[1] > now]
 
     def stop(self, error: Status) -> None:
-        """Fail all reads."""
         waiting = [*self.waiting, *self._round]
         for _, reads in self._ready:
             waiting += reads

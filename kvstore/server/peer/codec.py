@@ -47,7 +47,6 @@ class FrameType(IntEnum):
 
 
 def encode_message(message: Message) -> bytes:
-    """Return the whole frame of a raft message."""
     return b"".join(message_parts(message))
 
 

@@ -39,7 +39,7 @@ async def connect(
     """Connect to the first address of a URL that answers.
 
     Args:
-        protocol: over TLS, it gets two transports: that of the socket, then the encrypted one.
+        protocol: over TLS, it gets two transports: the socket's, then the encrypted one.
         tls: for https URLs.
 
     Raises:

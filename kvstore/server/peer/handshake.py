@@ -94,8 +94,6 @@ class Standing(Enum):
 
 
 class Support(NamedTuple):
-    """The versions that a member supports."""
-
     oldest: int
     newest: int
     """Minor versions of the peer protocol, both inclusive."""

@@ -70,7 +70,6 @@ async def respond(request: Request, pages: Pages) -> bytes:
 
 
 def failed() -> bytes:
-    """Return the response for a page that could not be made."""
     return _response(500, b"Internal Server Error\n", _TEXT)
 
 

@@ -39,23 +39,23 @@ class Resolver:
             if len(self._running) >= MAX_LOOKUPS:
                 raise OSError(f"{query}: {MAX_LOOKUPS} names are being looked up already")
             running = self._start(query, look_up)
-        found = await asyncio.shield(running)
-        if isinstance(found, OSError):
-            raise found
-        return found
+        result = await asyncio.shield(running)
+        if isinstance(result, OSError):
+            raise result
+        return result
 
     def _start(self, query: str, look_up: _LookUp) -> asyncio.Future[_Found]:
         loop = asyncio.get_running_loop()
         running: asyncio.Future[_Found] = loop.create_future()
 
-        def finish(found: _Found) -> None:
+        def finish(result: _Found) -> None:
             del self._running[query, look_up]
-            running.set_result(found)
+            running.set_result(result)
 
         def work() -> None:
-            found = look_up(query)
+            result = look_up(query)
             with contextlib.suppress(RuntimeError):  # the loop has ended meanwhile
-                loop.call_soon_threadsafe(finish, found)
+                loop.call_soon_threadsafe(finish, result)
 
         # A daemon thread, so that the process can end while a lookup hangs.
         threading.Thread(target=work, name="peer-resolver", daemon=True).start()
@@ -65,12 +65,12 @@ class Resolver:
 
 def _addresses(host: str) -> _Found:
     try:
-        found = socket.getaddrinfo(host, None, type=socket.SOCK_STREAM)
+        addresses = socket.getaddrinfo(host, None, type=socket.SOCK_STREAM)
     except OSError as error:
         return error
     except UnicodeError as error:  # an empty label, or one above 63 characters
         return OSError(f"{host}: not a host name: {error}")
-    return list(dict.fromkeys(str(address[0]) for *_, address in found))
+    return list(dict.fromkeys(str(address[0]) for *_, address in addresses))
 
 
 def _names(address: str) -> _Found:

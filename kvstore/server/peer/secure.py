@@ -96,8 +96,8 @@ class PeerTls:
 
         async def reverse_lookup() -> bool:
             with contextlib.suppress(OSError):
-                found = await self._resolver.names_of(host)
-                return any(is_valid_for(identity, name) for name in found)
+                host_names = await self._resolver.names_of(host)
+                return any(is_valid_for(identity, name) for name in host_names)
             return False
 
         async def forward_lookup() -> bool:
@@ -178,6 +178,6 @@ def _host(address: object) -> str:
     """Return the IP address of a connection's other end; empty for a Unix socket."""
     if not isinstance(address, tuple):
         return ""
-    found = ip_address(str(address[0]).partition("%")[0])
-    mapped = found.ipv4_mapped if isinstance(found, IPv6Address) else None
-    return str(mapped or found)
+    ip = ip_address(str(address[0]).partition("%")[0])
+    mapped = ip.ipv4_mapped if isinstance(ip, IPv6Address) else None
+    return str(mapped or ip)

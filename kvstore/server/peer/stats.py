@@ -23,8 +23,6 @@ _Count = Counter[int]
 
 @dataclass(slots=True)
 class SnapshotStats:
-    """Counts of whole snapshots in one direction."""
-
     successes: _Count = field(default_factory=Counter)
     failures: _Count = field(default_factory=Counter)
     inflight: _Count = field(default_factory=Counter)
@@ -117,7 +115,7 @@ class Stats:
 
 
 def _histogram(of: dict[int, Histogram], peer: int, bounds: tuple[float, ...]) -> Histogram:
-    found = of.get(peer)
-    if found is None:
-        found = of[peer] = Histogram(bounds)
-    return found
+    histogram = of.get(peer)
+    if histogram is None:
+        histogram = of[peer] = Histogram(bounds)
+    return histogram

@@ -141,11 +141,8 @@ class Incoming(Connection):
             if self._timer is None:
                 return  # refused, or an HTTP request that is being answered
             self._head += data
-            data = (
-                self._read_handshake()
-                if self._handshake is None
-                else self._read_introduction(self._handshake)
-            )
+            handshake = self._handshake
+            data = self._read_introduction(handshake) if handshake else self._read_handshake()
             if not self._peer:
                 return
         try:

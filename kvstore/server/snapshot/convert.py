@@ -30,7 +30,6 @@ _NICENESS: Final = 10
 
 
 def main(source: str, target: str) -> int:
-    """Run the export; return the exit code."""
     os.nice(_NICENESS)
     where = int(target) if target.isdecimal() else target
     try:

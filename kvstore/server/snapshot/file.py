@@ -77,10 +77,10 @@ def open_snapshot(
             raise SnapshotError(f"{path}: the file is empty")
         if has_digest(size) and check_digest:
             expected = _digest_in(file, size)
-            found = sha256_of(file, size - DIGEST_BYTES, progress)
-            if found != expected:
+            actual = sha256_of(file, size - DIGEST_BYTES, progress)
+            if actual != expected:
                 raise SnapshotError(
-                    f"{path}: expected sha256 {expected.hex()}, got {found.hex()}: the file is"
+                    f"{path}: expected sha256 {expected.hex()}, got {actual.hex()}: the file is"
                     " damaged"
                 )
         elif digest_needed:

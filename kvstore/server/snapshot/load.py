@@ -147,14 +147,14 @@ def _key_value(key: bytes, main: int, value: bytes) -> bytes:
 
 
 def _compact_revision(meta: Bucket) -> int:
-    found = [NEVER]
+    revisions = [NEVER]
     for key, value in meta.items():
         if key in (schema.SCHEDULED_COMPACT, schema.FINISHED_COMPACT) and isinstance(value, bytes):
             try:
-                found.append(decode_revision_key(schema.own_revision_key(value))[0])
+                revisions.append(decode_revision_key(schema.own_revision_key(value))[0])
             except ValueError as error:
                 raise SnapshotError(f"bucket 'meta', {key.decode()}: {error}") from error
-    return max(found)
+    return max(revisions)
 
 
 def _load_bucket(

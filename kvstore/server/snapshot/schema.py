@@ -84,7 +84,6 @@ def split_auth_key(key: bytes) -> tuple[bytes, bytes]:
 
 
 def conf_state_json(conf: ConfState) -> bytes:
-    """Return the voters and learners as etcd's meta bucket stores them."""
     lists = {
         "voters": conf.voters,
         "learners": conf.learners,
@@ -97,7 +96,6 @@ def conf_state_json(conf: ConfState) -> bytes:
 
 
 def member_pair(info: MemberInfo) -> tuple[bytes, bytes]:
-    """Return a member as etcd's bucket stores it."""
     record: dict[str, object] = {"id": info.id, "peerURLs": list(info.peer_urls)}
     if info.is_learner:
         record["isLearner"] = True

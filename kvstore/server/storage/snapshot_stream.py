@@ -86,7 +86,6 @@ class OutgoingSnapshot:
             return chunk
 
     def digest(self) -> bytes:
-        """Return the SHA-256 of the chunks read so far."""
         return self._digest.digest()
 
     def close(self) -> None:

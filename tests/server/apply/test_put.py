@@ -27,7 +27,7 @@ def test_put_counts_revisions_and_versions(member: KvMember) -> None:
     assert shape(member, b"a") == (2, 4, 2)
 
 
-def test_put_after_delete_is_a_new_life(member: KvMember) -> None:
+def test_put_after_delete_is_a_new_generation(member: KvMember) -> None:
     """PUT-02."""
     member.put(b"a")
     member.put(b"a")

@@ -25,7 +25,7 @@ def test_a_copy_is_refused_and_a_late_first_one_is_not() -> None:
     ]
 
 
-def test_a_new_life_ends_the_last_one_for_good() -> None:
+def test_a_new_session_ends_the_last_one_for_good() -> None:
     known = begun()
     known.begin(A, 2, 20, 1)
     assert not known.take(10, 1)
@@ -34,14 +34,14 @@ def test_a_new_life_ends_the_last_one_for_good() -> None:
     assert [known.take(session, 2) for session in (10, 20, 30)] == [False, False, True]
 
 
-def test_a_copy_of_the_entry_that_began_a_life_changes_nothing() -> None:
+def test_a_copy_of_the_entry_that_began_a_session_changes_nothing() -> None:
     known = begun()
     known.take(10, 1)
     known.begin(A, 1, 20, 1)
     assert known.dump() == [[A, 10, 1, 2, []]]
 
 
-def test_lives_of_other_members_go_on() -> None:
+def test_sessions_of_other_members_go_on() -> None:
     known = begun()
     known.begin(B, 1, 11, 1)
     known.end(A)
@@ -49,7 +49,7 @@ def test_lives_of_other_members_go_on() -> None:
     assert (known.find(A, 1), known.find(B, 2)) == (None, None)
 
 
-def test_entries_without_a_life_are_always_applied() -> None:
+def test_entries_without_a_session_are_always_applied() -> None:
     known = begun()
     assert known.take(NO_SESSION, 0)
     assert known.take(NO_SESSION, 0)

@@ -426,7 +426,7 @@ def test_no_change_is_no_revision(member: KvMember, ops: list[RequestOp]) -> Non
     assert (member.revision, len(member.events)) == (2, 1)
 
 
-def test_failed_guard_with_empty_else_changes_nothing(member: KvMember) -> None:
+def test_failed_compare_with_empty_else_changes_nothing(member: KvMember) -> None:
     """TXN-18, KUB-09."""
     member.put(b"a")
     response = member.txn([compare(b"a", "mod_revision", EQUAL, 0)], [put_op(b"a", b"2")])

@@ -256,8 +256,8 @@ def test_a_log_on_another_disk_is_moved_aside_there(saved: Saved, tmp_path: Path
 def test_a_full_disk_leaves_etcds_files_as_they_were(saved: Saved, tmp_path: Path) -> None:
     with mounted_tmpfs(tmp_path / "disk", "size=150m") as disk:
         config = restored(saved, disk / "data")
-        for room in (0, 500_000, 20_000_000):
-            (disk / "filler").write_bytes(bytes(shutil.disk_usage(disk).free - room))
+        for space in (0, 500_000, 20_000_000):
+            (disk / "filler").write_bytes(bytes(shutil.disk_usage(disk).free - space))
             assert_refused(disk / "data", "(?i)no space left")
             (disk / "filler").unlink()
         assert revision_at_start(config) == saved.view.revision

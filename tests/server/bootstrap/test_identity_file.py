@@ -66,7 +66,7 @@ def test_data_of_an_earlier_release_is_not_taken_for_a_founder(tmp_path, cluster
     assert start(tmp_path, cluster, **evidence).cluster_incarnation == UNNAMED
 
 
-def test_a_member_starts_with_its_last_claim_on_a_full_disk(tmp_path, cluster, monkeypatch):
+def test_a_member_starts_with_its_last_incarnation_on_a_full_disk(tmp_path, cluster, monkeypatch):
     def full(*arguments):
         raise OSError(errno.ENOSPC, "No space left on device")
 

@@ -49,7 +49,7 @@ def leader_of(members):
     return next(host for host, s in statuses.items() if s.leader == s.header.member_id)
 
 
-def test_a_member_on_the_other_branch_says_so_serves_nobody_and_can_be_replaced(hosts):
+def test_a_member_on_the_other_fork_says_so_serves_nobody_and_can_be_replaced(hosts):
     """After the copies, a new leader has used the term that the majority then uses again."""
     members = hosts.cluster(3)
     newest = leader_of(members)
@@ -95,7 +95,7 @@ def test_a_member_that_knows_of_later_starts_stops_none_that_serves(hosts, compa
 
 
 @pytest.mark.long
-def test_a_running_member_stops_serving_its_branch_and_resumes_if_the_mistake_is_undone(hosts):
+def test_a_running_member_stops_serving_its_fork_and_resumes_if_the_mistake_is_undone(hosts):
     m1, m2, m3 = hosts.cluster(3)
     back_up(m1), back_up(m2)
     write(m3, "old", 20)

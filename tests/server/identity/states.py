@@ -53,7 +53,7 @@ def introduction(member, identity=None, **fields):
     return Introduction(identity or directory(member), **fields)
 
 
-def claim_entry(member, claimed, new=False):
+def incarnation_entry(member, claimed, new=False):
     return (
         TERM,
         NORMAL,

@@ -18,9 +18,9 @@ from tests.server.identity.states import (
     STRANGER,
     TERM,
     Member,
-    claim_entry,
     dir_incarnation,
     directory,
+    incarnation_entry,
     moved,
     urls,
 )
@@ -58,11 +58,11 @@ def test_a_grant_lapses_once_the_voters_may_change():
     assert not member.admissions.has_lapsed(member.view, 2, dir_incarnation(2))
 
 
-def test_only_a_leader_proposes_a_claim_and_only_one_that_would_be_recorded():
+def test_only_a_leader_proposes_an_incarnation_and_only_one_that_would_be_recorded():
     logs = (
         [],
-        [claim_entry(2, COPY.dir_incarnation)],
-        [claim_entry(2, DirectoryIncarnation(2, 999))],
+        [incarnation_entry(2, COPY.dir_incarnation)],
+        [incarnation_entry(2, DirectoryIncarnation(2, 999))],
     )
     levels = (INCARNATIONS_LEVEL - 1, INCARNATIONS_LEVEL)
     for role, level, entries, started, new in product(Role, levels, logs, BOTH, BOTH):
@@ -85,7 +85,7 @@ def test_only_a_leader_proposes_a_claim_and_only_one_that_would_be_recorded():
 
 
 @pytest.mark.parametrize("event", ["none", "silence", "holder connects", "recorded", "removed"])
-def test_a_claim_waits_for_a_leader_only_while_it_is_wanted_and_the_id_is_unused(event):
+def test_an_incarnation_waits_for_a_leader_only_while_it_is_wanted_and_the_id_is_unused(event):
     member = Member()
     member.admissions.add(member.view, 2, COPY)
     member.now += INTRODUCTION_TTL_S + (0.25 if event == "silence" else 0)
@@ -103,14 +103,16 @@ def test_a_claim_waits_for_a_leader_only_while_it_is_wanted_and_the_id_is_unused
     )
 
 
-def test_a_member_that_needs_a_quorum_goes_by_the_claim_that_its_whole_log_would_record():
+def test_a_member_that_needs_a_quorum_goes_by_the_incarnation_that_its_whole_log_would_record():
     admissions = list(
         product(
             (2, 3), (dir_incarnation(2), dir_incarnation(2, 2), DirectoryIncarnation(2, 999)), BOTH
         )
     )
     for first, second, started in product(admissions, admissions, BOTH):
-        member = Member(entries=[claim_entry(*first), claim_entry(*second)], started=started)
+        member = Member(
+            entries=[incarnation_entry(*first), incarnation_entry(*second)], started=started
+        )
         found, applied = {}, member.view.recorded(2)
         for member.raft.role in Role:
             found[member.raft.role] = effective_incarnation(member.view, 2)
@@ -120,13 +122,13 @@ def test_a_member_that_needs_a_quorum_goes_by_the_claim_that_its_whole_log_would
         assert found == dict.fromkeys(Role, applied) | logged
 
 
-def test_an_id_that_is_not_listed_has_no_claim():
-    member = Member(entries=[claim_entry(STRANGER, dir_incarnation(STRANGER))])
+def test_an_id_that_is_not_listed_has_no_incarnation():
+    member = Member(entries=[incarnation_entry(STRANGER, dir_incarnation(STRANGER))])
     member.lead()
     assert effective_incarnation(member.view, STRANGER) is None
 
 
-def test_a_start_takes_the_next_number_only_if_the_last_claim_may_be_recorded():
+def test_a_start_takes_the_next_number_only_if_the_last_incarnation_may_be_recorded():
     for recorded, logged, elsewhere, had_moved, admitted in product(BOTH, repeat=5):
         last = directory(
             1,
@@ -150,7 +152,7 @@ def test_a_start_takes_the_next_number_only_if_the_last_claim_may_be_recorded():
         assert (now.urls, now.moved) == (at, elsewhere or (had_moved and not recorded))
 
 
-def test_a_directory_remembers_only_its_latest_claims():
+def test_a_directory_remembers_only_its_latest_incarnations():
     last = directory(1, earlier=tuple(range(MAX_EARLIER_NONCES)))
     now = next_start(last, last.dir_incarnation, [], last.urls, lambda: 77)
     assert now.earlier == (last.dir_incarnation.nonce, *last.earlier[:-1])

@@ -97,7 +97,7 @@ def test_a_conflict_describes_the_data_of_both_sides_and_how_to_keep_that_of_one
         assert ("discard" in text) == (restores and they_serve and not serves)
 
 
-def test_without_a_quorum_the_newest_data_wins_unless_there_are_branches():
+def test_without_a_quorum_the_newest_data_wins_unless_there_are_forks():
     for forks in BOTH:
         text = advice.no_quorum(3, 17, diverged=forks)
         check(text, "term 3, index 17", force=True)
@@ -126,7 +126,7 @@ def test_a_move_is_reported_with_its_urls_ids_and_commands():
     check(advice.others_have_moved([0xCD, 0xAB]), "ab, cd")
 
 
-def test_an_update_makes_room_for_each_url_that_another_member_is_listed_at():
+def test_an_update_makes_space_for_each_url_that_another_member_is_listed_at():
     names = {0xAB: "own", 0x1D: "m2", 0xEF: ""}
     for urls in product((*URLS, "http://c:3"), repeat=3):
         members = [

@@ -21,8 +21,8 @@ from tests.server.identity.states import (
     introduction,
 )
 
-ONE_BRANCH = (Relation.SAME_LOG, Relation.UNKNOWN)
-ONE_HISTORY = (*ONE_BRANCH, Relation.FORKED)
+ONE_FORK = (Relation.SAME_LOG, Relation.UNKNOWN)
+ONE_CLUSTER_INCARNATION = (*ONE_FORK, Relation.FORKED)
 
 
 @pytest.fixture(scope="module")
@@ -42,8 +42,8 @@ def not_leading_to(table, *actions):
     return leading_to(table, *(set(Action) - set(actions)))
 
 
-def share_a_history(f):
-    return f.is_admitted and f.peer_is_admitted and f.relation in ONE_HISTORY
+def share_a_cluster_incarnation(f):
+    return f.is_admitted and f.peer_is_admitted and f.relation in ONE_CLUSTER_INCARNATION
 
 
 def id_is_taken(f):
@@ -63,35 +63,40 @@ def test_a_peer_without_a_quorum_never_stops_a_member_that_serves(table):
         assert f.peer_has_quorum or not f.serves, f
 
 
-def test_a_peer_without_a_history_stops_nobody(table):
+def test_a_peer_without_a_cluster_incarnation_stops_nobody(table):
     for f in leading_to(table, Action.STOP):
         assert f.peer_is_admitted, f
 
 
-def test_only_its_own_history_stops_a_member_with_data(table):
+def test_only_its_own_cluster_incarnation_stops_a_member_with_data(table):
     for f in leading_to(table, Action.STOP):
-        assert f.is_empty or share_a_history(f), f
+        assert f.is_empty or share_a_cluster_incarnation(f), f
 
 
 def test_a_peer_that_may_be_outdated_stops_only_a_sole_voter_and_only_with_a_quorum(table):
-    for f in filter(share_a_history, leading_to(table, Action.STOP)):
+    for f in filter(share_a_cluster_incarnation, leading_to(table, Action.STOP)):
         if f.serves or f.relation is not Relation.SAME_LOG:
             assert f.is_sole_voter and f.peer_has_quorum and f.id_superseded, f
 
 
-def test_members_of_one_branch_accept_each_other_unless_an_id_is_in_doubt(table):
-    for f in filter(share_a_history, not_leading_to(table, Action.ACCEPT)):
-        assert f.relation not in ONE_BRANCH or is_in_doubt(f) or f.id_superseded or f.id_in_use, f
+def test_members_of_one_fork_accept_each_other_unless_an_id_is_in_doubt(table):
+    for f in filter(share_a_cluster_incarnation, not_leading_to(table, Action.ACCEPT)):
+        assert f.relation not in ONE_FORK or is_in_doubt(f) or f.id_superseded or f.id_in_use, f
 
 
 def test_a_new_directory_whose_id_is_free_only_waits(table):
     for f in not_leading_to(table, Action.WAIT):
-        assert f.is_admitted or f.relation not in ONE_HISTORY or id_is_taken(f) or f.id_removed, f
+        assert (
+            f.is_admitted
+            or f.relation not in ONE_CLUSTER_INCARNATION
+            or id_is_taken(f)
+            or f.id_removed
+        ), f
 
 
 def test_a_join_can_be_repeated_on_an_empty_disk_until_the_member_has_started(table):
     for f in not_leading_to(table, Action.WAIT):
-        if f.is_empty and not (f.is_admitted or f.serves) and f.relation in ONE_HISTORY:
+        if f.is_empty and not (f.is_admitted or f.serves) and f.relation in ONE_CLUSTER_INCARNATION:
             assert f.id_started or f.id_removed, f
 
 
@@ -102,9 +107,9 @@ def test_a_fact_that_is_left_out_casts_no_doubt():
 # A wrong member does no harm.
 
 
-def test_two_histories_or_branches_never_accept_each_other(table):
+def test_two_cluster_incarnations_or_forks_never_accept_each_other(table):
     for f in leading_to(table, Action.ACCEPT):
-        assert share_a_history(f) and f.relation in ONE_BRANCH, f
+        assert share_a_cluster_incarnation(f) and f.relation in ONE_FORK, f
 
 
 def test_no_peer_is_accepted_while_an_id_may_have_two_holders(table):
@@ -114,9 +119,9 @@ def test_no_peer_is_accepted_while_an_id_may_have_two_holders(table):
 
 def test_a_conflict_that_needs_an_operator_is_never_a_silent_wait(table):
     for f in leading_to(table, Action.WAIT):
-        assert f.relation in ONE_HISTORY, f
+        assert f.relation in ONE_CLUSTER_INCARNATION, f
         if f.is_admitted:
-            assert f.relation in ONE_BRANCH and not (f.peer_id_taken or f.peer_id_in_use), f
+            assert f.relation in ONE_FORK and not (f.peer_id_taken or f.peer_id_in_use), f
 
 
 def test_a_directory_never_seeks_admission_under_an_id_that_it_cannot_have(table):
@@ -125,13 +130,13 @@ def test_a_directory_never_seeks_admission_under_an_id_that_it_cannot_have(table
 
 
 def test_an_old_copy_or_a_duplicate_stops_before_it_serves(table):
-    for f in filter(share_a_history, not_leading_to(table, Action.STOP)):
+    for f in filter(share_a_cluster_incarnation, not_leading_to(table, Action.STOP)):
         if f.relation is Relation.SAME_LOG and not f.serves:
             assert not (f.id_superseded or f.id_in_use), f
 
 
 def test_an_old_copy_never_serves_alone_beside_the_quorum_of_its_cluster(table):
-    for f in filter(share_a_history, not_leading_to(table, Action.STOP)):
+    for f in filter(share_a_cluster_incarnation, not_leading_to(table, Action.STOP)):
         assert not (f.id_superseded and f.is_sole_voter and f.peer_has_quorum), f
 
 
@@ -140,7 +145,7 @@ def test_an_empty_directory_in_the_place_of_a_member_stops_whenever_the_rules_ab
         may_be_stopped = f.is_empty and f.peer_is_admitted and (f.peer_has_quorum or not f.serves)
         if may_be_stopped and f.relation is Relation.OTHER_CLUSTER:
             assert not (f.id_started and f.is_sole_voter), f
-        elif may_be_stopped and not share_a_history(f):
+        elif may_be_stopped and not share_a_cluster_incarnation(f):
             assert not f.id_started, f
             assert not f.id_removed or f.is_admitted or f.id_superseded, f
 
@@ -166,8 +171,8 @@ CLAIMED_BY_MESSAGE = {
     "STOP_OTHER_CLUSTER": lambda f: (
         f.relation is Relation.OTHER_CLUSTER and f.is_sole_voter and id_is_taken(f)
     ),
-    "STOP_SUPERSEDED": lambda f: f.id_superseded and share_a_history(f),
-    "STOP_DUPLICATE": lambda f: f.id_in_use and share_a_history(f),
+    "STOP_SUPERSEDED": lambda f: f.id_superseded and share_a_cluster_incarnation(f),
+    "STOP_DUPLICATE": lambda f: f.id_in_use and share_a_cluster_incarnation(f),
     "STOP_BOOTSTRAPPED": lambda f: id_is_taken(f) and f.relation is not Relation.OTHER_CLUSTER,
     "STOP_REMOVED": lambda f: f.id_removed and not f.is_admitted,
 }

@@ -55,7 +55,7 @@ def test_an_entry_that_is_uncommitted_or_in_a_pending_snapshot_is_not_compared()
     assert compare(member, member_with(2, [2, 2], 2)) is Relation.UNKNOWN
 
 
-def test_a_release_that_names_no_entry_counts_as_the_same_branch():
+def test_a_release_that_names_no_entry_counts_as_the_same_fork():
     assert ForkDetector().compare(Member().view, 2, introduction(2)) is Relation.SAME_LOG
 
 

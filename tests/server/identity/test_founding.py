@@ -1,4 +1,4 @@
-"""The founders' agreement on a history."""
+"""The founders' agreement on a cluster incarnation."""
 
 from dataclasses import replace
 from itertools import count, permutations, product
@@ -28,7 +28,8 @@ def draw():
 
 
 class Founders:
-    """Founders that meet one pair at a time. A member of a history admits those that it names."""
+    """Founders that meet one pair at a time. A member of a cluster incarnation admits those that it
+    names."""
 
     def __init__(self, size):
         self.ids = range(1, size + 1)
@@ -50,7 +51,9 @@ class Founders:
 
 
 @given(st.data(), st.integers(2, 7))
-def test_founders_draw_one_history_whatever_the_order_of_meetings_and_crashes(data, size):
+def test_founders_draw_one_cluster_incarnation_whatever_the_order_of_meetings_and_crashes(
+    data, size
+):
     founders = Founders(size)
     pairs = list(permutations(founders.ids, 2))
     meetings = st.lists(st.tuples(st.sampled_from(pairs), st.booleans()))
@@ -60,10 +63,10 @@ def test_founders_draw_one_history_whatever_the_order_of_meetings_and_crashes(da
             founders.views[one] = Founding(one, founders.ids, founders.draw)
     for pair in data.draw(st.permutations(pairs)) * size * 2:
         founders.note_decision(*pair)
-    histories = [
+    cluster_incarnations = [
         own.cluster_incarnation.id for own in founders.own.values() if own.cluster_incarnation
     ]
-    assert set(histories) == {1} and len(histories) > size // 2
+    assert set(cluster_incarnations) == {1} and len(cluster_incarnations) > size // 2
 
 
 @pytest.mark.parametrize("size", range(1, 6))

@@ -75,7 +75,7 @@ def test_absent_empty_and_false_values_stay_apart():
         assert decode_introduction(encode(sent)) == sent
 
 
-def test_a_directory_of_an_earlier_release_keeps_its_unnamed_history():
+def test_a_directory_of_an_earlier_release_keeps_its_unnamed_cluster_incarnation():
     cluster_incarnation = {"id": 0, "inherited": True, "seed": "", "founders": []}
     found = decode_identity(
         json.dumps(json.loads(STORED) | {"history": cluster_incarnation}).encode()

@@ -29,9 +29,9 @@ from tests.server.identity.states import (
     STRANGER,
     TERM,
     Member,
-    claim_entry,
     dir_incarnation,
     directory,
+    incarnation_entry,
     introduction,
     moved,
     urls,
@@ -61,7 +61,7 @@ def test_no_report_of_a_peer_without_a_quorum_stops_a_member_that_serves(cluster
         {"connected": 11},
     )
     for voters, has_data, other, report in product((1, 3), BOTH, CLUSTER_INCARNATIONS, reports):
-        # A member that is upgraded from 0.4.0 serves before it has a claim.
+        # A member that is upgraded from 0.4.0 serves before it has an incarnation.
         member = Member(
             voters,
             cluster_incarnation=cluster_incarnation,
@@ -87,7 +87,7 @@ def test_a_leftover_member_does_not_stop_a_new_cluster_at_an_election_or_a_resta
     assert outcome.decision.action is (Action.REFUSE if has_served else Action.STOP)
 
 
-def test_another_history_stops_only_a_directory_that_has_never_had_data():
+def test_another_cluster_incarnation_stops_only_a_directory_that_has_never_had_data():
     theirs = introduction(
         2, directory(2, cluster_incarnation=ClusterIncarnation(99)), started=True, has_quorum=True
     )
@@ -150,7 +150,7 @@ def test_a_moved_directory_beside_its_original_accepts_only_peers_that_have_reco
         {"dir_incarnation": dir_incarnation(2, 2), "cluster_incarnation": None},
     ],
 )
-def test_an_old_or_empty_directory_of_a_started_member_is_refused_and_claims_nothing(fields):
+def test_an_old_or_empty_directory_of_a_started_member_is_refused_and_applies_for_nothing(fields):
     member = Member()
     outcome = member.meet(2, introduction(2, directory(2, **fields)))
     assert outcome.decision is Decision.REFUSE_OTHER_DIRECTORY and not member.admissions.pending
@@ -171,7 +171,7 @@ def test_a_second_process_replaces_the_first_only_after_that_has_gone():
 
 
 @pytest.mark.parametrize("process", [20, 21])
-def test_another_branch_ends_only_the_connections_of_its_own_process(process):
+def test_another_fork_ends_only_the_connections_of_its_own_process(process):
     member = Member()
     member.connect(2)
     outcome = member.meet(2, introduction(2, process=process, committed=OTHER_ENTRY))
@@ -201,8 +201,8 @@ def test_a_refused_directory_does_not_count_towards_a_moved_majority(is_refused)
     assert outcome.decision is (Decision.WAIT_PEER_HAS_MOVED if is_refused else Decision.ACCEPT)
 
 
-def test_a_leader_drops_a_directory_as_soon_as_its_log_has_the_claim_of_another():
-    member = Member(entries=[claim_entry(2, dir_incarnation(2, 2))])
+def test_a_leader_drops_a_directory_as_soon_as_its_log_has_the_incarnation_of_another():
+    member = Member(entries=[incarnation_entry(2, dir_incarnation(2, 2))])
     for peer in (2, 3):
         assert member.meet(peer, introduction(peer)).decision is Decision.ACCEPT
     member.lead()
@@ -211,7 +211,7 @@ def test_a_leader_drops_a_directory_as_soon_as_its_log_has_the_claim_of_another(
     assert list(member.protocol.accepted) == [3]
 
 
-def test_a_copy_is_dropped_when_its_grant_lapses_before_its_claim_is_recorded():
+def test_a_copy_is_dropped_when_its_grant_lapses_before_its_incarnation_is_recorded():
     for lapses, recorded in product(BOTH, BOTH):
         member = Member(4)
         member.admissions.add(member.view, 2, moved(2))
@@ -225,7 +225,7 @@ def test_a_copy_is_dropped_when_its_grant_lapses_before_its_claim_is_recorded():
         assert (2 in member.protocol.accepted) == (not dropped)
 
 
-def test_an_upgraded_member_drops_other_histories_once_it_knows_the_id_of_its_own():
+def test_an_upgraded_member_drops_other_cluster_incarnations_once_it_knows_the_id_of_its_own():
     member = Member(cluster_incarnation=UNNAMED)
     for peer in (2, 3):
         member.meet(
@@ -250,7 +250,7 @@ def test_a_member_has_a_quorum_without_a_peer_only_if_it_needs_neither_its_vote_
         assert member.introduce(2).has_quorum == (leader == 1 and last_connected - 1 > voters // 2)
 
 
-def test_a_member_reports_on_the_id_of_a_peer_unless_its_branch_was_left_behind():
+def test_a_member_reports_on_the_id_of_a_peer_unless_its_fork_was_left_behind():
     for left_behind, started, removed in product(BOTH, repeat=3):
         member = Member(started=started)
         member.connect(2)
@@ -301,7 +301,7 @@ def test_a_member_whose_move_is_recorded_behaves_like_one_that_has_not_moved():
 
 
 @given(st.data(), st.lists(st.sampled_from([NO_DATA, "s"]), min_size=2, max_size=5))
-def test_founders_accept_only_peers_with_their_history_and_their_data(data, seeds):
+def test_founders_accept_only_peers_with_their_cluster_incarnation_and_their_data(data, seeds):
     members = {i: newcomer(len(seeds), own_id=i, seed=seed) for i, seed in enumerate(seeds, 1)}
     pairs = list(permutations(members, 2))
     for one, other in data.draw(st.lists(st.sampled_from(pairs))) + pairs * 4:
@@ -318,7 +318,7 @@ def test_founders_accept_only_peers_with_their_history_and_their_data(data, seed
     assert must_found <= len(drawn) <= 1
 
 
-def test_a_founder_that_draws_its_history_while_it_meets_another_history_refuses_that():
+def test_a_founder_that_draws_its_cluster_while_it_meets_another_cluster_refuses_that():
     member = newcomer(seed="s")
     member.founding.postpone(member.now - INTRODUCTION_TTL_S + 1)
     member.meet(
@@ -337,7 +337,7 @@ def test_a_founder_that_draws_its_history_while_it_meets_another_history_refuses
     )
 
 
-def test_a_new_directory_enters_a_history_only_if_that_names_it_or_has_no_claims():
+def test_a_new_directory_enters_a_cluster_only_if_that_names_it_or_has_no_incarnations():
     naming, naming_another = (
         ClusterIncarnation(5, founders=((1, nonce),)) for nonce in (dir_incarnation(1).nonce, 999)
     )
@@ -379,7 +379,7 @@ def test_a_peer_that_admits_a_directory_is_still_refused_if_its_own_id_is_taken(
     )
 
 
-def test_a_repeated_join_claims_the_next_number_and_waits_for_that_to_be_recorded():
+def test_a_repeated_join_takes_the_next_number_and_waits_for_that_to_be_recorded():
     outcome = newcomer(seed=None).meet(2, introduction(2, recorded=DirectoryIncarnation(4, 999)))
     assert (outcome.own.dir_incarnation, outcome.own.cluster_incarnation) == (
         (5, dir_incarnation(1).nonce),
@@ -420,7 +420,7 @@ def test_a_founding_counts_founders_at_their_listed_urls_and_has_the_level_of_th
     assert member.founding.step(member.own, member.now) is member.own
 
 
-def test_a_release_without_identities_works_only_with_a_history_that_such_a_release_began():
+def test_a_release_without_identities_works_only_with_a_cluster_that_such_a_release_began():
     for cluster_incarnation, seed, started in product(
         CLUSTER_INCARNATIONS, (None, NO_DATA, "s"), BOTH
     ):

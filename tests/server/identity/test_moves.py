@@ -83,7 +83,7 @@ def test_a_clone_does_not_count_while_its_original_may_run(original, order):
     assert [waits(member, peer) for peer in order] == [True, original not in ("ended", "itself")]
 
 
-def test_a_move_counts_while_its_directory_is_there_and_its_claim_is_not_recorded():
+def test_a_move_counts_while_its_directory_is_there_and_its_incarnation_is_not_recorded():
     for age_s, connected, recorded in product(
         (INTRODUCTION_TTL_S - 0.25, INTRODUCTION_TTL_S), BOTH, BOTH
     ):

@@ -16,9 +16,9 @@ from tests.server.identity.states import (
     CLUSTER_INCARNATION,
     TERM,
     Member,
-    claim_entry,
     dir_incarnation,
     directory,
+    incarnation_entry,
     introduction,
 )
 
@@ -53,11 +53,11 @@ def test_nothing_is_offered_for_an_id_that_another_directory_may_hold():
     recorded, published = voter(), voter()
     recorded.cluster.record_dir_incarnation(2, OTHER, new=True)
     published.cluster.publish(2, "m2", ())
-    logged = voter(entries=[claim_entry(2, OTHER)])
+    logged = voter(entries=[incarnation_entry(2, OTHER)])
     founded = voter(cluster_incarnation=replace(CLUSTER_INCARNATION, founders=((2, OTHER.nonce),)))
     for member in recorded, published, logged, founded:
         assert not offer(member.view, 2, NEW)
-    assert offer(voter(entries=[claim_entry(2, NEW.dir_incarnation)]).view, 2, NEW)
+    assert offer(voter(entries=[incarnation_entry(2, NEW.dir_incarnation)]).view, 2, NEW)
 
 
 def test_nothing_is_offered_to_a_learner_or_to_a_directory_with_data():
@@ -83,8 +83,8 @@ def test_a_directory_that_would_displace_a_holder_takes_no_offer():
     assert new.own.cluster_incarnation is None
 
 
-def test_an_empty_directory_outnumbers_a_claim_that_is_only_in_a_log():
-    first = voter(2, entries=[claim_entry(2, OTHER)])
+def test_an_empty_directory_outnumbers_an_incarnation_that_is_only_in_a_log():
+    first = voter(2, entries=[incarnation_entry(2, OTHER)])
     new = Member(2, own_id=2, started=False, cluster_incarnation=None, seed=None)
     for _ in range(2):
         new.meet(1, first.introduce(2))
@@ -94,7 +94,7 @@ def test_an_empty_directory_outnumbers_a_claim_that_is_only_in_a_log():
     assert first.meet(2, new.introduce(1)).decision is Decision.ACCEPT
 
 
-def test_a_claim_that_is_only_in_a_log_stops_no_directory_with_data():
+def test_an_incarnation_that_is_only_in_a_log_stops_no_directory_with_data():
     member = Member(own_id=2, started=False)
     assert member.meet(1, introduction(1, logged=OTHER)).decision is Decision.ACCEPT
 
@@ -108,9 +108,9 @@ def test_a_vote_that_was_given_as_half_never_counts_in_full_for_another_director
     assert halves(member) == ({2} if role in (Role.CANDIDATE, Role.LEADER) else set())
 
 
-def test_a_member_counts_in_full_once_its_claim_is_applied_and_not_when_it_is_logged():
+def test_a_member_counts_in_full_once_its_incarnation_is_applied_and_not_when_it_is_logged():
     member = voter(
-        unrecorded=(1, 2), provisional=True, entries=[claim_entry(2, HALF.dir_incarnation)]
+        unrecorded=(1, 2), provisional=True, entries=[incarnation_entry(2, HALF.dir_incarnation)]
     )
     member.meet(2, introduction(2, HALF))
     assert halves(member) == {1, 2}
@@ -120,7 +120,7 @@ def test_a_member_counts_in_full_once_its_claim_is_applied_and_not_when_it_is_lo
     assert not halves(member)
 
 
-def test_a_later_directory_counts_half_until_its_own_claim_is_applied():
+def test_a_later_directory_counts_half_until_its_own_incarnation_is_applied():
     member, later = (
         voter(),
         directory(2, dir_incarnation=dir_incarnation(2, 3), earlier=(202,), provisional=True),
@@ -153,9 +153,9 @@ def test_a_stranger_still_has_half_a_vote_when_it_becomes_a_member():
     assert not halves(member)
 
 
-def test_a_leader_proposes_each_claim_that_its_log_lacks():
+def test_a_leader_proposes_each_incarnation_that_its_log_lacks():
     for role, level, is_logged in product(Role, (INCARNATIONS_LEVEL - 1, INCARNATIONS_LEVEL), BOTH):
-        member = voter(entries=[claim_entry(2, HALF.dir_incarnation)] * is_logged)
+        member = voter(entries=[incarnation_entry(2, HALF.dir_incarnation)] * is_logged)
         member.meet(2, introduction(2, HALF))
         member.raft.role, member.cluster.level = role, level
         proposed = member.protocol.provisional.pending_proposals(member.view)

@@ -1,4 +1,4 @@
-"""The rules by which identities and claims compare."""
+"""The rules by which identities and incarnations compare."""
 
 from dataclasses import replace
 from itertools import product
@@ -54,7 +54,7 @@ def test_both_sides_find_the_same_relation(one, other, relation):
     assert one.relation_to(other) is other.relation_to(one) is relation
 
 
-def test_a_directory_is_superseded_by_every_claim_that_it_knows_not_to_have_made():
+def test_a_directory_is_superseded_by_every_incarnation_that_it_knows_not_to_have_made():
     made = [DirectoryIncarnation(number, 10 * number) for number in range(1, 5)]
     for remembered, number, nonce in product(range(4), range(1, 7), range(10, 70, 10)):
         own = replace(FOUNDED, dir_incarnation=made[-1], earlier=(30, 20, 10)[:remembered])
@@ -66,7 +66,7 @@ def test_a_directory_is_superseded_by_every_claim_that_it_knows_not_to_have_made
             assert not own.is_id_taken(None, started=started)
 
 
-def test_a_directory_without_a_history_gets_an_id_that_has_started_only_by_its_recorded_claim():
+def test_directory_without_a_cluster_gets_an_id_that_has_started_only_by_its_recorded_incarnation():
     for started in (False, True):
         assert EMPTY.is_id_taken(None, started=started) == started
         assert not EMPTY.is_id_taken(EMPTY.dir_incarnation, started=started)
@@ -74,7 +74,7 @@ def test_a_directory_without_a_history_gets_an_id_that_has_started_only_by_its_r
         assert not EARLIER.is_id_taken(None, started=started)
 
 
-def test_the_first_claim_of_each_number_wins_and_is_stored():
+def test_the_first_incarnation_of_each_number_wins_and_is_stored():
     backend = MemoryBackend()
     cluster = Cluster.bootstrap(backend, {"a": ("http://a:1",), "b": ("http://b:1",)}, "t")
     a, b = cluster.members

@@ -84,7 +84,7 @@ def test_every_wait_has_advice_that_works_whatever_was_decided_on_the_peers(own)
             else refuses and not member.own.cluster_incarnation
         )
         assert ("never accept" in waiting.advice) == is_hopeless, waiting.advice
-        # Terms and indexes of different histories cannot be compared.
+        # Terms and indexes of different cluster incarnations cannot be compared.
         assert not (refuses and "newest data" in waiting.advice)
         is_move = own == "moved" and not (left_behind or is_hopeless)
         assert (waiting.reason is Reason.MOVED) == is_move
@@ -137,7 +137,7 @@ def test_advice_waits_for_an_election_is_repeated_seldom_and_ends_with_a_leader(
 
 
 @pytest.mark.parametrize("waited_s", [0, ADVICE_DELAY_S])
-def test_a_member_on_another_branch_says_so_at_once(waited_s):
+def test_a_member_on_another_fork_says_so_at_once(waited_s):
     member = Member()
     tick(member, waited_s)
     note_decision(member, 2, Decision.REFUSE_FORKED, has_quorum=True)

@@ -16,7 +16,7 @@ import pytest
 from kvstore.api.errors import EtcdError
 from kvstore.server.bbolt.check import check
 from kvstore.server.bbolt.reader import Database
-from kvstore.server.main import backups as images_module
+from kvstore.server.main import backups as backups_module
 from kvstore.server.main import conversion
 from kvstore.server.main.backups import Backups, FileBackup, PipedBackup
 from kvstore.server.main.reclaimable_space import Failure, ReclaimableSpace
@@ -32,7 +32,7 @@ FEW = 500
 
 
 class Store:
-    """A backend and what takes images of it, as in a server but without one."""
+    """A backend and what takes backups of it, as in a server but without one."""
 
     def __init__(self, folder: Path) -> None:
         self.backend = LmdbBackend(folder / "db")
@@ -40,7 +40,7 @@ class Store:
         self.folder = folder
         self.times: list[float] = []
         self.reclaimable = ReclaimableSpace()
-        self.images = Backups(folder, self.backend, self.reading, self.commits, self.times.append)
+        self.backups = Backups(folder, self.backend, self.reading, self.commits, self.times.append)
 
     def fill(self, generation: int, count: int = COUNT) -> None:
         """Write (and with a higher generation overwrite) all revisions."""
@@ -73,7 +73,7 @@ async def content(backup: Backup) -> bytes:
 
 
 def values(data: bytes) -> list[bytes]:
-    """What the revisions in an image hold."""
+    """What the revisions in a backup hold."""
     database = Database(data)
     check(database)
     keys = next(bucket for name, bucket in database.buckets() if name == b"key")
@@ -96,17 +96,17 @@ def left() -> Callable[[], set[int]]:
     return lambda: set(children()) - before
 
 
-@pytest.fixture(params=[True, False], ids=["room", "no room"], autouse=True)
-def room(request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch) -> bool:
-    """Whether the disk has room for a copy of the store."""
-    monkeypatch.setattr(images_module, "SPARE_BYTES", 0 if request.param else 1 << 60)
+@pytest.fixture(params=[True, False], ids=["space", "no space"], autouse=True)
+def space(request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch) -> bool:
+    """Whether the disk has space for a copy of the store."""
+    monkeypatch.setattr(backups_module, "SPARE_BYTES", 0 if request.param else 1 << 60)
     return bool(request.param)
 
 
-NO_ROOM_IS_LONG = pytest.mark.parametrize(
-    "room",
+NO_SPACE_IS_LONG = pytest.mark.parametrize(
+    "space",
     [True, pytest.param(False, marks=pytest.mark.long)],
-    ids=["room", "no room"],
+    ids=["space", "no space"],
     indirect=True,
 )
 
@@ -119,16 +119,16 @@ async def child() -> int:
     return started.pop()
 
 
-@NO_ROOM_IS_LONG
+@NO_SPACE_IS_LONG
 @pytest.mark.long
-def test_an_image_is_of_one_point_in_time(tmp_path: Path) -> None:
-    """MNT-25: everything is overwritten and the file is packed meanwhile; the image shows none of
+def test_a_backup_is_of_one_point_in_time(tmp_path: Path) -> None:
+    """MNT-25: everything is overwritten and the file is packed meanwhile; the backup shows none of
     it, and commits do not wait for its end."""
 
     async def work() -> None:
         store = Store(tmp_path)
         store.fill(0)
-        opening = store.images.open()
+        opening = store.backups.open()
         taking = asyncio.ensure_future(opening.__aenter__())
         await child()
         commits = 0
@@ -153,13 +153,13 @@ def test_an_image_is_of_one_point_in_time(tmp_path: Path) -> None:
     run(work())
 
 
-def test_an_image_has_what_was_written_just_before_and_leaves_nothing_behind(
+def test_a_backup_has_what_was_written_just_before_and_leaves_nothing_behind(
     tmp_path: Path, left: Callable[[], set[int]]
 ) -> None:
     async def work() -> None:
         store = Store(tmp_path)
         store.fill(7, count=1)
-        async with store.images.open() as backup:
+        async with store.backups.open() as backup:
             # At most a file whose name is gone by the time anybody could look at it.
             assert sorted(os.listdir(tmp_path)) == ["db", "db-lock"]
             assert values(await content(backup))[0].endswith(b"generation 7")
@@ -180,7 +180,7 @@ def test_a_damaged_value_is_never_exported(tmp_path: Path) -> None:
         path.write_bytes(path.read_bytes().replace(b"k000020\x10", b"k000021\x10"))
         store = Store(tmp_path)
         with pytest.raises(EtcdError) as caught:
-            async with store.images.open():
+            async with store.backups.open():
                 pass
         assert "could not take a snapshot: backend is corrupt: table 'revisions'" in str(
             caught.value.message
@@ -190,30 +190,30 @@ def test_a_damaged_value_is_never_exported(tmp_path: Path) -> None:
     run(work())
 
 
-@NO_ROOM_IS_LONG
+@NO_SPACE_IS_LONG
 def test_a_process_that_is_killed_is_told_and_the_next_one_works(tmp_path: Path) -> None:
     async def work() -> None:
         store = Store(tmp_path)
         store.fill(0, FEW)
-        opening = store.images.open()
+        opening = store.backups.open()
         taking = asyncio.ensure_future(opening.__aenter__())
         os.kill(await child(), signal.SIGKILL)
         with pytest.raises(EtcdError) as caught:
             await taking
         assert caught.value.message == "could not take a snapshot: it ended with -9"
-        async with store.images.open() as backup:
+        async with store.backups.open() as backup:
             assert len(values(await content(backup))) == FEW
         store.backend.close()
 
     run(work())
 
 
-@NO_ROOM_IS_LONG
+@NO_SPACE_IS_LONG
 def test_who_gives_up_ends_the_process(tmp_path: Path, left: Callable[[], set[int]]) -> None:
     async def work() -> None:
         store = Store(tmp_path)
         store.fill(0, FEW)
-        opening = store.images.open()
+        opening = store.backups.open()
         taking = asyncio.ensure_future(opening.__aenter__())
         await child()
         taking.cancel()
@@ -221,30 +221,30 @@ def test_who_gives_up_ends_the_process(tmp_path: Path, left: Callable[[], set[in
             await taking
         assert left() == set()
         await store.commit()
-        async with store.images.open() as backup:
+        async with store.backups.open() as backup:
             assert len(values(await content(backup))) == FEW
         store.backend.close()
 
     run(work())
 
 
-@pytest.mark.parametrize("room", [False], ids=["no room"], indirect=True)
+@pytest.mark.parametrize("space", [False], ids=["no space"], indirect=True)
 @pytest.mark.long
-def test_an_image_that_has_no_room_is_sent_while_it_is_made(
+def test_a_backup_that_has_no_space_is_sent_while_it_is_made(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """The limit is `SPARE_BYTES` beside the image: the log is on the same disk."""
+    """The limit is `SPARE_BYTES` beside the backup: the log is on the same disk."""
 
     async def work() -> None:
         store = Store(tmp_path)
         store.fill(0)
-        async with store.images.open() as backup:
+        async with store.backups.open() as backup:
             assert isinstance(backup, PipedBackup)
             assert backup.urgent is True
             data = await content(backup)
         assert len(values(data)) == COUNT
-        monkeypatch.setattr(images_module, "SPARE_BYTES", 0)
-        async with store.images.open() as backup:
+        monkeypatch.setattr(backups_module, "SPARE_BYTES", 0)
+        async with store.backups.open() as backup:
             assert isinstance(backup, FileBackup)
             assert backup.urgent is False
             assert await content(backup) == data
@@ -254,11 +254,11 @@ def test_an_image_that_has_no_room_is_sent_while_it_is_made(
 
 
 @pytest.mark.long
-def test_an_image_ends_when_the_member_needs_its_space(
+def test_a_backup_ends_when_the_member_needs_its_space(
     tmp_path: Path, left: Callable[[], set[int]]
 ) -> None:
     async def hold(store: Store, taken: asyncio.Event) -> None:
-        async with store.images.open():
+        async with store.backups.open():
             taken.set()
             await asyncio.Future()
 
@@ -285,7 +285,7 @@ def test_a_process_that_does_not_start_in_time_is_given_up(
     async def work() -> None:
         store = Store(tmp_path)
         with pytest.raises(EtcdError) as caught:
-            async with store.images.open():
+            async with store.backups.open():
                 pass
         assert "did not open the backend within" in caught.value.message
         assert left() == set()

@@ -104,7 +104,7 @@ def test_only_worker_threads_free_files_whichever_reader_ends_last(tmp_path, see
     run_member(tmp_path, scenario)
 
 
-def test_a_recall_waits_for_space_that_is_being_freed():
+def test_a_reclaim_waits_for_space_that_is_being_freed():
     """Else the commit that needs the space would find the disk full."""
     began, may_end, ended = threading.Event(), threading.Event(), []
 
@@ -118,10 +118,10 @@ def test_a_recall_waits_for_space_that_is_being_freed():
 
     async def scenario():
         reclaimable = ReclaimableSpace()
-        borrower = asyncio.ensure_future(occupy(reclaimable))
+        occupant = asyncio.ensure_future(occupy(reclaimable))
         await until(began.is_set)
         reclaim = asyncio.ensure_future(reclaimable.reclaim())
-        await until(borrower.cancelling)
+        await until(occupant.cancelling)
         for _ in range(10):
             await asyncio.sleep(0)
         assert not reclaim.done()
@@ -129,7 +129,7 @@ def test_a_recall_waits_for_space_that_is_being_freed():
         await reclaim
         assert ended == [True]
         with pytest.raises(OSError, match="no space"):
-            await borrower
+            await occupant
 
     asyncio.run(scenario())
 

@@ -132,13 +132,13 @@ def test_a_defragmentation_makes_way_for_the_next_segment_of_the_log(
         await until(copied.is_set)
         with_copy = parts.state.backend.free_space()
 
-        async def go_on_when_recalled() -> None:
+        async def go_on_when_reclaimed() -> None:
             ended = asyncio.Event()
             with parts.thread.reclaimable.occupy(ended.set):
                 await ended.wait()
             reclaimed.set()
 
-        waiting = asyncio.ensure_future(go_on_when_recalled())
+        waiting = asyncio.ensure_future(go_on_when_reclaimed())
         await put(parts, b"a", MIB)
         await put(parts, b"b", 9 * MIB // 10)
         await put(parts, b"c", MIB // 5)

@@ -22,7 +22,7 @@ def is_here(member):
     return "here" in member.peer_urls
 
 
-def test_a_directory_whose_claim_is_recorded_starts_under_that_id_whatever_else_is_listed():
+def test_a_directory_whose_incarnation_is_recorded_starts_under_that_id_whatever_else_is_listed():
     for pair in product(variants(1, [None, RIVAL]), variants(2, [OWN])):
         for members in (pair, pair[::-1]):
             assert next_step(iter(members), "own", is_here, OWN) == Start(2)

@@ -125,8 +125,8 @@ def test_peer_urls_are_checked_and_sorted() -> None:
 
 def test_length_of_peer_urls_is_bounded() -> None:
     for others in ([], ["http://a:1"], ["http://a:1", "http://ü:1"]):
-        room = MAX_PEER_URLS_BYTES - sum(len(each.encode()) + 1 for each in others)
-        url = "unix://".ljust(room, "x")
+        capacity = MAX_PEER_URLS_BYTES - sum(len(each.encode()) + 1 for each in others)
+        url = "unix://".ljust(capacity, "x")
         assert check_peer_urls([*others, url]) == (*others, url)
         assert outcome(check_peer_urls, [*others, url + "x"]) is MEMBER_BAD_URLS
 
@@ -139,7 +139,7 @@ class Unread(str):
 
 
 def test_no_url_is_read_of_a_list_that_is_too_long() -> None:
-    """A request has room for 100,000 of them, which take a second."""
+    """A request has capacity for 100,000 of them, which take a second."""
     with pytest.raises(EtcdError) as caught:
         check_peer_urls([Unread("http://a:1")] * MAX_PEER_URLS_BYTES)
     assert caught.value.status is MEMBER_BAD_URLS

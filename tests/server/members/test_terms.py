@@ -1,4 +1,4 @@
-"""The terms of applied entries tell branches apart at any age."""
+"""The terms of applied entries tell forks apart at any age."""
 
 from itertools import combinations
 

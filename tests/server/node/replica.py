@@ -82,7 +82,7 @@ class Replica:
         self.machine = self.member.machine
         if following:
             self.follow()
-            self.commit(*self.forwarded())  # begins its life
+            self.commit(*self.forwarded())  # begins its session
 
     def _processor_time(self):
         self._processor_s += self.late

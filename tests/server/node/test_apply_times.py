@@ -82,7 +82,7 @@ def test_an_apply_that_takes_too_long_is_logged_with_its_request(
     assert vars(record)["took"] == "250.000ms"
     assert vars(record)["expected-duration"] == "100ms"
     assert vars(record)["request"] == 'Put:<key:"slow key" value_size:6 >'
-    assert member.member.apply_times.slow_count == 2  # with the entry that began its life
+    assert member.member.apply_times.slow_count == 2  # with the entry that began its session
 
 
 def test_a_slow_apply_that_fails_is_logged_with_its_error(

@@ -98,7 +98,7 @@ def propose(replica, requests, parse=lambda body: None):
 @pytest.mark.parametrize("seed", range(12))
 def test_batches_pauses_and_waiting_callers_change_neither_state_nor_answers(seed):
     random = Random(seed)
-    reference = Replica(warning_apply_s=0.0)  # it times each entry, so it takes no quick path
+    reference = Replica(warning_apply_s=0.0)  # it times each entry, so it takes no fast path
     requests = draw_requests(random, reference.enable_auth().revision)
     log, wanted = propose(reference, requests)
     for entry in log:
@@ -122,7 +122,7 @@ def test_batches_pauses_and_waiting_callers_change_neither_state_nor_answers(see
 
 
 @pytest.mark.parametrize("seed", range(8))
-def test_only_the_first_copy_of_a_request_is_applied_and_only_in_its_life(seed):
+def test_only_the_first_copy_of_a_request_is_applied_and_only_in_its_session(seed):
     random, replica = Random(seed), Replica()
     results = []
     for _ in range(5):

@@ -28,7 +28,7 @@ def test_each_kind_keeps_its_number_and_its_level():
         assert encode(kind, b"") == bytes([NUMBERS[kind.name], LEVELS.get(kind.name, 1), *[0] * 16])
 
 
-def test_an_entry_has_kind_level_life_and_number_before_its_body():
+def test_an_entry_has_kind_level_session_and_number_before_its_body():
     data = encode(Kind.TXN, b"\xbb", session=2**63 + 4, number=2**63 + 5, level=200)
     assert data == bytes.fromhex("03 c8 8000000000000004 8000000000000005 bb")
     assert [level_of(data[:size]) for size in range(20)] == [0] * 18 + [200] * 2
@@ -49,7 +49,7 @@ def test_all_founders_start_after_the_same_committed_entry():
     assert HardState(term=1, vote=0, commit=1) == FIRST_HARD_STATE
 
 
-def test_the_claims_to_an_id_are_found_in_order_among_any_other_entries():
+def test_the_incarnations_to_an_id_are_found_in_order_among_any_other_entries():
     dir_incarnations = [(DirectoryIncarnation(2, 8), True), (DirectoryIncarnation(1, 9), False)]
     first, second = (
         encode_dir_incarnation(5, dir_incarnation, new=new)

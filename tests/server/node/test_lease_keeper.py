@@ -154,16 +154,16 @@ def test_an_expiry_spares_a_later_lease_with_the_same_id():
     assert (leader.lessor.ids(), leader.keeper.expired) == ([1], 2)
 
 
-@pytest.mark.parametrize("room", [0, 1])
-def test_further_revocations_wait_for_the_next_tick_only_behind_a_backlog(monkeypatch, room):
-    monkeypatch.setattr(lease_keeper, "BACKLOG", EXPIRED_LIMIT + room)
+@pytest.mark.parametrize("capacity", [0, 1])
+def test_further_revocations_wait_for_the_next_tick_only_behind_a_backlog(monkeypatch, capacity):
+    monkeypatch.setattr(lease_keeper, "BACKLOG", EXPIRED_LIMIT + capacity)
     leader = leading()
     for lease in range(3, EXPIRED_LIMIT + 2):
         leader.lessor.grant(lease, TTL, 0.0)
     leader.late = True
     leader.tick(EXPIRY)
     leader.agree()
-    assert leader.keeper.expired == EXPIRED_LIMIT + room
+    assert leader.keeper.expired == EXPIRED_LIMIT + capacity
 
 
 UNRELATED = [put(), compact(1), (Kind.AS_USER, b""), (Kind.LEASE_REVOKE, b"\xff")]

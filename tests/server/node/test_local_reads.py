@@ -1,4 +1,4 @@
-"""Serializable reads wait only while a quiet follower catches up, and never fail."""
+"""Serializable reads wait only while an idle follower catches up, and never fail."""
 
 from __future__ import annotations
 

@@ -36,7 +36,7 @@ class Connected(Single):
     def __init__(self) -> None:
         self.sent: list[Message] = []
         self.connected = True
-        self.room = 100
+        self.capacity = 100
         """Messages that fit into the connection until `forwarded` takes them."""
         self.appended: list[int] = []
         """Entries of each batch for the log."""
@@ -51,7 +51,7 @@ class Connected(Single):
         self.sent += messages
 
     def reaches(self, peer: int) -> bool:
-        return self.connected and len(self.sent) < self.room
+        return self.connected and len(self.sent) < self.capacity
 
     def follow(self, leader: int = LEADER) -> None:
         """A leader of the next term is heard of."""
@@ -243,7 +243,7 @@ def test_a_request_that_a_snapshot_may_include_ends_with_an_unknown_outcome() ->
     assert follower.forwarded() == [[b"b"]]
 
 
-def test_a_life_that_another_start_has_ended_is_not_gone_on_with() -> None:
+def test_a_session_that_another_start_has_ended_is_not_gone_on_with() -> None:
     """An entry of the last start can come late. What was sent may take effect or not, and is never
     sent again under a new number; what was not sent yet is."""
     follower = Connected()
@@ -266,7 +266,7 @@ def test_a_life_that_another_start_has_ended_is_not_gone_on_with() -> None:
     assert follower.forwarded() == [[b"queued"]]
 
 
-def test_a_follower_forwards_a_message_at_a_time_while_its_connection_has_room() -> None:
+def test_a_follower_forwards_a_message_at_a_time_while_its_connection_has_capacity() -> None:
     """A queue that grew while there was no leader can be longer than the connection takes."""
     follower = Connected()
     raft = follower.member.raft
@@ -277,7 +277,7 @@ def test_a_follower_forwards_a_message_at_a_time_while_its_connection_has_room()
     for value in values:
         follower.begin_put(value)
     follower.forwarded()
-    follower.connected, follower.room = True, 2
+    follower.connected, follower.capacity = True, 2
     follower.member.wake()
     follower.run()
     assert follower.forwarded() == [values[0:2], values[2:4]]
@@ -286,7 +286,7 @@ def test_a_follower_forwards_a_message_at_a_time_while_its_connection_has_room()
     assert follower.forwarded() == [values[4:5], values[5:6]]
 
 
-def test_max_turn_bytes_bounds_what_a_leader_appends_at_a_time(
+def test_max_batch_bytes_bounds_what_a_leader_appends_at_a_time(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     """A queue that grew while there was no leader could be longer than the log takes at once."""

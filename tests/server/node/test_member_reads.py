@@ -87,7 +87,7 @@ def test_a_lost_round_is_repeated_until_the_request_times_out(method):
 
 
 @pytest.mark.parametrize("flooded", [False, True])
-def test_a_flooded_member_serves_a_confirmed_read_in_the_same_turn(flooded):
+def test_a_flooded_member_serves_a_confirmed_read_in_the_same_iteration(flooded):
     group = Group()
     follower = group.nodes[1]
     group.delays = is_read_index
@@ -100,16 +100,16 @@ def test_a_flooded_member_serves_a_confirmed_read_in_the_same_turn(flooded):
 
 
 @pytest.mark.parametrize("isolated", [False, True])
-def test_the_first_local_read_of_a_quiet_follower_catches_up_but_needs_no_leader(isolated):
+def test_the_first_local_read_of_an_idle_follower_catches_up_but_needs_no_leader(isolated):
     group = Group()
-    leader, _, quiet = group.nodes
+    leader, _, idle = group.nodes
     leader.put()
     group.run()
-    group.isolated, seen = {quiet.id} if isolated else set(), []
-    quiet.member.local_reads.add(lambda error: seen.append(quiet.store.revision))
+    group.isolated, seen = {idle.id} if isolated else set(), []
+    idle.member.local_reads.add(lambda error: seen.append(idle.store.revision))
     group.run()
     assert seen == ([] if isolated else [2])
-    assert [delay for delay, _ in quiet.timers] == [BATCH_S]
+    assert [delay for delay, _ in idle.timers] == [BATCH_S]
     group.settle()
     assert seen == ([1] if isolated else [2])
 

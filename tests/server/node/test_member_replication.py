@@ -38,7 +38,7 @@ def test_each_member_answers_in_its_own_name_and_shows_no_tag():
 @pytest.mark.parametrize("level", [TAGS_LEVEL - 1, LEVEL])
 @pytest.mark.parametrize("forwarded", [False, True])
 def test_a_leader_with_tags_takes_no_write_before_its_first_commit(level, forwarded):
-    """So each disk that has the write also has that commit, which names its branch."""
+    """So each disk that has the write also has that commit, which names its fork."""
     group = Group(level=level)
     _, leader, follower = group.nodes
     group.delays = is_acknowledgement
@@ -91,7 +91,7 @@ def test_a_follower_acknowledges_only_durable_entries_even_if_asked_again(durabl
     ]
 
 
-def test_any_number_of_events_in_one_turn_cost_one_pump_and_one_write():
+def test_any_number_of_events_in_one_iteration_cost_one_ready_loop_and_one_write():
     group = Group(1)
     (leader,) = group.nodes
     for events in ((leader.put, leader.read), (leader.read, leader.put)):

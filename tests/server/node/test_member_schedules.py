@@ -81,7 +81,7 @@ def test_writes_take_effect_once_and_reads_see_all_that_were_acknowledged(seed):
 
 @pytest.mark.parametrize("at_once", list(product((False, True), repeat=4)))
 def test_a_lone_member_needs_no_tick_whichever_writes_end_at_once(at_once):
-    """Its first put waits for its vote, its empty entry and the beginning of its life."""
+    """Its first put waits for its vote, its empty entry and the beginning of its session."""
     group = Group(1)
     (node,), choices = group.nodes, iter(at_once)
 

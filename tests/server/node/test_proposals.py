@@ -1,4 +1,4 @@
-"""The queue of proposals on its own: limits, lives and the choice of errors."""
+"""The queue of proposals on its own: limits, sessions and the choice of errors."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ from kvstore.server.node.request import HEADER, HEADER_SIZE, Kind, encode
 from raft import Message, MessageKind
 from tests.server.node.rafts import follower_of_2, lone_leader, raft_of, settle
 
-MARK, LIFE = 77, 5
+NONCE, SESSION = 77, 5
 TIMEOUT_S, ELECTION_S = 8.0, 2.0
 
 
@@ -34,10 +34,10 @@ class Proposer:
 
     def __init__(self, raft=None, *, begun=True):
         self.raft = raft or follower_of_2()
-        self.queue = Proposals(self.raft.id, MARK, TIMEOUT_S, ELECTION_S)
+        self.queue = Proposals(self.raft.id, NONCE, TIMEOUT_S, ELECTION_S)
         self.results, self.left = defaultdict(list), set()
         if begun:
-            self.queue.follow((LIFE, DedupWindow(1)))
+            self.queue.follow((SESSION, DedupWindow(1)))
 
     def add(self, size=HEADER_SIZE + 1, now=0.0):
         number = None  # `add` may already ask whether the caller has left
@@ -54,7 +54,7 @@ class Proposer:
         return self.queue.hand_over(self.raft, lambda peer: peer == self.raft.leader, now)
 
     def forward(self, now=0.0):
-        """Return the entries that one turn sends to the leader."""
+        """Return the entries that one batch sends to the leader."""
         more = self.hand_over(now)
         entries = [data for message in settle(self.raft) for _, _, data in message.entries]
         assert more == bool(entries and self.queue.session and self.queue.queued)
@@ -68,7 +68,9 @@ class Proposer:
 
 
 @pytest.mark.parametrize("seed", range(8))
-def test_each_turn_sends_the_oldest_requests_that_fit_the_message_and_the_window(monkeypatch, seed):
+def test_each_batch_sends_the_oldest_requests_that_fit_the_message_and_the_window(
+    monkeypatch, seed
+):
     monkeypatch.setattr(module, "DEDUP_WINDOW", 4)
     random, proposer = Random(seed), Proposer(follower_of_2(max_message_bytes=100))
     queue, sizes, queued, sent, repeated = proposer.queue, {}, [], set(), 0
@@ -114,10 +116,10 @@ def test_nothing_is_due_without_a_leader_or_without_a_request():
     assert not proposer.queue.is_due(raft_of((1, 2, 3)))
 
 
-def test_the_beginning_of_a_life_is_repeated_when_it_may_have_been_lost():
+def test_the_beginning_of_a_session_is_repeated_when_it_may_have_been_lost():
     proposer = Proposer(begun=False)
     assert proposer.queue.is_due(proposer.raft)
-    begin = [encode(Kind.BEGIN_SESSION, encode_begin(1, MARK, proposer.add()))]
+    begin = [encode(Kind.BEGIN_SESSION, encode_begin(1, NONCE, proposer.add()))]
     assert proposer.forward(10.0) == begin
     assert proposer.forward(10.0 + ELECTION_S - 0.125) == []
     for event in (lambda: None, proposer.queue.lost, proposer.next_term):
@@ -125,36 +127,36 @@ def test_the_beginning_of_a_life_is_repeated_when_it_may_have_been_lost():
         assert [proposer.forward(10.0 + ELECTION_S) for _ in range(2)] == [begin, []]
 
 
-def test_the_beginning_of_a_life_that_raft_refuses_is_tried_again_at_once():
+def test_the_beginning_of_a_session_that_raft_refuses_is_tried_again_at_once():
     proposer = Proposer(follower_of_2(max_uncommitted_bytes=1), begun=False)
     proposer.raft.propose([b"takes the room"])
     assert proposer.forward() == [b"takes the room"]
     assert [entry[0] for entry in proposer.forward()] == [Kind.BEGIN_SESSION]
 
 
-def test_a_request_can_time_out_between_the_beginning_of_a_life_and_its_first_turn():
+def test_a_request_can_time_out_between_the_beginning_of_a_session_and_its_first_batch():
     proposer = Proposer(begun=False)
     older, younger = proposer.add(), proposer.add(now=1.0)
-    proposer.queue.follow((LIFE, DedupWindow(older)))
+    proposer.queue.follow((SESSION, DedupWindow(older)))
     proposer.queue.expire(TIMEOUT_S, has_leader=True)
     assert proposer.results == {older: [CONTEXT_DEADLINE_EXCEEDED]}
     assert proposer.numbers() == [younger]
 
 
-def test_a_new_life_takes_over_only_the_requests_that_were_never_sent():
+def test_a_new_session_takes_over_only_the_requests_that_were_never_sent():
     proposer = Proposer(begun=False)
     queue, sent = proposer.queue, proposer.add()
     proposer.forward()
-    queue.follow((LIFE, DedupWindow(sent)))
-    assert proposer.forward() == [encode(Kind.TXN, b"\0", LIFE, sent)]
+    queue.follow((SESSION, DedupWindow(sent)))
+    assert proposer.forward() == [encode(Kind.TXN, b"\0", SESSION, sent)]
     expired, unsent = proposer.add(), proposer.add()
     queue.fail(expired, TIMEOUT)
     queue.listen(expired, pytest.fail, 0.0)
     queue.follow(None)
-    assert proposer.forward() == [encode(Kind.BEGIN_SESSION, encode_begin(1, MARK, sent + 1))]
+    assert proposer.forward() == [encode(Kind.BEGIN_SESSION, encode_begin(1, NONCE, sent + 1))]
     for _ in range(2):
-        queue.follow((LIFE + 1, DedupWindow(sent + 1)))
-        assert proposer.forward() == [encode(Kind.TXN, b"\0", LIFE + 1, unsent)]
+        queue.follow((SESSION + 1, DedupWindow(sent + 1)))
+        assert proposer.forward() == [encode(Kind.TXN, b"\0", SESSION + 1, unsent)]
         queue.lost()
     queue.expire(TIMEOUT_S, has_leader=True)
     assert proposer.results[sent] == proposer.results[unsent] == [TIMEOUT]
@@ -162,7 +164,7 @@ def test_a_new_life_takes_over_only_the_requests_that_were_never_sent():
 
 @pytest.mark.parametrize(
     ("begun", "unknown"),
-    [(None, [1, 2, 3]), ((LIFE, DedupWindow(1)), []), ((LIFE, DedupWindow(3, [1])), [2])],
+    [(None, [1, 2, 3]), ((SESSION, DedupWindow(1)), []), ((SESSION, DedupWindow(3, [1])), [2])],
 )
 def test_a_snapshot_ends_the_sent_requests_that_can_no_longer_be_applied(begun, unknown):
     proposer = Proposer()
@@ -171,7 +173,7 @@ def test_a_snapshot_ends_the_sent_requests_that_can_no_longer_be_applied(begun, 
         proposer.add()
     proposer.queue.installed(begun)
     assert proposer.results == {number: [OUTCOME_UNKNOWN] for number in unknown}
-    assert (proposer.queue.session == LIFE, proposer.queue.queued) == (begun is not None, 1)
+    assert (proposer.queue.session == SESSION, proposer.queue.queued) == (begun is not None, 1)
 
 
 def test_a_time_out_promises_no_effect_only_for_a_request_that_was_never_sent():
@@ -207,14 +209,14 @@ def test_a_full_log_refuses_only_requests_of_which_it_can_have_no_copy(monkeypat
     proposer = Proposer(lone_leader(max_uncommitted_bytes=1))
     sent = [proposer.add(20) for _ in range(copies)]
     proposer.forward()
-    *refused, next_turn = [proposer.add(20) for _ in range(4 - copies)]
+    *refused, next_batch = [proposer.add(20) for _ in range(4 - copies)]
     proposer.raft.propose([b"takes the room"])
     proposer.queue.lost()
     assert not proposer.hand_over()
     assert proposer.results == {number: [RAFT_PROPOSAL_DROPPED] for number in refused}
     assert proposer.queue.queued == copies + 1
     proposer.raft = follower_of_2()
-    assert proposer.numbers() == [*sent, next_turn]
+    assert proposer.numbers() == [*sent, next_batch]
 
 
 def test_the_backlog_is_the_size_of_large_requests_from_the_oldest_unanswered_one_on():

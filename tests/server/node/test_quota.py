@@ -160,7 +160,7 @@ def test_disarming_a_backend_that_is_still_full_lasts_until_the_next_write(singl
 
 
 def test_backend_is_never_filled_to_its_last_page(tmp_path: Path) -> None:
-    """Without a quota, too: a commit that finds no room in the memory map ends the process."""
+    """Without a quota, too: a commit that finds no space in the memory map ends the process."""
     backend = LmdbBackend(tmp_path / "db", map_size=8 << 20)
     single = Single(backend, Limits(quota_bytes=0))
     accepted = 0
@@ -200,9 +200,9 @@ def test_compaction_alone_frees_nothing_that_counts(tmp_path: Path) -> None:
     backend.close()
 
 
-def leave_room(replica, room):
+def leave_space(replica, space):
     quota = replica.member.quota
-    quota.limit = quota.size + replica.backend.uncommitted_bytes + room
+    quota.limit = quota.size + replica.backend.uncommitted_bytes + space
 
 
 @pytest.mark.parametrize("spare", [0, 1])
@@ -214,7 +214,7 @@ def leave_room(replica, room):
 )
 def test_any_write_that_reaches_the_quota_raises_the_alarm(write, cost, own, spare):
     replica = Replica()
-    leave_room(replica, cost + spare)
+    leave_space(replica, cost + spare)
     results = replica.ask(write) if own else replica.replay(write)
     replica.commit(*replica.forwarded())
     assert replica.applier.alarms.active() == ([] if spare else [(OWN, NOSPACE)])
@@ -224,7 +224,7 @@ def test_any_write_that_reaches_the_quota_raises_the_alarm(write, cost, own, spa
 
 def test_a_quota_that_is_reached_late_in_a_batch_is_noticed():
     replica = Replica()
-    leave_room(replica, QUOTA)
+    leave_space(replica, QUOTA)
     replica.replay(put(), *[put(value=bytes(1000))] * 110)
     replica.commit(*replica.forwarded())
     assert replica.applier.alarms.nospace
@@ -233,7 +233,7 @@ def test_a_quota_that_is_reached_late_in_a_batch_is_noticed():
 def test_a_full_learner_raises_no_alarm():
     replica = Replica()
     replica.raft.apply_conf_change(ConfChange(((ConfChangeType.ADD_LEARNER, OWN),)))
-    leave_room(replica, 0)
+    leave_space(replica, 0)
     replica.replay(put())
     assert (replica.store.revision, replica.forwarded()) == (2, [])
 

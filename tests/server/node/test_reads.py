@@ -71,7 +71,7 @@ def test_a_flood_of_reads_builds_no_queue_that_other_clients_would_wait_behind()
     assert counts["accepted"] - counts["answered"] < 5000
 
 
-def test_slow_entries_are_applied_in_several_turns_and_a_read_waits_for_all() -> None:
+def test_slow_entries_are_applied_in_several_iterations_and_a_read_waits_for_all() -> None:
     single = Single(MemoryBackend(), Limits(), late=True)
     member, store = single.member, single.member.applier.store
     read_at: list[int] = []

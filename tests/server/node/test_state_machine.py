@@ -149,7 +149,7 @@ def test_no_request_of_a_member_is_applied_after_its_removal(replica):
     assert (replica.store.revision, replica.member.skipped) == (2, 1)
 
 
-def test_requests_that_waited_for_the_life_of_their_member_are_proposed_once_it_begins(replica):
+def test_requests_that_waited_for_the_session_of_their_member_are_proposed_once_it_begins(replica):
     replica.replay((Kind.BEGIN_SESSION, encode_begin(OWN, 7, 1)))  # of another process
     results = []
     replica.member.propose(*put(), results.append)

@@ -91,7 +91,7 @@ def test_garbage_is_refused_with_a_codec_error(garbage: bytes) -> None:
 
 
 @pytest.mark.parametrize("field", ["term", "log_term", "index", "commit", "reject_hint"])
-def test_a_number_that_leaves_no_room_to_count_is_refused(field: str) -> None:
+def test_a_number_that_leaves_no_space_to_count_is_refused(field: str) -> None:
     message = Message(MessageKind.HEARTBEAT, 1, 2, **{field: codec.MAX_NUMBER + 1})  # type: ignore[arg-type]
     with pytest.raises(CodecError, match="above"):
         codec.decode_message(memoryview(codec.encode_message(message)[codec.FRAME_HEAD.size :]))

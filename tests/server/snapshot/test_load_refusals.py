@@ -65,7 +65,7 @@ def test_buckets_that_old_releases_lack_are_not_missed() -> None:
     assert Store(backend).revision == 2
 
 
-def test_the_mark_of_etcdutl_s_bump_is_understood() -> None:
+def test_the_placeholder_of_etcdutl_s_bump_is_understood() -> None:
     """It puts an empty revision where the store shall be, and schedules a compaction up to it."""
     bumped = etcd_revision(1_000_000)
     backend = loaded(

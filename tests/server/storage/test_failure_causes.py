@@ -96,7 +96,7 @@ def test_a_disk_quota_is_told_from_a_faulty_disk(
 
 
 @pytest.mark.medium
-def test_a_database_without_room_for_its_lock_file_says_no_space(disk: Path) -> None:
+def test_a_database_without_space_for_its_lock_file_says_no_space(disk: Path) -> None:
     """In a process of its own, because the fault is SIGBUS."""
     leave_free(disk, 0)
     program = f"from {LmdbBackend.__module__} import LmdbBackend; LmdbBackend('{disk}/db')"
@@ -106,7 +106,7 @@ def test_a_database_without_room_for_its_lock_file_says_no_space(disk: Path) -> 
 
 
 @pytest.mark.medium
-def test_the_log_asks_for_room_once_and_leaves_no_part_of_a_segment(disk: Path) -> None:
+def test_the_log_asks_for_space_once_and_leaves_no_part_of_a_segment(disk: Path) -> None:
     with closing(Wal.create(disk / "wal", METADATA, segment_bytes=MIB)) as wal:
         wal.make_room = (disk / "filler").unlink
         leave_free(disk, MIB // 2)

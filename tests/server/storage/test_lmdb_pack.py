@@ -196,7 +196,7 @@ def test_scenario_18810_no_space_is_an_error_and_the_old_file_serves_on(
     assert backend.size() < size / 4
 
 
-def test_packing_needs_room_for_the_packed_pairs_and_no_more(
+def test_packing_needs_space_for_the_packed_pairs_and_no_more(
     backend: LmdbBackend, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """A limit: besides the copy, MARGIN_BYTES must stay free. The pages in use take more."""

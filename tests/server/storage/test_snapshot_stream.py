@@ -90,7 +90,7 @@ def test_a_member_gets_the_state_of_one_commit_while_the_sender_goes_on(
     source.close()
 
 
-def test_a_snapshot_needs_no_room_at_its_sender(
+def test_a_snapshot_needs_no_space_at_its_sender(
     backend: LmdbBackend, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(free_space, "free_bytes", lambda directory: 0)
@@ -182,7 +182,7 @@ def test_a_chunk_that_no_member_sends_is_rejected(
         incoming.write(encode_chunk(META, PAIRS))
 
 
-def test_a_snapshot_without_room_is_refused_before_it_is_sent(tmp_path: Path) -> None:
+def test_a_snapshot_without_space_is_refused_before_it_is_sent(tmp_path: Path) -> None:
     """The limit is what the disk has, less `MARGIN_BYTES`."""
     free = free_space.free_bytes(tmp_path)
     with pytest.raises(CopyFailed, match=r"no space left on device: \d+ bytes are free"):

@@ -20,8 +20,7 @@ Part = dict[bytes, bytes | None]
 
 
 def in_order(changes: Part, known: SortedList[bytes]) -> SortedList[bytes]:
-    """Return the sorted keys of `changes`, by adding the new keys to the previous result
-    `known`."""
+    """Return the sorted keys of `changes`, by adding new keys to the last result, `known`."""
     if len(known) < len(changes):
         known.update(islice(reversed(changes), len(changes) - len(known)))
     return known

@@ -209,8 +209,7 @@ class Backend(Readable, Protocol):
         """Return the number of open reads, each of which keeps an old commit."""
 
     def pinned_file(self) -> AbstractContextManager[int]:
-        """Pin the last commit's pages. Yield a descriptor through which another process can
-        read."""
+        """Pin the last commit's pages, and yield a descriptor for another process to read."""
 
     def close(self) -> None:
         """Close the file. Uncommitted writes are lost."""
@@ -277,7 +276,6 @@ class WriteBuffer:
         return self.frozen
 
     def thaw(self) -> None:
-        """Drop the frozen writes: they are committed."""
         self.frozen = None
         self.frozen_bytes = 0
 

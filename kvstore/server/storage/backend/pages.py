@@ -255,9 +255,9 @@ class _Walk:
     def _header(self, page: int, kind: int) -> tuple[int, list[int]]:
         """Check a page's header. Return where its nodes begin, and their offsets in key order."""
         start = page * self._page_bytes
-        number, _, found, lower, upper = _PAGE.unpack_from(self._content, start)
-        if number != page or found != kind:
-            raise self._damaged(page, f"found page {number} of kind {found} instead")
+        number, _, actual_kind, lower, upper = _PAGE.unpack_from(self._content, start)
+        if number != page or actual_kind != kind:
+            raise self._damaged(page, f"found page {number} of kind {actual_kind} instead")
         if not _PAGE.size < lower <= upper < self._page_bytes:
             raise self._damaged(page, "its header is invalid")
         return upper, self._words[(start + _PAGE.size) // 2 : (start + lower) // 2].tolist()

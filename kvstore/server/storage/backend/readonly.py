@@ -82,7 +82,6 @@ class LmdbCommit:
         return sum(map(self._txn.pages, self._tables.values())) * self._page_bytes
 
     def close(self) -> None:
-        """Release the commit and end its scans."""
         self._txn.close()
 
 
@@ -171,8 +170,8 @@ def scan_pairs(
 
 def check_sums(txn: _Transaction, sums: lmdb._Database) -> None:
     """Raise `CorruptBackend` if the table of sums is damaged, or incomplete despite `ALL_SUMS`."""
-    found = {key.decode() for key, _ in scan_pairs(txn, sums, SUMS, b"", None, None)}
-    if txn.get(ALL_SUMS) and not found.issuperset(TABLES):
+    summed_tables = {key.decode() for key, _ in scan_pairs(txn, sums, SUMS, b"", None, None)}
+    if txn.get(ALL_SUMS) and not summed_tables.issuperset(TABLES):
         raise CorruptBackend(SUMS, b"", "sums are missing: a write was lost")
 
 

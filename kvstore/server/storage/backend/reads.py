@@ -35,7 +35,6 @@ class ReadTransaction:
         return self._open().cursor(db)
 
     def pages(self, db: lmdb._Database) -> int:
-        """Return the number of pages that a table takes."""
         stat = self._open().stat(db)
         return stat["branch_pages"] + stat["leaf_pages"] + stat["overflow_pages"]
 

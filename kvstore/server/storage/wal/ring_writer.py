@@ -74,7 +74,6 @@ class RingWriter(LoopWriter):
         return True
 
     def _written(self) -> None:
-        """Continue after a write of the ring."""
         if not self._ring.finished:
             return
         assert self._writing is not None

@@ -61,7 +61,6 @@ class WalWriter:
         self._queue.put(index)
 
     async def close(self) -> None:
-        """Call `stop` on another thread."""
         await asyncio.get_running_loop().run_in_executor(None, self.stop)
 
     def stop(self) -> None:

@@ -67,16 +67,16 @@ class Log:
 
     async def until(self, condition):
         """Fail as soon as neither the ring nor the thread has work that could fulfil it."""
-        idle_turns = 0
+        idle_iterations = 0
         while not condition():
-            idle_turns += 1
-            assert idle_turns < 20
+            idle_iterations += 1
+            assert idle_iterations < 20
             if self.ring.busy:
                 self.ring.wait()
-                idle_turns = 0
+                idle_iterations = 0
             elif self.jobs and not self.jobs[-1].done():
                 await asyncio.wait(self.jobs[-1:])
-                idle_turns = 0
+                idle_iterations = 0
             await asyncio.sleep(0)
 
     async def close(self):

@@ -35,7 +35,7 @@ def test_a_segment_is_filled_up_to_its_seal_and_grows_by_whole_sectors(disk, res
     assert needs >= {504, 512, 520}
 
 
-def test_a_segment_has_room_for_its_header_and_a_seal_whatever_size_is_asked_for(disk):
+def test_a_segment_has_space_for_its_header_and_a_seal_whatever_size_is_asked_for(disk):
     for length in range(355, 380):
         Wal.create(disk.directory, b"m" * length, segment_bytes=1).close()
         data = segments(disk.directory)[0].read_bytes()

@@ -168,7 +168,7 @@ def test_any_call_that_fails_is_named_and_ends_the_log(disk, operation):
 @pytest.mark.parametrize("code", [errno.ENOSPC, errno.EDQUOT, errno.EIO])
 @pytest.mark.parametrize("call", ["posix_fallocate 1.tmp", "fsync ."])
 @pytest.mark.parametrize("helps", [True, False])
-def test_only_a_segment_without_room_and_name_is_tried_a_second_time(disk, code, call, helps):
+def test_only_a_segment_without_space_and_name_is_tried_a_second_time(disk, code, call, helps):
     retried, asked = code != errno.EIO and call != "fsync .", []
     with closing(opened(disk.directory)) as wal, ExitStack() as expected:
         before = disk.names()

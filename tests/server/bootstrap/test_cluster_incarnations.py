@@ -1,4 +1,4 @@
-"""Real members of different histories keep apart, and those of one find each other."""
+"""Real members of different cluster incarnations keep apart, and those of one find each other."""
 
 import shutil
 import subprocess
@@ -35,7 +35,7 @@ def grown(hosts):
     return [first, *(hosts.new(name).join(first).logs(VOTES) for name in ("m2", "m3"))]
 
 
-def test_two_foundings_with_the_same_flags_share_their_ids_but_not_their_history(hosts):
+def test_two_foundings_with_the_same_flags_share_their_ids_but_not_their_cluster_incarnation(hosts):
     [host] = hosts.cluster(1)
     header, first = host.client.status().header, host.history()
     host.kill()
@@ -217,7 +217,7 @@ def test_a_lone_founder_says_what_it_waits_for_and_stops_when_told(hosts):
 
 
 @pytest.mark.long
-def test_members_that_were_restored_separately_agree_on_a_new_history(hosts, tmp_path):
+def test_members_that_were_restored_separately_agree_on_a_new_cluster_incarnation(hosts, tmp_path):
     members = m1, m2, m3 = hosts.cluster(3)
     m1.client.put("k", "saved")
     snapshot, histories = save(m1, tmp_path / "saved.db"), {m1.history()}

@@ -20,8 +20,8 @@ WAITS = "needs a majority of the other voters"
 
 def start_number(host, other):
     """Return how many starts of one member another has recorded."""
-    claims = [claim.split(":") for claim in host.peer_header("X-Kvstore-Claims").split()]
-    return next((int(n, 16) for i, n, _ in claims if int(i, 16) == host.id_of(other)), 0)
+    entries = [entry.split(":") for entry in host.peer_header("X-Kvstore-Claims").split()]
+    return next((int(n, 16) for i, n, _ in entries if int(i, 16) == host.id_of(other)), 0)
 
 
 def recorded(members, number=1):
@@ -123,7 +123,7 @@ def test_a_directory_that_was_rolled_back_across_a_restart_is_refused(hosts):
     older = copy_of(hosts, m3).data_dir
     m3.start().serves()
     recorded(members, 2)
-    m2.stop()  # after a kill, it may no longer know that the claim is committed
+    m2.stop()  # after a kill, it may no longer know that the incarnation is committed
     m1.client.put("paid", "yes")
     m1.kill(), m3.unmount()
     older.rename(m3.data_dir)
