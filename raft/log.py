@@ -66,7 +66,7 @@ class Log:
         term_mask: int = -1,
     ) -> None:
         self.term_mask = term_mask
-        """The bits by which terms are ordered; by default all."""
+        """Mask that removes the tag before terms are compared for order; by default, all bits."""
         self.snapshot_index = snapshot.index
         self.snapshot_term = snapshot.term
         self._entries = list(entries)

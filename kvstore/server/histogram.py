@@ -49,7 +49,6 @@ class Histogram:
         self.total += value
 
     def observe_many(self, value: float, count: int) -> None:
-        """Count several observations of about the same value."""
         self.counts[bisect_left(self.bounds, value)] += count
         self.total += value * count
 

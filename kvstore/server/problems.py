@@ -1,6 +1,6 @@
 """Limit how often a problem is logged.
 
-A faulty or hostile client or member can cause thousands a second, which must not fill the disk.
+A faulty or hostile caller can cause thousands of errors a second, which must not fill the disk.
 """
 
 from __future__ import annotations
@@ -14,8 +14,6 @@ MAX_PROBLEMS = 100
 
 
 class Problems:
-    """The problems logged within the last `REPEAT_S`."""
-
     def __init__(self, clock: Callable[[], float]) -> None:
         """`clock`: monotonic seconds."""
         self._clock = clock

@@ -31,8 +31,6 @@ the two branches of each nested transaction. None stands for a branch without wr
 
 
 class WriteSet:
-    """The keys that are put, and the intervals that are deleted."""
-
     __slots__ = ("deletes", "puts")
 
     def __init__(self) -> None:

@@ -4,9 +4,9 @@ A body is the response message without its header field. The caller puts its own
 which is valid because protobuf fields can be concatenated. Nothing here waits, proposes or knows
 about transactions. The trade-off: joining stored bytes is fast, but leaves no message to inspect.
 
-Every EtcdError is raised before anything changes, with one exception: ANSWER_TOO_LARGE comes after
-the last write. Only the member that the client called builds a response, and its writes must still
-happen as on all members.
+Every EtcdError is raised before anything changes, with one exception: RESPONSE_TOO_LARGE comes
+after the last write. Only the member that the client called builds a response, and its writes must
+still happen as on all members.
 """
 
 from __future__ import annotations
@@ -67,7 +67,7 @@ def range_body_steps(
     The first slice does all checks, and all the work of a short range.
 
     Raises:
-        EtcdError: FUTURE_REV, COMPACTED; ANSWER_TOO_LARGE if the response exceeds `room`.
+        EtcdError: FUTURE_REV, COMPACTED; RESPONSE_TOO_LARGE if the response exceeds `room`.
     """
     revision, pieces = yield from range_response_steps(store, request, room)
     return revision, (yield from join_steps(pieces))
@@ -237,7 +237,7 @@ def apply_delete_range(
     """Delete an interval in one revision. Without keys, no revision is created (DEL-02).
 
     Raises:
-        EtcdError: ANSWER_TOO_LARGE, after the deletion.
+        EtcdError: RESPONSE_TOO_LARGE, after the deletion.
     """
     return run_to_end(delete_range_steps(store, lessor, request, answered))
 
@@ -254,7 +254,7 @@ def delete_range_steps(
 
 
 def finish(txn: WriteTxn, budget: ResponseBudget, answered: bool) -> int:
-    """Commit and return the revision. Raises ANSWER_TOO_LARGE if the response is incomplete."""
+    """Commit and return the revision. Raises RESPONSE_TOO_LARGE if the response is incomplete."""
     revision = txn.commit()
     if answered and not budget.left:
         raise EtcdError(errors.RESPONSE_TOO_LARGE)
@@ -292,7 +292,6 @@ def delete_range_in(
 def _append_prev_kvs(
     store: Store, keys: Sequence[bytes], budget: ResponseBudget, work: Slice, pieces: list[bytes]
 ) -> Steps[None]:
-    """Append the field `prev_kvs` for live keys."""
     parts: list[bytes] = []
     for key in keys:
         if not budget.left:

@@ -113,7 +113,6 @@ class Sessions:
             self._windows[session] = DedupWindow(first)
 
     def end(self, member: int) -> None:
-        """End the session of a removed member."""
         session, _ = self._by_member.pop(member, (NO_SESSION, 0))
         self._windows.pop(session, None)
 

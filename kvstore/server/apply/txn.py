@@ -85,7 +85,7 @@ def apply_txn(store: Store, lessor: Lessor, request: TxnRequest, answered: bool 
 
     Raises:
         EtcdError: LEASE_NOT_FOUND, KEY_NOT_FOUND, FUTURE_REV or COMPACTED on the taken path, with
-            nothing written; or ANSWER_TOO_LARGE, with everything written.
+            nothing written; or RESPONSE_TOO_LARGE, with everything written.
     """
     return run_to_end(txn_steps(store, lessor, request, answered))
 
@@ -114,7 +114,7 @@ def read_only_txn_steps(store: Store, request: TxnRequest) -> Steps[Response]:
     All compares and reads see the same revision (TXN-25).
 
     Raises:
-        EtcdError: FUTURE_REV, COMPACTED or ANSWER_TOO_LARGE.
+        EtcdError: FUTURE_REV, COMPACTED or RESPONSE_TOO_LARGE.
     """
     revision, pieces = yield from read_only_response_steps(store, request)
     return revision, (yield from join_steps(pieces))

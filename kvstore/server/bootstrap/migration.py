@@ -104,7 +104,7 @@ def _replace_log(wal_dir: Path, database: Path, min_ttl_s: int) -> None:
             (segment,) = _files(staging, _SEGMENTS)
             os.replace(segment, wal_dir / segment.name)
         except (OSError, WalFailed):
-            with suppress(OSError):  # give the space back
+            with suppress(OSError):  # free the disk space of the failed attempt
                 _remove(staging, _STAGED)
                 staging.rmdir()
             raise

@@ -78,7 +78,6 @@ class Founding:
         return granted_by_half or own.dir_incarnation == DirectoryIncarnation(1, theirs.offered)
 
     def note_introduction(self, peer: int, identity: Identity, now: float) -> None:
-        """Remember the identity that another founder has sent."""
         if peer in self._founders:
             self._seen[peer] = identity, now
 

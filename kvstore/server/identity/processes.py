@@ -47,7 +47,7 @@ class Processes:
         return self._listed.get(peer, (0,))[0] == process
 
     def is_preferred(self, peer: int, process: int) -> bool:
-        """Return whether a process is at the listed URL, or that URL has long been vacant."""
+        """Return whether a process is at the listed URL, or none has answered there for a while."""
         if self.is_at_listed_url(peer, process):
             return True
         other, since = self._unlisted.get(peer, (0, 0.0))

@@ -53,7 +53,6 @@ class Provisional:
         self._accepted: dict[int, Identity] = {}
 
     def accept(self, view: View, peer: int, identity: Identity) -> None:
-        """Note a directory that this member has accepted."""
         if identity.provisional:
             self._accepted[peer] = identity
         elif not view.counts_quorums:  # else the previous directory's vote would count in full

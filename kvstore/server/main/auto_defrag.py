@@ -139,7 +139,6 @@ class AutoDefrag:
     # The leader's rounds.
 
     async def run(self) -> None:
-        """Run rounds periodically while this member leads."""
         while True:
             await asyncio.sleep(self._interval_s)
             while self._core.member.is_leader and await self._round():

@@ -102,8 +102,10 @@ class BackendThread:
 
     def _is_short_of_space(self) -> bool:
         """Return whether reclaimable space is in use, and a commit would nearly fill the disk."""
+        if not self.reclaimable:
+            return False
         needed = SPARE_BYTES + GROWTH * self._backend.pending_bytes
-        return bool(self.reclaimable) and self._backend.free_space() < needed
+        return self._backend.free_space() < needed
 
     def _writes_can_wait(self) -> bool:
         """Return whether the pending writes are few, and need at most half of the space left."""

@@ -76,7 +76,6 @@ class Ticker:
         self._quota_warning = QuotaWarning(core.member.quota)
 
     async def run(self) -> None:
-        """Tick once per heartbeat interval until cancelled."""
         interval, core, loop = self._interval, self._core, self._core.loop
         due = loop.time() + interval
         leaderless_since = loop.time()

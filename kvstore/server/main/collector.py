@@ -25,8 +25,6 @@ SURVIVORS: Final = 10_000
 
 
 class Collector:
-    """Runs the garbage collector once a second."""
-
     def __init__(self) -> None:
         self._promotions = _promotions()
 

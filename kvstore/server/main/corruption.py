@@ -115,7 +115,7 @@ class CorruptionChecker:
                 break
             except EtcdError as error:
                 if error.status != LEADER_CHANGED:
-                    raise  # otherwise a snapshot was installed meanwhile: hash the new data
+                    raise  # LEADER_CHANGED means that a snapshot was installed, so hash again
         loop, own_id = self._core.loop, self._core.member.raft.id
         deadline = loop.time() + CONNECT_S
         others = [peer for peer in self._core.cluster.members if peer != own_id]

@@ -65,7 +65,6 @@ def warn_of_expiry(files: Mapping[str, Path]) -> None:
 
 
 async def warn_daily(files: Mapping[str, Path]) -> None:
-    """Run `warn_of_expiry` now and once a day."""
     while True:
         warn_of_expiry(files)
         await asyncio.sleep(DAY_S)

@@ -37,7 +37,6 @@ async def in_thread(free: Callable[[], None]) -> None:
 
 
 async def close_after_readers(file: OldFile) -> None:
-    """Close a backend's old file once nothing reads it."""
     while file.in_use:
         await asyncio.sleep(READERS_POLL_S)
     await in_thread(file.close)

@@ -71,7 +71,6 @@ class HealthChecks:
         }
 
     def metrics(self) -> Mapping[str, Value]:
-        """Return the results by etcd's metric names."""
         return {
             "etcd_server_health_success": self._succeeded,
             "etcd_server_health_failures": self._failed,

@@ -105,7 +105,6 @@ def build_sites(
 
 
 async def _not_grpc(exchange: Exchange) -> None:
-    """Refuse all other requests on a port that serves only gRPC."""
     await respond(exchange, error(415, "this port serves gRPC only (--listen-client-http-urls)"))
 
 

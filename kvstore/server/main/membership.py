@@ -140,7 +140,6 @@ class Membership:
             self.end_service()
 
     def standing(self, peer: int) -> Standing:
-        """Return a peer's membership status."""
         if peer in self._cluster.members:
             return Standing.MEMBER
         if peer not in self._cluster.removed:

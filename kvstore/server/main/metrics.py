@@ -34,8 +34,6 @@ from raft import untagged
 
 
 class ServerMetrics:
-    """Collects the metrics of a member (`MetricsSource`)."""
-
     def __init__(
         self,
         config: Config,

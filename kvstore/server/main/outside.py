@@ -40,15 +40,11 @@ FATAL_EXIT: Final = 1
 
 
 class Log(LogWriter, Protocol):
-    """A log writer that can be closed."""
-
     def close(self) -> Awaitable[None]:
         """Write what is queued, then release the log."""
 
 
 class Transport(Network, Protocol):
-    """Connections to the other members."""
-
     stats: Stats
     handler: PeerHandler
     """Set once, before `set_peers`."""

@@ -23,7 +23,6 @@ class QuotaWarning:
         self._above = False
 
     def check(self) -> None:
-        """Compare the size as of the last commit with the quota."""
         size, limit = self._quota.size, self._quota.limit
         above = 100 * size >= WARNING_PERCENT * limit
         if above and not self._above:

@@ -185,10 +185,9 @@ class MemberSnapshots:
         try:
             return await in_thread(prepare)
         finally:
-            given_up.set()  # a thread cannot be cancelled
+            given_up.set()  # a thread cannot be cancelled, so ask it to stop
 
     def install(self, meta: SnapshotMeta) -> None:
-        """Replace the store's contents with a received snapshot."""
         core, prepared, self._accepted = self.core, self._accepted, None
         assert prepared is not None
         # Wait for a running commit: it must not end up in the new backend.
@@ -210,7 +209,6 @@ class MemberSnapshots:
 
 
 def restore_leases(lessor: Lessor, store: Store) -> None:
-    """Attach the keys of a freshly loaded store to their leases."""
     lessor.restore(store.take_attachments())
     _warn_of_dangling_keys(lessor)
 

@@ -23,15 +23,11 @@ SOME_UNTAGGED: Final = EntryTerm(0)
 
 
 class Position(NamedTuple):
-    """The index and term of a log entry."""
-
     log_index: int
     term: EntryTerm
 
 
 class AppliedTerms:
-    """Maps each applied index to the term of its entry."""
-
     def __init__(self, backend: Backend) -> None:
         self._backend = backend
         self._first_indexes: list[int] = []
@@ -56,7 +52,6 @@ class AppliedTerms:
             self._backend.put(META, _PREFIX + index.to_bytes(8, "big"), term.to_bytes(8, "big"))
 
     def at(self, index: int) -> EntryTerm:
-        """Return the term of an applied entry."""
         row = bisect_right(self._first_indexes, index)
         return self._terms[row - 1] if row else SOME_UNTAGGED
 

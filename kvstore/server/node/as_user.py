@@ -57,7 +57,6 @@ _WRAPPED_KINDS: Final = frozenset((*AUTHORIZED_KINDS, Kind.PUBLISH))
 
 
 def encode_as(identity: Identity, kind: int, body: bytes) -> bytes:
-    """Return the body of an AS_USER entry."""
     return _encode_prefix(identity, kind) + body
 
 

@@ -41,8 +41,6 @@ class Schedule(Protocol):
 
 
 class PeriodicSchedule:
-    """Keeps the history of the last `period_s` seconds."""
-
     def __init__(self, period_s: float, now: float, revision: int) -> None:
         """Start at `now`. The first compaction is due after a whole period."""
         self.interval_s = max(min(period_s, MAX_INTERVAL_S) / SAMPLES, MIN_SAMPLE_S)
@@ -69,8 +67,6 @@ class PeriodicSchedule:
 
 
 class RevisionSchedule:
-    """Keeps the last `retention` revisions."""
-
     def __init__(self, retention: int) -> None:
         self.interval_s = REVISION_INTERVAL_S
         self._retention = retention

@@ -54,7 +54,6 @@ class LogStall:
             raft.transfer_leadership(ahead)
 
     def without_liveness_messages(self, messages: list[Message]) -> list[Message]:
-        """Return the messages that this member may send."""
         if self.ticks < self._limit:
             return messages
         return [each for each in messages if each.kind not in _LIVENESS_MESSAGES]

@@ -29,8 +29,6 @@ class LogWriter(Protocol):
 
 
 class Snapshots(Protocol):
-    """Creates, sends and installs snapshots of the backend."""
-
     def send(self, message: Message) -> None:
         """Stream a copy of the backend to ``message.to`` and report the outcome to the member."""
 

@@ -176,7 +176,6 @@ class FrameReader:
 
     @property
     def held(self) -> int:
-        """Bytes kept of a frame that is still incomplete."""
         return len(self._rest)
 
     def is_stalled(self) -> bool:

@@ -40,8 +40,6 @@ class Interrupted(ConnectionError):
 
 
 class DialBack:
-    """Asks peers to dial back, and dials back when they ask."""
-
     def __init__(self, owner: PeerTransport, connect: Connect, tls: PeerTls) -> None:
         self._owner = owner
         self._connect = connect

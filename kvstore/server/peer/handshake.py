@@ -176,7 +176,7 @@ class HandshakeResponse(NamedTuple):
 
     Attributes:
         text: why it was refused; "" if it was accepted.
-        support: of the member that accepted it.
+        support: the versions that the accepting member supports.
         size: length of the response in bytes.
     """
 

@@ -27,8 +27,6 @@ _REASONS = {
 
 @dataclass(frozen=True, slots=True)
 class Page:
-    """A JSON document, and its headers besides the usual ones."""
-
     body: bytes
     headers: Mapping[str, str]
 

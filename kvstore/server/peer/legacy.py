@@ -37,8 +37,6 @@ class _Handler:
 
 
 class _FileSource:
-    """A file as a `snapshots.Source`."""
-
     def __init__(self, file: BinaryIO, size: int) -> None:
         self.size = size
         self._file = file

@@ -34,8 +34,6 @@ STALL_S = 10.0
 
 
 class PeerLimits:
-    """The connections of one member, and their limits."""
-
     def __init__(self) -> None:
         self.incoming: dict[asyncio.Transport, int] = {}
         """Incoming connection -> id of the member at its other end; 0 before the handshake."""

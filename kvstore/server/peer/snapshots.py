@@ -53,8 +53,6 @@ class Source(Protocol):
 
 
 class Chunks(Protocol):
-    """The body of an incoming snapshot."""
-
     @property
     def size(self) -> int:
         """Size of the content on disk as the sender reports it, bytes."""

@@ -30,14 +30,12 @@ class SnapshotStats:
     """Durations of the successful transfers, by peer."""
 
     def all_seconds(self) -> Histogram:
-        """Return the durations for all peers together."""
         return joined((Histogram(SNAPSHOT_S), *self.seconds.values()))
 
     def begin(self, peer: int) -> None:
         self.inflight[peer] += 1
 
     def end(self, peer: int, *, ok: bool, seconds: float) -> None:
-        """Count the end of a snapshot that `begin` has counted."""
         self.inflight[peer] -= 1
         if ok:
             self.successes[peer] += 1

@@ -139,7 +139,7 @@ class Incoming(Connection):
     def data_received(self, data: bytes) -> None:
         if not self._peer:
             if self._timer is None:
-                return  # refused, or an HTTP request that is being answered
+                return  # the handshake was refused, or an HTTP request is being served
             self._head += data
             handshake = self._handshake
             data = self._read_introduction(handshake) if handshake else self._read_handshake()
@@ -167,7 +167,7 @@ class Incoming(Connection):
         now = asyncio.get_running_loop().time()
         if now > self._probed_at + KEEPALIVE_S:
             self._probed_at = now
-            self._transport.write(codec.encode_reply(0, 0, b""))  # no call has this id
+            self._transport.write(codec.encode_reply(0, 0, b""))  # a keep-alive: no call has id 0
 
     def _update_reading(self) -> None:
         """Pause reading while the write buffer is full, and resume afterwards."""
@@ -381,7 +381,6 @@ class Outgoing(Connection):
 
     @property
     def waiting(self) -> int:
-        """Number of bytes that wait to be sent."""
         return self._transport.get_write_buffer_size() if self._transport else 0
 
     def data_received(self, data: bytes) -> None:

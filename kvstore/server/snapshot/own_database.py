@@ -19,8 +19,6 @@ from kvstore.system.posix import fcntl
 
 
 class _Reporting:
-    """A file that reports how much has been written to it."""
-
     def __init__(self, file: BinaryIO, progress: Progress) -> None:
         self._file = file
         self._progress = progress

@@ -78,7 +78,6 @@ def auth_key(bucket: bytes, key: bytes) -> bytes:
 
 
 def split_auth_key(key: bytes) -> tuple[bytes, bytes]:
-    """Return etcd's bucket and key for a key of table AUTH."""
     bucket, _, name = key.partition(_AUTH_SEPARATOR)
     return bucket, name
 

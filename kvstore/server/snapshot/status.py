@@ -75,8 +75,6 @@ def status(database: Database) -> Status:
 
 
 class _NullFile:
-    """A file that keeps nothing."""
-
     def seek(self, offset: int) -> int:
         return offset
 

@@ -131,7 +131,6 @@ class Ring:
         return self._counters[self._cq_head] != self._counters[self._cq_tail]
 
     def wait(self) -> None:
-        """Block until the write has finished."""
         poll = select.poll()
         poll.register(self._fd, select.POLLIN)
         while not self.finished:

@@ -14,7 +14,7 @@ from typing import Final
 from sortedcontainers import SortedList
 
 PART_KEYS: Final = 40_000
-"""Size of the last part at which higher keys start a new part."""
+"""Once the last dict has this many keys, higher keys go into a new dict."""
 
 Part = dict[bytes, bytes | None]
 

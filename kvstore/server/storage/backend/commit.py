@@ -73,7 +73,7 @@ def _write_table(
                     crc = crc32(value, crc32(key, seed))
                     total += crc
                     stored = CRC.pack(crc) + value
-                    if key > last:  # like all new revisions: there is no previous value
+                    if key > last:  # a new key, as all revisions are: no old CRC to subtract
                         appended.append((key, stored))
                         continue
                     before = cursor.replace(key, stored)

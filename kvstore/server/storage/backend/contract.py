@@ -53,8 +53,6 @@ ABSENT: Final = Absent()
 
 
 class Readable(Protocol):
-    """Ordered tables of bytes that can be read."""
-
     def get(self, table: str, key: bytes) -> bytes | None:
         """Return the value, or None. Raises `CorruptBackend`."""
 

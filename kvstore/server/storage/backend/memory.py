@@ -188,8 +188,6 @@ class MemoryBackend:
 
 
 class NoFile:
-    """The `backend.OldFile` of a backend in memory."""
-
     in_use = False
 
     def close(self) -> None:

@@ -103,7 +103,6 @@ class PackedFile:
                 raise self._failed(f"keys of table {table!r} are out of order")
 
     def finish(self) -> LmdbFile:
-        """Make the file durable and return its content."""
         with self._lock:
             for table in sorted(self._sums):
                 key, value = table.encode(), SUM.pack(self._sums[table])

@@ -74,7 +74,6 @@ class _Meta(NamedTuple):
 
 
 def is_lmdb(head: bytes) -> bool:
-    """Return whether these bytes begin like an LMDB file."""
     return head.startswith(struct.pack("=I", _MAGIC), _PAGE.size)
 
 
@@ -150,7 +149,6 @@ class _Walk:
         self._visited[:_META_PAGES] = b"\1" * _META_PAGES
 
     def check(self) -> None:
-        """Check all tables, then that no free page is in use."""
         for leaf in self._check_tree(self._meta.tables):
             for flags, _, value in self._nodes(leaf):
                 if flags != _TABLE:

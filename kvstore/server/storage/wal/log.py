@@ -125,7 +125,6 @@ class Write(NamedTuple):
 
     @property
     def offset(self) -> int:
-        """The file offset at which to write the concatenated parts."""
         return self.tail.offset
 
 

@@ -115,7 +115,6 @@ class LoopWriter:
         future.add_done_callback(partial(self._on_thread_done, token))
 
     def _on_thread_done(self, token: int, work: asyncio.Future[Any]) -> None:
-        """Continue after the thread has finished a job."""
         error = work.exception()
         if error is not None:
             self._fail(error)

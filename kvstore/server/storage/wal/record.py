@@ -50,7 +50,6 @@ class Batch:
 
     @property
     def size(self) -> int:
-        """Bytes of the entries."""
         return len(self.block or b"") or sum(len(data) for _, _, data in self.entries)
 
 

@@ -104,7 +104,6 @@ class LogState:
             raise ValueError(f"commit index {commit} is beyond the end of the log at {last}")
 
     def follow(self, batch: Batch) -> None:
-        """Apply the changes of a checked batch."""
         if batch.snapshot is not None:
             self.last_index, self.last_term, self.conf_state = batch.snapshot
         if batch.entries:
@@ -175,7 +174,7 @@ class Replay:
             del self.entries[:keep_from]
 
     def recovered(self) -> Recovered:
-        """Return the result for the server. `segments` must not be empty."""
+        """Return the replayed log as `Recovered`. `segments` must not be empty."""
         notes = [
             f"cut a torn write of {segment.used - segment.end} bytes at the end of the log: "
             f"{segment.path} at offset {segment.end}: {segment.broken.reason}"
@@ -285,7 +284,6 @@ def _state(header: SegmentHeader) -> LogState:
 
 
 def _apply(log: Replay, path: str, offset: int, frame: Frame) -> None:
-    """Replay one group of batches."""
     try:
         for batch in decode_batches(frame.payload):
             log.add(batch)
@@ -309,7 +307,6 @@ def _append(log: Replay, batch: Batch) -> None:
 
 
 def _check_end(log: Replay) -> None:
-    """Do the checks that need all segments."""
     *older, last = log.segments
     for segment in older:
         if segment.broken is not None and not (segment is older[-1] and last.empty):
