@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import errno
 import io
 import os
 import shutil
@@ -18,13 +19,15 @@ import grpc
 import pytest
 
 from kvstore.cli.local import MAX_SIZE, main
-from kvstore.cli.local_cluster.cluster import LocalCluster
+from kvstore.cli.local_cluster.cluster import LocalCluster, blames_data
 from kvstore.cli.local_cluster.directory import claim_data_dir
 from kvstore.cli.local_cluster.errors import LocalError
 from kvstore.cli.local_cluster.output import Printer
 from kvstore.cli.local_cluster.ports import check_ports, client_ports
 from kvstore.client import Client
 from kvstore.pb import rpc_pb2
+from kvstore.server import formats
+from kvstore.server.identity import advice
 from kvstore.testing.launch.processes import wait_until
 from tests.cli.local_process import ROOT, local
 from tests.harness.http_client import ask
@@ -67,6 +70,32 @@ def test_members_know_each_other(tmp_path: Path) -> None:
     assert all(initial in command for command in commands)
     assert f"--data-dir={tmp_path / 'infra2.etcd'}" in commands[1]
     assert "--listen-client-urls=http://127.0.0.1:4010" in commands[1]
+
+
+def test_a_member_counts_as_refused_from_the_servers_advice_until_it_has_a_leader(tmp_path) -> None:
+    forked = advice.no_quorum(1, 1, diverged=True)
+    with LocalCluster([4000], tmp_path, None, faults=False) as cluster:
+        [member] = cluster.members
+        for log, is_refused in {
+            advice.OTHER_DATA: True,
+            advice.left_behind("a", ["b"]): True,
+            forked: True,
+            f"{forked}\nraft.node: 1 elected leader 2 at term 3": False,
+            advice.no_quorum(1, 1, diverged=False): False,
+        }.items():
+            member.log_path.write_text(log)
+            assert cluster.is_refused(member) == is_refused, log
+
+
+def test_no_repair_is_advised_for_sound_data_that_a_member_cannot_use() -> None:
+    for reason, is_damage in {
+        "is damaged": True,
+        os.strerror(errno.ENOSPC): False,
+        os.strerror(errno.EACCES): False,
+        formats.DATABASE.problem(1000): False,
+        formats.too_old_for(2, 1): False,
+    }.items():
+        assert blames_data(f"now\tfatal\ta.etcd: {reason}", Path("a.etcd")) == is_damage, reason
 
 
 def test_every_taken_port_is_named() -> None:
@@ -361,12 +390,7 @@ def test_a_removed_member_is_replaced_as_the_hint_says(tmp_path: Path) -> None:
     with local(tmp_path, *options, port=port) as cluster:
         cluster.read_until(r"^infra3 .* ended$")
         cluster.read_until("^infra3 was removed from the cluster. To replace it:$")
-        hints = [cluster.read_until("^  .*$")[0].strip() for _ in range(3)]
-        subprocess.run(hints[0].split(), cwd=tmp_path, check=True)
-        with Client(f"127.0.0.1:{port}") as client:
-            url = hints[1].partition("--peer-urls=")[2]
-            change(client, "MemberAdd", rpc_pb2.MemberAddRequest(peerURLs=[url]))
-        subprocess.run(hints[2].split(), check=True)
+        subprocess.run(cluster.read_until("^  .*$")[0], shell=True, cwd=tmp_path, check=True)
         cluster.read_until("^infra3 runs again")
         with Client(f"127.0.0.1:{port + 20}", dial_timeout_s=30) as client:
             assert client.get(b"kept").kvs[0].value == b"1"
@@ -392,12 +416,11 @@ def test_members_without_data_never_begin_a_cluster_of_their_own(tmp_path: Path)
         shutil.rmtree(tmp_path / "data" / f"{name}.etcd")
     with local(tmp_path, *options, port=port) as cluster:
         cluster.read_until(r"^infra1 .* leader$")
-        cluster.read_until("^infra2 could not join the cluster")
-        cluster.read_until("member count is unequal")
-        cluster.read_until("^infra3 could not join the cluster")
+        cluster.read_until("^infra2 has no data")
+        cluster.read_until("^infra3 has no data")
         with Client(f"127.0.0.1:{port}") as client:
             assert client.get(b"kept").kvs[0].value == b"1"
-            url = cluster.read_until("--peer-urls=(.*)$")[1]
+            url = f"http://127.0.0.1:{port + 21}"
             client.call("Cluster/MemberAdd", rpc_pb2.MemberAddRequest(peerURLs=[url]))
         cluster.process.send_signal(signal.SIGINT)
         assert cluster.end() == 0

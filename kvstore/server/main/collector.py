@@ -25,13 +25,10 @@ SURVIVORS: Final = 10_000
 
 
 class Collector:
-    """Runs the garbage collector once a second."""
-
     def __init__(self) -> None:
         self._promotions = _promotions()
 
     async def run(self, scheduler: Scheduler) -> None:
-        """Collect until cancelled."""
         while True:
             await asyncio.sleep(INTERVAL_S)
             await scheduler.turn(Work.BACKGROUND)

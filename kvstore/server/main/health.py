@@ -22,8 +22,6 @@ _ONE_KEY = rpc_pb2.RangeRequest(key=b"\0", range_end=b"\0", limit=1, keys_only=T
 
 
 class HealthChecks:
-    """The checks of one member, with counts of their results."""
-
     def __init__(self, core: Core, alarms: Alarms) -> None:
         self._core = core
         self._alarms = alarms
@@ -73,7 +71,6 @@ class HealthChecks:
         }
 
     def metrics(self) -> Mapping[str, Value]:
-        """Return the results by etcd's metric names."""
         return {
             "etcd_server_health_success": self._succeeded,
             "etcd_server_health_failures": self._failed,

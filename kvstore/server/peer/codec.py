@@ -47,7 +47,6 @@ class FrameType(IntEnum):
 
 
 def encode_message(message: Message) -> bytes:
-    """Return the whole frame of a raft message."""
     return b"".join(message_parts(message))
 
 
@@ -177,7 +176,6 @@ class FrameReader:
 
     @property
     def held(self) -> int:
-        """Bytes kept of a frame that is still incomplete."""
         return len(self._rest)
 
     def is_stalled(self) -> bool:

@@ -27,8 +27,6 @@ _REASONS = {
 
 @dataclass(frozen=True, slots=True)
 class Page:
-    """A JSON document, and its headers besides the usual ones."""
-
     body: bytes
     headers: Mapping[str, str]
 
@@ -70,7 +68,6 @@ async def respond(request: Request, pages: Pages) -> bytes:
 
 
 def failed() -> bytes:
-    """Return the response for a page that could not be made."""
     return _response(500, b"Internal Server Error\n", _TEXT)
 
 

@@ -23,8 +23,6 @@ _Count = Counter[int]
 
 @dataclass(slots=True)
 class SnapshotStats:
-    """Counts of whole snapshots in one direction."""
-
     successes: _Count = field(default_factory=Counter)
     failures: _Count = field(default_factory=Counter)
     inflight: _Count = field(default_factory=Counter)
@@ -32,14 +30,12 @@ class SnapshotStats:
     """Durations of the successful transfers, by peer."""
 
     def all_seconds(self) -> Histogram:
-        """Return the durations for all peers together."""
         return joined((Histogram(SNAPSHOT_S), *self.seconds.values()))
 
     def begin(self, peer: int) -> None:
         self.inflight[peer] += 1
 
     def end(self, peer: int, *, ok: bool, seconds: float) -> None:
-        """Count the end of a snapshot that `begin` has counted."""
         self.inflight[peer] -= 1
         if ok:
             self.successes[peer] += 1
@@ -117,7 +113,7 @@ class Stats:
 
 
 def _histogram(of: dict[int, Histogram], peer: int, bounds: tuple[float, ...]) -> Histogram:
-    found = of.get(peer)
-    if found is None:
-        found = of[peer] = Histogram(bounds)
-    return found
+    histogram = of.get(peer)
+    if histogram is None:
+        histogram = of[peer] = Histogram(bounds)
+    return histogram

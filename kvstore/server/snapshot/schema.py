@@ -78,13 +78,11 @@ def auth_key(bucket: bytes, key: bytes) -> bytes:
 
 
 def split_auth_key(key: bytes) -> tuple[bytes, bytes]:
-    """Return etcd's bucket and key for a key of table AUTH."""
     bucket, _, name = key.partition(_AUTH_SEPARATOR)
     return bucket, name
 
 
 def conf_state_json(conf: ConfState) -> bytes:
-    """Return the voters and learners as etcd's meta bucket stores them."""
     lists = {
         "voters": conf.voters,
         "learners": conf.learners,
@@ -97,7 +95,6 @@ def conf_state_json(conf: ConfState) -> bytes:
 
 
 def member_pair(info: MemberInfo) -> tuple[bytes, bytes]:
-    """Return a member as etcd's bucket stores it."""
     record: dict[str, object] = {"id": info.id, "peerURLs": list(info.peer_urls)}
     if info.is_learner:
         record["isLearner"] = True

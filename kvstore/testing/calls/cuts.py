@@ -1,4 +1,4 @@
-"""Ends watch streams as a stopping member does, and then the ones that replace them."""
+"""Ends watch streams as a stopping member does, and optionally their replacements."""
 
 from __future__ import annotations
 
@@ -11,14 +11,14 @@ from kvstore.testing.calls.watches import Watch
 
 
 class WatchCut:
-    """One cut-watch. Except for its counters, it belongs to the proxy's event loop.
+    """One cut-watch fault. Except for its counters, it belongs to the proxy's event loop.
 
     Attributes:
         found: the watches that were open when it began.
     """
 
     def __init__(self, shared: Shared, prefix: bytes, delay_s: float, again: int) -> None:
-        self._shared, self._prefix, self._again = shared, prefix, again
+        self._shared, self._prefix, self._extra_cuts = shared, prefix, again
         self._rule = Rule("cut-watch", frozenset({"Watch"}), prefix, None, 1.0, 0, error="stopped")
         self._rule.quota = self._quota = Counter[str]()
         self._silenced = self._watches()
@@ -35,12 +35,12 @@ class WatchCut:
 
     @property
     def hits(self) -> int:
-        """The streams that it has ended."""
+        """The number of streams that the fault has ended."""
         return self._rule.hits
 
     @property
     def active(self) -> bool:
-        """Whether it may end more."""
+        """Whether the fault may still end more streams."""
         return self._pending or any(list(self._quota.values()))
 
     def _watches(self) -> list[Watch]:
@@ -51,7 +51,7 @@ class WatchCut:
         for stream in dict.fromkeys(watch.stream for watch in self._watches()):
             if (call := self._shared.watch_streams[stream]).cut(self._rule):
                 self._rule.hits += 1
-                self._quota[call.caller] += self._again
+                self._quota[call.caller] += self._extra_cuts
         self._resume()
 
     def _resume(self) -> None:

@@ -1,7 +1,7 @@
 """Refuses each step of a program's recovery for a while.
 
-One period for all calls would fail only the first step, since the program takes the second after
-that period. So each *step*, which is a kind of request on a shape of key, has its own.
+A single refusal period would fail only the first step, since the program reaches the second step
+afterwards. So each *step*, meaning a method on a pattern of keys, gets its own period.
 """
 
 from __future__ import annotations
@@ -17,19 +17,19 @@ from kvstore.testing.launch.processes import never
 from kvstore.testing.recording.key_history import key_shape
 
 REFUSAL_S: Final = 2.0
-"""Time from the first try of a step. Most programs that give up have done so by then."""
+"""How long a step is refused after its first attempt. Most programs that give up do so by then."""
 MAX_STEPS: Final = 8
-"""Of each caller. One whose keys all differ would otherwise get no call through."""
+"""Refused steps per caller. Without a limit, a caller with unique keys would never succeed."""
 NEXT_STEP_S: Final = 0.5
-"""Time in which a program goes on after a step has worked."""
+"""Time allowed for a program to begin its next step after a step has succeeded."""
 RECOVERING: Final = WRITES | {reads.READ, "Authenticate", "LeaseTimeToLive"}
-"""Renewals are not among them, because they tell a program of its loss."""
+"""The methods to refuse. Keep-alives pass, because they tell a program that its lease is gone."""
 
 _Step = tuple[str, bytes]
 
 
 class Refusal(Rule):
-    """See the module docstring. Except for its properties, it belongs to the proxy's event loop.
+    """The rule that refuses recovery steps. Other threads may only read its properties.
 
     Attributes:
         has_begun: tells whether the incident has happened. Until then, it refuses nothing.
@@ -41,13 +41,13 @@ class Refusal(Rule):
         self.has_begun: Callable[[], object] = never
         self.tried: set[str] = set()
         self._first_tries: dict[str, dict[_Step, float]] = defaultdict(dict)
-        self._unrepeated: set[tuple[str, _Step]] = set()
+        self._awaiting_retry: set[tuple[str, _Step]] = set()
         self._last_progress = 0.0
 
     @property
     def is_overcome(self) -> bool:
         """Whether each refused step has worked since, and no further one has followed."""
-        return not self._unrepeated and time.monotonic() > self._last_progress + NEXT_STEP_S
+        return not self._awaiting_retry and time.monotonic() > self._last_progress + NEXT_STEP_S
 
     def selects(self, caller: str, names: Sequence[str], ranges: Collection[Range]) -> bool:
         if not self.has_begun():
@@ -64,10 +64,10 @@ class Refusal(Rule):
         if step not in first_tries and len(first_tries) >= MAX_STEPS:
             return False
         if now < first_tries.setdefault(step, now) + REFUSAL_S:
-            self._unrepeated.add((caller, step))
+            self._awaiting_retry.add((caller, step))
             self.hits += 1
             return True
-        if (caller, step) in self._unrepeated:
+        if (caller, step) in self._awaiting_retry:
             self._last_progress = now
-            self._unrepeated.remove((caller, step))
+            self._awaiting_retry.remove((caller, step))
         return False

@@ -39,8 +39,8 @@ _WATCH_S: Final = 10
 _NODES: Final = "/api/v1/nodes"
 _LEASES: Final = "/apis/coordination.k8s.io/v1/namespaces/kube-node-lease/leases"
 _AS_KUBELET: Final = "?fieldManager=kubelet"
-"""By this name, a comparison knows that a write is not the program's."""
-_APPLYING: Final = f"{_AS_KUBELET}&force=true"
+"""This field manager lets the comparison of runs tell these writes from the program's."""
+_APPLY_QUERY: Final = f"{_AS_KUBELET}&force=true"
 _NOT_READY: Final = "node.kubernetes.io/not-ready"
 _POD_NETWORK: Final = ipaddress.IPv4Network("198.18.0.0/16")
 """It is reserved for tests (RFC 2544). A Service's endpoints cannot be loopback addresses."""
@@ -54,26 +54,26 @@ def names(count: int) -> list[str]:
 
 
 def register(api: Api, count: int) -> None:
-    """Make nodes that are ready, and delete those of an earlier start. Raises ApiError."""
+    """Make nodes that are ready, and delete surplus nodes of an earlier run. Raises ApiError."""
     for node in api.request("GET", f"{_NODES}?labelSelector={LABEL}")["items"]:
         if (name := node["metadata"]["name"]) not in names(count):
             api.request("DELETE", f"{_NODES}/{name}")
-            # Their controllers would otherwise count them as ready for a minute.
+            # Delete the node's pods, or their controllers would count them as ready for a minute.
             for pod in api.request("GET", f"/api/v1/pods?fieldSelector=spec.nodeName={name}")[
                 "items"
             ]:
-                with _unless_outdated():
+                with _ignoring_stale():
                     api.request("DELETE", _path(pod), {"gracePeriodSeconds": 0})
     for name in names(count):
         system = {"hostname": name, "os": "linux", "arch": "amd64"}
         labels = {LABEL: "true", **{f"kubernetes.io/{key}": v for key, v in system.items()}}
         node = {"apiVersion": "v1", "kind": "Node", "metadata": {"name": name, "labels": labels}}
-        api.request("PATCH", f"{_NODES}/{name}{_APPLYING}", node, APPLY)
+        api.request("PATCH", f"{_NODES}/{name}{_APPLY_QUERY}", node, APPLY)
         _heartbeat(api, name)
 
 
 def enlarge(api: Api, count: int) -> None:
-    """Give the nodes room for as many pods as a test can make. Raises ApiError."""
+    """Give the nodes capacity for as many pods as a test can make. Raises ApiError."""
     patch = {"status": {"capacity": _LARGE_RESOURCES, "allocatable": _LARGE_RESOURCES}}
     for name in names(count):
         api.request("PATCH", f"{_NODES}/{name}/status{_AS_KUBELET}", patch, STRATEGIC)
@@ -85,7 +85,7 @@ def _heartbeat(api: Api, name: str) -> None:
     owner = {"apiVersion": "v1", "kind": "Node", "name": name, "uid": node["metadata"]["uid"]}
     lease = {"apiVersion": "coordination.k8s.io/v1", "kind": "Lease", "spec": spec}
     lease["metadata"] = {"name": name, "ownerReferences": [owner]}
-    api.request("PATCH", f"{_LEASES}/{name}{_APPLYING}", lease, APPLY)
+    api.request("PATCH", f"{_LEASES}/{name}{_APPLY_QUERY}", lease, APPLY)
     if not _conditions(node).get("Ready"):
         pressures = ("MemoryPressure", "DiskPressure", "PIDPressure")
         conditions = [_condition("Ready", True), *(_condition(each, False) for each in pressures)]
@@ -103,7 +103,7 @@ def _heartbeat(api: Api, name: str) -> None:
     if (others := [taint for taint in taints if taint["key"] != _NOT_READY]) != taints:
         version = {"resourceVersion": node["metadata"]["resourceVersion"]}
         patch = {"metadata": version, "spec": {"taints": others}}
-        with _unless_outdated():
+        with _ignoring_stale():
             api.request("PATCH", f"{_NODES}/{name}{_AS_KUBELET}", patch, MERGE)
 
 
@@ -113,19 +113,19 @@ class Kubelets:
     def __init__(self, api: Api, count: int) -> None:
         self._api, self._nodes = api, names(count)
         self._addresses: dict[str, str] = {}
-        """Those of the pods, by uid."""
+        """The pods' IP addresses, by uid."""
         self._next_address = map(str, itertools.cycle(_POD_NETWORK.hosts()))
 
     def beat_forever(self) -> None:
         while True:
             for name in self._nodes:
-                with _logged(), _unless_outdated():  # a node that was deleted stays so
+                with _logging_errors(), _ignoring_stale():  # a node that was deleted stays so
                     _heartbeat(self._api, name)
             time.sleep(HEARTBEAT_S)
 
     def follow_forever(self) -> None:
         while True:
-            with _logged():
+            with _logging_errors():
                 self._follow()
 
     def _follow(self) -> None:
@@ -148,7 +148,7 @@ class Kubelets:
                     self._sync(pod)
 
     def _sync(self, pod: Object) -> None:
-        """Take a pod one step further. The event of that write leads to the next one."""
+        """Advance a pod's status by one step. The resulting watch event triggers the next step."""
         metadata, phase = pod["metadata"], pod["status"].get("phase")
         if pod["spec"].get("nodeName") not in self._nodes:
             return
@@ -157,15 +157,15 @@ class Kubelets:
         if phase in ("Succeeded", "Failed"):
             if deleted and metadata.get("deletionGracePeriodSeconds"):
                 options = {"gracePeriodSeconds": 0, "preconditions": {"uid": metadata["uid"]}}
-                with _unless_outdated():
+                with _ignoring_stale():
                     self._api.request("DELETE", _path(pod), options)
         elif deleted or (of_job and phase == "Running"):
-            status = _ended(pod, succeeded=not (deleted and of_job))
+            status = _terminated_status(pod, succeeded=not (deleted and of_job))
         elif phase != "Running" or _conditions(pod).get("Ready") != _gates_are_open(pod):
-            status = _running(pod, self._address_of(pod))
+            status = _running_status(pod, self._address_of(pod))
         if status is not None:
             patch = {"metadata": {"resourceVersion": metadata["resourceVersion"]}, "status": status}
-            with _unless_outdated():
+            with _ignoring_stale():
                 self._api.request("PATCH", f"{_path(pod)}/status{_AS_KUBELET}", patch, STRATEGIC)
 
     def _address_of(self, pod: Object) -> str:
@@ -181,7 +181,7 @@ def _path(pod: Object) -> str:
     return f"/api/v1/namespaces/{pod['metadata']['namespace']}/pods/{pod['metadata']['name']}"
 
 
-def _running(pod: Object, address: str) -> Object:
+def _running_status(pod: Object, address: str) -> Object:
     spec, since = pod["spec"], pod["status"].get("startTime") or _now()
     running = {"running": {"startedAt": since}}
     done = {"terminated": {"exitCode": 0, "reason": "Completed", "finishedAt": since}}
@@ -201,7 +201,7 @@ def _running(pod: Object, address: str) -> Object:
     }
 
 
-def _ended(pod: Object, *, succeeded: bool) -> Object:
+def _terminated_status(pod: Object, *, succeeded: bool) -> Object:
     how = {"exitCode": 0, "reason": "Completed"} if succeeded else {"exitCode": 143}
     state = {
         "terminated": how | {"startedAt": pod["status"].get("startTime"), "finishedAt": _now()}
@@ -247,8 +247,8 @@ def _now(*, micro: bool = False) -> str:
 
 
 @contextlib.contextmanager
-def _unless_outdated() -> Iterator[None]:
-    """Ignore that an object has changed or gone. A refused one must not hold up the others."""
+def _ignoring_stale() -> Iterator[None]:
+    """Ignore 404 and 409. Only log a rejected object, so that it does not block the others."""
     try:
         yield
     except ApiError as error:
@@ -259,7 +259,7 @@ def _unless_outdated() -> Iterator[None]:
 
 
 @contextlib.contextmanager
-def _logged() -> Iterator[None]:
+def _logging_errors() -> Iterator[None]:
     try:
         yield
     except ApiError as error:

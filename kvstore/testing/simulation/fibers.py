@@ -1,4 +1,4 @@
-"""Runs blocking code without threads: each function gets a greenlet, whose waits a task awaits."""
+"""Runs blocking code without threads: each function runs in a greenlet that a task drives."""
 
 from __future__ import annotations
 
@@ -26,11 +26,11 @@ from kvstore.testing.simulation.incarnation import Incarnation, Thread
 
 T = TypeVar("T")
 
-BLOCKS: Final = (
+BLOCKING_WAIT_ERROR: Final = (
     "a blocking wait in a coroutine",
     "use await asyncio.sleep or asyncio.Event, or wait in asyncio.to_thread",
 )
-_CLIENT_BLOCKS: Final = (
+_BLOCKING_CLIENT_ERROR: Final = (
     "a call of the blocking Client in a coroutine",
     "use AsyncClient, or sim.spawn",
 )
@@ -58,22 +58,22 @@ def this_thread(loop: ProgramLoop) -> Thread:
 
 
 def has_threads(incarnation: Incarnation) -> bool:
-    """Return whether it has started threads, and not all have ended."""
+    """Return whether a process has simulated threads that are still running."""
     return incarnation.run_in_greenlet is not None and bool(incarnation.singleton(_Scheduler).tasks)
 
 
 def wait(awaitable: Awaitable[T]) -> T:
-    """Block the calling function until something is done."""
+    """Block the calling function until `awaitable` completes."""
     if not in_fiber():
         if asyncio.iscoroutine(awaitable):
             awaitable.close()
-        refuse(*_CLIENT_BLOCKS)
+        refuse(*_BLOCKING_CLIENT_ERROR)
     result: T = current_greenlet().parent.switch(awaitable)
     return result
 
 
 class _Scheduler(ProgramLoop):
-    """The loop with a task for each thread of a life. The program cannot see or cancel them."""
+    """The loop with one task per simulated thread. The program cannot see or cancel these tasks."""
 
     runs_threads = True
 
@@ -136,11 +136,11 @@ class Fibers(runtime.Tasks):
 
     def prepare(self) -> None:
         if not in_fiber():
-            refuse(*_CLIENT_BLOCKS)
+            refuse(*_BLOCKING_CLIENT_ERROR)
         super().prepare()
 
     def _require_own_loop(self) -> None:
-        """Any thread may call."""
+        """Skip the check, since any simulated thread may use the client."""
 
     def call(self, function: Callable[[], None]) -> None:
         with contextlib.suppress(RuntimeError):  # the loop has ended

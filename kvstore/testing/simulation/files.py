@@ -1,4 +1,4 @@
-"""Does to the files of a process what the system does when it ends.
+"""Cleans up a simulated process's files when it ends, as the kernel would.
 
 Its locks are released, and a kill loses its buffers. The objects stay usable, because a module's
 global may hand them to other processes.
@@ -32,7 +32,7 @@ LOCK_POLL_S: Final = 0.01
 
 
 class _Descriptors(dict[int, tuple[Incarnation, os.stat_result]]):
-    """The life that each descriptor belongs to. Numbers are reused, so the file is compared."""
+    """Each descriptor's owner. Descriptors are reused, so the file's identity is stored too."""
 
     def add(self, descriptor: int) -> None:
         (incarnation := running().incarnation).singleton(_Files)
@@ -45,13 +45,13 @@ class _Descriptors(dict[int, tuple[Incarnation, os.stat_result]]):
                     free(descriptor)
 
 
-_locked: Final = _Descriptors()
-_raw: Final = _Descriptors()
-"""Those of `os.open`, which no object closes."""
+_locked_descriptors: Final = _Descriptors()
+_raw_descriptors: Final = _Descriptors()
+"""The descriptors from `os.open` that no file object will close."""
 
 
 class _Files:
-    """The open files and exit handlers of one life."""
+    """The open files and exit handlers of one incarnation."""
 
     def __init__(self, incarnation: Incarnation) -> None:
         self._incarnation = incarnation
@@ -60,17 +60,17 @@ class _Files:
         self.undo_at_kill: list[Callable[[], object]] = []
         incarnation.on_exit.append(self._free)
         incarnation.on_teardown.append(
-            lambda: _raw.release_all(
+            lambda: _raw_descriptors.release_all(
                 incarnation, os.close if incarnation.killed else lambda _: None
             )
         )
 
     def _free(self) -> None:
         for file in list(self.open):
-            with contextlib.suppress(OSError, ValueError):  # it is closed
+            with contextlib.suppress(OSError, ValueError):  # already closed
                 (_lose_buffer if self._incarnation.killed else type(file).flush)(file)
         self.open.clear()
-        _locked.release_all(self._incarnation, _unlock)
+        _locked_descriptors.release_all(self._incarnation, _unlock)
         while self.databases:
             _release_database(self.databases.pop())
         while self._incarnation.killed and self.undo_at_kill:
@@ -99,10 +99,10 @@ def _unlock(descriptor: int) -> None:
 def _release_database(database: Any) -> None:
     import sqlite3  # some builds of Python lack it
 
-    with contextlib.suppress(sqlite3.Error):  # it is closed
+    with contextlib.suppress(sqlite3.Error):  # already closed
         for cursor in gc.get_referrers(database):
             if isinstance(cursor, sqlite3.Cursor):
-                sqlite3.Cursor.close(cursor)  # one that has rows left holds a lock
+                sqlite3.Cursor.close(cursor)  # an unfinished cursor holds a lock
         cursor = sqlite3.Cursor(database)
         if database.in_transaction:
             cursor.execute("ROLLBACK")
@@ -117,18 +117,18 @@ def _files() -> _Files:
 
 def _open(original: Function, *args: Any, **kwargs: Any) -> Any:
     file = original(*args, **kwargs)
-    _raw.pop(file.fileno(), None)
+    _raw_descriptors.pop(file.fileno(), None)
     _files().open[file] = None
     return file
 
 
 def _open_raw(original: Function, *args: Any, **kwargs: Any) -> Any:
-    _raw.add(descriptor := original(*args, **kwargs))
+    _raw_descriptors.add(descriptor := original(*args, **kwargs))
     return descriptor
 
 
 def _close_raw(original: Function, fd: int) -> None:
-    _raw.pop(fd, None)
+    _raw_descriptors.pop(fd, None)
     original(fd)
 
 
@@ -148,7 +148,7 @@ def _lock(attempt: Function, file: Any, operation: int, *byte_range: int) -> Non
             if operation & fcntl.LOCK_NB:
                 raise
         else:
-            return _locked.add(descriptor)
+            return _locked_descriptors.add(descriptor)
         time.sleep(LOCK_POLL_S)
 
 
@@ -158,7 +158,7 @@ def _finalize(original: Function, finalizer: Any, /, *args: Any, **kwargs: Any) 
 
 
 def _at_exit(original: Function, function: Function, /, *args: Any, **kwargs: Any) -> Any:
-    if getattr(function, "__self__", None) is not weakref.finalize:  # which serves all processes
+    if getattr(function, "__self__", None) is not weakref.finalize:  # shared by all processes
         _files().undo_at_kill.append(partial(atexit.unregister, function))
     return original(function, *args, **kwargs)
 

@@ -44,17 +44,17 @@ class Contents:
                 self.pairs[pair.key] = pair
 
     def restore(self, revision: int, events: Iterable[tuple[KeyValue, bool]]) -> None:
-        """Replace all keys with those of a snapshot."""
+        """Replace all keys with a snapshot's keys."""
         self.pairs, self.keys = {}, []
         self.apply(revision, events)
 
 
 class View:
-    """The store at one revision. Like the client, it answers in the type of the key."""
+    """The store at one revision. Like the client, it returns str or bytes to match the key."""
 
     def __init__(self, contents: Contents) -> None:
         self._contents, self.revision = contents, contents.revision
-        self._read: dict[Span, None] = {}
+        self._spans_read: dict[Span, None] = {}
 
     def value(self, key: AnyStr) -> AnyStr | None:
         """Return a key's value, or None if the key is missing."""
@@ -78,7 +78,7 @@ class View:
     def _contents_for(self, span: Span) -> Contents:
         if self._contents.revision != self.revision:
             raise RuntimeError(f"the view of revision {self.revision} was kept beyond its check")
-        self._read[span] = None
+        self._spans_read[span] = None
         return self._contents
 
 
@@ -87,7 +87,7 @@ class Broken(AssertionError):
 
 
 class Invariants:
-    """Those of one run.
+    """The `always` and `sometimes` conditions of one run.
 
     Attributes:
         reached: for each name of `sometimes`, whether it has been true.
@@ -106,7 +106,7 @@ class Invariants:
         if not callable(check) or not _takes_a_view(check):
             raise TypeError(f"always: expected a function that takes the store, not {check!r}")
         self._always.append(check)
-        self._require(check)
+        self._run_check(check)
 
     def sometimes(self, name: str, condition: object) -> None:
         """See `Simulation.sometimes`."""
@@ -120,10 +120,10 @@ class Invariants:
         self.reached[name] |= _is_true(_require_plain("sometimes", condition))
 
     def evaluate(self) -> None:
-        """Apply all to the present revision. An exception fails the run."""
+        """Evaluate all conditions at the current revision. An exception fails the run."""
         try:
             for check in self._always:
-                self._require(check)
+                self._run_check(check)
             for name, functions in self._sometimes.items():
                 results = (
                     _require_plain("sometimes", each(View(self._contents))) for each in functions
@@ -135,11 +135,11 @@ class Invariants:
             self._fail(error)
 
     def stop(self) -> None:
-        """Apply nothing more."""
+        """Remove all conditions."""
         self._always.clear()
         self._sometimes.clear()
 
-    def _require(self, check: Callable[[View], object]) -> None:
+    def _run_check(self, check: Callable[[View], object]) -> None:
         view, name = View(self._contents), _name(check)
         try:
             result = _require_plain("always", result_of(check, view))
@@ -147,7 +147,7 @@ class Invariants:
                 advice = _NONE_ADVICE if result is None else ""
                 raise Broken(f"{name} returned {result!r} at revision {view.revision}{advice}")
         except BaseException:
-            self.broken = self.broken or (name, view.revision, list(view._read))
+            self.broken = self.broken or (name, view.revision, list(view._spans_read))
             raise
 
 
@@ -175,7 +175,7 @@ def _without_view(function: Callable[[], object], _: View) -> object:
 
 
 def _require_plain(method: str, result: Any) -> object:
-    """Refuse what is true whatever the store holds."""
+    """Reject awaitables and iterators, which are truthy whatever the store holds."""
     if inspect.isawaitable(result) or isinstance(result, Iterator) or inspect.isasyncgen(result):
         getattr(result, "close", do_nothing)()
         raise TypeError(f"{method}: the condition must be a plain value, and not {result!r}")

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import argparse
 import hashlib
-import math
 import os
 import secrets
 import textwrap
@@ -15,6 +14,7 @@ from typing import Any, Final
 import pytest
 
 from kvstore.testing.simulation.settings import Settings, using
+from kvstore.text.quantities import seconds
 
 SECTION: Final = "simulate"
 _SETTINGS: Final = pytest.StashKey[Settings]()
@@ -25,7 +25,7 @@ _MAX_RANDOM_SEED: Final = 1_000_000_000
 def add_options(parser: pytest.Parser) -> None:
     add = parser.getgroup("simulate", "kvstore.testing.simulate").addoption
     add("--simulate-seeds", type=_count, metavar="N", help="seeds that must pass in each test")
-    add("--simulate-seconds", type=_seconds, metavar="S", help="try seeds for this long in each")
+    add("--simulate-seconds", type=seconds, metavar="S", help="try seeds for this long in each")
     add("--simulate-start", type=_start, default=1, metavar="SEED", help="first seed, or random")
     add("--simulate-jobs", type=_jobs, default=1, metavar="N", help="processes for each, or auto")
 
@@ -46,16 +46,6 @@ def _start(text: str) -> int | None:
 
 def _jobs(text: str) -> int:
     return (os.cpu_count() or 1) if text == "auto" else _whole_number(text, 1, ", or auto")
-
-
-def _seconds(text: str) -> float:
-    try:
-        seconds = float(text.removesuffix("s"))
-    except ValueError:
-        seconds = 0
-    if not 0 < seconds < math.inf:
-        raise argparse.ArgumentTypeError(f"expected seconds above 0: {text!r}")
-    return seconds
 
 
 def pytest_configure(config: pytest.Config) -> None:
@@ -89,7 +79,8 @@ def pytest_runtest_call(item: pytest.Item) -> Generator[None, Any, None]:
     )
     with using(settings):
         outcome = yield
-    # A test may expect a search to fail. One that was interrupted keeps what was saved.
+    # Save failures only if the test failed, as it may expect them. An interrupted test keeps its
+    # cache.
     keep = settings.failures if outcome.excinfo is not None else {}
     if cache is not None and settings.searches and keep != saved and (keep or not outcome.excinfo):
         cache.set(key, keep)
@@ -109,7 +100,7 @@ def _show(config: pytest.Config, text: str) -> None:
 
 @pytest.hookimpl(hookwrapper=True)
 def pytest_runtest_makereport(item: pytest.Item) -> Generator[None, Any, None]:
-    """A section of a report also reaches xdist's main process."""
+    """Attach the summary as a report section, which also reaches xdist's main process."""
     outcome = yield
     if (settings := item.stash.get(_SETTINGS, None)) is not None:
         del item.stash[_SETTINGS]
@@ -118,7 +109,7 @@ def pytest_runtest_makereport(item: pytest.Item) -> Generator[None, Any, None]:
 
 
 def pytest_terminal_summary(terminalreporter: Any, config: pytest.Config) -> None:
-    """Show what the tests that passed have to say. With -s they have printed it already."""
+    """Print the summaries of the passed tests. With -s, they have been printed already."""
     captured = config.getoption("capture", "") != "no"
     reports = terminalreporter.stats.get("passed", []) if captured else []
     summaries = [(r.nodeid, text) for r in reports for name, text in r.sections if name == SECTION]

@@ -1,7 +1,7 @@
 """Tells a function that returns nothing from one that has computed None.
 
-Both give the caller the same object, so the call is watched. A profile function sees where each
-function returns, and the bytecode says where the value at that place came from. Coverage and
+Both give the caller the same object, so the call is profiled. A profile function sees where each
+function returns, and the bytecode says where the value at that instruction came from. Coverage and
 debuggers use the trace function, which stays as it is.
 
 The trade-off: a None of unknown origin counts as computed. Python reports no call of a slot, such
@@ -50,7 +50,7 @@ _JUMPS: Final = frozenset(dis.hasjrel)
 _ALWAYS_JUMP: Final = ("JUMP_FORWARD", "JUMP_BACKWARD")
 _EXITS: Final = ("RETURN_", "RAISE_", "RERAISE")
 _NO_RESULT: Final = ("POP_", "STORE_", "DELETE_", "JUMP_", "NOP", "NOT_TAKEN", "EXTENDED_ARG")
-"""How the names begin of the instructions that leave no result on the stack."""
+"""Name prefixes of the instructions that leave no result on the stack."""
 
 
 def result_of(function: Callable[[Any], object], argument: object) -> object:
@@ -65,7 +65,7 @@ def result_of(function: Callable[[Any], object], argument: object) -> object:
 
 
 def unwatched(function: Callable[..., T], *arguments: object) -> T:
-    """Call a function that never returns None. Watching would make it five times as slow."""
+    """Call a function that never returns None, without the fivefold slowdown of profiling."""
     return _profiled(None, function, *arguments)
 
 
@@ -90,7 +90,7 @@ def _call(function: Callable[[Any], object], argument: object) -> object:
 
 
 def _is_procedure(function: object) -> bool:
-    """Return whether it is a built-in that never has a result."""
+    """Return whether a function is a built-in that never has a result."""
     return isinstance(function, BuiltinFunctionType) and (
         function in _PROCEDURES
         or (function.__name__ in _MUTATORS and isinstance(function.__self__, _MUTABLE))
@@ -118,7 +118,7 @@ class _Origins:
         if frame.f_code is _call.__code__:
             self.returned_nothing = bool(is_nothing)
         elif is_nothing is not None and (caller := frame.f_back):
-            # A finalizer can run at the same offset, and must not excuse a computed None.
+            # A finalizer can run at the same offset, and must not hide a computed None.
             known = self._calls[caller]
             known[caller.f_lasti] = is_nothing and known.get(caller.f_lasti, True)
 
@@ -130,7 +130,8 @@ def _returns_nothing(
     """Return whether a frame that ends at an offset returns nothing; None if it raises or yields.
 
     Args:
-        calls: the offsets of its calls that may have given None, and whether that was nothing.
+        calls: for each call that may have returned None, its offset and whether it returned
+            nothing.
     """
     body = _Body(code)
     end = body.index(offset)
@@ -143,13 +144,13 @@ def _returns_nothing(
     return body.has_no_value(end)
 
 
-class _Holders(NamedTuple):
+class _ValueLocations(NamedTuple):
     """Where a value is: at these distances from the top of the stack, and in these variables."""
 
     slots: frozenset[int]
     variables: frozenset[str]
 
-    def after(self, instruction: dis.Instruction, *, jump: bool) -> _Holders:
+    def after(self, instruction: dis.Instruction, *, jump: bool) -> _ValueLocations:
         name, operand = instruction.opname, instruction.argval
         if name == "SWAP":
             swapped = {0: operand - 1, operand - 1: 0}
@@ -160,17 +161,19 @@ class _Holders(NamedTuple):
         lowest = 0 if name.startswith(_NO_RESULT) else 1  # a result overwrites the top
         return self._replace(slots=self._moved(growth, lowest))
 
-    def _after_access(self, name: str, operand: str | tuple[str, str]) -> _Holders:
+    def _after_access(self, name: str, operand: str | tuple[str, str]) -> _ValueLocations:
         """Load, store or delete variables. From Python 3.13 on, one instruction can do two."""
-        holders, names = self, [operand] if isinstance(operand, str) else operand
+        locations, names = self, [operand] if isinstance(operand, str) else operand
         for verb, variable in zip(name.split("_FAST"), names, strict=False):
             if verb.endswith("LOAD"):
-                loaded = {0} if variable in holders.variables else set()
-                holders = holders._replace(slots=holders._moved(1) | loaded)
+                loaded = {0} if variable in locations.variables else set()
+                locations = locations._replace(slots=locations._moved(1) | loaded)
             elif verb.endswith("STORE"):
-                stored = {variable} if 0 in holders.slots else set()
-                holders = _Holders(holders._moved(-1), holders.variables - {variable} | stored)
-        return holders
+                stored = {variable} if 0 in locations.slots else set()
+                locations = _ValueLocations(
+                    locations._moved(-1), locations.variables - {variable} | stored
+                )
+        return locations
 
     def _moved(self, growth: int, lowest: int = 0) -> frozenset[int]:
         return frozenset(slot + growth for slot in self.slots if slot + growth >= lowest)
@@ -203,7 +206,7 @@ class _Body:
         )
 
     def chooses_none(self, end: int, calls: set[int]) -> bool:
-        """Return whether a return has got a constant None, since only `calls` gave another."""
+        """Return whether a return's None is a constant. Only `calls` can have computed a None."""
         sources = {index: self.instructions[index] for index in self._sources(end)}
         return any(map(_is_none, sources.values())) and all(
             _is_none(source) or (source.opname.startswith("CALL") and index not in calls)
@@ -222,24 +225,26 @@ class _Body:
         """Return whether a return gets the result of a call, on every path between them."""
         if not self.instructions[call].opname.startswith("CALL"):
             return False
-        seen = {(call + 1, _Holders(frozenset({0}), frozenset()))}
+        seen = {(call + 1, _ValueLocations(frozenset({0}), frozenset()))}
         pending = list(seen)
         while pending:
-            following = set(self._following(*pending.pop())) - seen
+            following = set(self._successors(*pending.pop())) - seen
             seen |= following
             pending += following
-        arrivals = [holders for index, holders in seen if index == end]
-        return bool(arrivals) and all(0 in holders.slots for holders in arrivals)
+        arrivals = [locations for index, locations in seen if index == end]
+        return bool(arrivals) and all(0 in locations.slots for locations in arrivals)
 
-    def _following(self, index: int, holders: _Holders) -> Iterator[tuple[int, _Holders]]:
+    def _successors(
+        self, index: int, locations: _ValueLocations
+    ) -> Iterator[tuple[int, _ValueLocations]]:
         instruction = self.instructions[index]
         if instruction.opcode in _JUMPS:
-            yield self.index(instruction.argval), holders.after(instruction, jump=True)
+            yield self.index(instruction.argval), locations.after(instruction, jump=True)
         if not instruction.opname.startswith(_EXITS + _ALWAYS_JUMP):
-            yield index + 1, holders.after(instruction, jump=False)
+            yield index + 1, locations.after(instruction, jump=False)
         for handler in self._handlers:
             if handler.start <= instruction.offset < handler.end:
-                yield self.index(handler.target), holders._replace(slots=frozenset())
+                yield self.index(handler.target), locations._replace(slots=frozenset())
 
 
 def _is_none(instruction: dis.Instruction) -> bool:

@@ -14,14 +14,13 @@ from typing import Final
 from sortedcontainers import SortedList
 
 PART_KEYS: Final = 40_000
-"""Size of the last part at which higher keys start a new part."""
+"""Once the last dict has this many keys, higher keys go into a new dict."""
 
 Part = dict[bytes, bytes | None]
 
 
 def in_order(changes: Part, known: SortedList[bytes]) -> SortedList[bytes]:
-    """Return the sorted keys of `changes`, by adding the new keys to the previous result
-    `known`."""
+    """Return the sorted keys of `changes`, by adding new keys to the last result, `known`."""
     if len(known) < len(changes):
         known.update(islice(reversed(changes), len(changes) - len(known)))
     return known

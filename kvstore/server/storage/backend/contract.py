@@ -53,8 +53,6 @@ ABSENT: Final = Absent()
 
 
 class Readable(Protocol):
-    """Ordered tables of bytes that can be read."""
-
     def get(self, table: str, key: bytes) -> bytes | None:
         """Return the value, or None. Raises `CorruptBackend`."""
 
@@ -209,8 +207,7 @@ class Backend(Readable, Protocol):
         """Return the number of open reads, each of which keeps an old commit."""
 
     def pinned_file(self) -> AbstractContextManager[int]:
-        """Pin the last commit's pages. Yield a descriptor through which another process can
-        read."""
+        """Pin the last commit's pages, and yield a descriptor for another process to read."""
 
     def close(self) -> None:
         """Close the file. Uncommitted writes are lost."""
@@ -277,7 +274,6 @@ class WriteBuffer:
         return self.frozen
 
     def thaw(self) -> None:
-        """Drop the frozen writes: they are committed."""
         self.frozen = None
         self.frozen_bytes = 0
 

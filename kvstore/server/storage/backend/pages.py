@@ -74,7 +74,6 @@ class _Meta(NamedTuple):
 
 
 def is_lmdb(head: bytes) -> bool:
-    """Return whether these bytes begin like an LMDB file."""
     return head.startswith(struct.pack("=I", _MAGIC), _PAGE.size)
 
 
@@ -150,7 +149,6 @@ class _Walk:
         self._visited[:_META_PAGES] = b"\1" * _META_PAGES
 
     def check(self) -> None:
-        """Check all tables, then that no free page is in use."""
         for leaf in self._check_tree(self._meta.tables):
             for flags, _, value in self._nodes(leaf):
                 if flags != _TABLE:
@@ -255,9 +253,9 @@ class _Walk:
     def _header(self, page: int, kind: int) -> tuple[int, list[int]]:
         """Check a page's header. Return where its nodes begin, and their offsets in key order."""
         start = page * self._page_bytes
-        number, _, found, lower, upper = _PAGE.unpack_from(self._content, start)
-        if number != page or found != kind:
-            raise self._damaged(page, f"found page {number} of kind {found} instead")
+        number, _, actual_kind, lower, upper = _PAGE.unpack_from(self._content, start)
+        if number != page or actual_kind != kind:
+            raise self._damaged(page, f"found page {number} of kind {actual_kind} instead")
         if not _PAGE.size < lower <= upper < self._page_bytes:
             raise self._damaged(page, "its header is invalid")
         return upper, self._words[(start + _PAGE.size) // 2 : (start + lower) // 2].tolist()
