@@ -96,7 +96,7 @@ def judge(
 ) -> Verdict:
     """Judge by the exits, by the checks if `strict`, and by whether a fault had an impact."""
     run = Run(recording, patience_s)
-    results, crashes, control_run = [], [], control and Run(control, patience_s)
+    results, crashes, control_run = [], [], Run(control, patience_s) if control else None
     for check in (check for name, check in CHECKS.items() if name not in allowed):
         try:
             results.append(_apply(check, run, control_run, strict=strict))
