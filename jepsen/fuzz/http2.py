@@ -16,7 +16,7 @@ from kvstore.server.front.connection import GrpcConnection
 from kvstore.server.front.messages import Splitter, framed, only_message
 from kvstore.server.http2 import frames
 from kvstore.server.http2.frames import END_HEADERS, END_STREAM, PREFACE, frame
-from kvstore.server.http2.head import Head, Heads
+from kvstore.server.http2.head import Head, HeadCache
 from kvstore.server.http2.hpack import BadBlock, Decoder, indexed, literal
 from kvstore.server.http2.sending import Stream
 
@@ -33,7 +33,7 @@ def _connection(data: bytes) -> None:
     """Check that a connection behaves the same whether its bytes arrive whole or in pieces."""
     size, data = (data[0] or 1, data[1:]) if data else (1, b"")
     parts = [data[at : at + size] for at in range(0, len(data), size)]
-    heads = Heads(_classify)
+    heads = HeadCache(_classify)
     whole, split = _serve(heads, [data]), _serve(heads, parts)
     assert whole == split, f"as a whole {whole}, in pieces {split}"
 
@@ -42,7 +42,7 @@ def _classify(head: Head) -> None:
     head.streamed = head.path == _STREAMED
 
 
-def _serve(heads: Heads, parts: Sequence[bytes]) -> _Seen:
+def _serve(heads: HeadCache, parts: Sequence[bytes]) -> _Seen:
     connection, rest = GrpcConnection(heads), b""
     for part in (_OPENING, *parts):
         rest += part
@@ -128,7 +128,7 @@ def _split(parts: Sequence[bytes]) -> tuple[list[bytes], str]:
     try:
         for part in parts:
             splitter.feed(part)
-            found += splitter.several(2)
+            found += splitter.next_batch(2)
             while (message := splitter.next()) is not None:
                 found.append(message)
         splitter.finish()

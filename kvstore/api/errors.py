@@ -11,8 +11,6 @@ from typing import NamedTuple
 
 
 class Code(IntEnum):
-    """gRPC status codes."""
-
     OK = 0
     CANCELLED = 1
     UNKNOWN = 2

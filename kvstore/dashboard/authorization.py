@@ -42,6 +42,5 @@ def matches(given: str, token: str) -> bool:
 
 
 def check_token(request: web.Request, token: str) -> None:
-    """Refuse a request without the token."""
     if not matches(request.headers.get("Authorization", ""), f"Bearer {token}"):
         raise Refused(401, "The token is wrong or missing. Open the address that was printed.")

@@ -72,7 +72,7 @@ def _add_previews(key: bytes, rows: list[Json], values: list[bytes]) -> None:
 async def _deletions_of(store: Store, key: bytes, after: int, until: int) -> deque[int]:
     found: deque[int] = deque(maxlen=VERSIONS)
     replay = store.deletions(key, after, until, prefix=False)
-    async with _limit(), contextlib.aclosing(replay):
+    async with _replay_timeout(), contextlib.aclosing(replay):
         async for kv in replay:
             found.append(kv.mod_revision)
     return found
@@ -85,7 +85,7 @@ async def deleted_keys(store: Store, arguments: Arguments) -> Json:
     found: OrderedDict[bytes, int] = OrderedDict()
     complete = True
     replay = store.deletions(prefix, view.oldest, view.revision, prefix=True)
-    async with _limit(), contextlib.aclosing(replay):
+    async with _replay_timeout(), contextlib.aclosing(replay):
         async for kv in replay:
             if wanted in text(kv.key).casefold():
                 found[kv.key] = kv.mod_revision
@@ -114,7 +114,7 @@ async def _missing(view: View, keys: list[bytes]) -> list[bytes]:
 
 
 @contextlib.asynccontextmanager
-async def _limit() -> AsyncIterator[None]:
+async def _replay_timeout() -> AsyncIterator[None]:
     try:
         async with asyncio.timeout(REPLAY_S):
             yield

@@ -159,7 +159,6 @@ class ServerTls:
             _warn_of_key_usage(settings)
 
     def context(self) -> ssl.SSLContext:
-        """Return the context for the next handshake."""
         return self._context.get()
 
     def check(self, presented: Sequence[bytes], address: str | None) -> None:
@@ -303,7 +302,6 @@ def _stamp(path: str) -> tuple[int, int, int]:
 
 
 def _set_versions_and_ciphers(context: ssl.SSLContext, settings: TlsSettings) -> None:
-    """Set the versions and the cipher suites."""
     context.minimum_version = VERSIONS[settings.min_version]
     if settings.max_version:
         context.maximum_version = VERSIONS[settings.max_version]

@@ -107,7 +107,6 @@ def first(data: bytes, tag: int = SEQUENCE) -> bytes:
 
 
 def encode(tag: int, inside: bytes) -> bytes:
-    """Return one DER element."""
     if len(inside) < 0x80:
         return bytes((tag, len(inside))) + inside
     length = len(inside).to_bytes((len(inside).bit_length() + 7) // 8)
@@ -195,12 +194,10 @@ class Certificate:
 
     @property
     def key_id(self) -> bytes | None:
-        """Its subject key identifier."""
         return first(self.extensions[KEY_ID], _OCTETS) if KEY_ID in self.extensions else None
 
     @property
     def extended_usages(self) -> set[str]:
-        """Its extended key usages."""
         return {oid.hex() for oid in self.listed(EXTENDED_KEY_USAGE, OID)}
 
     def allows(self, usage: int) -> bool:

@@ -133,7 +133,8 @@ _QUEUES: list[Row] = [
 _CONNECTIONS: list[Row] = [
     ("Client connections, divided among the ports",
      f"open files minus {descriptors.OWN_DESCRIPTORS + descriptors.PEER_CONNECTIONS}", "ulimit -n",
-     f"It waits, or replaces one that made no request in its first {time(listener.SILENT_S)}"),
+     "It waits, or replaces one that made no request in its first"
+     f" {time(listener.FIRST_REQUEST_S)}"),
     (f"Client connections with fewer than {descriptors.LOW_LIMIT} open files; the next two limits"
      " then shrink to a third",
      f"open files minus {descriptors.MIN_RESERVED}, at most "
@@ -160,7 +161,7 @@ _HTTP2: list[Row] = [
     ("Large requests that wait for the log", size(upload_memory.BACKLOG_BYTES), "", _WAITS),
     ("Incomplete requests of all connections", size(upload_memory.UPLOAD_BYTES), "",
      "`REFUSED_STREAM`, for stalled uploads first; safe to retry"),
-    ("Pause of an upload", time(connection.SILENCE_S), "", errors.CONTEXT_DEADLINE_EXCEEDED),
+    ("Pause of an upload", time(connection.UPLOAD_IDLE_S), "", errors.CONTEXT_DEADLINE_EXCEEDED),
     ("Unread unary responses of a connection",
      f"{size(connection.READS_WAIT_BYTES)} in more than {connection.FEW_RESPONSES} responses", "",
      f"New reads wait; from {size(connection.WAITING_BYTES)} all calls do; GOAWAY above"
@@ -168,7 +169,7 @@ _HTTP2: list[Row] = [
     ("Unread responses and stream requests of a port", size(listener.UNREAD_BYTES), "",
      "The connection with the most is closed"),
     ("Control frames other than window updates and resets of open streams",
-     f"{rate_limit.FRAMES:,}, plus {rate_limit.FRAMES_PER_S:,g} per second,"
+     f"{rate_limit.BURST_FRAMES:,}, plus {rate_limit.FRAMES_PER_S:,g} per second,"
      f" {rate_limit.FRAMES_PER_REQUEST} per request and {rate_limit.FRAMES_PER_WRITE} per batch of"
      f" responses; at most {rate_limit.MAX_FRAMES:,} saved up",
      "", "GOAWAY `too many frames that bring no request`"),
@@ -195,7 +196,7 @@ _GATEWAY: list[Row] = [
      "", "`InvalidArgument`"),
     ("Nesting of JSON", json_in.MAX_NESTING, "", "`InvalidArgument`"),
     ("Concurrent unary calls of a connection", app.CALLS_PER_CONNECTION, "", _WAITS),
-    ("Time to send the headers", time(http1.HEADER_S), "", "Status 408"),
+    ("Time to send the headers", time(http1.HEADER_TIMEOUT_S), "", "Status 408"),
     ("Wait for a response after closing the sending side", time(http1.HALF_CLOSED_S), "", _CLOSED),
 ]
 # fmt: on

@@ -55,11 +55,11 @@ async def serving(
     tls: ServerTls, *, plain: bool = False, scheduler: Scheduler | None = None
 ) -> AsyncIterator[tuple[Listener, WriteCoalescer]]:
     bound = listen_tcp("127.0.0.1", 0, SocketOptions())
-    turn = WriteCoalescer(asyncio.get_running_loop(), scheduler)
-    port = Listener(Site(echo), bound, turn, tls=tls, plain=plain)
+    coalescer = WriteCoalescer(asyncio.get_running_loop(), scheduler)
+    port = Listener(Site(echo), bound, coalescer, tls=tls, plain=plain)
     await port.start()
     try:
-        yield port, turn
+        yield port, coalescer
     finally:
         await port.stop(0)
 

@@ -56,10 +56,10 @@ def test_clients_are_chosen_by_their_certificate_and_by_how_they_encrypt(
         assert let_in(port, certificates, ["web", "lost", "alice", None]) == ["web"]
 
         web = client(certificates, "web")
-        answer = call(port, web)
-        assert answer is not None
-        assert (answer.version, answer.cipher) == ("TLSv1.2", CIPHER)
-        assert answer.certificate.serial_number == certificates.serial("server")
+        response = call(port, web)
+        assert response is not None
+        assert (response.version, response.cipher) == ("TLSv1.2", CIPHER)
+        assert response.certificate.serial_number == certificates.serial("server")
         web.set_ciphers(OTHER_CIPHER)
         assert call(port, web) is None
         newer = client(certificates, "web")
@@ -76,10 +76,10 @@ def test_a_member_makes_certificates_for_both_ports_that_last_as_long_as_asked(
         for port in (client_port(cluster), peer_port(cluster)):
             anybody = ssl.create_default_context()
             anybody.check_hostname, anybody.verify_mode = False, ssl.CERT_NONE
-            answer = call(port, anybody)
-            assert answer is not None
-            assert answer.version == "TLSv1.3"
-            found = answer.certificate
+            response = call(port, anybody)
+            assert response is not None
+            assert response.version == "TLSv1.3"
+            found = response.certificate
             assert found.subject.rfc4514_string() == found.issuer.rfc4514_string() == "O=etcd"
             lasts = found.not_valid_after_utc - found.not_valid_before_utc
             assert lasts == timedelta(days=3 * 365) + CLOCK_SKEW
@@ -164,8 +164,8 @@ def test_a_certificate_stands_for_its_user_unless_a_token_names_another(
         with pytest.raises(HTTPError) as refused:
             urlopen(f"{url}/v3/kv/range", b'{"key": "aW4vYQ=="}', context=context)
         assert refused.value.code == 400
-        with refused.value as answer:
-            assert answer.read().decode() == errors.GATEWAY_COMMON_NAME + "\n"
+        with refused.value as response:
+            assert response.read().decode() == errors.GATEWAY_COMMON_NAME + "\n"
 
 
 def test_passwords_cost_and_unused_tokens_last_as_much_as_asked(tmp_path: Path) -> None:

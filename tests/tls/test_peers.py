@@ -63,7 +63,7 @@ def logged(cluster: Cluster, number: int, text: str) -> bool:
     return text in cluster.members[number].log_path.read_text(errors="replace")
 
 
-def answer(
+def response(
     target: tuple[str, int], files: tuple[Path, Path] | None, authority: Path | None
 ) -> bytes:
     """Ask a peer port for the members; return all that comes back before it hangs up."""
@@ -106,7 +106,7 @@ def test_members_replicate_over_tls_and_answer_each_other(
     cluster.client(0).put(b"greeting", b"hello")
     cluster.wait_equal_hashes()
     authority, _ = certificates.files("ca")
-    found = answer(address(cluster, 0), certificates.files(PEER), authority)
+    found = response(address(cluster, 0), certificates.files(PEER), authority)
     assert b'"peerURLs":["https://127.0.0.1:' in found
 
 
@@ -124,13 +124,13 @@ def test_strangers_get_nothing(cluster: Cluster, certificates: Folder, tmp_path:
     ours = Authority(Pair(ca.read_bytes(), ca_key.read_bytes()))
     another = Authority.create("another", datetime.now(UTC))
     target = address(cluster, 0)
-    assert answer(target, None, None) == b""
-    assert answer(target, None, ca) == b""
-    assert answer(target, certificates.files("client-root"), ca) == b""
-    assert answer(target, issued(tmp_path, another, PEER, HERE), ca) == b""
-    assert answer(target, issued(tmp_path, ours, PEER, ["10.1.2.3"]), ca) == b""
-    assert answer(target, issued(tmp_path, ours, PEER, ["db1.invalid"]), ca) == b""
-    assert answer(target, issued(tmp_path, ours, PEER, ["localhost"]), ca) != b""
+    assert response(target, None, None) == b""
+    assert response(target, None, ca) == b""
+    assert response(target, certificates.files("client-root"), ca) == b""
+    assert response(target, issued(tmp_path, another, PEER, HERE), ca) == b""
+    assert response(target, issued(tmp_path, ours, PEER, ["10.1.2.3"]), ca) == b""
+    assert response(target, issued(tmp_path, ours, PEER, ["db1.invalid"]), ca) == b""
+    assert response(target, issued(tmp_path, ours, PEER, ["localhost"]), ca) != b""
     for reason in (
         "client certificate authentication failed",
         "x509: certificate is valid for 10.1.2.3, not 127.0.0.1",
@@ -187,7 +187,7 @@ def test_a_new_authority_is_used_without_a_restart(cluster: Cluster, certificate
     assert cluster.client(1).put(b"renewed", b"yes").header.revision
     ca, _ = certificates.files("ca")
     for number in range(3):
-        assert answer(address(cluster, number), certificates.files(PEER), ca) != b""
+        assert response(address(cluster, number), certificates.files(PEER), ca) != b""
     cluster.wait_equal_hashes()
 
 
@@ -210,7 +210,7 @@ def test_members_with_certificates_of_their_own_making_connect(tmp_path: Path) -
         cluster.client(0).put(b"greeting", b"hello")
         assert cluster.client(1).get(b"greeting").kvs[0].value == b"hello"
         made = cluster.members[0].data_dir / "fixtures" / "peer" / "cert.pem"
-        assert b'"id":' in answer(address(cluster, 0), None, made)
+        assert b'"id":' in response(address(cluster, 0), None, made)
 
 
 @pytest.mark.medium

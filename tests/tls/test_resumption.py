@@ -83,8 +83,8 @@ def serving(side: str, tls: TlsSettings) -> Iterator[Port]:
             await member.listen([f"https://127.0.0.1:{number}"])
             return number
         bound = listen_tcp("127.0.0.1", 0, SocketOptions())
-        turn = WriteCoalescer(asyncio.get_running_loop(), None)
-        listener = Listener(Site(_not_found), bound, turn, tls=ServerTls(tls))
+        coalescer = WriteCoalescer(asyncio.get_running_loop(), None)
+        listener = Listener(Site(_not_found), bound, coalescer, tls=ServerTls(tls))
         await listener.start()
         stack.push_async_callback(listener.stop, 0)
         return listener.port

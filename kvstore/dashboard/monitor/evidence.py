@@ -47,7 +47,7 @@ def quorum_of(state: ClusterState) -> Quorum:
         return Quorum.ELSEWHERE
     if claiming_a_leader(state):
         return Quorum.CLAIMED
-    if not answering(state) or without_metrics(state) or connected_but_unheard(state):
+    if not answering(state) or without_metrics(state) or connected_but_silent(state):
         return Quorum.UNKNOWN
     return Quorum.ELECTING if _can_elect(state) else Quorum.LOST
 
@@ -67,10 +67,10 @@ def without_metrics(state: ClusterState) -> list[MemberState]:
     return [member for member in answering(state) if not member.has_metrics]
 
 
-def connected_but_unheard(state: ClusterState) -> set[str]:
+def connected_but_silent(state: ClusterState) -> set[str]:
     """Return the ids of the members that are known to run, but did not answer this client."""
     heard = answering(state)
-    connected = {id_ for member in heard for id_ in _connected(member)} & _unheard(state)
+    connected = {id_ for member in heard for id_ in _connected(member)} & _silent(state)
     if any(member.is_kvstore for member in heard) or all(member.learner for member in heard):
         return connected
     # etcd 3.5 goes on listing a frozen or powered-off peer as connected. So such a peer counts as
@@ -83,7 +83,7 @@ def connected_but_unheard(state: ClusterState) -> set[str]:
 
 def may_serve_unseen(state: ClusterState) -> bool:
     """Return whether the voters that did not answer are enough for a quorum of their own."""
-    return 2 * len(_unheard(state) & _voters(state)) > len(_voters(state))
+    return 2 * len(_silent(state) & _voters(state)) > len(_voters(state))
 
 
 def _may_hang(member: MemberState) -> bool:
@@ -109,7 +109,7 @@ def _voters(state: ClusterState) -> set[str]:
     return _ids(state) - {member.id for member in state.members if member.learner}
 
 
-def _unheard(state: ClusterState) -> set[str]:
+def _silent(state: ClusterState) -> set[str]:
     """Return the ids of silent members, except new ones, which have neither leader nor data."""
     new = {id_ for id_, reason in reasons(state).items() if reason == "new"}
     return _ids(state) - {member.id for member in answering(state)} - new
@@ -117,7 +117,7 @@ def _unheard(state: ClusterState) -> set[str]:
 
 def _can_elect(state: ClusterState) -> bool:
     voters, waiting = _voters(state), reasons(state)
-    halves = {id_: _HALF_VOTES.get(waiting.get(id_), 0) for id_ in voters - _unheard(state)}
+    halves = {id_: _HALF_VOTES.get(waiting.get(id_), 0) for id_ in voters - _silent(state)}
     return any(
         sum(halves.get(id_, 0) for id_ in {member.id, *_connected(member)}) > len(voters)
         for member in answering(state)

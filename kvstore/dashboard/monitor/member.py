@@ -34,7 +34,7 @@ HEALTH_KEY: Final = b"health"
 """The key that ``etcdctl endpoint health`` reads."""
 SCRAPE_S: Final = 3.0
 """Interval between scrapes of a healthy member. Each keeps it busy for milliseconds."""
-SLOW: Final = 0.1
+SLOW_SHARE: Final = 0.1
 """Share of the timeout after which a member that has not answered is scraped meanwhile."""
 _ALARM: Final = re.compile(r"(?:memberID:(\d+)\s+)?alarm:(\w+)")
 _NOT_ON_LEARNER: Final = NOT_SUPPORTED_FOR_LEARNER.message.removeprefix("etcdserver: ")
@@ -85,7 +85,7 @@ class MemberMonitor:
     def refresh(self) -> asyncio.Task[None]:
         """Poll the endpoint, unless a poll is still in progress."""
         if self._task is None or self._task.done():
-            self._task = asyncio.create_task(self._ask())
+            self._task = asyncio.create_task(self._poll())
         return self._task
 
     async def close(self) -> None:
@@ -122,7 +122,7 @@ class MemberMonitor:
                         after = max(error.compact_revision, after + 1)
         return list(keys)
 
-    async def _ask(self) -> None:
+    async def _poll(self) -> None:
         state = MemberState(endpoint=self.url)
         calls = asyncio.gather(
             self._read(state, self._client),
@@ -170,7 +170,7 @@ class MemberMonitor:
 
     async def _scrape_if_slow(self, calls: asyncio.Future[Any]) -> Metrics:
         """Scrape if the calls are slow: a member that waits for its cluster serves only metrics."""
-        await asyncio.wait({calls}, timeout=self._timeout_s * SLOW)
+        await asyncio.wait({calls}, timeout=self._timeout_s * SLOW_SHARE)
         return Metrics() if calls.done() else await self._scraper.scrape()
 
     async def _try(self, name: str, request: Any) -> Any:
@@ -253,7 +253,7 @@ def take_metrics(state: MemberState, metrics: Metrics) -> None:
     def present(name: str) -> list[dict[str, str]]:
         return [labels for labels, value in metrics.series(name) if value]
 
-    def whole(name: str) -> int | None:
+    def integer(name: str) -> int | None:
         value = metrics.value(name)
         return None if value is None else int(value)
 
@@ -262,20 +262,20 @@ def take_metrics(state: MemberState, metrics: Metrics) -> None:
         state.has_metrics = True
         if started_at := metrics.value("process_start_time_seconds"):
             state.uptime_s = max(metrics.taken_at - started_at, 0)
-    state.claims_to_lead = bool(whole("etcd_server_is_leader"))
-    if (has_leader := whole("etcd_server_has_leader")) is not None:
+    state.claims_to_lead = bool(integer("etcd_server_is_leader"))
+    if (has_leader := integer("etcd_server_has_leader")) is not None:
         state.has_leader = bool(has_leader)
-    state.learner = bool(whole("etcd_server_is_learner"))
-    state.commit_index = whole("etcd_server_proposals_committed_total")
-    state.applied_index = whole("etcd_server_proposals_applied_total")
-    state.last_log_term = whole("kvstore_server_last_log_term")
-    state.last_log_index = whole("kvstore_server_last_log_index")
-    state.others_serve = bool(whole("kvstore_server_others_serve"))
-    state.watchers = whole("etcd_debugging_mvcc_watcher_total")
-    state.keys = whole("etcd_debugging_mvcc_keys_total")
-    state.is_kvstore = whole("kvstore_reads_refused_total") is not None
-    state.db_bytes = whole("etcd_mvcc_db_total_size_in_bytes")
-    state.quota_bytes = max(whole("etcd_server_quota_backend_bytes") or 0, 0) or None
+    state.learner = bool(integer("etcd_server_is_learner"))
+    state.commit_index = integer("etcd_server_proposals_committed_total")
+    state.applied_index = integer("etcd_server_proposals_applied_total")
+    state.last_log_term = integer("kvstore_server_last_log_term")
+    state.last_log_index = integer("kvstore_server_last_log_index")
+    state.others_serve = bool(integer("kvstore_server_others_serve"))
+    state.watchers = integer("etcd_debugging_mvcc_watcher_total")
+    state.keys = integer("etcd_debugging_mvcc_keys_total")
+    state.is_kvstore = integer("kvstore_reads_refused_total") is not None
+    state.db_bytes = integer("etcd_mvcc_db_total_size_in_bytes")
+    state.quota_bytes = max(integer("etcd_server_quota_backend_bytes") or 0, 0) or None
     state.alarms_known = state.is_kvstore  # etcd 3.5 has no such metric
     for labels in present("etcd_debugging_server_alarms"):
         state.alarms.append((labels.get("alarm_type", ""), labels.get("server_id", "")))

@@ -9,7 +9,7 @@ from kvstore.dashboard.monitor.evidence import (
     Quorum,
     answering,
     claiming_a_leader,
-    connected_but_unheard,
+    connected_but_silent,
     may_serve_unseen,
     quorum_of,
     without_metrics,
@@ -60,7 +60,7 @@ def _claimed(members: list[MemberState]) -> Problem:
 
 
 def _unknown(state: ClusterState) -> Problem:
-    if unheard := sorted(connected_but_unheard(state)):
+    if unheard := sorted(connected_but_silent(state)):
         names = {member.id: member.name for member in state.members}
         whom = listing([names.get(id_, f"member {id_}") for id_ in unheard])
         text = (

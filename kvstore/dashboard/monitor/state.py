@@ -116,8 +116,6 @@ class Comparison:
 
 @dataclass(slots=True)
 class ClusterState:
-    """The whole cluster at one moment."""
-
     members: list[MemberState]
     links: list[Link] = field(default_factory=list)
     summary: str = ""

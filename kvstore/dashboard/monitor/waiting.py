@@ -34,7 +34,6 @@ def serves_elsewhere(state: ClusterState) -> bool:
 
 
 def waiting_problems(state: ClusterState) -> Iterator[Problem]:
-    """Yield a problem for each member that waits."""
     members = {member.id: member for member in state.members}
     for id_, reason in sorted(reasons(state).items()):
         member = members.get(id_, MemberState(id=id_, name=f"member {id_}"))

@@ -48,8 +48,6 @@ Check = Callable[[Grants, Any, Leases], bool]
 
 
 class Rule(NamedTuple):
-    """The rule of one RPC."""
-
     access: Access
     allows: Check | None = None
     """Returns whether the grants suffice for a request. Only with `Access.CONTENT`."""

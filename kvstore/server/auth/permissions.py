@@ -25,7 +25,7 @@ _EVERYTHING: Final = Ranges([(b"", FROM_KEY)])
 
 @dataclass(frozen=True, slots=True)
 class Grants:
-    """What one user may do."""
+    """The roles and key permissions of one user."""
 
     user: str
     """Empty for `NOBODY`."""

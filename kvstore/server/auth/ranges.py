@@ -20,8 +20,6 @@ FROM_KEY: Final = b"\0"
 
 
 class Ranges:
-    """A set of keys."""
-
     __slots__ = ("_bounds",)
 
     def __init__(self, intervals: Iterable[tuple[bytes, bytes]]) -> None:

@@ -78,7 +78,6 @@ def decode_user(value: bytes) -> User:
 
 
 def encode_role(role: Role) -> bytes:
-    """Serialize a role for table AUTH."""
     # AuthRoleGetResponse has permissions in the same field, and encodes thousands in one call.
     permissions = AuthRoleGetResponse(perm=role.permissions).SerializeToString()
     return _field(_NAME, role.name.encode()) + permissions

@@ -92,8 +92,6 @@ def is_from_unapplied_entry(token: str, applied: int) -> bool:
 
 
 class SimpleTokens:
-    """The tokens of --auth-token=simple."""
-
     __slots__ = ("_limit", "_renewal_s", "_tokens", "_ttl_s")
 
     unix_time: ClassVar[bool] = False

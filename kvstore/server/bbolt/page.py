@@ -20,8 +20,6 @@ _PAGE_ID_BYTES = 8
 
 @dataclass(frozen=True, slots=True)
 class Page:
-    """A page as its header describes it."""
-
     number: int
     """Page number. An inline bucket's page has the number of the leaf that contains it."""
     kind: int

@@ -198,7 +198,6 @@ class _Level:
         return self._above.finish()
 
     def _write(self, count: int) -> None:
-        """Write a page with the first `count` children."""
         children, self._entries = self._entries[:count], self._entries[count:]
         if self._above is None:
             self._above = _Level(self._writer)

@@ -103,8 +103,8 @@ class RotatingFile(logging.Handler):
         self._path = Path(path).resolve()
         self._rotation = rotation
         self._max_bytes = rotation.max_size_mb * MEGABYTE
-        self._tidying = threading.Lock()
-        self._tidiers: list[threading.Thread] = []
+        self._cleanup_lock = threading.Lock()
+        self._cleaners: list[threading.Thread] = []
         self._size = os.fstat(self.stream.fileno()).st_size
         if self._size >= self._max_bytes:
             self._rotate()
@@ -121,8 +121,8 @@ class RotatingFile(logging.Handler):
 
     def close(self) -> None:
         """Close the file, after waiting for the threads that tidy up."""
-        for tidier in self._tidiers:
-            tidier.join()
+        for cleaner in self._cleaners:
+            cleaner.join()
         self.stream.close()
         super().close()
 
@@ -146,10 +146,10 @@ class RotatingFile(logging.Handler):
         except OSError as error:
             print(f"cannot rotate the log file {self._path}: {error}", file=sys.stderr)
             return
-        self._tidiers = [tidier for tidier in self._tidiers if tidier.is_alive()]
-        tidier = threading.Thread(target=self._tidy, name="log-rotation", daemon=True)
-        self._tidiers.append(tidier)
-        tidier.start()
+        self._cleaners = [cleaner for cleaner in self._cleaners if cleaner.is_alive()]
+        cleaner = threading.Thread(target=self._clean_up, name="log-rotation", daemon=True)
+        self._cleaners.append(cleaner)
+        cleaner.start()
 
     def _backup_path(self) -> Path:
         """Return an unused name; if necessary, with a time some milliseconds from now."""
@@ -162,10 +162,10 @@ class RotatingFile(logging.Handler):
                 return path
             moment += timedelta(milliseconds=1)
 
-    def _tidy(self) -> None:
+    def _clean_up(self) -> None:
         """Remove and compress rotated files. Anything that fails is left for the next time."""
         rotation = self._rotation
-        with self._tidying, contextlib.suppress(OSError):
+        with self._cleanup_lock, contextlib.suppress(OSError):
             backups = self._backups()
             kept = sorted(set(backups.values()), reverse=True)[: rotation.max_backups or None]
             for path, stamp in backups.items():

@@ -53,7 +53,7 @@ class AccessControl:
         origin = sent.decode("latin-1")
         listed = _without_default_port(origin) in self._origins
         if self._origins and not listed and _is_foreign(exchange, origin):
-            await respond(exchange, _foreign(origin))
+            await respond(exchange, _forbidden_origin(origin))
             return
         if not exchange.is_websocket:
             if not self._origins:
@@ -98,7 +98,7 @@ def _cors_fields(origin: bytes) -> list[Field]:
     return [*_CORS_FIELDS, (b"access-control-allow-origin", origin)]
 
 
-def _foreign(origin: str) -> Response:
+def _forbidden_origin(origin: str) -> Response:
     text = (
         f"Pages from {origin!r} may not use this server.\n"
         "\n"

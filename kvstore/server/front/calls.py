@@ -32,11 +32,11 @@ if TYPE_CHECKING:
 
 StreamKind = Literal["client_stream", "server_stream", "bidi_stream"]
 
-HANDLING_S: Final = (0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5, 5.0, 10.0)
-REQUEST_S: Final = exponential(0.001, 2, 14)
+HANDLING_BUCKETS_S: Final = (0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5, 5.0, 10.0)
+REQUEST_BUCKETS_S: Final = exponential(0.001, 2, 14)
 """Buckets of grpc_server_handling_seconds and of etcd_server_request_duration_…, seconds."""
 
-_TIMING_S: Final = tuple(sorted({*HANDLING_S, *REQUEST_S}))
+_BUCKETS_S: Final = tuple(sorted({*HANDLING_BUCKETS_S, *REQUEST_BUCKETS_S}))
 
 _TICKS_PER_S: Final = 100
 """Resolution of the timers for deadlines."""
@@ -59,12 +59,12 @@ log = logging.getLogger("kvstore.front.calls")
 class Timing:
     """Durations in seconds, for successes and failures separately.
 
-    The default buckets are the union of `HANDLING_S` and `REQUEST_S`.
+    The default buckets are the union of `HANDLING_BUCKETS_S` and `REQUEST_BUCKETS_S`.
     """
 
     __slots__ = ("failed", "ok")
 
-    def __init__(self, bounds: tuple[float, ...] = _TIMING_S) -> None:
+    def __init__(self, bounds: tuple[float, ...] = _BUCKETS_S) -> None:
         self.ok = Histogram(bounds)
         self.failed = Histogram(bounds)
 
@@ -234,7 +234,6 @@ class Call:
 
     @property
     def method(self) -> Method:
-        """The RPC, with its counters."""
         return self._plan.method
 
     @property
@@ -464,7 +463,6 @@ class Deadlines:
         calls[call] = None
 
     def discard(self, call: Call) -> None:
-        """Forget a call that is over."""
         if call.tick:
             calls = self._due.get(call.tick)
             if calls is not None:

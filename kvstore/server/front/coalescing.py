@@ -16,7 +16,7 @@ from typing import Final, Protocol
 
 from kvstore.server.scheduling.scheduler import Scheduler, Work
 
-LAZY_S: Final = 0.01
+PING_ACK_DELAY_S: Final = 0.01
 """Longest delay of a PING's acknowledgement. Go's gRPC sends a PING and a window update for each
 response, unless its last PING is unacknowledged. So the delay avoids most of these frames."""
 
@@ -59,15 +59,14 @@ class WriteCoalescer:
             self._loop.call_soon(self.run, work)
 
     def flush_soon(self, protocol: Flushable) -> None:
-        """Flush a connection soon."""
         if not self._unflushed and not self._coalescing:
             self._loop.call_soon(self.flush)
         self._unflushed.append(protocol)
 
     def lazily(self, send: Callable[[], None]) -> None:
-        """Call a function within `LAZY_S`."""
+        """Call a function within `PING_ACK_DELAY_S`."""
         if not self._lazy:
-            self._loop.call_later(LAZY_S, self.run, self._send_lazy)
+            self._loop.call_later(PING_ACK_DELAY_S, self.run, self._send_lazy)
         self._lazy[send] = None
 
     def _send_lazy(self) -> None:

@@ -17,7 +17,7 @@ from kvstore.server.front.calls import parse_timeout
 from kvstore.server.front.messages import PREFIX_BYTES, status_fields
 from kvstore.server.http2.connection import SHARE_BYTES, UNLIMITED, Connection
 from kvstore.server.http2.frames import DATA, END_HEADERS, END_STREAM, FRAME_BYTES, head
-from kvstore.server.http2.head import Heads
+from kvstore.server.http2.head import HeadCache
 from kvstore.server.http2.hpack import indexed, literal
 from kvstore.server.http2.sending import Stream, nothing
 from kvstore.server.http2.upload_memory import UploadMemory
@@ -28,9 +28,9 @@ STATUS_200: Final = b"\x88"
 
 _CONTENT_TYPE: Final = (b"content-type", b"application/grpc")
 _STATUS_OK: Final = (b"grpc-status", b"0")
-START: Final = STATUS_200 + literal(*_CONTENT_TYPE)
+RESPONSE_HEADERS: Final = STATUS_200 + literal(*_CONTENT_TYPE)
 """The header section of every response."""
-OK: Final = literal(*_STATUS_OK)
+OK_TRAILERS: Final = literal(*_STATUS_OK)
 
 _FIRST_START: Final = STATUS_200 + indexed(*_CONTENT_TYPE)
 _FIRST_OK: Final = indexed(*_STATUS_OK)
@@ -40,7 +40,7 @@ _INDEXED_OK: Final = b"\xbe"
 
 _HEADERS: Final = len(_INDEXED_START) << 8 | 1
 _TRAILERS: Final = len(_INDEXED_OK) << 8 | 1
-_LAST: Final = END_HEADERS | END_STREAM
+_TRAILER_FLAGS: Final = END_HEADERS | END_STREAM
 _pack_start = Struct(">IBI2sIBIBI").pack
 """Packs a HEADERS frame with `_INDEXED_START`, a DATA frame header, and the message's prefix."""
 _pack_trailers = Struct(">IBI1s").pack
@@ -53,13 +53,13 @@ FEW_RESPONSES: Final = 2
 requests from the second. Both limits need more than `FEW_RESPONSES` responses, so that a single
 long response blocks no small calls. Streams do not count: each has its own flow control."""
 
-SILENCE_S: Final = 60.0
+UPLOAD_IDLE_S: Final = 60.0
 """Time after which an upload is aborted if its client could send more and does not, seconds."""
 
 _MAX_TIMEOUT_MS: Final = 99_999_999
 """Longest grpc-timeout in milliseconds."""
 
-SMALL_TABLE: Final = 4096
+MIN_TABLE_BYTES: Final = 4096
 """A client with a smaller HPACK table gets header fields as literals."""
 
 
@@ -83,7 +83,7 @@ class GrpcConnection(Connection):
 
     def __init__(
         self,
-        heads: Heads,
+        heads: HeadCache,
         peer: str = "",
         *,
         max_streams: int = UNLIMITED,
@@ -133,7 +133,7 @@ class GrpcConnection(Connection):
         for upload in self.uploads(now):
             received_at = max(received_at, upload.received_at)
             upload.active_at = max(upload.active_at, received_at) if upload.queue is None else now
-            silent = now - upload.active_at > SILENCE_S
+            silent = now - upload.active_at > UPLOAD_IDLE_S
             if silent or now - upload.began_at > _timeout_s(upload):
                 self.give_up(upload)
                 self.refuse(upload.number, CONTEXT_DEADLINE_EXCEEDED)
@@ -183,7 +183,7 @@ class GrpcConnection(Connection):
             0,
             size - PREFIX_BYTES,
         )
-        out.append(start + message + _pack_trailers(_TRAILERS, _LAST, number, _INDEXED_OK))
+        out.append(start + message + _pack_trailers(_TRAILERS, _TRAILER_FLAGS, number, _INDEXED_OK))
         if self._window_increments or self._truncated:
             self.answered(number)
 
@@ -204,10 +204,10 @@ class GrpcConnection(Connection):
         stream = Stream(self, number, ended=number not in self._truncated)
         self._truncated.discard(number)
         self.streams[number] = stream
-        stream.respond(START)
+        stream.respond(RESPONSE_HEADERS)
         stream.write(prefix)
         stream.write(message)
-        stream.finish(OK)
+        stream.finish(OK_TRAILERS)
         if not stream.gone:
             self._unread += 1
             self._unread_bytes += size
@@ -222,12 +222,12 @@ class GrpcConnection(Connection):
     def refuse(self, number: int, status: Status) -> None:
         """Send an error status as a trailers-only response."""
         self.streams.pop(number, None)
-        self.section(number, START + status_fields(status), last=True)
+        self.section(number, RESPONSE_HEADERS + status_fields(status), last=True)
         self.answered(number)
 
     def table_resized(self, size: int) -> None:
         """Use literals if the client's HPACK table is smaller than the default."""
-        if size < SMALL_TABLE:
+        if size < MIN_TABLE_BYTES:
             self._fields_indexed = False
             self._literals_only = True
             self._size_update = b"\x20"  # the new size is 0 (RFC 7541, section 4.2)

@@ -101,7 +101,6 @@ def error(status: int, text: str, headers: Iterable[tuple[str, str]] = ()) -> Re
 
 
 async def respond(exchange: Exchange, response: Response) -> None:
-    """Send a complete response."""
     fields = [(b"content-type", response.content_type.encode())]
     fields += [(name.encode(), value.encode()) for name, value in response.headers]
     await exchange.send_response(response.status, fields, response.body)

@@ -40,7 +40,7 @@ IGNORED_BYTES: Final = 262_144
 """Bytes of a request body that are discarded after an early response, so that the connection can be
 reused. Go's server has the same limit."""
 
-HEADER_S: Final = 10.0
+HEADER_TIMEOUT_S: Final = 10.0
 """Timeout for a header section, and for the rest of a body that is being discarded, seconds."""
 
 HALF_CLOSED_S: Final = 10.0
@@ -90,13 +90,11 @@ class Http1Exchange(Exchange):
         self._waiter: asyncio.Future[None] | None = None
 
     def arrived(self, data: bytes) -> None:
-        """Buffer a piece of the request body."""
         self._data += data  # a list of small pieces would take much more memory
         self._wake()
 
     @property
     def unread(self) -> int:
-        """Bytes that the application has not read."""
         return len(self._data)
 
     def complete(self) -> None:
@@ -214,7 +212,7 @@ class Http1Protocol(asyncio.Protocol):
             if type(event) is h11.Request:
                 self._begin(event)
             elif type(event) is h11.Data:
-                self._body(bytes(event.data))
+                self._on_body(bytes(event.data))
             elif type(event) is h11.EndOfMessage:
                 if self._upgrade is not None:
                     self._switch_to_websocket(self._upgrade)
@@ -245,9 +243,9 @@ class Http1Protocol(asyncio.Protocol):
         self._exchange = Http1Exchange(self, request, self._peer, secure=self._secure)
         self._exchange.common_name = self._common_name
         self._exchange.task = self._site.run(self._site.serve_http(self._exchange))
-        self._exchange.task.add_done_callback(self._done)
+        self._exchange.task.add_done_callback(self._on_task_done)
 
-    def _body(self, data: bytes) -> None:
+    def _on_body(self, data: bytes) -> None:
         exchange = self._exchange
         self._received += len(data)
         if exchange is None:  # the response has been sent already
@@ -289,7 +287,7 @@ class Http1Protocol(asyncio.Protocol):
         if rest:
             protocol.data_received(rest)
 
-    def _done(self, task: asyncio.Task[None]) -> None:
+    def _on_task_done(self, task: asyncio.Task[None]) -> None:
         """Continue with the next request once the application's task has ended."""
         if self._exchange is None or self._exchange.task is not task:
             return
@@ -323,7 +321,6 @@ class Http1Protocol(asyncio.Protocol):
         return self.closing
 
     def go_on(self) -> None:
-        """Process the deferred input."""
         self._deferred = False
         self.consumed()
         self._advance(scheduled=True)
@@ -385,7 +382,6 @@ class Http1Protocol(asyncio.Protocol):
             writable.set_result(None)
 
     async def writable(self) -> None:
-        """Wait until the socket is writable again."""
         if self._writable is not None:
             await asyncio.shield(self._writable)
 
@@ -418,6 +414,7 @@ class Http1Protocol(asyncio.Protocol):
             if not self._exchange.started and now - self._half_closed_at > HALF_CLOSED_S:
                 self._transport.abort()
         elif (
-            not (self._deferred or self._is_between_requests()) and now - self._begun_at > HEADER_S
+            not (self._deferred or self._is_between_requests())
+            and now - self._begun_at > HEADER_TIMEOUT_S
         ):
             self._bad_request(408)

@@ -30,7 +30,7 @@ UNREAD_BYTES: Final = 2 << 30
 message that gRPC clients accept. Requests buffered in streams count too. Above the limit, the
 client with the most unread bytes is disconnected."""
 
-SILENT_S: Final = 1.0
+FIRST_REQUEST_S: Final = 1.0
 """Time for a new client to send its first request while others wait for its slot, seconds."""
 
 STOP_GRACE_S: Final = 1.0
@@ -89,7 +89,7 @@ class Listener:
             coalescer: shared by all ports of a process; by default this one has its own.
             http1: serve HTTP/1.1 in addition to HTTP/2.
             max_connections: at this limit, a new client replaces one that has sent no request
-                within `SILENT_S`, or else waits in the kernel's queue; 0 means no limit.
+                within `FIRST_REQUEST_S`, or else waits in the kernel's queue; 0 means no limit.
             max_unread: bytes of responses that clients may leave unread.
             tls: the TLS settings; None turns TLS off.
             plain: also serve clients without TLS.
@@ -180,12 +180,12 @@ class Listener:
             task.add_done_callback(self._connecting.discard)
 
     def _evict_silent(self) -> bool:
-        """Close the oldest connection without a request for `SILENT_S`. Return False if none.
+        """Close the oldest connection whose first request is overdue. Return False if none is.
 
         Otherwise clients could occupy all slots without a certificate or a request.
         """
         protocol, since = next(iter(self._silent.items()), (None, 0.0))
-        if protocol is None or self._loop.time() < since + SILENT_S:
+        if protocol is None or self._loop.time() < since + FIRST_REQUEST_S:
             return False
         del self._silent[protocol]
         if self._problems.is_due("too many connections"):
@@ -233,7 +233,6 @@ class Listener:
         self._silent.pop(protocol, None)
 
     def closed(self, protocol: ClientProtocol) -> None:
-        """Forget a connection that has ended."""
         self._silent.pop(protocol, None)
         if self.protocols.pop(protocol, self) is not self:
             self._free_slot()

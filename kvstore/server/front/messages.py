@@ -67,7 +67,7 @@ def only_message(body: bytes, limit: int, encoding: bytes) -> bytes:
     if len(body) != PREFIX_BYTES + size:
         raise EtcdError(TRUNCATED if len(body) < PREFIX_BYTES + size else _MANY_MESSAGES)
     payload = body[PREFIX_BYTES:]
-    return unpacked(flag, payload, limit, encoding) if flag else payload
+    return decompress(flag, payload, limit, encoding) if flag else payload
 
 
 def check_size(size: int, limit: int) -> None:
@@ -77,7 +77,7 @@ def check_size(size: int, limit: int) -> None:
         raise EtcdError(Status(Code.RESOURCE_EXHAUSTED, text))
 
 
-def unpacked(flag: int, payload: bytes, limit: int, encoding: bytes) -> bytes:
+def decompress(flag: int, payload: bytes, limit: int, encoding: bytes) -> bytes:
     """Decompress a flagged message, but never to more than the limit. Raises EtcdError."""
     if flag != 1:
         raise EtcdError(Status(Code.INTERNAL, f"grpc: received unexpected payload format {flag}"))
@@ -131,9 +131,9 @@ class Splitter:
             return None
         self._at = start + size
         payload = self._buffer[start : self._at]
-        return unpacked(flag, payload, self._limit, self._encoding) if flag else payload
+        return decompress(flag, payload, self._limit, self._encoding) if flag else payload
 
-    def several(self, most: int) -> list[bytes]:
+    def next_batch(self, most: int) -> list[bytes]:
         """Return up to `most` buffered messages. Compressed or invalid ones are left to `next`."""
         buffer, at = self._buffer, self._at
         messages: list[bytes] = []

@@ -79,16 +79,16 @@ class Pipeline:
     """One pipelined call. It keeps reading while earlier requests are being served."""
 
     __slots__ = (
-        "_again",
         "_batches",
         "_busy",
         "_call",
         "_duplex",
-        "_last",
+        "_final_status",
+        "_paused",
+        "_rerun",
         "_router",
         "_unanswered",
         "_unchecked",
-        "_waits",
     )
 
     def __init__(self, router: GrpcRouter, call: Call, duplex: Duplex) -> None:
@@ -97,11 +97,11 @@ class Pipeline:
         self._unanswered = 0
         self._unchecked: list[Any] = []
         """Requests to authorize again once this member has caught up with the leader."""
-        self._last: Status | None = None
+        self._final_status: Status | None = None
         """The call's final status, sent after its responses; None while requests are read."""
-        self._waits = False
+        self._paused = False
         """Whether reading waits for a time slice, or for this member to catch up."""
-        self._busy = self._again = False
+        self._busy = self._rerun = False
 
     def begin(self, timeout: bytes) -> None:
         """Serve the call until it ends."""
@@ -124,21 +124,21 @@ class Pipeline:
 
     def advance(self, *, scheduled: bool = False) -> None:
         """Send the responses that are due, and serve the requests that have arrived."""
-        self._again = True
+        self._rerun = True
         if self._busy:  # re-entered from a write or a handler
             return
         self._busy, call = True, self._call
         try:
-            while self._again and not call.over:
-                self._again = False
+            while self._rerun and not call.over:
+                self._rerun = False
                 if self._duplex.gone:
                     self._end(CANCELED)
                     return
                 self._send()
                 self._read(scheduled=scheduled)
                 scheduled = False
-                if self._last is not None and not (self._batches or self._duplex.full):
-                    self._end(self._last)
+                if self._final_status is not None and not (self._batches or self._duplex.full):
+                    self._end(self._final_status)
         except Exception as error:
             self._end(call.status_of(error))
         finally:
@@ -157,9 +157,9 @@ class Pipeline:
 
     def _read(self, *, scheduled: bool) -> None:
         router, method = self._router, self._call.method
-        while self._last is None and not self._waits and self._unanswered < MAX_UNANSWERED:
+        while self._final_status is None and not self._paused and self._unanswered < MAX_UNANSWERED:
             if not (scheduled or router.scheduler.has_time()):  # a body may hold 100,000 messages
-                self._waits = True
+                self._paused = True
                 router.scheduler.submit(Work.REQUESTS, self._resume)
                 return
             requests: list[Any] = []
@@ -167,7 +167,7 @@ class Pipeline:
             try:
                 payloads = self._duplex.take(MAX_UNANSWERED - self._unanswered)
                 if not payloads:
-                    self._last = OK if payloads is None else None
+                    self._final_status = OK if payloads is None else None
                     return
                 for payload in payloads:
                     requests.append(router.parse_streamed(method, payload))  # noqa: PERF401
@@ -198,15 +198,15 @@ class Pipeline:
     def _refuse(self, error: EtcdError) -> None:
         """Stop reading, and fail the call after the responses to the earlier requests."""
         self._call.method.receive_failures += 1
-        self._last = self._call.status_of(error)
+        self._final_status = self._call.status_of(error)
 
     def _wait_for(self, caught_up: asyncio.Future[None], *, required: bool) -> None:
         """Resume reading after `caught_up`. `required`: if that future fails, so does the call."""
-        last, self._last, self._waits = self._last, None, True
+        last, self._final_status, self._paused = self._final_status, None, True
 
         def arrived(_: object) -> None:
             error = None if caught_up.cancelled() else caught_up.exception()
-            self._last = last
+            self._final_status = last
             if required and isinstance(error, EtcdError):
                 self._unchecked = []
                 self._refuse(error)
@@ -215,7 +215,7 @@ class Pipeline:
         caught_up.add_done_callback(arrived)
 
     def _resume(self) -> bool:
-        requests, self._unchecked, self._waits = self._unchecked, [], False
+        requests, self._unchecked, self._paused = self._unchecked, [], False
         if not self._call.over:
             try:
                 self._serve(requests, final=True)

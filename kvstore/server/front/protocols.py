@@ -7,7 +7,7 @@ import logging
 from functools import partial
 from typing import TYPE_CHECKING, Final
 
-from kvstore.server.front.coalescing import LAZY_S, WriteCoalescer
+from kvstore.server.front.coalescing import PING_ACK_DELAY_S, WriteCoalescer
 from kvstore.server.front.connection import GrpcConnection
 from kvstore.server.front.site import Site
 from kvstore.server.http2.frames import PING, PREFACE, ConnectionFailure, Error, frame
@@ -36,9 +36,10 @@ BUFFER_BYTES: Final = 1 << 17
 """Size of a connection's write buffer, in this process and again in the kernel. A watch event
 queues after these bytes, but can overtake the rest of a long response."""
 
-BUSY_CLIENT_GAP_S: Final = LAZY_S / 2
-"""PING acknowledgements are delayed (`LAZY_S`) only if a client's requests come at most this far
-apart. With fewer requests, a separate write for them would cost more than the delay saves."""
+BUSY_CLIENT_GAP_S: Final = PING_ACK_DELAY_S / 2
+"""PING acknowledgements are delayed (`PING_ACK_DELAY_S`) only if a client's requests come at most
+this far apart. With fewer requests, a separate write for them would cost more than the delay
+saves."""
 
 LINGER_S: Final = 2.0
 """Time for the client to close a connection after the server has half-closed it, seconds."""
@@ -241,7 +242,6 @@ class Http2Protocol(asyncio.Protocol):
             connection.fail(ConnectionFailure(Error.ENHANCE_YOUR_CALM, text))
 
     def flush(self) -> None:
-        """Write the buffered output to the socket."""
         connection, transport = self.connection, self._transport
         if self._received_at - self._flushed_input_at > BUSY_CLIENT_GAP_S:
             connection.flush_lazy()

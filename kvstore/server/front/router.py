@@ -242,7 +242,7 @@ class GrpcRouter:
         method.started += 1
         call = Call(plan, caller, number, body)
         try:
-            (plan.calls or self._begin(plan, self._unary_clients))[0] += 1
+            (plan.calls or self._check_plan(plan, self._unary_clients))[0] += 1
             if plan.hasleader and not self.has_leader():
                 raise EtcdError(NO_LEADER)
             if timeout or plan.timeout is not None:
@@ -344,7 +344,7 @@ class GrpcRouter:
         result: Outcome = method.serve(call, message)
         return result
 
-    def _begin(self, plan: Plan, clients: Clients) -> list[int]:
+    def _check_plan(self, plan: Plan, clients: Clients) -> list[int]:
         """Check a plan on first use, and return the call counter for its client API version."""
         if plan.refusal is not None:
             raise EtcdError(plan.refusal)
@@ -417,7 +417,7 @@ class GrpcRouter:
         self._streams[call] = None
         if self._stopped:
             raise EtcdError(STOPPED)
-        (plan.calls or self._begin(plan, self._stream_clients))[0] += 1
+        (plan.calls or self._check_plan(plan, self._stream_clients))[0] += 1
         if plan.hasleader and not self.has_leader():
             raise EtcdError(NO_LEADER)
         if self.learner:
@@ -428,7 +428,6 @@ class GrpcRouter:
         return None if plan.credentials is None else self.await_login(call)
 
     def close_stream(self, call: Call, status: Status) -> None:
-        """Forget a streaming call that has ended."""
         del self._streams[call]
         call.close(status)
 

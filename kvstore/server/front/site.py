@@ -1,6 +1,6 @@
 """Routes the requests of a port: gRPC calls to the router, all others to an HTTP application.
 
-The route is chosen once for each distinct header section, and cached in `http2.head.Heads`.
+The route is chosen once for each distinct header section, and cached in `http2.head.HeadCache`.
 """
 
 from __future__ import annotations
@@ -15,7 +15,7 @@ from typing import Any, Final
 from kvstore.api.errors import Code, EtcdError, Status
 from kvstore.server.cycles import drop_cancellation
 from kvstore.server.front.calls import Call, Plan
-from kvstore.server.front.connection import START, GrpcConnection
+from kvstore.server.front.connection import RESPONSE_HEADERS, GrpcConnection
 from kvstore.server.front.exchange import Exchange, HttpApp, error, respond
 from kvstore.server.front.messages import PREFIX_BYTES, only_message, read_prefix, status_fields
 from kvstore.server.front.pipelined import Pipeline
@@ -23,7 +23,7 @@ from kvstore.server.front.router import GrpcRouter
 from kvstore.server.front.streams import Http2Exchange, RpcDuplex, RpcStream
 from kvstore.server.http2.connection import UNLIMITED
 from kvstore.server.http2.frames import ConnectionFailure
-from kvstore.server.http2.head import Head, Heads
+from kvstore.server.http2.head import Head, HeadCache
 from kvstore.server.http2.hpack import literal
 from kvstore.server.http2.sending import Stream
 from kvstore.server.http2.upload_memory import UploadMemory
@@ -32,7 +32,7 @@ from kvstore.server.scheduling.scheduler import Scheduler
 _GRPC: Final = b"application/grpc"
 _NOT_POST: Final = Status(Code.INTERNAL, "gRPC requests must use the POST method")
 
-END_S: Final = 1.0
+CANCEL_WAIT_S: Final = 1.0
 """Time for cancelled tasks to end, seconds."""
 
 log = logging.getLogger("kvstore.front.site")
@@ -67,9 +67,9 @@ class Limits:
     body_bytes: int = 0
 
 
-def _expected_size(begin: bytearray) -> int:
+def _expected_size(prefix: bytearray) -> int:
     """Return the size of a unary call's body by its prefix, or 0 if that is incomplete."""
-    return PREFIX_BYTES + int(read_prefix(begin)[1]) if len(begin) >= PREFIX_BYTES else 0
+    return PREFIX_BYTES + int(read_prefix(prefix)[1]) if len(prefix) >= PREFIX_BYTES else 0
 
 
 class Site:
@@ -86,7 +86,7 @@ class Site:
         self, http: HttpApp, router: GrpcRouter | None = None, limits: Limits | None = None
     ) -> None:
         self.http = http
-        self.heads = Heads(self._route)
+        self.heads = HeadCache(self._route)
         self.limits = limits or Limits()
         self._router = router
         self.upload_memory = router.upload_memory if router is not None else UploadMemory()
@@ -114,16 +114,16 @@ class Site:
             return
         head.plan = plan
         head.streamed = plan.method.kind != "unary"
-        head.enough = self._is_refused
+        head.can_end_early = self._is_refused
         head.expected = _expected_size
 
-    def _is_refused(self, begin: bytearray) -> bool:
+    def _is_refused(self, prefix: bytearray) -> bool:
         """Return whether the beginning of a unary call's body shows that the call will fail."""
         assert self._router is not None
-        if len(begin) < PREFIX_BYTES:
+        if len(prefix) < PREFIX_BYTES:
             return False
-        size: int = read_prefix(begin)[1]
-        return size > self._router.max_recv_bytes or len(begin) > PREFIX_BYTES + size
+        size: int = read_prefix(prefix)[1]
+        return size > self._router.max_recv_bytes or len(prefix) > PREFIX_BYTES + size
 
     def common_name(self, transport: asyncio.BaseTransport) -> str:
         """Return the name in the client's certificate if it stands for a user, else ""."""
@@ -183,7 +183,7 @@ class Site:
     ) -> None:
         if type(plan) is Refusal:
             status = literal(b":status", b"%d" % plan.http_status)
-            stream.finish(status + START[1:] + status_fields(plan.status))
+            stream.finish(status + RESPONSE_HEADERS[1:] + status_fields(plan.status))
         elif type(plan) is Plan:
             assert self._router is not None
             limit = self._router.max_recv_bytes
@@ -200,7 +200,6 @@ class Site:
             exchange.task = self.run(self.serve_http(exchange))
 
     def run(self, work: Coroutine[Any, Any, None]) -> asyncio.Task[None]:
-        """Serve a request in a task of its own."""
         task = asyncio.get_running_loop().create_task(work)
         self._tasks.add(task)
         task.add_done_callback(self._ended)
@@ -229,4 +228,4 @@ class Site:
         for task in self._tasks:
             task.cancel()
         if self._tasks:
-            await asyncio.wait(self._tasks, timeout=END_S)
+            await asyncio.wait(self._tasks, timeout=CANCEL_WAIT_S)

@@ -183,7 +183,6 @@ class WebsocketProtocol(asyncio.Protocol):
         self._update_reading()
 
     def go_on(self) -> None:
-        """Process the deferred input."""
         if self._events is not None and not self._transport.is_closing():
             self._advance(self._events)
 
@@ -245,7 +244,6 @@ class WebsocketProtocol(asyncio.Protocol):
             self._update_reading()
 
     async def writable(self) -> None:
-        """Wait until the socket is writable again."""
         if self._writable is not None:
             await asyncio.shield(self._writable)
 

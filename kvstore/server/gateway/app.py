@@ -57,7 +57,6 @@ class Gateway:
         self._backlog_lock = asyncio.Lock()
 
     async def __call__(self, exchange: Exchange) -> None:
-        """Answer one request, or serve one websocket."""
         await self._router.scheduler.turn()
         try:
             fields = exchange.fields

@@ -53,7 +53,6 @@ def count_values(text: bytes) -> int:
 
 
 def check_values(route: Rpc, count: int) -> None:
-    """Refuse a request with more than MAX_VALUES."""
     if count <= MAX_VALUES:
         return
     if route.request is TxnRequest:

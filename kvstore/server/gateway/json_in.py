@@ -81,7 +81,7 @@ class MessageReader:
     def read(self, value: Any, depth: int = 0) -> Message:
         """Convert a parsed JSON value to the message. Raises BadJson."""
         if type(value) is not tuple:
-            raise BadJson(f"unexpected token {_shown(value)}, want an object")
+            raise BadJson(f"unexpected token {_excerpt(value)}, want an object")
         if depth >= MAX_NESTING:
             raise BadJson("exceeded max recursion depth")
         found: dict[str, Any] = {}
@@ -156,10 +156,10 @@ def _syntax_error(error: json.JSONDecodeError) -> str:
     if error.pos >= len(error.doc) or error.msg.startswith("Unterminated string"):
         return "unexpected EOF"
     what = error.msg[0].lower() + error.msg[1:]
-    return f"invalid character {_shown(error.doc[error.pos])} at offset {error.pos}: {what}"
+    return f"invalid character {_excerpt(error.doc[error.pos])} at offset {error.pos}: {what}"
 
 
-def _shown(value: Any) -> str:
+def _excerpt(value: Any) -> str:
     """Return a value as JSON again, shortened."""
     if type(value) is tuple:
         return "{"
@@ -185,7 +185,7 @@ def _field_read(field: FieldDescriptor) -> Read:
 
     def read_list(value: Any, depth: int) -> list[Any]:
         if type(value) is not list:
-            raise BadJson(f"unexpected token {_shown(value)} in field {field.name}, want a list")
+            raise BadJson(f"unexpected token {_excerpt(value)} in field {field.name}, want a list")
         # None stands for an unknown enum name.
         return [found for item in value if (found := read(item, depth)) is not None]
 
@@ -214,15 +214,15 @@ def _scalar_read(field: FieldDescriptor) -> Read:
     raise NotImplementedError(f"{field.full_name}: etcd's messages do not use this type")
 
 
-def _bad(field: FieldDescriptor, kind: str, value: Any) -> BadJson:
-    return BadJson(f"invalid value for {kind} field {field.name}: {_shown(value)}")
+def _invalid_value(field: FieldDescriptor, kind: str, value: Any) -> BadJson:
+    return BadJson(f"invalid value for {kind} field {field.name}: {_excerpt(value)}")
 
 
 def _converted(field: FieldDescriptor, kind: str, convert: Callable[[Any], Any]) -> Read:
     def read(value: Any, depth: int) -> Any:
         converted = convert(value)
         if converted is None:
-            raise _bad(field, kind, value)
+            raise _invalid_value(field, kind, value)
         return converted
 
     return read
@@ -234,7 +234,7 @@ def _integer_read(field: FieldDescriptor) -> Read:
     def read(value: Any, depth: int) -> int:
         number = _integer(value)
         if number is None or not least <= number <= most:
-            raise _bad(field, kind, value)
+            raise _invalid_value(field, kind, value)
         return number
 
     return read
@@ -249,7 +249,7 @@ def _enum_read(field: FieldDescriptor, enum: Any) -> Read:
             return names.get(value)
         number = _integer(value)
         if number is None or not least <= number <= most:
-            raise _bad(field, "enum", value)
+            raise _invalid_value(field, "enum", value)
         return number
 
     return read

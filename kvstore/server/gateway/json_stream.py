@@ -17,8 +17,8 @@ MAX_PARTS: Final = 10_000
 depth at which etcd's JSON parser gives up."""
 
 _BLANK: Final = re.compile(rb"[ \t\r\n]*")
-_OUTSIDE: Final = re.compile(rb'["{}\[\]]')
-_INSIDE: Final = re.compile(rb'["\\]')
+_OUTSIDE_STRING: Final = re.compile(rb'["{}\[\]]')
+_INSIDE_STRING: Final = re.compile(rb'["\\]')
 
 
 class TooLong(Exception):
@@ -72,9 +72,9 @@ class Splitter:
                 raise BadJson(f"unexpected token {chr(buffer[0])!r}, want an object")
         while True:
             if self._in_string:
-                found = _INSIDE.search(buffer, self._at)
+                found = _INSIDE_STRING.search(buffer, self._at)
             else:
-                found = _OUTSIDE.search(buffer, self._at)
+                found = _OUTSIDE_STRING.search(buffer, self._at)
             if found is None:
                 self._at = len(buffer)
                 return None

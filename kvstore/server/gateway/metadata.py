@@ -32,7 +32,7 @@ _UNITS_NS: Final = {
     b"M": 60 * 10**9,
     b"H": 3600 * 10**9,
 }
-_MOST_DIGITS: Final = 99_999_999
+_MAX_TIMEOUT: Final = 99_999_999
 """grpc-timeout has at most eight digits."""
 
 
@@ -48,11 +48,11 @@ def call_metadata(headers: Headers) -> list[tuple[bytes, bytes]]:
         elif name == b"grpc-timeout":
             found += _timeout(value)
         elif name.startswith(_PREFIX):
-            found += _passed_on(name[len(_PREFIX) :], value)
+            found += _forwarded(name[len(_PREFIX) :], value)
     return found
 
 
-def _passed_on(name: bytes, value: bytes) -> list[tuple[bytes, bytes]]:
+def _forwarded(name: bytes, value: bytes) -> list[tuple[bytes, bytes]]:
     if name in _RESERVED or name.startswith(b"grpc-") or not _NAME.fullmatch(name):
         return []
     if name.endswith(_BINARY):
@@ -77,6 +77,6 @@ def _timeout(value: bytes) -> list[tuple[bytes, bytes]]:
         return []
     timeout_ns = max(timeout_ns, 0)
     for unit, size_ns in _UNITS_NS.items():
-        if timeout_ns // size_ns <= _MOST_DIGITS:
+        if timeout_ns // size_ns <= _MAX_TIMEOUT:
             return [(b"grpc-timeout", b"%d%s" % (timeout_ns // size_ns, unit))]
-    return [(b"grpc-timeout", b"%dH" % _MOST_DIGITS)]
+    return [(b"grpc-timeout", b"%dH" % _MAX_TIMEOUT)]

@@ -95,7 +95,6 @@ class SingleRequest:
         self._message: bytes | None = message
 
     async def next(self) -> bytes | None:
-        """Return the request, then None."""
         message, self._message = self._message, None
         return message
 
@@ -125,7 +124,6 @@ class JsonStream:
         return []
 
     def push(self, pieces: Sequence[bytes]) -> Awaitable[None]:
-        """Send length-prefixed responses."""
         return self.send(unframed(b"".join(pieces)))
 
     async def send(self, messages: Sequence[bytes]) -> None:

@@ -12,7 +12,7 @@ from typing import Final
 from weakref import WeakValueDictionary
 
 from kvstore.api.errors import CONTEXT_DEADLINE_EXCEEDED, Code, EtcdError, Status
-from kvstore.server.front.connection import SILENCE_S
+from kvstore.server.front.connection import UPLOAD_IDLE_S
 from kvstore.server.front.exchange import Exchange
 from kvstore.server.http2.sending import NARROW_WINDOW, STREAM_WINDOW
 from kvstore.server.http2.upload_memory import UploadMemory
@@ -31,7 +31,7 @@ class JsonUpload(Upload):
         self.size = min(int(length), limit) if length.isdigit() else limit
         self._exchange, self._memory = exchange, memory
         self._granted = asyncio.Event()
-        self._silence: asyncio.Timeout | None = None
+        self._idle_timeout: asyncio.Timeout | None = None
         self._refused = False
 
     async def read(self) -> bytes:
@@ -42,13 +42,13 @@ class JsonUpload(Upload):
             self._memory.ask(self)
             await self._granted.wait()
         try:
-            async with asyncio.timeout(SILENCE_S if self.data else None) as self._silence:
+            async with asyncio.timeout(UPLOAD_IDLE_S if self.data else None) as self._idle_timeout:
                 piece = b"" if self._refused else await self._exchange.read()
         except TimeoutError:
             if not self._refused:
                 raise EtcdError(CONTEXT_DEADLINE_EXCEEDED) from None
         finally:
-            self._silence = None
+            self._idle_timeout = None
         if not self._refused:
             self.data += piece
             self.received_at, self.complete = self._loop.time(), not piece
@@ -67,8 +67,8 @@ class JsonUpload(Upload):
         """End the wait in `read`, if there is one. A complete body is served all the same."""
         self._refused = True
         self._granted.set()
-        if self._silence is not None and not self._silence.expired():
-            self._silence.reschedule(0)
+        if self._idle_timeout is not None and not self._idle_timeout.expired():
+            self._idle_timeout.reschedule(0)
 
 
 class _Source:
@@ -95,7 +95,6 @@ class _Source:
 
 class JsonUploads:
     def __init__(self, memory: UploadMemory, limit: int) -> None:
-        """`limit`: bytes of the longest body."""
         self._memory, self._limit = memory, limit
         self._sources: WeakValueDictionary[str, _Source] = WeakValueDictionary()
 

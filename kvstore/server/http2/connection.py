@@ -35,7 +35,7 @@ from kvstore.server.http2.frames import (
     read_head,
     read_uint32,
 )
-from kvstore.server.http2.head import MAX_LIST_BYTES, Heads, Malformed, TooLarge, check_trailers
+from kvstore.server.http2.head import MAX_LIST_BYTES, HeadCache, Malformed, TooLarge, check_trailers
 from kvstore.server.http2.hpack import BadBlock, Decoder, Field
 from kvstore.server.http2.rate_limit import ControlFrameLimiter
 from kvstore.server.http2.sending import (
@@ -121,7 +121,7 @@ class Connection(Sender):
 
     def __init__(
         self,
-        heads: Heads,
+        heads: HeadCache,
         *,
         max_streams: int = UNLIMITED,
         varying: bytes | None = None,
@@ -162,7 +162,6 @@ class Connection(Sender):
         """(stream, flags, bytes) of a header block that continues in the next frame."""
 
     def take_requests(self) -> dict[int, tuple[Section, bytes | Stream]]:
-        """Return the requests that have come in."""
         taken, self.requests = self.requests, {}
         self.limiter.requested(len(taken))
         return taken
@@ -174,7 +173,6 @@ class Connection(Sender):
 
     @property
     def idle(self) -> bool:
-        """Whether no request is under way."""
         return not (self.streams or self.requests or self._waiting)
 
     def uploads(self, now: float) -> list[Body]:
@@ -212,7 +210,6 @@ class Connection(Sender):
         self.emit(frames.window_update(upload.number, size))
 
     def _hand_over(self, upload: Body) -> None:
-        """Pass an upload to the application."""
         self._stop_waiting(upload.number)
         self.requests[upload.number] = (self.current_section(upload), bytes(upload.data))
         if upload.granted:
@@ -468,7 +465,6 @@ class Connection(Sender):
         return len(PREFACE)
 
     def _frame(self, kind: int, flags: int, stream: int, payload: bytes) -> None:
-        """Handle any frame."""
         block = self._block
         if block is not None and (kind != CONTINUATION or stream != block[0]):
             raise ConnectionFailure(Error.PROTOCOL_ERROR, "a frame within a header block")
@@ -514,7 +510,7 @@ class Connection(Sender):
             self.reset(stream, Error.PROTOCOL_ERROR)
         elif ended and not upload.granted:
             self._hand_over(upload)
-        elif not ended and head.enough(upload.data):
+        elif not ended and head.can_end_early(upload.data):
             self._hand_over(upload)
             self._truncated.add(stream)
         else:

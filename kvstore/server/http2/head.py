@@ -16,7 +16,7 @@ MAX_FIELDS: Final = 1000
 MAX_LIST_BYTES: Final = 65_536
 """Longest header section of a request; enough for a JWT of a few KiB."""
 
-KEPT_HEADS: Final = 1000
+CACHED_HEADS: Final = 1000
 KEPT_BYTES: Final = 2048
 """Number and maximum size of cached header sections. Clients choose them, so both are bounded."""
 
@@ -50,14 +50,14 @@ class Head:
         plan: the application's cached routing decision for this section.
         streamed: whether the application wants the body piece by piece, as a `Stream`, from the
             moment that the header section is there. Otherwise it gets the whole body.
-        enough: returns whether to hand over an incomplete body now, because the rest cannot change
-            the outcome.
+        can_end_early: returns whether to hand over an incomplete body now, because the rest cannot
+            change the outcome.
         expected: returns a body's maximum size, given its beginning; 0 if not known yet.
     """
 
     __slots__ = (
         "authority",
-        "enough",
+        "can_end_early",
         "expected",
         "fields",
         "length",
@@ -81,15 +81,15 @@ class Head:
         self.length = _length(regular)
         self.plan: Any = None
         self.streamed = True
-        self.enough: Callable[[bytearray], bool] = _never
-        self.expected: Callable[[bytearray], int] = _longest
+        self.can_end_early: Callable[[bytearray], bool] = _never_ends_early
+        self.expected: Callable[[bytearray], int] = _default_size
 
 
-def _never(begin: bytearray) -> bool:
+def _never_ends_early(prefix: bytearray) -> bool:
     return False
 
 
-def _longest(begin: bytearray) -> int:
+def _default_size(prefix: bytearray) -> int:
     return WHOLE_BODY_BYTES
 
 
@@ -148,23 +148,23 @@ def check_trailers(fields: Sequence[Field]) -> None:
         _check(name, value)
 
 
-class Heads:
+class HeadCache:
     """A cache of recent header sections, shared by all connections of an application."""
 
     def __init__(self, route: Callable[[Head], None]) -> None:
-        """`route` gets each new section once. It sets `plan`, `streamed` and `enough`."""
+        """`route` gets each new section once. It sets `plan`, `streamed` and `can_end_early`."""
         self._route = route
-        self._kept: dict[tuple[Field, ...], Head] = {}
+        self._cache: dict[tuple[Field, ...], Head] = {}
 
     def of(self, fields: Sequence[Field]) -> Head:
         """Return the head with these fields. Raises Malformed."""
         key = tuple(fields)
-        head = self._kept.get(key)
+        head = self._cache.get(key)
         if head is None:
             head = Head(fields)
             self._route(head)
             if size_of(fields) <= KEPT_BYTES:
-                if len(self._kept) >= KEPT_HEADS:
-                    self._kept.clear()
-                self._kept[key] = head
+                if len(self._cache) >= CACHED_HEADS:
+                    self._cache.clear()
+                self._cache[key] = head
         return head

@@ -129,7 +129,7 @@ class Decoder:
         if name != self._varying:
             return None
         text = block[begin + 1 : end]
-        self.varied = value = unpacked(text) if size & 0x80 else text
+        self.varied = value = huffman_decode(text) if size & 0x80 else text
         self._add((name, value))
         return meaning
 
@@ -164,7 +164,7 @@ class Decoder:
             if byte & 0x80:  # an entry (section 6.1)
                 index = byte & 0x7F
                 if index == 0x7F:
-                    index, at = _number(block, at, 0x7F)
+                    index, at = _read_integer(block, at, 0x7F)
                 fields.append(_STATIC[index] if index < _FIRST_DYNAMIC else dynamic[61 - index])
                 if not index:
                     raise BadBlock("a header block names entry 0")
@@ -179,12 +179,12 @@ class Decoder:
             else:  # any other literal (sections 6.2.2 and 6.2.3)
                 index, most = byte & 0x0F, 0x0F
             if index == most:
-                index, at = _number(block, at, most)
+                index, at = _read_integer(block, at, most)
             if index:
                 name = (_STATIC[index] if index < _FIRST_DYNAMIC else dynamic[61 - index])[0]
             else:
-                name, at = _text(block, at)
-            value, at = _text(block, at)
+                name, at = _read_string(block, at)
+            value, at = _read_string(block, at)
             field = (name, value)
             if byte & 0x40:
                 self._add(field)
@@ -196,7 +196,7 @@ class Decoder:
 
     def _resize(self, block: bytes, at: int, size: int) -> int:
         if size == 0x1F:
-            size, at = _number(block, at, size)
+            size, at = _read_integer(block, at, size)
         if size > TABLE_BYTES:
             raise BadBlock(f"a header table of {size} bytes is larger than {TABLE_BYTES}")
         self._limit = size
@@ -221,7 +221,7 @@ class Decoder:
         del dynamic[:evicted]
 
 
-def _number(block: bytes, at: int, value: int) -> tuple[int, int]:
+def _read_integer(block: bytes, at: int, value: int) -> tuple[int, int]:
     """Read the rest of an integer (section 5.1); return it and where it ends."""
     shift = 0
     while True:
@@ -235,19 +235,19 @@ def _number(block: bytes, at: int, value: int) -> tuple[int, int]:
             raise BadBlock("an integer in a header block is too long")
 
 
-def _text(block: bytes, at: int) -> tuple[bytes, int]:
+def _read_string(block: bytes, at: int) -> tuple[bytes, int]:
     """Read a string (section 5.2); return it and where it ends."""
     size = block[at]
     packed = size & 0x80
     size &= 0x7F
     at += 1
     if size == 0x7F:
-        size, at = _number(block, at, size)
+        size, at = _read_integer(block, at, size)
     end = at + size
     if end > len(block):
         raise BadBlock("a header block ends within a string")
     text = block[at:end]
-    return (unpacked(text) if packed else text), end
+    return (huffman_decode(text) if packed else text), end
 
 
 # The library's Huffman table maps a state and four bits to the next state. This cache joins two
@@ -256,21 +256,21 @@ _steps: dict[int, tuple[int, bytes, bool]] = {}
 """State << 8 | byte -> (next state << 8, decoded bytes, whether a text may end here)."""
 
 
-def unpacked(text: bytes) -> bytes:
+def huffman_decode(text: bytes) -> bytes:
     """Decode a Huffman-coded string (section 5.2). Raises BadBlock."""
     steps, state, parts, complete = _steps, 0, [], True
     for byte in text:
         try:
             state, part, complete = steps[state | byte]
         except KeyError:
-            state, part, complete = _join(state, byte)
+            state, part, complete = _build_step(state, byte)
         parts.append(part)
     if not complete:
         raise BadBlock("a Huffman code has a wrong end")
     return b"".join(parts)
 
 
-def _join(state: int, byte: int) -> tuple[int, bytes, bool]:
+def _build_step(state: int, byte: int) -> tuple[int, bytes, bool]:
     found, flags, at = bytearray(), 0, state >> 8
     for bits in (byte >> 4, byte & 0x0F):
         at, flags, symbol = HUFFMAN_TABLE[at * 16 + bits]

@@ -14,7 +14,7 @@ from typing import Final
 
 from kvstore.server.http2.frames import ConnectionFailure, Error
 
-FRAMES: Final = 10_000
+BURST_FRAMES: Final = 10_000
 """Resets, settings, empty frames and the like that a connection may send at once."""
 FRAMES_PER_S: Final = 1_000.0
 """Rate at which the budget of control frames refills."""
@@ -39,7 +39,7 @@ class ControlFrameLimiter:
     def __init__(self, ping_s: float) -> None:
         """`ping_s`: least time between two pings while a stream is open; 0 allows any number."""
         self.ping_s = ping_s
-        self._budget = float(FRAMES)
+        self._budget = float(BURST_FRAMES)
         self._refilled_at = -1.0
         self._pinged_at = -IDLE_PING_S
         self._strikes = 0
@@ -52,7 +52,9 @@ class ControlFrameLimiter:
         if self._refilled_at < 0:
             self._refilled_at = now
         if self._budget < 0:
-            self._budget = min(FRAMES, self._budget + (now - self._refilled_at) * FRAMES_PER_S)
+            self._budget = min(
+                BURST_FRAMES, self._budget + (now - self._refilled_at) * FRAMES_PER_S
+            )
             self._refilled_at = now
             if self._budget < 0:
                 raise ConnectionFailure(

@@ -167,7 +167,6 @@ class Sender:
         self.paused = True
 
     def resume(self) -> None:
-        """Continue sending after `pause`."""
         self.paused = False
         self.push()
 
@@ -314,7 +313,6 @@ class Stream:
 
     @property
     def unread(self) -> bool:
-        """Whether `read` would return something."""
         return bool(self._received)
 
     def arrived(self, data: bytes, size: int, *, ended: bool) -> None:

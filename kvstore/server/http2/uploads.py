@@ -99,7 +99,7 @@ class Queue:
         return bool(self._all)
 
     def add(self, upload: Upload) -> None:
-        """Append an upload that waits nowhere else."""
+        """Append an upload, which must not be in another queue."""
         upload.queue = self
         self._all[upload] = None
         self._by_connection.setdefault(upload.connection, OrderedDict())[upload] = None

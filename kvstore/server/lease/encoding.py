@@ -32,7 +32,6 @@ def encode_id(lease_id: int) -> bytes:
 
 
 def encode_lease(ttl_s: int, remaining_s: int, grant: int) -> bytes:
-    """Return the table value of a lease."""
     return _VALUE.pack(ttl_s, remaining_s, grant)
 
 
@@ -61,7 +60,6 @@ def decode_checkpoints(body: bytes) -> list[tuple[int, int, int]]:
 
 
 def encode_expiry(lease_id: int, grant: int) -> bytes:
-    """Encode the revocation of an expired lease."""
     return _EXPIRY.pack(lease_id, grant)
 
 

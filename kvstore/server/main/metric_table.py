@@ -10,15 +10,15 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import Final
 
-from kvstore.server.front.calls import REQUEST_S
+from kvstore.server.front.calls import REQUEST_BUCKETS_S
 from kvstore.server.histogram import DISK_S, FAST_S, exponential
 from kvstore.server.lease.lessor import TTL_BUCKETS_S
 from kvstore.server.main.defrag import DURATION_BUCKETS
 from kvstore.server.peer.stats import ROUND_TRIP_S, SNAPSHOT_S
 from kvstore.server.rpc.exposition import Spec
-from kvstore.server.rpc.maintenance import HASH_S
+from kvstore.server.rpc.maintenance import HASH_BUCKETS_S
 from kvstore.server.rpc.metrics import GRPC_SPECS
-from kvstore.server.scheduling.scheduler import ITERATION_S
+from kvstore.server.scheduling.scheduler import ITERATION_BUCKETS_S
 
 BACKEND_SNAPSHOT_S: Final = exponential(0.01, 2, 17)
 PAUSE_MS: Final = exponential(1, 2, 13)
@@ -60,7 +60,7 @@ _SERVER: Final = {
     "etcd_server_proposals_failed_total": _counter("Proposals that failed."),
     "etcd_server_read_indexes_failed_total": _counter("ReadIndex rounds that failed."),
     "kvstore_loop_iteration_duration_seconds": _histogram(
-        "Time of one iteration of the event loop, without its wait for input.", ITERATION_S
+        "Time of one iteration of the event loop, without its wait for input.", ITERATION_BUCKETS_S
     ),
     "kvstore_server_history": _gauge("1 for the history of this member's data.", "history"),
     "kvstore_server_last_log_index": _gauge("Index of the last entry in the log."),
@@ -87,7 +87,7 @@ _SERVER: Final = {
         "Time of carrying out a Range, without its wait for the read index.", FAST_S, "success"
     ),
     "etcd_server_request_duration_seconds": _histogram(
-        "Time from a request's arrival to its answer.", REQUEST_S, "type", "success"
+        "Time from a request's arrival to its answer.", REQUEST_BUCKETS_S, "type", "success"
     ),
     "etcd_server_health_success": _counter("Health checks that succeeded."),
     "etcd_server_health_failures": _counter("Health checks that failed."),
@@ -108,8 +108,8 @@ _MVCC: Final = {
     "etcd_mvcc_db_total_size_in_bytes": _gauge("Size of the backend's file."),
     "etcd_mvcc_db_total_size_in_use_in_bytes": _gauge("Part of the backend's file in use."),
     "etcd_mvcc_db_open_read_transactions": _gauge("Read transactions open in the backend."),
-    "etcd_mvcc_hash_duration_seconds": _histogram("Time of Maintenance.Hash.", HASH_S),
-    "etcd_mvcc_hash_rev_duration_seconds": _histogram("Time of HashKV.", HASH_S),
+    "etcd_mvcc_hash_duration_seconds": _histogram("Time of Maintenance.Hash.", HASH_BUCKETS_S),
+    "etcd_mvcc_hash_rev_duration_seconds": _histogram("Time of HashKV.", HASH_BUCKETS_S),
     "etcd_debugging_mvcc_current_revision": _gauge("Current revision of the store."),
     "etcd_debugging_mvcc_compact_revision": _gauge("Last compacted revision; -1 if none."),
     "etcd_debugging_mvcc_keys_total": _gauge("Keys in the store."),

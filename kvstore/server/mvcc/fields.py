@@ -36,7 +36,7 @@ class FieldCache:
         self._read_once: set[bytes] = set()
         """The first key of each long range that was read recently."""
 
-    def is_first(self, keys: Sequence[bytes]) -> bool:
+    def is_first_read(self, keys: Sequence[bytes]) -> bool:
         """Return whether this is the first recent read of a long range, and remember the read."""
         if len(keys) < LONG_RANGE or keys[0] in self._read_once:
             return False
@@ -66,7 +66,6 @@ class FieldCache:
             self.forget(key)
 
     def forget(self, key: bytes) -> None:
-        """Drop the field of a key that changes."""
         field = self.kept.pop(key, None)
         if field is not None:
             self.bytes -= len(key) + len(field) + ENTRY_BYTES
@@ -94,7 +93,6 @@ class WriteCache:
         self._free_bytes = WRITTEN_BYTES
 
     def _next_generation(self) -> None:
-        """Drop the older values."""
         self._old, self._young = self._young, {}
         self._free_bytes = WRITTEN_BYTES
 
@@ -108,7 +106,6 @@ class WriteCache:
             self._next_generation()
 
     def add_many(self, keys: Sequence[bytes], values: Sequence[bytes]) -> None:
-        """Do `add` for each key and its value."""
         size = sum(map(len, values))
         if size > WRITTEN_VALUE_BYTES and max(map(len, values)) > WRITTEN_VALUE_BYTES:
             for key, value in zip(keys, values, strict=True):

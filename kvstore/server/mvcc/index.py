@@ -112,7 +112,6 @@ class KeyRecord:
         return position + (self.revisions[position] & 1)
 
     def drop_oldest(self, count: int) -> None:
-        """Remove the `count` oldest revisions."""
         self.revisions = array("Q", self.revisions[count:])
         if self.subs is not None:
             self.subs = self.subs[count:]

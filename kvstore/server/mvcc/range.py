@@ -29,7 +29,7 @@ if TYPE_CHECKING:
 
 Result = TypeVar("Result")
 
-Found = tuple[bytes, int, int]
+SelectedKey = tuple[bytes, int, int]
 """A selected key and the (main, sub) of the value to read."""
 
 
@@ -95,7 +95,7 @@ def range_steps(
         budget: limits the bytes of the KeyValues; unlimited by default.
 
     Raises:
-        EtcdError: FUTURE_REV, COMPACTED, ANSWER_TOO_LARGE.
+        EtcdError: FUTURE_REV, COMPACTED, RESPONSE_TOO_LARGE.
     """
     if now is None:
         at, revision = store.read_revision(request.revision), store.newest
@@ -172,7 +172,9 @@ def range_parts(store: Store, request: RangeRequest) -> Parts[None]:
         _check_readable(store, at)
 
 
-def _fetch_parts(store: Store, at: int, found: list[Found], keys_only: bool) -> Parts[list[bytes]]:
+def _fetch_parts(
+    store: Store, at: int, found: list[SelectedKey], keys_only: bool
+) -> Parts[list[bytes]]:
     """Yield full parts with the KeyValues of `found`. Return the remaining KeyValues."""
     key_values: list[bytes] = []
     size = read = start = 0
@@ -232,7 +234,7 @@ def is_filtered(request: RangeRequest) -> bool:
 
 def keys_at(
     store: Store, start: bytes, end: bytes | None, at: int, limit: int
-) -> tuple[list[Found], bytes | None]:
+) -> tuple[list[SelectedKey], bytes | None]:
     """Return up to `limit` keys of [start, end) at a revision, and the next start or None."""
     if at == store.newest and not store.half_written:
         return store.index.live_slice(start, end, limit)
@@ -292,7 +294,7 @@ def _in_order(
 
 def _fetch(
     store: Store,
-    found: list[Found],
+    found: list[SelectedKey],
     keys_only: bool,
     out: list[bytes],
     budget: ResponseBudget | None,
@@ -313,7 +315,7 @@ def _fetch(
             yield
 
 
-def _read(store: Store, found: list[Found], keys_only: bool) -> tuple[list[bytes], int]:
+def _read(store: Store, found: list[SelectedKey], keys_only: bool) -> tuple[list[bytes], int]:
     """Return the KeyValues of `found`, and the number of bytes that had to be looked at."""
     if not keys_only:
         values = store.values_at([entry[1:] for entry in found])
@@ -341,7 +343,7 @@ def _sorted(
 
     Returns (KeyValues, count of the selected keys).
     """
-    runs: list[list[tuple[int | bytes, Found]]] = []
+    runs: list[list[tuple[int | bytes, SelectedKey]]] = []
     """The selected keys of each slice, sorted. Sorting a million in one go would take too long."""
     reader, count, limit = _Reader(store), 0, max(request.limit, 0)
     filtered, target = is_filtered(request), request.sort_target
@@ -389,7 +391,7 @@ class _Reader:
         return KeyValue.FromString(value)
 
 
-def _passes_filters(reader: _Reader, request: RangeRequest, found: Found) -> bool:
+def _passes_filters(reader: _Reader, request: RangeRequest, found: SelectedKey) -> bool:
     mod = found[1]
     if request.min_mod_revision and mod < request.min_mod_revision:
         return False
@@ -403,7 +405,7 @@ def _passes_filters(reader: _Reader, request: RangeRequest, found: Found) -> boo
     return not (request.max_create_revision and create > request.max_create_revision)
 
 
-def _sort_key(reader: _Reader, target: RangeRequest.SortTarget, found: Found) -> int | bytes:
+def _sort_key(reader: _Reader, target: RangeRequest.SortTarget, found: SelectedKey) -> int | bytes:
     if target == RangeRequest.KEY:
         return found[0]
     if target == RangeRequest.MOD:
@@ -414,7 +416,7 @@ def _sort_key(reader: _Reader, target: RangeRequest.SortTarget, found: Found) ->
     return create if target == RangeRequest.CREATE else version
 
 
-def _create_and_version(reader: _Reader, found: Found) -> tuple[int, int]:
+def _create_and_version(reader: _Reader, found: SelectedKey) -> tuple[int, int]:
     key, main, sub = found
     record = reader.store.index.records[key]
     if record.revisions[-1] == main << 1 and record.sub(-1) == sub:

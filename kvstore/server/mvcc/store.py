@@ -238,7 +238,7 @@ class Store:
         missing = [key for key, field in zip(keys, found, strict=True) if not field]
         values = self._newest_values(missing)
         complete = all(values)
-        if len(missing) == len(keys) and fields.is_first(keys):
+        if len(missing) == len(keys) and fields.is_first_read(keys):
             return range_pieces(cast(list[bytes], values)) if complete else None
         if not complete:
             missing = [key for key, value in zip(missing, values, strict=True) if value]
@@ -496,7 +496,6 @@ class WriteTxn:
 
     @property
     def changed(self) -> bool:
-        """Whether anything was written so far."""
         return bool(self._events)
 
     def put(self, key: bytes, value: bytes, lease: int) -> None:

@@ -46,7 +46,7 @@ class Callers:
 
     @property
     def on(self) -> bool:
-        """Whether requests are checked."""
+        """Whether authentication is on."""
         return self._users.store.enabled
 
     @property

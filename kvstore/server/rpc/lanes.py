@@ -41,7 +41,6 @@ class Lanes(Generic[Item]):
         self._bytes += size
 
     def discard(self, client: str, item: Item) -> None:
-        """Remove an item if it is queued."""
         lane = self.clients.get(client)
         if lane is not None:
             self._bytes -= lane.pop(item, 0)

@@ -32,7 +32,7 @@ from raft import ProposalDropped
 
 Result = TypeVar("Result")
 
-HASH_S: Final = exponential(0.01, 2, 15)
+HASH_BUCKETS_S: Final = exponential(0.01, 2, 15)
 """Buckets of etcd_mvcc_hash_duration_seconds and etcd_mvcc_hash_rev_duration_seconds, seconds."""
 UNLIMITED_QUOTA: Final = -1
 """The quota that Status reports if there is none: a negative number, like the flag's value."""
@@ -64,8 +64,8 @@ class MaintenanceService:
         self._backend = backend
         self._quota_bytes = quota_bytes
         self._defragment = defragment
-        self.hash_times = Histogram(HASH_S)
-        self.hash_kv_times = Histogram(HASH_S)
+        self.hash_times = Histogram(HASH_BUCKETS_S)
+        self.hash_kv_times = Histogram(HASH_BUCKETS_S)
 
     def status(self, call: Call, request: rpc_pb2.StatusRequest) -> bytes:
         """Return this member's own status; needs no leader (MNT-01..04)."""

@@ -8,7 +8,7 @@ from __future__ import annotations
 from collections.abc import Iterable, Mapping
 from typing import Final
 
-from kvstore.server.front.calls import HANDLING_S, REQUEST_S, Method, Timing
+from kvstore.server.front.calls import HANDLING_BUCKETS_S, REQUEST_BUCKETS_S, Method, Timing
 from kvstore.server.front.router import GrpcRouter
 from kvstore.server.histogram import Histogram, joined
 from kvstore.server.rpc.exposition import Spec, Value
@@ -30,7 +30,7 @@ GRPC_SPECS: Final[Mapping[str, Spec]] = {
     "grpc_server_msg_received_total": Spec("counter", "Messages received in RPCs.", _METHOD),
     "grpc_server_msg_sent_total": Spec("counter", "Messages sent in RPCs.", _METHOD),
     "grpc_server_handling_seconds": Spec(
-        "histogram", "Time from an RPC's start to its end.", _METHOD, HANDLING_S
+        "histogram", "Time from an RPC's start to its end.", _METHOD, HANDLING_BUCKETS_S
     ),
     "etcd_network_client_grpc_sent_bytes_total": Spec("counter", "Bytes sent to gRPC clients."),
     "etcd_network_client_grpc_received_bytes_total": Spec(
@@ -86,7 +86,7 @@ def grpc_metrics(router: GrpcRouter, *, extensive: bool) -> dict[str, Value]:
     }
     if extensive:
         values["grpc_server_handling_seconds"] = {
-            _labels(m): joined((m.timing.ok, m.timing.failed)).in_buckets(HANDLING_S)
+            _labels(m): joined((m.timing.ok, m.timing.failed)).in_buckets(HANDLING_BUCKETS_S)
             for m in methods
             if m.timing is not None
         }
@@ -96,8 +96,8 @@ def grpc_metrics(router: GrpcRouter, *, extensive: bool) -> dict[str, Value]:
 def request_durations(timing: Timing, kind: str) -> dict[tuple[str, ...], Histogram]:
     """Return the series of etcd_server_request_duration_seconds for one kind of request."""
     return {
-        (kind, "true"): timing.ok.in_buckets(REQUEST_S),
-        (kind, "false"): timing.failed.in_buckets(REQUEST_S),
+        (kind, "true"): timing.ok.in_buckets(REQUEST_BUCKETS_S),
+        (kind, "false"): timing.failed.in_buckets(REQUEST_BUCKETS_S),
     }
 
 

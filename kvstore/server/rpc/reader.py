@@ -46,7 +46,7 @@ class Read:
     """A generator function, so that it fails only in a slice. May be called twice."""
     done: Callable[[Any], object]
     failed: Callable[[Exception], object]
-    is_given_up: Callable[[], bool]
+    is_cancelled: Callable[[], bool]
     parsed_bytes: int = 0
     """Memory of the parsed request, if that is much more than its bytes."""
 
@@ -116,7 +116,7 @@ class Reader:
                     raise
 
     def _queue(self, lanes: Lanes[Read], read: Read) -> None:
-        if read.is_given_up():
+        if read.is_cancelled():
             return
         size = 0 if read.call is None else len(read.call.body) + read.parsed_bytes
         if read.call is None or lanes.has_capacity(read.client, size):
@@ -129,7 +129,6 @@ class Reader:
             read.failed(EtcdError(REQUEST_TOO_MANY_REQUESTS))
 
     def _dequeue(self, read: Read) -> None:
-        """Remove a cancelled read from the queues."""
         self._new.discard(read.client, read)
         self._awaiting_slot.discard(read.client, read)
         if read.call is not None:
@@ -160,7 +159,7 @@ class Reader:
     def _slice(self, read: Read, steps: Steps[Any]) -> bool:
         """Run the next slice of a read. Returns whether it has more."""
         try:
-            if not read.is_given_up():
+            if not read.is_cancelled():
                 next(steps)
                 return True
             steps.close()  # unpins its revision

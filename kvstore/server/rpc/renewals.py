@@ -86,12 +86,12 @@ class Renewals:
         self._core = core
         self._waiting: dict[Renewal, None] = {}
         self._call: _Call | None = None
-        self._due = self._polling = False
+        self._scheduled = self._polling = False
         calls.register(PeerMethod.LEASE_RENEW, self._renew_here, self._renew_at_once)
 
     def begin(self, ids: Sequence[int], done: Done) -> Renewal:
         renewal = Renewal(ids, self._core.loop.time() + self._core.request_timeout_s, done)
-        self._wait((renewal,))
+        self._enqueue((renewal,))
         return renewal
 
     def forget(self, renewal: Renewal) -> None:
@@ -99,17 +99,17 @@ class Renewals:
         renewal.done = None
         self._waiting.pop(renewal, None)
 
-    def _wait(self, renewals: Iterable[Renewal]) -> None:
+    def _enqueue(self, renewals: Iterable[Renewal]) -> None:
         for renewal in renewals:
             if renewal.done is not None:
                 self._waiting[renewal] = None
-        if self._waiting and self._call is None and not self._due:
-            self._due = True
-            self._core.soon(self._ask)
+        if self._waiting and self._call is None and not self._scheduled:
+            self._scheduled = True
+            self._core.soon(self._send_batch)
 
-    def _ask(self) -> None:
+    def _send_batch(self) -> None:
         """Send one batch of waiting renewals to the leader, which may be this member."""
-        self._due = False
+        self._scheduled = False
         if not self._waiting:
             return
         core, ids = self._core, list[int]()
@@ -181,8 +181,8 @@ class Renewals:
                 else:
                     again.append(renewal)
             if again:
-                core.loop.call_later(RETRY_S, self._wait, again)
-        self._wait(())
+                core.loop.call_later(RETRY_S, self._enqueue, again)
+        self._enqueue(())
 
     # The leader's side.
 

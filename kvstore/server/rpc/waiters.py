@@ -52,7 +52,6 @@ _TRANSIENT = frozenset((Code.UNAVAILABLE, Code.DEADLINE_EXCEEDED, Code.UNKNOWN))
 
 
 def is_transient(error: EtcdError) -> bool:
-    """Return whether to retry after an error."""
     return error.code in _TRANSIENT and error.status != STOPPED
 
 

@@ -52,5 +52,4 @@ class EventLoop(asyncio.SelectorEventLoop):
         return _Transport(self, *arguments, **options)
 
     def report_to(self, scheduler: Scheduler) -> None:
-        """Report all further iterations to `scheduler`."""
         self._timed.scheduler, self._timed.began = scheduler, perf_counter()

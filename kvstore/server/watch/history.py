@@ -48,7 +48,7 @@ CATCH_UP_COHORTS = 256
 """Maximum number of distinct (range, position, options) combinations in one slice."""
 
 
-class Encoded:
+class EncodedEvent:
     """An event that is encoded at most once with prev_kv and once without (WCH-29)."""
 
     __slots__ = ("_event", "_plain", "_store", "_with_prev")
@@ -76,7 +76,7 @@ class Encoded:
         return encoding.event(kind, kv, self._store.value_at(prev_main, prev_sub) or None)
 
 
-Need = tuple[bytes, bytes | None, int, int, bool]
+CohortKey = tuple[bytes, bytes | None, int, int, bool]
 """The values that determine a watcher's history: the first fields of a `Cohort`."""
 
 
@@ -108,7 +108,7 @@ class Response:
         return Response(revision, revision, moved, len(moved), size)
 
 
-def need_of(w: Watcher) -> Need:
+def cohort_key(w: Watcher) -> CohortKey:
     """Return the values that determine a watcher's history."""
     return w.key, w.end, w.next_revision, w.drop, w.prev_kv
 
@@ -239,7 +239,7 @@ def read_slice(
 
 def add_event(store: Store, revision: int, event: Event, cohorts: Iterable[Cohort]) -> int:
     """Add an event to the cohorts that want it. Return the bytes of its longest encoding."""
-    encoded, kind_bit, size = Encoded(store, event), 1 << event[0], 0
+    encoded, kind_bit, size = EncodedEvent(store, event), 1 << event[0], 0
     for cohort in cohorts:
         if not cohort.drop & kind_bit and revision >= cohort.next_revision:
             field = encoded.field(cohort.prev_kv)
@@ -250,9 +250,9 @@ def add_event(store: Store, revision: int, event: Event, cohorts: Iterable[Cohor
 
 def _cohorts(watchers: Iterable[Watcher]) -> list[Cohort]:
     """Group watchers by need. Those beyond `CATCH_UP_COHORTS` wait for a later slice."""
-    cohorts: dict[Need, Cohort] = {}
+    cohorts: dict[CohortKey, Cohort] = {}
     for w in watchers:
-        need = need_of(w)
+        need = cohort_key(w)
         cohort = cohorts.get(need)
         if cohort is None:
             if len(cohorts) >= CATCH_UP_COHORTS:

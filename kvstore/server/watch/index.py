@@ -133,7 +133,7 @@ class _Node(Generic[T]):
             if len(child.by_start) > FANOUT:
                 self._attach(child.split())
             self._attach(child)
-        self._measure()
+        self._update_bounds()
 
     def delete(self, old: _Range[T]) -> None:
         """Remove a range. The caller drops this node if it is then empty."""
@@ -143,7 +143,7 @@ class _Node(Generic[T]):
             if child.by_start:
                 self._attach(child)
         if self.by_start:
-            self._measure()
+            self._update_bounds()
 
     def split(self) -> _Node[T]:
         """Move the later half of the entries to a new node, and return that."""
@@ -154,9 +154,9 @@ class _Node(Generic[T]):
     def _fill(self, entries: list[Any]) -> None:
         self.by_start = entries
         self.by_end = sorted(entries, key=_END)
-        self._measure()
+        self._update_bounds()
 
-    def _measure(self) -> None:
+    def _update_bounds(self) -> None:
         self.position: tuple[bytes, bytes] = self.by_start[0].position
         self.start = self.position[0]
         self.end: bytes = self.by_end[-1].end

@@ -16,8 +16,8 @@ from kvstore.server.watch.hub import WatchHub
 
 RESPONSE_S: Final = 0.00005
 """Delay of the next fan-out for each response in the previous one, seconds."""
-SHORTEST_S: Final = 0.001
-LONGEST_S: Final = 0.025
+MIN_DELAY_S: Final = 0.001
+MAX_DELAY_S: Final = 0.025
 
 
 class Pacer:
@@ -41,12 +41,12 @@ class Pacer:
     def fan_out(self) -> Steps[None]:
         """Run `WatchHub.fan_out`, or delay it if the previous fan-out was large and recent."""
         hub = self._hub
-        if hub.may_wait and (wait_s := self._next_fan_out_at - self._now()) >= SHORTEST_S:
+        if hub.may_wait and (wait_s := self._next_fan_out_at - self._now()) >= MIN_DELAY_S:
             if not self._timer_set:
                 self._timer_set = True
                 self._later(wait_s, self._on_timer)
         elif responses := (yield from hub.fan_out()):
-            self._next_fan_out_at = self._now() + min(responses * RESPONSE_S, LONGEST_S)
+            self._next_fan_out_at = self._now() + min(responses * RESPONSE_S, MAX_DELAY_S)
 
     def _on_timer(self) -> None:
         self._timer_set = False

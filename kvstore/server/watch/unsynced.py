@@ -20,10 +20,10 @@ from kvstore.server.mvcc.store import Store
 from kvstore.server.watch import encoding
 from kvstore.server.watch.history import (
     Cohort,
-    Need,
+    CohortKey,
     Response,
+    cohort_key,
     has_few_keys,
-    need_of,
     read_keys,
     read_slice,
 )
@@ -122,12 +122,12 @@ class UnsyncedWatchers:
         once.
         """
         store = self._store
-        read: dict[Need, tuple[list[Response], int] | None] = {}
+        read: dict[CohortKey, tuple[list[Response], int] | None] = {}
         events = 0
         for watcher in list(islice(self._next, CATCH_UP_WATCHERS)):
             if self._reclassify(watcher):
                 continue
-            need = need_of(watcher)
+            need = cohort_key(watcher)
             if need not in read:
                 if events >= CATCH_UP_EVENTS:
                     return

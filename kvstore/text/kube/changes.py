@@ -61,7 +61,7 @@ def compare(
     texts = [s.text() if s else as_text(v or b"") for s, v in ((before, old), (after, new))]
     texts = [text.removesuffix("\n") for text in texts]
     lines = [Line("note", known.title)] if texts[0] == texts[1] else list(line_diff(*texts))
-    writer = _only(after.managers) if after and old is None else ""
+    writer = _only_manager(after.managers) if after and old is None else ""
     return Difference(known.title, lines, writer, hidden)
 
 
@@ -89,7 +89,7 @@ def _writer(before: Stored, after: Stored, changes: Sequence[FieldChange]) -> st
     earlier = [identity(entry) for entry in before.managers]
     fresh = [entry for entry in after.managers if identity(entry) not in earlier]
     owners = (e for e in after.managers if any(_owns(e.get("fieldsV1"), c) for c in changes))
-    return _only(fresh or list(owners))
+    return _only_manager(fresh or list(owners))
 
 
 def _owns(fields: Any, change: FieldChange) -> bool:
@@ -100,6 +100,6 @@ def _owns(fields: Any, change: FieldChange) -> bool:
     return fields is not None
 
 
-def _only(entries: Sequence[dict[str, Any]]) -> str:
+def _only_manager(entries: Sequence[dict[str, Any]]) -> str:
     names = {str(entry.get("manager", "")) for entry in entries}
     return names.pop() if len(names) == 1 else ""

@@ -163,7 +163,7 @@ def hidden(truth, withheld):
     {"a": {"list"}, "b": {"list"}, "f": ALL},
     REFUSED,
 )
-def test_withheld_answers_add_no_advice_that_can_discard_data(truth, withheld, error):
+def test_withheld_responses_add_no_advice_that_can_discard_data(truth, withheld, error):
     state = truth.seen(withheld, error)
     allowed = discarding(truth.seen())
     if state.quorum_lost:
@@ -174,7 +174,7 @@ def test_withheld_answers_add_no_advice_that_can_discard_data(truth, withheld, e
 
 
 @given(truths(), WITHHELD, ERRORS)
-def test_withheld_answers_never_make_a_cluster_without_a_leader_look_healthy(
+def test_withheld_responses_never_make_a_cluster_without_a_leader_look_healthy(
     truth, withheld, error
 ):
     state = truth.seen(withheld, error)
@@ -222,23 +222,23 @@ def test_an_unstarted_member_is_removed_only_if_the_others_say_that_it_is_not_co
     down, withheld, removes
 ):
     answers = [Truth("abc", down=frozenset(down)).answer(i, withheld, TIMED_OUT) for i in "ab"]
-    for answer in answers:
-        answer.members[2] = rpc_pb2.Member(ID=0xC)
+    for response in answers:
+        response.members[2] = rpc_pb2.Member(ID=0xC)
     state = Survey(answers, []).combined(Comparison())
     assert (kinds(state), "member remove c" in discarding(state)) == (["unstarted"], removes)
 
 
 def test_a_member_that_waits_beside_a_quorum_does_not_pass_for_a_healthy_cluster():
-    answer = Truth("abc", cuts=frozenset({"ac", "bc"})).answer("c", CALLS, TIMED_OUT)
-    answer.state.others_serve = True
-    state = Survey([answer], []).combined(Comparison())
+    response = Truth("abc", cuts=frozenset({"ac", "bc"})).answer("c", CALLS, TIMED_OUT)
+    response.state.others_serve = True
+    state = Survey([response], []).combined(Comparison())
     assert (kinds(state), discarding(state)) == (["unknown"], set())
 
 
 @pytest.mark.parametrize(
     ("withheld", "what"), [({"list"}, "the member list"), ({"status", "metrics"}, "the alarms")]
 )
-def test_a_cluster_that_serves_is_not_healthy_while_an_answer_is_missing(withheld, what):
+def test_a_cluster_that_serves_is_not_healthy_while_a_response_is_missing(withheld, what):
     (problem,) = Truth("abc").seen(dict.fromkeys("abc", withheld)).problems
     assert problem.kind == "unknown" and f"{what} could not be checked" in problem.text
 

@@ -14,7 +14,7 @@ REAL, STRAY = "00000000000000aa", "00000000000000bb"
 NOW = 1_000_000
 
 
-def answer(id_, *series, history=REAL, listed="abc", peers="abc", uptime_s=60, **changes):
+def response(id_, *series, history=REAL, listed="abc", peers="abc", uptime_s=60, **changes):
     """Return the response of a member that serves. Member a leads."""
     lines = [
         f'etcd_server_id{{server_id="{id_}"}} 1',
@@ -58,16 +58,16 @@ def kinds(state):
 
 @pytest.mark.parametrize("histories", [(REAL, REAL, REAL), (REAL, "", REAL), ("", "", "")])
 def test_members_with_one_history_or_none_are_healthy(histories):
-    state = combined(*(answer(i, history=h) for i, h in zip("abc", histories, strict=True)))
+    state = combined(*(response(i, history=h) for i, h in zip("abc", histories, strict=True)))
     assert (state.summary, state.problems) == ("3 of 3 members serve; ma leads.", [])
 
 
 @pytest.mark.parametrize("given", [1, 2, 3])
 def test_a_member_of_another_history_is_reported_once_and_does_not_count_as_serving(given):
     answers = [
-        answer("b", refused("a", "history"), peers="c"),
-        answer("a", refused("b", "history"), history=STRAY, listed="a", peers="", revision=99),
-        answer("c", refused("a", "history"), peers="b"),
+        response("b", refused("a", "history"), peers="c"),
+        response("a", refused("b", "history"), history=STRAY, listed="a", peers="", revision=99),
+        response("c", refused("a", "history"), peers="b"),
     ]
     state = Survey(answers[:given], answers[given:]).combined(Comparison())
     assert state.summary == "2 of 3 members serve; ma has another history."
@@ -76,15 +76,15 @@ def test_a_member_of_another_history_is_reported_once_and_does_not_count_as_serv
     assert [member.id for member in Survey(answers, []).comparable()] == ["b", "c"]
 
 
-def test_of_two_histories_with_one_answer_each_the_larger_cluster_is_shown():
-    stray = answer("a", "etcd_server_proposals_applied_total 99", history=STRAY, listed="a")
-    assert list(Survey([stray, answer("b")], []).uncovered()) == ["http://c:1"]
+def test_of_two_histories_with_one_response_each_the_larger_cluster_is_shown():
+    stray = response("a", "etcd_server_proposals_applied_total 99", history=STRAY, listed="a")
+    assert list(Survey([stray, response("b")], []).uncovered()) == ["http://c:1"]
 
 
 def test_an_endpoint_of_another_history_and_the_member_with_its_id_do_not_hide_each_other():
-    given = [answer("a", history=STRAY, listed="a", endpoint="http://x:1"), answer("b")]
+    given = [response("a", history=STRAY, listed="a", endpoint="http://x:1"), response("b")]
     assert list(Survey(given, []).uncovered()) == ["http://a:1", "http://c:1"]
-    state = Survey(given, [answer("a"), answer("c")]).combined(Comparison())
+    state = Survey(given, [response("a"), response("c")]).combined(Comparison())
     assert kinds(state) == ["history"]
     assert f"{STRAY} on ma at http://x:1." in state.problems[0].text
     assert state.members[0].endpoint == "http://a:1"
@@ -92,15 +92,15 @@ def test_an_endpoint_of_another_history_and_the_member_with_its_id_do_not_hide_e
 
 
 def test_a_member_that_was_restored_with_new_ids_is_not_taken_for_silent():
-    restored = answer("d", history=STRAY, listed="d", endpoint="http://c:1", cluster_id="2")
-    state = Survey([answer("a")], [answer("b"), restored]).combined(Comparison())
+    restored = response("d", history=STRAY, listed="d", endpoint="http://c:1", cluster_id="2")
+    state = Survey([response("a")], [response("b"), restored]).combined(Comparison())
     assert kinds(state) == ["history"]
     assert state.summary == "2 of 3 members serve; ma leads; mc has another history."
 
 
 def test_a_stray_founder_that_is_asked_alone_reports_whom_it_refuses():
     refusals = refused("b", "history"), refused("c", "history")
-    (problem,) = combined(answer("a", *refusals, history=STRAY, listed="a", peers="")).problems
+    (problem,) = combined(response("a", *refusals, history=STRAY, listed="a", peers="")).problems
     assert problem.text.startswith("ma refuses processes that claim to be member b and member c")
     assert "The wrong one may be ma." in problem.text
 
@@ -116,7 +116,7 @@ def test_a_stray_founder_that_is_asked_alone_reports_whom_it_refuses():
 )
 def test_members_that_refuse_the_same_process_share_one_problem(reason, words):
     state = combined(
-        answer("a", refused("c", reason)), answer("b", refused("c", reason)), answer("c")
+        response("a", refused("c", reason)), response("b", refused("c", reason)), response("c")
     )
     (problem,) = state.problems
     assert problem.text.startswith("ma and mb refuse a process that claims to be mc: ")
@@ -124,15 +124,17 @@ def test_members_that_refuse_the_same_process_share_one_problem(reason, words):
 
 
 def test_a_peer_url_that_several_members_cannot_reach_is_one_problem():
-    state = combined(answer("a", unreachable("c")), answer("b", unreachable("c")), answer("c"))
+    state = combined(
+        response("a", unreachable("c")), response("b", unreachable("c")), response("c")
+    )
     (problem,) = state.problems
     assert problem.text.startswith("ma and mb cannot reach mc at its peer URL http://c:2.")
     assert problem.command == "kvstore member update c --peer-urls=URL"
 
 
 def test_the_link_between_two_unreachable_members_is_not_a_third_problem():
-    first = answer("a", unreachable("b"), unreachable("c"))
-    state = combined(first, answer("b", peers="a"), answer("c", peers="a"))
+    first = response("a", unreachable("b"), unreachable("c"))
+    state = combined(first, response("b", peers="a"), response("c", peers="a"))
     assert kinds(state) == ["unreachable", "unreachable"]
     assert [link.up for link in state.links] == [True, True, False]
 
@@ -147,11 +149,13 @@ def test_the_link_between_two_unreachable_members_is_not_a_third_problem():
     ],
 )
 def test_members_that_never_connected_are_reported_once_they_have_had_time(changes, up, expected):
-    state = combined(answer("a"), answer("b", peers="a"), answer("c", **{"peers": "a"} | changes))
+    state = combined(
+        response("a"), response("b", peers="a"), response("c", **{"peers": "a"} | changes)
+    )
     assert (state.links[2].up, kinds(state)) == (up, expected)
 
 
 def test_the_link_to_a_member_without_metrics_stays_unknown():
     bare = MemberState(id="c", endpoint="http://c:1", answers=True, serves=True)
-    state = combined(answer("a"), answer("b", peers="a"), Response(bare, []))
+    state = combined(response("a"), response("b", peers="a"), Response(bare, []))
     assert (state.links[2].up, state.problems) == (None, [])

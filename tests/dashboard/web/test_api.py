@@ -17,12 +17,12 @@ def put_all(client, names):
 def all_rows(ui, name, **fields):
     rows, cursor = [], {}
     while True:
-        answer = ui.call(name, **fields, **cursor)
-        assert len(answer["rows"]) < 2 * keys.ROWS
-        rows += answer["rows"]
-        if answer["cursor"] is None:
+        response = ui.call(name, **fields, **cursor)
+        assert len(response["rows"]) < 2 * keys.ROWS
+        rows += response["rows"]
+        if response["cursor"] is None:
             return rows
-        cursor = {"cursor": answer["cursor"]}
+        cursor = {"cursor": response["cursor"]}
 
 
 def test_the_tree_and_the_search_agree_with_a_model(ui, client):
@@ -47,8 +47,8 @@ def test_history_crosses_deletions_and_ends_at_the_compaction(ui, client):
     generator, expected, version = random.Random(2), [], 0
     for number in range(5 * history.VERSIONS):
         version = 0 if version and generator.random() < 0.3 else version + 1
-        answer = client.put("key", str(number)) if version else client.delete("key")
-        expected.insert(0, (answer.header.revision, version))
+        response = client.put("key", str(number)) if version else client.delete("key")
+        expected.insert(0, (response.header.revision, version))
         client.put("other", "")
 
     def listed():
@@ -67,11 +67,11 @@ def test_the_latest_deleted_keys_are_listed_and_a_search_finds_the_others(ui, cl
     put_all(client, [f"k{number:04}" for number in range(2 * history.DELETED_KEYS)])
     client.delete("k", prefix=True)
     client.put("k0999", "again")
-    answer = ui.call("deleted")
-    assert not answer["complete"] and len(answer["rows"]) == history.DELETED_KEYS - 1
-    assert answer["rows"][0]["key"] == "k0998"
-    answer = ui.call("deleted", text="K0001")
-    assert answer["complete"] and [row["key"] for row in answer["rows"]] == ["k0001"]
+    response = ui.call("deleted")
+    assert not response["complete"] and len(response["rows"]) == history.DELETED_KEYS - 1
+    assert response["rows"][0]["key"] == "k0998"
+    response = ui.call("deleted", text="K0001")
+    assert response["complete"] and [row["key"] for row in response["rows"]] == ["k0001"]
 
 
 def test_a_write_must_name_the_revision_that_it_replaces(ui, client):
@@ -96,9 +96,9 @@ def test_leases_come_in_pages(ui, client):
 def test_a_small_change_in_a_long_value_is_found(ui):
     lines = [str(number) for number in range(100_000)]
     new = [*lines[:50_000], "new", *lines[50_001:]]
-    answer = ui.call("diff", old="\n".join(lines), new="\n".join(new))
-    assert answer["complete"] and len(answer["lines"]) < 10
-    assert [line for line in answer["lines"] if line[0] in "+-"] == [["-", "50000"], ["+", "new"]]
+    response = ui.call("diff", old="\n".join(lines), new="\n".join(new))
+    assert response["complete"] and len(response["lines"]) < 10
+    assert [line for line in response["lines"] if line[0] in "+-"] == [["-", "50000"], ["+", "new"]]
     assert not ui.call("diff", old="\n".join(lines), new="\n".join(lines[::-1]))["complete"]
 
 

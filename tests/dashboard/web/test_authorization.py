@@ -131,8 +131,8 @@ def test_a_user_who_may_not_list_leases_finds_one_by_its_id(tmp_path):
 )
 def test_a_malformed_request_is_named(read_only, body, text):
     login = {"Authorization": f"Bearer {read_only.token}"}
-    status, _, answer = read_only.request("POST", "/api/key", body, **login)
-    assert status == 400 and text in json.loads(answer)["error"]
+    status, _, response = read_only.request("POST", "/api/key", body, **login)
+    assert status == 400 and text in json.loads(response)["error"]
 
 
 @pytest.mark.parametrize(

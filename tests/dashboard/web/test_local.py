@@ -92,8 +92,8 @@ def test_stopping_the_cluster_removes_the_probes_keys(tmp_path, base):
         ui.call("probe", on=True)
         wait_until(lambda: ui.call("faults")["probe"]["acknowledged"] > 0, WAIT_S, "a write")
     with local(tmp_path, base, "--size=1") as ui:
-        answer = ui.call("children")
-        assert answer["view"]["newest"] > 2 and answer["rows"] == []
+        response = ui.call("children")
+        assert response["view"]["newest"] > 2 and response["rows"] == []
 
 
 def test_it_uses_the_certificates_and_ends_with_a_killed_parent(tmp_path, base):

@@ -40,7 +40,7 @@ from tests.server.auth.matrix_questions import (
     Question,
     questions,
 )
-from tests.server.auth.matrix_world import ASK_S, FLAGS, OFF, ON, QUICK_LOGIN, Value, World, plain
+from tests.server.auth.matrix_world import ASK_S, FAST_LOGIN, FLAGS, OFF, ON, Value, World, plain
 
 TABLE: Final = Path(__file__).with_name("matrix.tsv")
 HANGS: Final = "hangs"
@@ -126,9 +126,9 @@ def ask(world: World, question: Question, caller: str) -> str:
         return ask_gateway(world, target, request, token)
     metadata = TOKENS.get(case, plain)(token) if token else ()
     began = time.monotonic()
-    answer = ask_grpc(world, rpc, request, metadata)
+    response = ask_grpc(world, rpc, request, metadata)
     # The server knows the deadline, too, and may then be the first to say something.
-    return HANGS if time.monotonic() - began > 0.9 * world.ask_s else answer
+    return HANGS if time.monotonic() - began > 0.9 * world.ask_s else response
 
 
 def rpc_name(rpc: Rpc) -> str:
@@ -156,9 +156,9 @@ def ask_grpc(world: World, rpc: Rpc, request: Message, metadata: Sequence[tuple[
     call = world.rpcs[rpc_name(rpc)]
     try:
         asked = requests() if rpc.client_streaming else request
-        answer = call(asked, timeout=world.ask_s, metadata=metadata)
+        response = call(asked, timeout=world.ask_s, metadata=metadata)
         if rpc.server_streaming:
-            stream, answer = answer, next(answer)
+            stream, response = response, next(response)
             stream.cancel()
     except StopIteration:
         return ENDS
@@ -166,7 +166,7 @@ def ask_grpc(world: World, rpc: Rpc, request: Message, metadata: Sequence[tuple[
         return named(error.code().value[0], error.details())
     finally:
         over.set()
-    return canceled(answer.cancel_reason) if getattr(answer, "canceled", False) else OK
+    return canceled(response.cancel_reason) if getattr(response, "canceled", False) else OK
 
 
 def ask_gateway(world: World, path: str, request: Message, token: str) -> str:
@@ -181,13 +181,13 @@ def ask_gateway(world: World, path: str, request: Message, token: str) -> str:
             return HANGS
     if not line:
         return ENDS
-    answer = json.loads(line)
-    error = answer.get("error", {})
+    response = json.loads(line)
+    error = response.get("error", {})
     if isinstance(error, dict) and error:
         return named(error.get("grpc_code") or error["code"], error["message"])
-    if error or "code" in answer:
-        return named(answer["code"], answer["message"])
-    result = answer.get("result", {})
+    if error or "code" in response:
+        return named(response["code"], response["message"])
+    result = response.get("result", {})
     return canceled(result["cancel_reason"]) if result.get("canceled") else OK
 
 
@@ -276,7 +276,7 @@ def main() -> None:
         parser.error("ETCD_BIN: it must name the etcd to ask, 3.5.30 or newer")
     with (
         tempfile.TemporaryDirectory() as folder,
-        Cluster(1, Path(folder), (program,), (*FLAGS, QUICK_LOGIN)) as cluster,
+        Cluster(1, Path(folder), (program,), (*FLAGS, FAST_LOGIN)) as cluster,
     ):
         cluster.start()
         table = write(answers_of(cluster.endpoints[0]))

@@ -36,7 +36,7 @@ def op(kind: str, **fields: Value) -> dict[str, Value]:
     return {f"request_{kind}": fields}
 
 
-PLACES: Final[Mapping[str, Mapping[str, bytes]]] = {
+KEY_RANGES: Final[Mapping[str, Mapping[str, bytes]]] = {
     "granted key": {"key": b"in/a"},
     "granted prefix": {"key": b"in/", "range_end": b"in0"},
     "two grants that touch": {"key": b"in/", "range_end": b"in1"},
@@ -61,13 +61,17 @@ OWN_LEASE: Final = lease(b"in/l", b"drop/l")
 
 QUESTIONS: Final[Mapping[str, Mapping[str, Mapping[str, Value]]]] = {
     "KV/Range": {
-        **PLACES,
+        **KEY_RANGES,
         "foreign key, serializable": {**FOREIGN, "serializable": True},
         "foreign key, only counted": {**FOREIGN, "count_only": True},
     },
-    "KV/RangeStream": {case: PLACES[case] for case in STREAMED},
+    "KV/RangeStream": {case: KEY_RANGES[case] for case in STREAMED},
     "KV/Put": {
-        **{case: place for case, place in PLACES.items() if "range_end" not in place},
+        **{
+            case: key_range
+            for case, key_range in KEY_RANGES.items()
+            if "range_end" not in key_range
+        },
         "write-only key, prev_kv": {**WRITE_ONLY, "prev_kv": True},
         "read-only key, prev_kv": {"key": b"look/a", "prev_kv": True},
         "lease without keys": {"key": b"in/a", "lease": lease()},
@@ -76,12 +80,12 @@ QUESTIONS: Final[Mapping[str, Mapping[str, Mapping[str, Value]]]] = {
         "unknown lease": {"key": b"in/a", "lease": 99},
     },
     "KV/DeleteRange": {
-        **PLACES,
+        **KEY_RANGES,
         "write-only key, prev_kv": {**WRITE_ONLY, "prev_kv": True},
         "foreign key, alarm NOSPACE": {**FOREIGN, BEFORE: full},
     },
     "KV/Txn": {
-        **{f"compare {case}": {"compare": [place]} for case, place in PLACES.items()},
+        **{f"compare {case}": {"compare": [key_range]} for case, key_range in KEY_RANGES.items()},
         "nothing": {},
         "read foreign key": {"success": [op("range", **FOREIGN)]},
         "put foreign key": {"success": [op("put", **FOREIGN)]},
@@ -105,7 +109,7 @@ QUESTIONS: Final[Mapping[str, Mapping[str, Mapping[str, Value]]]] = {
         },
     },
     "KV/Compact": {"": {"revision": revision}},
-    "Watch/Watch": {case: {"create_request": place} for case, place in PLACES.items()},
+    "Watch/Watch": {case: {"create_request": key_range} for case, key_range in KEY_RANGES.items()},
     "Lease/LeaseGrant": {"": {"TTL": 600}},
     "Lease/LeaseRevoke": {
         "without keys": {"ID": lease()},

@@ -23,7 +23,7 @@ MADE_UP: Final = "abcdefghijklmnop.1"
 PASSWORD: Final = "word"
 FLAGS: Final = ("--strict-reconfig-check=false",)
 """Learners that were never started must not stand in the way of the next."""
-QUICK_LOGIN: Final = "--bcrypt-cost=4"
+FAST_LOGIN: Final = "--bcrypt-cost=4"
 
 OFF: Final = ("off", "off+token")
 """Callers while authentication is off: without a token, and with a made-up one."""

@@ -52,21 +52,21 @@ class Server:
         lessor.attach(MINE, b"rw/1")
         lessor.attach(SHARED, b"rw/2")
         lessor.attach(SHARED, b"x")
-        self.guard = Authorizer(self.store, lessor)
+        self.authorizer = Authorizer(self.store, lessor)
 
     def answer(self, name: str, request: Any, identity: Identity | None) -> str:
         """Return the error's text without its prefix, or "ok"."""
         try:
-            self.guard.check(find_rpc(name).path, request, identity)
+            self.authorizer.check(find_rpc(name).path, request, identity)
         except EtcdError as error:
             return error.message.removeprefix("etcdserver: ")
         return "ok"
 
     def lets(self, name: str, request: Any) -> bool:
         """Return whether ann may send a request."""
-        answer = self.answer(name, request, as_user(self.store, "ann"))
-        assert answer in ("ok", "permission denied")
-        return answer == "ok"
+        response = self.answer(name, request, as_user(self.store, "ann"))
+        assert response in ("ok", "permission denied")
+        return response == "ok"
 
 
 @pytest.fixture
@@ -192,8 +192,8 @@ def test_a_login_at_a_member_that_is_further_ahead_is_not_old(server: Server) ->
 
 def test_a_deleted_user_is_denied_keys(server: Server) -> None:
     """AUT-22, AUT-30."""
-    answer = server.answer("KV/Put", PutRequest(key=b"w/1"), as_user(server.store, "deleted"))
-    assert answer == "permission denied"
+    response = server.answer("KV/Put", PutRequest(key=b"w/1"), as_user(server.store, "deleted"))
+    assert response == "permission denied"
 
 
 def test_a_change_of_permissions_counts_at_once(server: Server) -> None:

@@ -14,7 +14,7 @@ from tests.harness.cluster import Cluster
 from tests.server.auth import matrix
 from tests.server.auth.matrix import TABLE
 from tests.server.auth.matrix_questions import Question, questions
-from tests.server.auth.matrix_world import FLAGS, OFF, ON, PASSWORD, QUICK_LOGIN, World
+from tests.server.auth.matrix_world import FAST_LOGIN, FLAGS, OFF, ON, PASSWORD, World
 
 PATIENCE_S = 10.0
 """Longer than for etcd: nothing may hang here, but the machine may be busy."""
@@ -24,7 +24,7 @@ PATIENCE_S = 10.0
 def world(tmp_path_factory: pytest.TempPathFactory) -> Iterator[World]:
     """One member of this project, with the users, roles and keys that etcd had."""
     folder = tmp_path_factory.mktemp("matrix")
-    with Cluster(1, folder, flags=(*FLAGS, QUICK_LOGIN)) as cluster:
+    with Cluster(1, folder, flags=(*FLAGS, FAST_LOGIN)) as cluster:
         cluster.start()
         with closing(World(cluster.endpoints[0], PATIENCE_S)) as world:
             yield world
@@ -34,10 +34,10 @@ def differences(world: World, asked: Sequence[Question], callers: Sequence[str])
     """Ask, and return a line for each response that is not the wanted one."""
     etcd = matrix.read()
     return [
-        f"{question.target} ({question.case}) for {caller}: {answer}, not {wanted}"
+        f"{question.target} ({question.case}) for {caller}: {response}, not {wanted}"
         for question, answers in matrix.ask_all(world, asked, callers).items()
-        for caller, answer in answers.items()
-        if answer != (wanted := matrix.wanted(etcd, question)[caller])
+        for caller, response in answers.items()
+        if response != (wanted := matrix.wanted(etcd, question)[caller])
     ]
 
 

@@ -22,7 +22,7 @@ from tests.differential.comparison import scrubbed
 from tests.differential.sides import reference_program
 from tests.harness.cluster import Cluster
 from tests.harness.fixtures import seeds
-from tests.server.auth.matrix import QUICK_LOGIN, plain
+from tests.server.auth.matrix import FAST_LOGIN, plain
 
 SEEDS = seeds(1, 3)
 STEPS = 400
@@ -57,15 +57,15 @@ class Side:
         request = find_rpc(step.name).request(**step.fields)
         metadata = plain(self._tokens.get(step.caller, ""))
         try:
-            answer = self.rpcs[step.name](request, timeout=TIMEOUT_S, metadata=metadata)
+            response = self.rpcs[step.name](request, timeout=TIMEOUT_S, metadata=metadata)
         except grpc.RpcError as error:
             return error.code().name, error.details()
         if step.name == "Auth/Authenticate":
-            self._tokens[step.fields["name"]] = answer.token
-            answer.token = ""
+            self._tokens[step.fields["name"]] = response.token
+            response.token = ""
         if step.name == "Auth/AuthDisable":
             self._tokens.clear()  # etcd 3.5.1 minds old tokens even then
-        compared: Message = scrubbed(request, answer)
+        compared: Message = scrubbed(request, response)
         return compared
 
 
@@ -99,7 +99,7 @@ def call(draw: random.Random) -> tuple[str, dict[str, Any]]:
     key, end, flag = draw.choice(KEYS), draw.choice(ENDS), draw.random() < 0.3
     if end not in (b"", b"\0") and end <= key:
         end = b""  # etcd's verdict on such an interval depends on the order of grants
-    place, grant = {"key": key, "range_end": end}, {"key": key, "range_end": GRANTS[key]}
+    key_range, grant = {"key": key, "range_end": end}, {"key": key, "range_end": GRANTS[key]}
     login = "Auth/Authenticate", {"name": user, "password": password}
     calls: list[tuple[str, dict[str, Any]]] = [
         login,
@@ -126,10 +126,13 @@ def call(draw: random.Random) -> tuple[str, dict[str, Any]]:
                 ("Auth/AuthDisable", {}),
             ]
         ),
-        *5 * [("KV/Range", place)],
+        *5 * [("KV/Range", key_range)],
         *5 * [("KV/Put", {"key": key, "value": b"v", "prev_kv": flag})],
-        ("KV/DeleteRange", {**place, "prev_kv": flag}),
-        ("KV/Txn", {"compare": [place], "failure": [{"request_put": {"key": draw.choice(KEYS)}}]}),
+        ("KV/DeleteRange", {**key_range, "prev_kv": flag}),
+        (
+            "KV/Txn",
+            {"compare": [key_range], "failure": [{"request_put": {"key": draw.choice(KEYS)}}]},
+        ),
     ]
     return draw.choice(calls)
 
@@ -139,10 +142,10 @@ def call(draw: random.Random) -> tuple[str, dict[str, Any]]:
 def test_random_users_get_the_same_from_etcd_and_from_us(seed: int, tmp_path: Path) -> None:
     """AUT-01, AUT-03 to AUT-05, AUT-07 to AUT-12, AUT-14, AUT-17, AUT-21 to AUT-25."""
     with ExitStack() as stack:
-        ours = stack.enter_context(Cluster(1, tmp_path / "ours", flags=(QUICK_LOGIN,)))
+        ours = stack.enter_context(Cluster(1, tmp_path / "ours", flags=(FAST_LOGIN,)))
         ours.start()
         program = (reference_program(),)
-        etcd = stack.enter_context(Cluster(1, tmp_path / "etcd", program, (QUICK_LOGIN,)))
+        etcd = stack.enter_context(Cluster(1, tmp_path / "etcd", program, (FAST_LOGIN,)))
         etcd.start()
         reference, side = Side(etcd), Side(ours)
         for number, step in enumerate(steps(seed)):

@@ -42,16 +42,16 @@ SERVICE = "/test.Service/"
 Put = rpc_pb2.PutRequest
 
 
-def turns_during(work: Callable[[], Awaitable[T]]) -> tuple[int, T]:
+def iterations_during(work: Callable[[], Awaitable[T]]) -> tuple[int, T]:
     """Return how many iterations the event loop ran before the work was done."""
 
     async def scenario() -> tuple[int, T]:
-        turns = 0
+        iterations = 0
         running = asyncio.ensure_future(work())
         while not running.done():
-            turns += 1
+            iterations += 1
             await asyncio.sleep(0)
-        return turns, running.result()
+        return iterations, running.result()
 
     return asyncio.run(scenario())
 
@@ -388,15 +388,17 @@ class RawClient:
 
     def _data(self, stream: int, data: bytes, *, end: bool) -> None:
         while data:
-            room = min(self.h2.local_flow_control_window(stream), self.h2.max_outbound_frame_size)
+            capacity = min(
+                self.h2.local_flow_control_window(stream), self.h2.max_outbound_frame_size
+            )
             if self.h2.streams[stream].closed:
                 return
-            if room <= 0:
+            if capacity <= 0:
                 self.read()
                 continue
-            self.h2.send_data(stream, data[:room])
+            self.h2.send_data(stream, data[:capacity])
             self.flush()
-            data = data[room:]
+            data = data[capacity:]
         if end:
             self.h2.end_stream(stream)
             self.flush()

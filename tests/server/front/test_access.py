@@ -66,7 +66,7 @@ def control(**settings: Any) -> AccessControl:
 
 
 @pytest.mark.parametrize("settings", [{}, {"origins": []}, {"origins": ["*", "http://a:80"]}])
-def test_by_default_every_page_may_read_every_answer(settings: dict[str, Any]) -> None:
+def test_by_default_every_page_may_read_every_response(settings: dict[str, Any]) -> None:
     """HTP-14: the defaults allow all, for requests without an origin too."""
     for headers in ({}, {"origin": "http://page:80"}):
         status, body, found = ask(control(**settings), **headers)
@@ -75,7 +75,7 @@ def test_by_default_every_page_may_read_every_answer(settings: dict[str, Any]) -
         assert found["access-control-allow-origin"] == "*"
 
 
-def test_only_a_page_on_the_list_may_read_an_answer() -> None:
+def test_only_a_page_on_the_list_may_read_a_response() -> None:
     """HTP-14: others are served, but get no CORS headers, which keeps a browser from showing it."""
     listed = control(origins=["http://a:80", "http://b:80"])
     status, _, found = ask(listed, origin="http://b:80")

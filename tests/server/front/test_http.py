@@ -196,12 +196,12 @@ def test_a_bug_in_a_route_is_a_500_and_logged(
     assert "a bug in a route" in caplog.text
 
 
-def test_http2_clients_get_the_same_answers(server: Running, client: RawClient) -> None:
-    answer = client.call("/health", b"", method="GET", content_type=None, te=None)
-    assert answer.http_status == 200
-    assert answer.body == b'{"health":"true","reason":""}'
-    answer = client.call("/nowhere", b"", method="GET", content_type=None, te=None)
-    assert (answer.http_status, answer.body) == (404, b"404 page not found\n")
+def test_http2_clients_get_the_same_responses(server: Running, client: RawClient) -> None:
+    response = client.call("/health", b"", method="GET", content_type=None, te=None)
+    assert response.http_status == 200
+    assert response.body == b'{"health":"true","reason":""}'
+    response = client.call("/nowhere", b"", method="GET", content_type=None, te=None)
+    assert (response.http_status, response.body) == (404, b"404 page not found\n")
     assert server.health_arguments == [(frozenset(), False)]
 
 

@@ -160,7 +160,7 @@ def test_http2_headers_over_the_limit_are_refused(
         answers = list(client.of(stream, h2.events.ResponseReceived))
         if refused or answers:
             break
-    assert all(dict(answer.headers)[b":status"] == b"431" for answer in answers)
+    assert all(dict(response.headers)[b":status"] == b"431" for response in answers)
     other = RawClient(server.port)
     assert other.call("echo", message(put(b"fine"))).messages == [b"fine"]
     other.close()
@@ -174,7 +174,7 @@ def request_block() -> bytes:
 
 def test_a_client_may_give_up_many_calls_at_once(server: Running) -> None:
     """They may all time out together. Each was a request, and its reset belongs to it."""
-    block, last = request_block(), 4 * rate_limit.FRAMES + 1
+    block, last = request_block(), 4 * rate_limit.BURST_FRAMES + 1
     calls = b"".join(
         frame(HEADERS, END_HEADERS, number, block) + rst_stream(number, Error.CANCEL)
         for number in range(1, last, 2)
@@ -194,11 +194,11 @@ def test_a_flood_of_resets_costs_the_flooder_its_connection(
     server: Running, client: RawClient
 ) -> None:
     flood = frame(HEADERS, END_HEADERS, 1, request_block())
-    flood += 2 * rate_limit.FRAMES * rst_stream(1, Error.CANCEL)
+    flood += 2 * rate_limit.BURST_FRAMES * rst_stream(1, Error.CANCEL)
     with socket.create_connection(("127.0.0.1", server.port), timeout=WAIT_S) as flooder:
         flooder.sendall(PREFACE + settings({}) + flood)
-        answer = b"".join(iter(lambda: flooder.recv(65_536), b""))
-    assert b"too many frames" in answer
+        response = b"".join(iter(lambda: flooder.recv(65_536), b""))
+    assert b"too many frames" in response
     assert server.router.broken_rules["ENHANCE_YOUR_CALM"] == 1
     assert client.call("echo", message(put(b"fine"))).messages == [b"fine"]
 
@@ -216,12 +216,12 @@ def test_a_client_that_pings_too_often_is_told_so() -> None:
         assert end.additional_data == b"too_many_pings"
 
 
-@pytest.mark.parametrize("quick_s", [WAIT_S, -1])
-def test_a_ping_is_acknowledged_however_quickly_its_client_calls(monkeypatch, quick_s):
+@pytest.mark.parametrize("gap_s", [WAIT_S, -1])
+def test_a_ping_is_acknowledged_however_quickly_its_client_calls(monkeypatch, gap_s):
     """The timer does it for a busy client, and the next response for any other."""
-    monkeypatch.setattr("kvstore.server.front.protocols.BUSY_CLIENT_GAP_S", quick_s)
-    if quick_s < 0:
-        monkeypatch.setattr("kvstore.server.front.coalescing.LAZY_S", 3600)
+    monkeypatch.setattr("kvstore.server.front.protocols.BUSY_CLIENT_GAP_S", gap_s)
+    if gap_s < 0:
+        monkeypatch.setattr("kvstore.server.front.coalescing.PING_ACK_DELAY_S", 3600)
     with Running() as server, RawClient(server.port) as client:
         client.call("echo", message(put(b"first")))
         client.h2.ping(bytes(8))

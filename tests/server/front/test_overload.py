@@ -90,7 +90,7 @@ def test_requests_in_advance_wait_in_the_socket(server: Running) -> None:
     assert b"".join(received).count(b"200 OK") == count
 
 
-class Wire:
+class FakeProtocol:
     """A connection that has always more to do."""
 
     def __init__(self, coalescer: WriteCoalescer, *, fails: bool = False) -> None:
@@ -111,17 +111,17 @@ class Wire:
         self.aborted += 1
 
 
-def test_connections_that_have_much_to_say_take_turns() -> None:
+def test_connections_that_send_much_are_served_round_robin() -> None:
     async def scenario() -> None:
         coalescer = WriteCoalescer(asyncio.get_running_loop(), always_late())
-        wires = [Wire(coalescer) for _ in range(5)]
-        for protocol in wires:
+        protocols = [FakeProtocol(coalescer) for _ in range(5)]
+        for protocol in protocols:
             coalescer.defer(protocol, busy=True)
         await asyncio.sleep(0)
         for expected in range(1, 11):
             await asyncio.sleep(0)
-            assert sum(protocol.went_on for protocol in wires) == expected
-        assert {protocol.went_on for protocol in wires} == {2}
+            assert sum(protocol.went_on for protocol in protocols) == expected
+        assert {protocol.went_on for protocol in protocols} == {2}
 
     asyncio.run(scenario())
 
@@ -130,9 +130,9 @@ def test_a_connection_that_asks_for_little_passes_those_that_never_end() -> None
     async def scenario() -> None:
         coalescer = WriteCoalescer(asyncio.get_running_loop(), always_late())
         for _ in range(100):
-            coalescer.defer(Wire(coalescer), busy=True)
+            coalescer.defer(FakeProtocol(coalescer), busy=True)
         await asyncio.sleep(0)
-        modest = Wire(coalescer)
+        modest = FakeProtocol(coalescer)
         coalescer.defer(modest, busy=False)
         for _ in range(3):
             await asyncio.sleep(0)
@@ -195,11 +195,11 @@ def test_a_client_that_takes_back_its_requests_may_send_again(
         assert client.h2.outbound_flow_control_window < size
         client.h2.update_settings({SettingCodes.INITIAL_WINDOW_SIZE: 1 << 20})
         client.flush()
-        answer = client.call("echo", frame(put(bytes(size))))
-        assert answer.messages == [bytes(size)]
+        response = client.call("echo", frame(put(bytes(size))))
+        assert response.messages == [bytes(size)]
 
 
-def test_small_calls_do_not_wait_for_a_long_answer(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_small_calls_do_not_wait_for_a_long_response(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("kvstore.server.front.connection.WAITING_BYTES", 20_000)
     with Running() as server, RawClient(server.port) as client:
         client.h2.update_settings({SettingCodes.INITIAL_WINDOW_SIZE: 1000})
@@ -226,10 +226,10 @@ def test_a_client_that_reads_nothing_cannot_ask_for_ever(monkeypatch: pytest.Mon
             assert other.call("echo", frame(put(b"served"))).messages == [b"served"]
 
 
-def test_answers_leave_though_another_connection_fails(caplog: pytest.LogCaptureFixture) -> None:
+def test_responses_leave_though_another_connection_fails(caplog: pytest.LogCaptureFixture) -> None:
     async def scenario() -> None:
         coalescer = WriteCoalescer(asyncio.get_running_loop())
-        broken, fine = Wire(coalescer, fails=True), Wire(coalescer)
+        broken, fine = FakeProtocol(coalescer, fails=True), FakeProtocol(coalescer)
         coalescer.flush_soon(broken)
         coalescer.flush_soon(fine)
         coalescer.flush()
@@ -239,7 +239,7 @@ def test_answers_leave_though_another_connection_fails(caplog: pytest.LogCapture
     assert "a connection has failed" in caplog.text
 
 
-def test_the_client_that_leaves_most_answers_unread_loses_its_connection() -> None:
+def test_the_client_that_leaves_most_responses_unread_loses_its_connection() -> None:
     """All together may leave so much; a modest one is served on."""
     value = bytes(3000)
     with (
@@ -284,7 +284,7 @@ def test_deadlines_of_calls_that_have_ended_cost_little() -> None:
     asyncio.run(scenario())
 
 
-def test_the_oldest_answers_make_room(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_the_oldest_responses_are_evicted(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(fields, "KEPT_BYTES", 100_000)
     monkeypatch.setattr(fields, "SPARE_BYTES", 10_000)
     kept = FieldCache()
@@ -324,7 +324,7 @@ def test_unread_streams_hold_up_no_call(monkeypatch: pytest.MonkeyPatch) -> None
         assert client.call("echo", frame(put(b"served"))).messages == [b"served"]
 
 
-def test_unread_answers_hold_up_reads_before_other_calls(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_unread_responses_hold_up_reads_before_other_calls(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("kvstore.server.front.connection.READS_WAIT_BYTES", 100_000)
     with Running() as server, RawClient(server.port) as client:
         streams = send_unread(client, 60)

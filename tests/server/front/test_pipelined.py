@@ -17,8 +17,8 @@ from tests.server.front.service import (
     RawClient,
     Running,
     frame,
+    iterations_during,
     put,
-    turns_during,
 )
 from tests.server.scheduling.processor import always_late
 
@@ -53,8 +53,8 @@ def test_responses_keep_their_order_and_an_error_comes_after_earlier_ones(server
     first, second, third = (sent(server, client, stream) for _ in range(3))
     server.on_loop(lambda: (third.reply(EtcdError(NO_LEADER)), second.reply([b"2"])))
     server.on_loop(lambda: first.reply([b"1"]))
-    answer = client.answer(stream)
-    assert (answer.messages, answer.code) == ([b"1", b"2"], NO_LEADER.code)
+    response = client.answer(stream)
+    assert (response.messages, response.code) == ([b"1", b"2"], NO_LEADER.code)
 
 
 def test_requests_in_frames_of_their_own_that_arrive_together_are_one_batch(server, client):
@@ -68,15 +68,15 @@ def test_requests_in_frames_of_their_own_that_arrive_together_are_one_batch(serv
 
 @pytest.mark.parametrize("bad", [frame(b"\xff"), frame(put(b"cut"))[:-1], frame(b"", flag=1)])
 def test_the_requests_before_a_bad_one_are_answered(server, client, bad):
-    answer = client.call("at_once", frame(put(b"a")) + frame(put(b"b")) + bad)
-    assert (answer.messages, answer.code) == ([b"a", b"b"], Code.INTERNAL)
+    response = client.call("at_once", frame(put(b"a")) + frame(put(b"b")) + bad)
+    assert (response.messages, response.code) == ([b"a", b"b"], Code.INTERNAL)
     assert server.router.methods[SERVICE + "at_once"].receive_failures == 1
 
 
 def test_more_than_the_windows_and_the_limit_hold_is_all_answered(client):
     values = [b"%099d" % number for number in range(3 * pipelined.MAX_UNANSWERED)]
-    answer = client.call("at_once", b"".join(frame(put(value)) for value in values))
-    assert (answer.messages, answer.code) == (values, Code.OK)
+    response = client.call("at_once", b"".join(frame(put(value)) for value in values))
+    assert (response.messages, response.code) == (values, Code.OK)
 
 
 def test_no_more_than_the_limit_is_read_ahead(server, client, monkeypatch):
@@ -126,7 +126,7 @@ def expire(router, call):
     router.deadlines.add(call)
 
 
-def test_others_have_their_turns_between_the_batches_of_a_pipe():
+def test_other_tasks_run_between_the_batches_of_a_pipe():
     router = GrpcRouter(scheduler=always_late())
     router.pipelined(SERVICE + "at_once", Put.FromString, echo)
     left, responses = [put(b"%d" % number) for number in range(200)], []
@@ -144,6 +144,8 @@ def test_others_have_their_turns_between_the_batches_of_a_pipe():
             responses.extend(unframed(b"".join(pieces)))
             return asyncio.sleep(0)
 
-    turns, status = turns_during(lambda: router.run(router.plan(SERVICE + "at_once", {}), Pipe()))
+    iterations, status = iterations_during(
+        lambda: router.run(router.plan(SERVICE + "at_once", {}), Pipe())
+    )
     assert (responses, status.code) == ([b"%d" % number for number in range(200)], Code.OK)
-    assert turns > 200
+    assert iterations > 200

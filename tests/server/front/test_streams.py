@@ -22,8 +22,8 @@ from tests.server.front.service import (
     Running,
     Service,
     frame,
+    iterations_during,
     put,
-    turns_during,
 )
 from tests.server.scheduling.processor import always_late
 
@@ -44,11 +44,11 @@ def test_each_message_is_answered_before_the_next_is_sent(channel: grpc.Channel)
 
 def test_many_messages_in_one_frame_all_arrive(client: RawClient) -> None:
     values = [b"%d" % i for i in range(1000)]
-    answer = client.call("stream_echo", b"".join(frame(put(value)) for value in values))
-    assert (answer.messages, answer.status) == (values, (Code.OK, ""))
+    response = client.call("stream_echo", b"".join(frame(put(value)) for value in values))
+    assert (response.messages, response.status) == (values, (Code.OK, ""))
 
 
-def test_others_have_their_turns_between_many_messages() -> None:
+def test_other_tasks_run_between_many_messages() -> None:
     """One piece of a body may hold 100,000 of them, and the handler may never wait."""
     service = Service()
     router = GrpcRouter(scheduler=always_late())
@@ -66,9 +66,9 @@ def test_others_have_their_turns_between_many_messages() -> None:
         async def send(self, messages: Sequence[bytes]) -> None:
             sent.extend(messages)
 
-    turns, status = turns_during(lambda: router.run(plan, Pipe()))
+    iterations, status = iterations_during(lambda: router.run(plan, Pipe()))
     assert (sent, status.code) == ([b"10000"], Code.OK)
-    assert turns > 100
+    assert iterations > 100
 
 
 def test_a_message_split_over_many_frames_is_joined(client: RawClient) -> None:
@@ -81,8 +81,8 @@ def test_a_message_split_over_many_frames_is_joined(client: RawClient) -> None:
 
 def test_large_messages_travel_both_ways_unchanged(client: RawClient) -> None:
     values = [bytes([i]) * 99_000 for i in range(20)]
-    answer = client.call("stream_echo", b"".join(frame(put(value)) for value in values))
-    assert answer.messages == values
+    response = client.call("stream_echo", b"".join(frame(put(value)) for value in values))
+    assert response.messages == values
 
 
 def test_a_half_close_ends_the_requests_but_not_the_call(
@@ -107,8 +107,8 @@ def test_several_messages_leave_in_one_frame(server: Running, client: RawClient)
 
 
 def test_a_stream_without_any_message_ends_with_a_status(client: RawClient) -> None:
-    answer = client.call("stream_nothing", b"")
-    assert (answer.messages, answer.status) == ([], (Code.OK, ""))
+    response = client.call("stream_nothing", b"")
+    assert (response.messages, response.status) == ([], (Code.OK, ""))
 
 
 # Errors.
@@ -116,18 +116,18 @@ def test_a_stream_without_any_message_ends_with_a_status(client: RawClient) -> N
 
 @pytest.mark.parametrize("messages", [0, 3])
 def test_an_error_ends_the_stream_with_its_status(client: RawClient, messages: int) -> None:
-    answer = client.call("stream_fail", frame(put(b"100 % lost", key=b"%d" % messages)))
-    assert answer.messages == [b"ok"] * messages
-    assert answer.status == (Code.DATA_LOSS, "100 % lost")
+    response = client.call("stream_fail", frame(put(b"100 % lost", key=b"%d" % messages)))
+    assert response.messages == [b"ok"] * messages
+    assert response.status == (Code.DATA_LOSS, "100 % lost")
 
 
 def test_a_bug_in_a_handler_ends_the_stream_and_is_logged(
     client: RawClient, caplog: pytest.LogCaptureFixture
 ) -> None:
     with caplog.at_level(logging.ERROR):
-        answer = client.call("stream_crash", b"")
-    assert answer.messages == [b"one"]
-    assert answer.status == (Code.INTERNAL, "internal error: RuntimeError")
+        response = client.call("stream_crash", b"")
+    assert response.messages == [b"one"]
+    assert response.status == (Code.INTERNAL, "internal error: RuntimeError")
     assert "a bug in a handler" in caplog.text
 
 
@@ -152,19 +152,19 @@ def test_a_bug_in_a_handler_ends_the_stream_and_is_logged(
 def test_bad_framing_ends_the_stream_after_the_good_messages(
     client: RawClient, body: bytes, status: tuple[Code, str]
 ) -> None:
-    answer = client.call("stream_echo", frame(put(b"good")) + body)
-    assert (answer.messages, answer.status) == ([b"good"], status)
+    response = client.call("stream_echo", frame(put(b"good")) + body)
+    assert (response.messages, response.status) == ([b"good"], status)
 
 
 def test_bytes_that_are_no_message_end_the_stream(client: RawClient) -> None:
-    answer = client.call("stream_echo", frame(b"\xff\xff"))
-    assert answer.code == Code.INTERNAL
-    assert answer.message.startswith("grpc: failed to unmarshal the received message: ")
+    response = client.call("stream_echo", frame(b"\xff\xff"))
+    assert response.code == Code.INTERNAL
+    assert response.message.startswith("grpc: failed to unmarshal the received message: ")
 
 
 def test_headers_are_checked_before_a_stream_starts(client: RawClient) -> None:
-    answer = client.call("stream_hang", b"", ("grpc-encoding", "snappy"))
-    assert answer.code == Code.UNIMPLEMENTED
+    response = client.call("stream_hang", b"", ("grpc-encoding", "snappy"))
+    assert response.code == Code.UNIMPLEMENTED
 
 
 # Ways to end.
@@ -172,9 +172,9 @@ def test_headers_are_checked_before_a_stream_starts(client: RawClient) -> None:
 
 def test_a_deadline_cancels_the_handler_and_is_reported(server: Running, client: RawClient) -> None:
     stream = client.open("stream_hang", ("grpc-timeout", "50m"))
-    answer = client.answer(stream)
-    assert answer.messages == [b"open"]
-    assert answer.status == (Code.DEADLINE_EXCEEDED, "context deadline exceeded")
+    response = client.answer(stream)
+    assert response.messages == [b"open"]
+    assert response.status == (Code.DEADLINE_EXCEEDED, "context deadline exceeded")
     server.await_seen("cancelled")
 
 
@@ -259,9 +259,9 @@ def test_a_deadline_ends_a_stream_whose_client_does_not_read(
 ) -> None:
     stream = client.open("stream_flood", ("grpc-timeout", "500m"))
     server.await_seen_at_last("cancelled")
-    answer = client.answer(stream)
-    assert answer.status == (Code.DEADLINE_EXCEEDED, "context deadline exceeded")
-    assert set(answer.messages) <= {bytes(10_000)}
+    response = client.answer(stream)
+    assert response.status == (Code.DEADLINE_EXCEEDED, "context deadline exceeded")
+    assert set(response.messages) <= {bytes(10_000)}
 
 
 def test_a_blocked_stream_does_not_block_other_connections(

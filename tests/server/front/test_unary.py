@@ -38,9 +38,9 @@ def test_a_handler_that_returns_a_future_is_answered_with_its_result(channel: gr
     assert call(channel, "later", put(b"hello")) == b"hello"
 
 
-def test_an_empty_answer_is_one_empty_message(client: RawClient) -> None:
-    answer = client.call("echo", frame(put()))
-    assert (answer.messages, answer.status) == ([b""], (Code.OK, ""))
+def test_an_empty_response_is_one_empty_message(client: RawClient) -> None:
+    response = client.call("echo", frame(put()))
+    assert (response.messages, response.status) == ([b""], (Code.OK, ""))
 
 
 @pytest.mark.parametrize("size", [65_530, 65_536, 99_000])
@@ -55,10 +55,10 @@ def test_an_etcd_error_arrives_with_its_code_and_exact_text(channel: grpc.Channe
 
 
 def test_an_error_travels_in_the_headers_alone(client: RawClient) -> None:
-    answer = client.call("fail", frame(put(b"gone", key=b"5")))
-    assert answer.trailers_only
-    assert answer.http_status == 200
-    assert answer.headers[b"content-type"] == b"application/grpc"
+    response = client.call("fail", frame(put(b"gone", key=b"5")))
+    assert response.trailers_only
+    assert response.http_status == 200
+    assert response.headers[b"content-type"] == b"application/grpc"
 
 
 # With spaces, which no header value may begin or end with, and non-ASCII.
@@ -71,10 +71,10 @@ TEXTS = st.text(st.characters(exclude_categories=["Cs"]), max_size=30)
 @example(text="100 % — \n\x00")
 def test_any_error_text_survives_percent_encoding(module_server: Running, text: str) -> None:
     client = RawClient(module_server.port)
-    answer = client.call("fail", frame(put(text.encode(), key=b"2")))
+    response = client.call("fail", frame(put(text.encode(), key=b"2")))
     client.close()
-    assert answer.status == (Code.UNKNOWN, text)
-    assert all(0x20 <= byte < 0x7F for byte in answer.raw_message)
+    assert response.status == (Code.UNKNOWN, text)
+    assert all(0x20 <= byte < 0x7F for byte in response.raw_message)
 
 
 def test_a_bug_in_a_handler_costs_one_call_and_is_logged_with_its_traceback(
@@ -113,9 +113,9 @@ def test_a_path_without_a_service_is_a_malformed_method_name(channel: grpc.Chann
 def test_an_expired_deadline_cancels_the_work_and_is_reported(
     server: Running, client: RawClient, timeout: str
 ) -> None:
-    """Whether it comes before `LOOK_S` is over, or a while after it."""
-    answer = client.call("hang", frame(put()), ("grpc-timeout", timeout))
-    assert answer.status == (Code.DEADLINE_EXCEEDED, "context deadline exceeded")
+    """Whether it comes before `TIMER_DELAY_S` is over, or a while after it."""
+    response = client.call("hang", frame(put()), ("grpc-timeout", timeout))
+    assert response.status == (Code.DEADLINE_EXCEEDED, "context deadline exceeded")
     server.await_seen("started")
     server.await_seen("cancelled")
 
@@ -134,22 +134,22 @@ def test_a_deadline_that_is_not_reached_changes_nothing(channel: grpc.Channel) -
     [("2H", 7200), ("3M", 180), ("40S", 40), ("50000m", 50), ("99999999u", 99.999999)],
 )  # fmt: skip
 def test_a_grpc_timeout_sets_the_deadline(client: RawClient, timeout: str, seconds: float) -> None:
-    answer = client.call("inspect", frame(put()), ("grpc-timeout", timeout))
-    left = json.loads(answer.messages[0])["seconds left"]
+    response = client.call("inspect", frame(put()), ("grpc-timeout", timeout))
+    left = json.loads(response.messages[0])["seconds left"]
     assert seconds - WAIT_S < left <= seconds
 
 
 @pytest.mark.parametrize("timeout", ["0S", "1m", "1000u", "99999999n"])
 def test_a_grpc_timeout_in_small_units_expires(client: RawClient, timeout: str) -> None:
-    answer = client.call("hang", frame(put()), ("grpc-timeout", timeout))
-    assert answer.code == Code.DEADLINE_EXCEEDED
+    response = client.call("hang", frame(put()), ("grpc-timeout", timeout))
+    assert response.code == Code.DEADLINE_EXCEEDED
 
 
 @pytest.mark.parametrize("timeout", ["", "5", "S", "5x", "123456789S", "-1S", "1.5S", "٣S"])
 def test_a_malformed_grpc_timeout_is_refused(client: RawClient, timeout: str) -> None:
-    answer = client.call("echo", frame(put()), ("grpc-timeout", timeout.encode()))
-    assert answer.code == Code.INTERNAL
-    assert answer.message.startswith("malformed grpc-timeout: ")
+    response = client.call("echo", frame(put()), ("grpc-timeout", timeout.encode()))
+    assert response.code == Code.INTERNAL
+    assert response.message.startswith("malformed grpc-timeout: ")
 
 
 # Clients that leave.
@@ -207,7 +207,7 @@ def test_a_call_is_marked_cancelled_and_counted_when_its_client_left(
 
 
 def test_a_handler_sees_metadata_peer_and_path(server: Running, client: RawClient) -> None:
-    answer = client.call(
+    response = client.call(
         "inspect",
         frame(put()),
         ("hasleader", "true"),
@@ -217,7 +217,7 @@ def test_a_handler_sees_metadata_peer_and_path(server: Running, client: RawClien
         ("trace-bin", "3q2+7w"),
     )
     host, port = client.socket.getsockname()
-    assert json.loads(answer.messages[0]) == {
+    assert json.loads(response.messages[0]) == {
         "path": SERVICE + "inspect",
         "hasleader": True,
         "credentials": "user.1",
@@ -230,16 +230,16 @@ def test_a_handler_sees_metadata_peer_and_path(server: Running, client: RawClien
 
 
 def test_hasleader_is_only_the_value_true(client: RawClient) -> None:
-    answer = client.call("inspect", frame(put()), ("hasleader", "1"))
-    assert json.loads(answer.messages[0])["hasleader"] is False
+    response = client.call("inspect", frame(put()), ("hasleader", "1"))
+    assert json.loads(response.messages[0])["hasleader"] is False
 
 
 def test_a_client_api_version_that_is_not_utf8_is_refused(client: RawClient) -> None:
-    answer = client.call("echo", frame(put()), ("client-api-version", b"\xff\xfe"))
+    response = client.call("echo", frame(put()), ("client-api-version", b"\xff\xfe"))
     expected = INVALID_CLIENT_API_VERSION
-    assert answer.status == (expected.code, expected.message)
+    assert response.status == (expected.code, expected.message)
 
 
 def test_any_other_client_api_version_is_accepted(client: RawClient) -> None:
-    answer = client.call("echo", frame(put(b"x")), ("client-api-version", "3.6-ü".encode()))
-    assert answer.messages == [b"x"]
+    response = client.call("echo", frame(put(b"x")), ("client-api-version", "3.6-ü".encode()))
+    assert response.messages == [b"x"]

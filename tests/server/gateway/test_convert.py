@@ -22,26 +22,26 @@ from kvstore.server.gateway.convert import (
 )
 from kvstore.server.gateway.routes import ROUTES
 from kvstore.server.gateway.streams import STEP_BYTES, Requests
-from tests.server.front.service import turns_during
+from tests.server.front.service import iterations_during
 from tests.server.scheduling.processor import always_late
 
 PUT, TXN, WATCH = ROUTES["/v3/kv/put"], ROUTES["/v3/kv/txn"], ROUTES["/v3/watch"]
 
 
-def test_others_have_their_turns_while_a_long_request_is_read() -> None:
+def test_other_tasks_run_while_a_long_request_is_read() -> None:
     compares = [{"key": "YQ=="}] * (MAX_VALUES // 4)
     body = json.dumps({"compare": compares}).encode()
-    turns, message = turns_during(lambda: request_message(TXN, body))
+    iterations, message = iterations_during(lambda: request_message(TXN, body))
     assert len(TxnRequest.FromString(message).compare) == len(compares)
-    assert turns > 10
+    assert iterations > 10
 
 
-def test_others_have_their_turns_while_a_long_response_is_written() -> None:
+def test_other_tasks_run_while_a_long_response_is_written() -> None:
     pairs = [KeyValue(key=b"%d" % i) for i in range(THREAD_BYTES)]
     response = RangeResponse(kvs=pairs).SerializeToString()
-    turns, text = turns_during(lambda: response_json(RangeResponse, response))
+    iterations, text = iterations_during(lambda: response_json(RangeResponse, response))
     assert len(json.loads(text)["kvs"]) == len(pairs)
-    assert turns > 10
+    assert iterations > 10
 
 
 @pytest.mark.parametrize("values", [1, INLINE_VALUES + 1])
@@ -49,7 +49,7 @@ def test_others_have_their_turns_while_a_long_response_is_written() -> None:
 def test_the_way_makes_no_difference(values: int, size: int) -> None:
     """Neither to what is read nor to what is refused."""
     body = b'{"x":[' + b"0," * values + b'0],"value":"' + b"A" * 4 * size + b'"%s}'
-    _, message = turns_during(lambda: request_message(PUT, body % b""))
+    _, message = iterations_during(lambda: request_message(PUT, body % b""))
     assert PUT.request.FromString(message).value == bytes(3 * size)
     with pytest.raises(EtcdError, match="invalid value for bytes field key: 7") as refused:
         asyncio.run(request_message(PUT, body % b',"key":7'))
@@ -67,7 +67,7 @@ def test_a_request_with_too_many_values_is_not_parsed(value: bytes) -> None:
         asyncio.run(request_message(PUT, body))
 
 
-def test_others_have_their_turns_while_the_body_of_a_stream_is_looked_at() -> None:
+def test_other_tasks_run_while_the_body_of_a_stream_is_looked_at() -> None:
     """Also when all of it is there already."""
     pieces = [b" " * STEP_BYTES] * 50 + [b" " * 10**6, b""]
 
@@ -76,6 +76,6 @@ def test_others_have_their_turns_while_the_body_of_a_stream_is_looked_at() -> No
             return pieces.pop(0)
 
     requests = Requests(WATCH, cast(Exchange, Body()), 10**6, always_late())
-    turns, request = turns_during(requests.next)
+    iterations, request = iterations_during(requests.next)
     assert request is None
-    assert turns > 100
+    assert iterations > 100

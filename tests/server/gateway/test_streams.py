@@ -90,7 +90,7 @@ def test_a_keepalive_of_one_request_has_one_result_and_ends(server: Running) -> 
         assert "TTL" not in json.loads(body)["result"]
 
 
-def test_no_request_at_all_is_an_empty_answer(server: Running) -> None:
+def test_no_request_at_all_is_an_empty_response(server: Running) -> None:
     """HTP-11: 200 without a line, as etcd answers."""
     with raw(server.port) as connection:
         connection.post(KEEPALIVE, b"")

@@ -57,7 +57,7 @@ def test_a_call_is_a_post_of_json(server: Running, path: str) -> None:
     assert headers["grpc-metadata-content-type"] == "application/grpc"
 
 
-def test_http2_gets_the_same_answer(server: Running) -> None:
+def test_http2_gets_the_same_response(server: Running) -> None:
     """GEN-21: the port speaks HTTP/1.1 and HTTP/2, gRPC and JSON."""
     client = RawClient(server.port)
     answer = client.call("/v3/kv/put", b'{"key":"YQ=="}', content_type="application/json", te=None)
@@ -176,14 +176,14 @@ def test_a_body_has_a_limit(server: Running) -> None:
 
 def test_a_message_has_the_limit_of_grpc(server: Running) -> None:
     """GEN-17, HTP-12: the message that the JSON says, 429."""
-    room = MAX_RECV_BYTES - 3
-    assert ask(server, "/v3/kv/put", {"value": b64(bytes(room))})[0] == 200
-    status, text, _ = ask(server, "/v3/kv/put", {"value": b64(bytes(room + 1))})
+    capacity = MAX_RECV_BYTES - 3
+    assert ask(server, "/v3/kv/put", {"value": b64(bytes(capacity))})[0] == 200
+    status, text, _ = ask(server, "/v3/kv/put", {"value": b64(bytes(capacity + 1))})
     assert (status, json.loads(text)["code"]) == (429, Code.RESOURCE_EXHAUSTED)
     assert json.loads(text)["message"].startswith("grpc: received message larger than max")
 
 
-def test_a_long_answer_is_written_by_a_thread(server: Running) -> None:
+def test_a_long_response_is_written_by_a_thread(server: Running) -> None:
     """HTP-10: it is the same JSON."""
     count = THREAD_BYTES // 100 + 1
     status, body, _ = ask(server, "/v3/kv/range", {"limit": count})

@@ -71,6 +71,6 @@ def test_paused_bodies_hold_up_no_other_on_their_connection(server):
 
 
 def test_a_silent_body_is_given_up(server, monkeypatch):
-    monkeypatch.setattr("kvstore.server.gateway.uploads.SILENCE_S", 0.05)
+    monkeypatch.setattr("kvstore.server.gateway.uploads.UPLOAD_IDLE_S", 0.05)
     with begin(server, BODY[:1000]) as connection, connection.getresponse() as response:
         assert (response.status, b"deadline exceeded" in response.read()) == (504, True)

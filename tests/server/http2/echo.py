@@ -8,7 +8,7 @@ from kvstore.server.front.connection import GrpcConnection
 from kvstore.server.http2.connection import Connection
 from kvstore.server.http2.frames import PREFACE
 from kvstore.server.http2.frames import settings as settings_frame
-from kvstore.server.http2.head import Head, Heads
+from kvstore.server.http2.head import Head, HeadCache
 from kvstore.server.http2.sending import Stream
 
 WHOLE, PIECEWISE = "/whole", "/piecewise"
@@ -29,7 +29,7 @@ def whole(head: Head) -> None:
 class Echo:
     """A server that answers each request with its body, when it is told to."""
 
-    connection: GrpcConnection = field(default_factory=lambda: GrpcConnection(Heads(whole)))
+    connection: GrpcConnection = field(default_factory=lambda: GrpcConnection(HeadCache(whole)))
     streams: list[Stream] = field(default_factory=list)
     rest: bytes = b""
 

@@ -141,7 +141,7 @@ def answers(stream: int = 1) -> Callable[[Client], bool]:
     return lambda client: client.until(lambda: ended(client)) and bool(client.of(DATA, stream))
 
 
-def lives(client: Client) -> bool:
+def is_alive(client: Client) -> bool:
     """The connection still works."""
     client.send(frame(PING, 0, 0, b"still ok"))
     return client.until(lambda: any(f[1] & ACK and f[3] == b"still ok" for f in client.of(PING)))
@@ -152,7 +152,7 @@ def sends(*sizes: int) -> Callable[[Client], bool]:
 
     def check(client: Client) -> bool:
         client.until(lambda: len(client.of(DATA, 1)) >= len(sizes))
-        return lives(client) and [len(f[3]) for f in client.of(DATA, 1)] == list(sizes)
+        return is_alive(client) and [len(f[3]) for f in client.of(DATA, 1)] == list(sizes)
 
     return check
 
@@ -356,8 +356,10 @@ RULES = [
         lambda c: c.until(lambda: c.frames) and c.frames[0][:3] == (SETTINGS, 0, 0),
     ),
     # Section 4: frames.
-    Rule("4.1", "unknown kinds are ignored", lambda c: [frame(0xEE, 0xFF, 0, b"x")], lives),
-    Rule("4.1", "undefined flags are ignored", lambda c: [frame(PING, 0xFE, 0, bytes(8))], lives),
+    Rule("4.1", "unknown kinds are ignored", lambda c: [frame(0xEE, 0xFF, 0, b"x")], is_alive),
+    Rule(
+        "4.1", "undefined flags are ignored", lambda c: [frame(PING, 0xFE, 0, bytes(8))], is_alive
+    ),
     Rule(
         "4.1",
         "the reserved bit is ignored",
@@ -454,13 +456,13 @@ RULES = [
         "5.1",
         "WINDOW_UPDATE on a closed stream is ignored",
         lambda c: [c.call(), frame(WINDOW, 0, 1, uint(5))],
-        lives,
+        is_alive,
     ),
     Rule(
         "5.1",
         "PRIORITY on a closed stream is ignored",
         lambda c: [c.call(), frame(PRIORITY, 0, 1, uint(0) + b"\0")],
-        lives,
+        is_alive,
     ),
     Rule("5.1.1", "clients open odd streams", lambda c: [c.call(2)], ends(PROTOCOL)),
     Rule("5.1.1", "numbers only grow", lambda c: [c.call(5), c.call(3)], ends(PROTOCOL)),
@@ -538,7 +540,7 @@ RULES = [
     Rule("6.5.2", "a window above 2^31 - 1", lambda c: [setting((4, 2**31))], ends(FLOW)),
     Rule("6.5.2", "frames below 16,384 bytes", lambda c: [setting((5, 16_383))], ends(PROTOCOL)),
     Rule("6.5.2", "frames above 2^24 - 1 bytes", lambda c: [setting((5, 2**24))], ends(PROTOCOL)),
-    Rule("6.5.2", "unknown settings are ignored", lambda c: [setting((0xFF, 1))], lives),
+    Rule("6.5.2", "unknown settings are ignored", lambda c: [setting((0xFF, 1))], is_alive),
     Rule(
         "6.5.3",
         "the last value of a setting counts",
@@ -558,7 +560,7 @@ RULES = [
         "6.7",
         "an answer to PING is not answered",
         lambda c: [frame(PING, ACK, 0, b"answered")],
-        lambda c: lives(c) and all(f[3] != b"answered" for f in c.of(PING)),
+        lambda c: is_alive(c) and all(f[3] != b"answered" for f in c.of(PING)),
     ),
     Rule("6.7", "PING on a stream", lambda c: [frame(PING, 0, 1, bytes(8))], ends(PROTOCOL)),
     Rule("6.7", "PING of a wrong size", lambda c: [frame(PING, 0, 0, bytes(6))], ends(SIZE)),
@@ -630,13 +632,13 @@ RULES = [
         "7",
         "unknown error codes are no error (GOAWAY)",
         lambda c: [frame(GOAWAY, 0, 0, uint(0) + uint(0xFF))],
-        lambda c: lives(c) or c.closed,
+        lambda c: is_alive(c) or c.closed,
     ),
     Rule(
         "7",
         "unknown error codes are no error (RST_STREAM)",
         lambda c: [c.headers(), frame(RST, 0, 1, uint(0xFF))],
-        lives,
+        is_alive,
     ),
     # Section 8: messages.
     Rule(

@@ -12,7 +12,7 @@ from kvstore.server.front.connection import GrpcConnection
 from kvstore.server.front.messages import PREFIX_BYTES, framed, read_prefix
 from kvstore.server.http2 import upload_memory
 from kvstore.server.http2.frames import FRAME_BYTES
-from kvstore.server.http2.head import Heads
+from kvstore.server.http2.head import HeadCache
 from kvstore.server.http2.upload_memory import POLL_S, UploadMemory
 
 FIELDS = [(":method", "POST"), (":scheme", "http"), (":path", "/"), (":authority", "a")]
@@ -91,7 +91,7 @@ class Link:
     """A connection of `rate` bytes a second. It sends one frame of each request in turn."""
 
     def __init__(self, port, rate):
-        self.server = GrpcConnection(Heads(_unary), upload_memory=port.memory)
+        self.server = GrpcConnection(HeadCache(_unary), upload_memory=port.memory)
         self.client = h2.connection.H2Connection()
         self.client.initiate_connection()
         self.frozen = False
@@ -129,19 +129,19 @@ class Link:
         for number, (section, body) in self.server.take_requests().items():
             self.sections.append(section)
             self._end(number, "served" if body == self._senders[number].body else "damaged")
-        answer = self.server.take()
-        for event in self.client.receive_data(answer) if answer else ():
+        response = self.server.take()
+        for event in self.client.receive_data(response) if response else ():
             if isinstance(event, h2.events.StreamReset):
                 self._end(event.stream_id, event.error_code.name)
             elif isinstance(event, h2.events.ResponseReceived):
                 self._end(event.stream_id, dict(event.headers)[b"grpc-message"].decode())
-        return bool(sent or answer)
+        return bool(sent or response)
 
     def _send(self, number, sender, due, padding):
         window = self.client.local_flow_control_window(number)
         sender.window_ends.add(sender.sent + window)
-        room = min(window, FRAME_BYTES)
-        size = min(due, room - (0 if padding is None else padding + 1))
+        capacity = min(window, FRAME_BYTES)
+        size = min(due, capacity - (0 if padding is None else padding + 1))
         if size <= 0:
             return
         piece = sender.body[sender.sent : sender.sent + size]

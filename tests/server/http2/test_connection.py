@@ -20,7 +20,7 @@ from kvstore.server.front.messages import framed
 from kvstore.server.http2 import frames, rate_limit, sending
 from kvstore.server.http2.connection import MAX_IGNORED_STREAMS, SHARE_BYTES
 from kvstore.server.http2.frames import DATA, END_STREAM, Error, frame
-from kvstore.server.http2.head import Heads
+from kvstore.server.http2.head import HeadCache
 from kvstore.server.http2.upload_memory import UploadMemory
 from tests.server.http2.echo import PIECEWISE, WHOLE, Echo, fields, greeted, whole
 
@@ -72,9 +72,9 @@ def exchange(client: Client, server: Echo, cut: Any) -> None:
             data = data[size:]
         moved = server.work()
         server.connection.push()
-        answer = server.connection.take()
-        client.take(answer)
-        if not (answer or moved or client.h2._data_to_send):
+        response = server.connection.take()
+        client.take(response)
+        if not (response or moved or client.h2._data_to_send):
             return
 
 
@@ -100,12 +100,12 @@ def test_every_legal_exchange_is_understood_alike(data: st.DataObject) -> None:
             answers[number] = framed([body]) if path == WHOLE else body
         elif action == "send" and number:
             left = open_streams[number]
-            room = min(client.h2.local_flow_control_window(number), 16_000)
-            part = left[: min(room, data.draw(st.sampled_from([1, 1000, 16_000])))]
+            capacity = min(client.h2.local_flow_control_window(number), 16_000)
+            part = left[: min(capacity, data.draw(st.sampled_from([1, 1000, 16_000])))]
             open_streams[number] = left[len(part) :]
             ended = not open_streams[number]
             padding = data.draw(st.sampled_from([None, 0, 9]))
-            if len(part) + 10 <= room or not part:
+            if len(part) + 10 <= capacity or not part:
                 client.h2.send_data(number, part, end_stream=ended, pad_length=padding)
                 if ended:
                     del open_streams[number]
@@ -176,8 +176,8 @@ def test_no_bytes_make_it_fail_otherwise_than_with_goaway(data: st.DataObject) -
     assert (server.connection.failure is not None) == (7 in kinds)
 
 
-def test_a_turn_handles_only_its_share_of_small_frames() -> None:
-    connection = GrpcConnection(Heads(whole))
+def test_a_time_slice_handles_only_its_share_of_small_frames() -> None:
+    connection = GrpcConnection(HeadCache(whole))
     greeted(connection)
     client = Client()
     client.h2.send_headers(1, fields(), end_stream=True)
@@ -191,13 +191,13 @@ def test_a_turn_handles_only_its_share_of_small_frames() -> None:
 
 
 def test_frames_that_bring_no_request_are_counted_and_grow_back() -> None:
-    quiet = rate_limit.ControlFrameLimiter(0.0)
-    for _ in range(rate_limit.FRAMES):
-        quiet.spend(100.0)
+    limiter = rate_limit.ControlFrameLimiter(0.0)
+    for _ in range(rate_limit.BURST_FRAMES):
+        limiter.spend(100.0)
     with pytest.raises(Exception, match="too many frames"):
-        quiet.spend(100.0)
+        limiter.spend(100.0)
     for _ in range(int(rate_limit.FRAMES_PER_S) - 2):
-        quiet.spend(101.0)
+        limiter.spend(101.0)
 
 
 def test_pings_may_come_as_often_as_the_flag_says() -> None:
@@ -218,7 +218,7 @@ def test_pings_may_come_as_often_as_the_flag_says() -> None:
 
 
 def test_the_client_may_send_no_more_than_the_windows_allow() -> None:
-    connection = GrpcConnection(Heads(whole))
+    connection = GrpcConnection(HeadCache(whole))
     greeted(connection)
     client = Client()
     client.h2.clear_outbound_data_buffer()
@@ -234,7 +234,7 @@ def test_requests_that_never_end_share_a_budget() -> None:
     """The newest is given up, and its client hears that nobody has looked at it."""
     unfinished = UploadMemory(100_000)
     refused = int(Error.REFUSED_STREAM).to_bytes(4, "big")
-    greedy, modest = (GrpcConnection(Heads(whole), upload_memory=unfinished) for _ in range(2))
+    greedy, modest = (GrpcConnection(HeadCache(whole), upload_memory=unfinished) for _ in range(2))
     for connection in (greedy, modest):
         greeted(connection)
     client = Client()
@@ -271,7 +271,7 @@ def test_a_refusal_is_one_frame() -> None:
 
 
 def test_what_is_remembered_of_ended_streams_is_bounded() -> None:
-    connection = GrpcConnection(Heads(whole))
+    connection = GrpcConnection(HeadCache(whole))
     for number in range(1, 4 * MAX_IGNORED_STREAMS, 2):
         connection.ignore(number)
     assert len(connection._ignored) == MAX_IGNORED_STREAMS
@@ -296,7 +296,7 @@ def test_frames_that_arrive_together_mean_the_same_as_one_by_one(seed):
         sent.append(random.choice(left).pop(0))
 
     def state(pieces):
-        connection = GrpcConnection(Heads(whole))
+        connection = GrpcConnection(HeadCache(whole))
         greeted(connection)
         for piece in pieces:
             assert connection.receive(piece, 0.0, share=1 << 20) == len(piece)
@@ -308,8 +308,8 @@ def test_frames_that_arrive_together_mean_the_same_as_one_by_one(seed):
 
 
 @pytest.mark.parametrize("ending", ["time", "bulk", "failure"])
-def test_the_answer_to_a_ping_waits_behind_small_answers_only(ending):
-    connection, timers = GrpcConnection(Heads(whole)), []
+def test_the_response_to_a_ping_waits_behind_small_responses_only(ending):
+    connection, timers = GrpcConnection(HeadCache(whole)), []
     connection.on_lazy_output = lambda: timers.append(connection.flush_lazy)
     greeted(connection)
     connection.receive(frame(frames.PING, 0, 0, b"8 bytes."), 0.0)

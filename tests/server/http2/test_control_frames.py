@@ -13,7 +13,7 @@ import pytest
 from kvstore.server.front.connection import GrpcConnection
 from kvstore.server.http2 import frames, rate_limit
 from kvstore.server.http2.frames import DATA, END_HEADERS, END_STREAM, HEADERS, Error, frame
-from kvstore.server.http2.head import Heads
+from kvstore.server.http2.head import HeadCache
 from kvstore.server.http2.hpack import literal
 from tests.server.http2.echo import PIECEWISE, WHOLE, Echo, fields, greeted, whole
 
@@ -37,8 +37,8 @@ FLOODS = {
 
 @pytest.fixture
 def server(monkeypatch: pytest.MonkeyPatch) -> Echo:
-    monkeypatch.setattr(rate_limit, "FRAMES", BUDGET)
-    echo = Echo(GrpcConnection(Heads(whole), ping_s=5.0))
+    monkeypatch.setattr(rate_limit, "BURST_FRAMES", BUDGET)
+    echo = Echo(GrpcConnection(HeadCache(whole), ping_s=5.0))
     greeted(echo.connection)
     return echo
 
@@ -126,7 +126,7 @@ def test_occasional_requests_do_not_cover_a_flood(server: Echo) -> None:
     assert b"too many frames" in b"".join(sent)
 
 
-def test_new_window_sizes_for_many_streams_are_spread_over_turns(server: Echo) -> None:
+def test_new_window_sizes_for_many_streams_are_spread_over_time_slices(server: Echo) -> None:
     numbers = itertools.islice(itertools.count(1, 2), ROUNDS)
     send(server, b"".join(frame(HEADERS, END_HEADERS, n, STREAMING) for n in numbers))
     used = server.connection.receive(resize(1) + resize(2), 0.0, share=ROUNDS)

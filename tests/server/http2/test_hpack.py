@@ -11,7 +11,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from kvstore.server.http2.hpack import BadBlock, Decoder, indexed, integer, literal, unpacked
+from kvstore.server.http2.hpack import BadBlock, Decoder, huffman_decode, indexed, integer, literal
 
 TEXT = st.one_of(
     st.sampled_from([b"", b"a", b"/x", b"application/grpc", b"12345678m", b"x" * 130]),
@@ -86,7 +86,7 @@ TIMEOUT = b"grpc-timeout"
 SIZES = (0, 60, 100, 300, 1000, 4096)
 
 
-class Quick:
+class FastDecoder:
     """Decodes as a connection does: what has been seen before, without a look at its fields."""
 
     def __init__(self) -> None:
@@ -104,7 +104,7 @@ class Quick:
 
 def test_blocks_of_a_client_with_deadlines_are_known_again() -> None:
     """The table is full after 78 calls, and the client sends its entries again."""
-    encoder, quick, random = hpack.Encoder(), Quick(), Random(1)
+    encoder, fast, random = hpack.Encoder(), FastDecoder(), Random(1)
     kinds = [
         [(b":path", path), (b"te", b"trailers"), None, (b"client-api-version", b"3.5")]
         for path in (b"/put", b"/range")
@@ -112,19 +112,19 @@ def test_blocks_of_a_client_with_deadlines_are_known_again() -> None:
     for call in range(2000):
         timeout = b"%du" % random.randrange(4_990_000, 5_000_000)
         fields = [field or (TIMEOUT, timeout) for field in kinds[random.random() < 0.1]]
-        found, varied = quick.decode(encoder.encode(fields, huffman=call % 3 > 0))
+        found, varied = fast.decode(encoder.encode(fields, huffman=call % 3 > 0))
         if varied:  # else the table still had this deadline
             assert varied == timeout
             fields.remove((TIMEOUT, timeout))
         assert found == fields
-    assert quick.ways["again"] > 500
+    assert fast.ways["again"] > 500
 
 
 @given(seed=st.integers(0, 2**32))
 def test_no_block_is_taken_for_another(seed: int) -> None:
     """References to entries of any age, before and behind a new deadline."""
     random = Random(seed)
-    quick, usual = Quick(), Decoder(varying=TIMEOUT)
+    fast, usual = FastDecoder(), Decoder(varying=TIMEOUT)
     made = 0
     shapes: list[list[int]] = [[] for _ in range(4)]
     """Numbers of the entries that requests refer to."""
@@ -153,16 +153,16 @@ def test_no_block_is_taken_for_another(seed: int) -> None:
             expected = usual.decode(block), usual.varied
         if expected is None:
             with pytest.raises(BadBlock):
-                quick.decode(block)
+                fast.decode(block)
             return
-        assert quick.decode(block) == expected
-        assert quick.decoder._dynamic == usual._dynamic
+        assert fast.decode(block) == expected
+        assert fast.decoder._dynamic == usual._dynamic
 
 
 def test_text_is_not_taken_for_references() -> None:
     """The byte that begins a new deadline may also be a part of some text, and text has bytes that
     look like references."""
-    quick, usual = Quick(), Decoder(varying=TIMEOUT)
+    fast, usual = FastDecoder(), Decoder(varying=TIMEOUT)
     for block in (
         5 * indexed(b"x", b"") + indexed(TIMEOUT, b"5S") + indexed(b"x", b"a~"),
         indexed(b":path", b"/x") + indexed(b"token", b"root") + indexed(TIMEOUT, b"1S"),
@@ -170,10 +170,10 @@ def test_text_is_not_taken_for_references() -> None:
         b"\xc1\x7e\x022S\xc1",
     ):
         fields = usual.decode(block)
-        assert quick.decode(block) == (fields, usual.varied)
+        assert fast.decode(block) == (fields, usual.varied)
 
 
 def test_a_huffman_code_may_not_end_within_a_symbol() -> None:
-    assert unpacked(bytes.fromhex("f1e3c2e5f23a6ba0ab90f4ff")) == b"www.example.com"
+    assert huffman_decode(bytes.fromhex("f1e3c2e5f23a6ba0ab90f4ff")) == b"www.example.com"
     with pytest.raises(BadBlock):
-        unpacked(bytes.fromhex("f1e3c2e5f23a6ba0ab90f4"))
+        huffman_decode(bytes.fromhex("f1e3c2e5f23a6ba0ab90f4"))

@@ -49,21 +49,21 @@ def begin(mix):
 def test_an_upload_waits_only_if_others_really_hold_the_memory_and_then_briefly(mix, link, size):
     port, others = begin(mix)
     really_held = sum(sender.sent + 512 for sender in others if not sender.outcome)
-    [quick] = port.links[link].upload(1, size)
+    [fast] = port.links[link].upload(1, size)
     port.carry()
     if 2 * (really_held + size) + BUDGETS["STEP_BYTES"] // 4 < BUDGETS["STEP_BYTES"] // 2:
-        assert quick.outcome == "served"
-    port.run(4 * STALL_S, until=[quick])
-    assert quick.outcome == "served"
+        assert fast.outcome == "served"
+    port.run(4 * STALL_S, until=[fast])
+    assert fast.outcome == "served"
 
 
 @given(mixes(slow, most=8), links, sizes)
-def test_slow_uploads_never_delay_a_quick_one(mix, link, size):
+def test_slow_uploads_never_delay_a_fast_one(mix, link, size):
     port, _ = begin(mix)
     port.run(0.5)
-    [quick] = port.links[link].upload(1, size)
+    [fast] = port.links[link].upload(1, size)
     port.carry()
-    assert quick.outcome == "served"
+    assert fast.outcome == "served"
 
 
 @given(mixes(paused | st.sampled_from([{}, {"rate": 400_000}, {"rate": 3_000_000}])))

@@ -7,7 +7,7 @@ import math
 import pytest
 
 from kvstore.api.errors import CONTEXT_DEADLINE_EXCEEDED
-from kvstore.server.front.connection import SILENCE_S
+from kvstore.server.front.connection import UPLOAD_IDLE_S
 from kvstore.server.http2.frames import DATA, frame
 from kvstore.server.http2.sending import NARROW_WINDOW, STREAM_WINDOW
 from tests.server.http2.senders import MOST, SIZE, Port, outcomes, shrink_budgets
@@ -72,7 +72,7 @@ def test_a_backlog_holds_back_all_but_small_requests(port, size):
     assert link.client.remote_settings.initial_window_size == STREAM_WINDOW
 
 
-def test_connections_take_turns_behind_a_backlog(port):
+def test_connections_are_served_round_robin_behind_a_backlog(port):
     port.memory.backlog = lambda: 4 * SIZE
     busy = port.link().upload(30)
     port.run(0.1)
@@ -89,12 +89,12 @@ def test_stalled_uploads_are_refused_first_once_they_fill_all_memory(port):
         assert len(stalled) < 2 * MOST // SIZE
         stalled += link.upload(pause_at=SIZE - 1000)
         port.run(0.6)
-    quick = link.upload(5)
-    port.run(2, until=quick)
-    assert (outcomes(stalled), outcomes(quick)) == ({"", "REFUSED_STREAM"}, {"served"})
+    fast = link.upload(5)
+    port.run(2, until=fast)
+    assert (outcomes(stalled), outcomes(fast)) == ({"", "REFUSED_STREAM"}, {"served"})
 
 
-def test_cancelled_requests_and_lost_connections_give_their_room_back(port):
+def test_cancelled_requests_and_lost_connections_give_their_memory_back(port):
     cancelling, lost = port.link(), port.link()
     for link in (cancelling, lost):
         link.upload(12, pause_at=SIZE // 2)
@@ -151,7 +151,7 @@ def test_an_upload_that_makes_progress_lives_until_its_own_deadline(port):
 def test_a_silent_upload_is_given_up_although_newer_ones_go_on(port, sent):
     link = port.link()
     [silent], [newer] = link.upload(pause_at=sent), link.upload(rate=1000)
-    tick(port, SILENCE_S - 1)
+    tick(port, UPLOAD_IDLE_S - 1)
     assert not silent.outcome
     tick(port, 3)
     assert (silent.outcome, newer.outcome) == (LATE, "")
@@ -171,7 +171,7 @@ def test_waiting_for_the_server_counts_against_the_deadline_but_is_not_silence(p
     link = port.link()
     patient = link.upload(20)
     [hasty] = link.upload(fields=[("grpc-timeout", "5S")])
-    tick(port, 2 * SILENCE_S)
+    tick(port, 2 * UPLOAD_IDLE_S)
     assert (outcomes(patient), hasty.outcome) == ({""}, LATE)
     port.memory.backlog = lambda: 0
     port.run(1, until=patient)

@@ -61,10 +61,10 @@ def test_what_is_on_its_way_stands_against_a_renewal_until_it_is_settled() -> No
     assert not lessor.is_checkpointed(1)
     lessor.checkpoints_due(300.0)
     assert lessor.is_checkpointed(1)
-    mark = lessor.last_checkpoint(1)
+    number = lessor.last_checkpoint(1)
     lessor.checkpoint(1, 700, 300.0)
     lessor.checkpoint(1, 0, 301.0)
-    lessor.settle_checkpoints(1, mark)
+    lessor.settle_checkpoints(1, number)
     assert not lessor.is_checkpointed(1)
 
 
@@ -73,11 +73,11 @@ def test_taking_back_an_older_checkpoint_does_not_settle_a_newer_one() -> None:
     lessor = leader()
     lessor.grant(1, 1000, 0.0)
     lessor.checkpoints_due(300.0)
-    mark = lessor.last_checkpoint(1)
+    number = lessor.last_checkpoint(1)
     lessor.checkpoint(1, 700, 300.0)
     assert lessor.checkpoints_due(600.0) == [(1, 400)]
     lessor.checkpoint(1, 0, 600.0)
-    lessor.settle_checkpoints(1, mark)
+    lessor.settle_checkpoints(1, number)
     assert lessor.is_checkpointed(1)
 
 

@@ -63,7 +63,7 @@ class Model:
 
     def start(self):
         self.lessor = Lessor(self.backend, min_ttl=1, checkpoint_interval_s=CHECKPOINT_S)
-        self.granted, self.renewed, self.revoked, self.marks = [], 0, 0, []
+        self.granted, self.renewed, self.revoked, self.numbers = [], 0, 0, []
         self.forget_term()
 
     def forget_term(self):
@@ -202,15 +202,15 @@ class Model:
                     self.schedule(lease)
         assert sorted(self.lessor.checkpoints_due(self.now)) == expected
 
-    def take_mark(self):
+    def take_number(self):
         lease_id, lease = self.draw()
-        mark = self.lessor.last_checkpoint(lease_id)
-        self.marks.append((lease_id, mark, lease and lease.checkpoint_in_flight))
+        number = self.lessor.last_checkpoint(lease_id)
+        self.numbers.append((lease_id, number, lease and lease.checkpoint_in_flight))
 
     def settle(self):
         """A number settles no later checkpoint, even of another term or another grant of the id."""
-        for lease_id, mark, checkpoint in reversed(self.marks[-5:]):
-            self.lessor.settle_checkpoints(lease_id, mark)
+        for lease_id, number, checkpoint in reversed(self.numbers[-5:]):
+            self.lessor.settle_checkpoints(lease_id, number)
             lease = self.leases.get(lease_id)
             if lease and lease.checkpoint_in_flight is checkpoint:
                 lease.checkpoint_in_flight = None

@@ -16,7 +16,7 @@ from tests.server.mvcc.limits import lower_limits
 KEYS = [b"%02d" % number for number in range(12)]
 
 
-def test_the_oldest_fields_make_room_once_the_limit_is_passed(monkeypatch):
+def test_the_oldest_fields_are_evicted_once_the_limit_is_passed(monkeypatch):
     limit, spare = 6 * (ENTRY_BYTES + 4), ENTRY_BYTES + 4
     lower_limits(monkeypatch, KEPT_BYTES=limit, SPARE_BYTES=spare)
     random, fields, expected = Random(0), FieldCache(), {}
@@ -39,10 +39,10 @@ def test_the_oldest_fields_make_room_once_the_limit_is_passed(monkeypatch):
 def test_only_so_many_long_ranges_are_remembered_as_read(monkeypatch):
     lower_limits(monkeypatch, LONG_RANGE=2, RANGES_NOTED=3)
     fields, ranges = FieldCache(), [[key, b"last"] for key in KEYS[:4]]
-    assert not fields.is_first([b"short"])
-    assert [fields.is_first(keys) for keys in ranges[:3] * 2] == [True] * 3 + [False] * 3
-    assert fields.is_first(ranges[3])
-    assert fields.is_first(ranges[0])
+    assert not fields.is_first_read([b"short"])
+    assert [fields.is_first_read(keys) for keys in ranges[:3] * 2] == [True] * 3 + [False] * 3
+    assert fields.is_first_read(ranges[3])
+    assert fields.is_first_read(ranges[0])
 
 
 def test_written_values_stay_for_two_generations_unless_they_are_long(monkeypatch):

@@ -53,9 +53,9 @@ def test_revision_keys_sort_as_revisions_do() -> None:
     """A tombstone's suffix does not change its position."""
     revisions = [(1, 0), (1, 1), (1, 255), (1, 256), (2, 0), (255, 0), (256, 0), (1 << 40, 3)]
     encoded = [
-        keyvalue.revision_key(main, sub) + mark
+        keyvalue.revision_key(main, sub) + suffix
         for main, sub in revisions
-        for mark in (b"", keyvalue.TOMBSTONE_SUFFIX)
+        for suffix in (b"", keyvalue.TOMBSTONE_SUFFIX)
     ]
     assert encoded == sorted(encoded)
     assert [keyvalue.decode_revision_key(key) for key in encoded[1::2]] == revisions

@@ -338,7 +338,7 @@ def test_reads_change_nothing(member: KvMember) -> None:
         RangeRequest(key=ALL, range_end=ALL, limit=1, sort_target=VALUE, sort_order=DESCEND),
     ],
 )
-def test_value_that_is_missing_is_damage_and_no_empty_answer(
+def test_value_that_is_missing_is_damage_and_no_empty_response(
     member: KvMember, request_: RangeRequest
 ) -> None:
     """Scenario 34: the index has the key, but a damaged page hides its value."""

@@ -26,7 +26,7 @@ def streamed(store, request):
 
 
 @given(transactions, st.sampled_from((1, 126, 16_380, 2**28 - 5)), st.booleans())
-def test_keys_only_is_the_whole_answer_without_values_at_every_revision(changes, first, restart):
+def test_keys_only_is_the_whole_response_without_values_at_every_revision(changes, first, restart):
     """RNG-23."""
     store = Store(MemoryBackend())
     store.revision = store.newest = first

@@ -83,7 +83,7 @@ def test_a_pinned_revision_stays_readable_through_later_compactions(workload):
             assert run(range_steps(store, request, now)) == expected
 
 
-def test_a_range_is_refused_exactly_if_its_answer_leaves_no_room(workload):
+def test_a_range_is_refused_exactly_if_its_response_exhausts_the_budget(workload):
     for _ in workload.states(30):
         request = workload.request()
         request.revision = workload.readable_revision()

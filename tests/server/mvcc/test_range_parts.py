@@ -38,14 +38,14 @@ def merged(parts: list[Part]) -> RangeResponse:
 
 
 def at_once(member: KvMember, request: RangeRequest) -> RangeResponse:
-    answer = member.ask(request)
-    answer.ClearField("header")
-    return answer
+    response = member.ask(request)
+    response.ClearField("header")
+    return response
 
 
 @pytest.mark.parametrize("count", [0, 1, SHORT_SLICE - 1, SHORT_SLICE, SHORT_SLICE + 1, KEYS])
 @pytest.mark.usefixtures("short_slices")
-def test_the_parts_make_the_answer(member: KvMember, count: int) -> None:
+def test_the_parts_make_the_response(member: KvMember, count: int) -> None:
     """RST-03, RST-05: kvs in all, more and count in the last alone; count whatever the limit."""
     fill(member, count)
     for limit in (-1, 0, 1, SHORT_SLICE, SHORT_SLICE + 7, KEYS, KEYS + 1):
@@ -63,7 +63,7 @@ def test_the_parts_make_the_answer(member: KvMember, count: int) -> None:
     back=st.integers(0, 20),
     count_only=st.booleans(),
 )
-def test_the_parts_make_the_answer_of_any_request(
+def test_the_parts_make_the_response_of_any_request(
     history: list[tuple[int, bool]],
     start: int,
     end: int | None,
@@ -98,9 +98,9 @@ def test_what_is_written_between_parts_is_not_seen(member: KvMember, past: int) 
     parts = []
     for number, part in enumerate(range_parts(member.store, request)):
         parts.append(part)
-        for place in (0, KEYS // 2, KEYS - 1):
-            member.put(b"%05d" % place, b"new")
-            member.put(b"%05d-%d" % (place, number), b"new")
+        for position in (0, KEYS // 2, KEYS - 1):
+            member.put(b"%05d" % position, b"new")
+            member.put(b"%05d-%d" % (position, number), b"new")
         member.delete(b"%05d" % (KEYS - 2 - number))
     assert len(parts) > 2
     assert merged(parts) == expected

@@ -172,7 +172,7 @@ def test_values_are_fetched_in_batches_that_grow_gradually(store, meter, monkeyp
     lower_limits(monkeypatch, FETCH_KEYS=12, PART_FETCH_KEYS=12)
     batches = meter.slices(read(store, everything()))[0].batches
     assert (sum(batches), max(batches)) == (45, 12)
-    assert all(size <= 1 + sum(batches[:place]) for place, size in enumerate(batches))
+    assert all(size <= 1 + sum(batches[:position]) for position, size in enumerate(batches))
 
 
 def test_searches_by_creation_look_at_one_slice_of_keys_and_no_value(store, meter, short_slices):

@@ -76,9 +76,9 @@ def test_a_scan_ends_a_slice_at_the_first_limit_and_resumes_without_a_gap(monkey
     lower_limits(monkeypatch, SLICE_BYTES=3)
     for sizes, limit in product(product((0, 1, 2, 4), repeat=3), (1, 2, 3, 4)):
         backend = MemoryBackend()
-        pairs = [(b"k" + bytes(place), bytes(size)) for place, size in enumerate(sizes)]
+        pairs = [(b"k" + bytes(position), bytes(size)) for position, size in enumerate(sizes)]
         for key, value in [(b"j", b""), *pairs, (b"l", b"")]:
             backend.put(LEASES, key, value)
-        count = min(limit, sum(sum(sizes[:place]) < 3 for place in range(3)))
+        count = min(limit, sum(sum(sizes[:position]) < 3 for position in range(3)))
         cursor = pairs[count][0] if count < 3 else None
         assert scan_slice(backend, LEASES, b"k", b"l", limit) == (pairs[:count], cursor)

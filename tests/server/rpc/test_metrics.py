@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from kvstore.api.errors import Code
-from kvstore.server.front.calls import HANDLING_S, Timing
+from kvstore.server.front.calls import HANDLING_BUCKETS_S, Timing
 from kvstore.server.front.router import MAX_CLIENT_VERSIONS
 from kvstore.server.rpc.metrics import CODE_NAMES
 from tests.server.front.service import SERVICE, RawClient, Running, frame, put
@@ -89,7 +89,7 @@ def test_times_of_calls_that_succeed_fail_and_stream_are_counted_where_asked_for
     assert timing is not None
     assert (timing.ok.count, timing.failed.count) == (0, 1)
     bounds = [dict(labels)["le"] for name, labels in found if name.endswith("seconds_bucket")]
-    assert len(set(bounds)) == len(HANDLING_S) + 1
+    assert len(set(bounds)) == len(HANDLING_BUCKETS_S) + 1
 
 
 def test_a_call_that_takes_longer_than_the_threshold_is_told_with_its_messages() -> None:
@@ -139,9 +139,9 @@ def test_a_version_that_is_not_utf_8_is_refused_and_not_counted() -> None:
     """GEN-14: client-api-version may be anything, but UTF-8."""
     with Running() as server:
         client = RawClient(server.port)
-        answer = client.call("echo", frame(put()), ("client-api-version", b"\xff"))
+        response = client.call("echo", frame(put()), ("client-api-version", b"\xff"))
         client.close()
-        assert answer.code == Code.INVALID_ARGUMENT
+        assert response.code == Code.INVALID_ARGUMENT
         assert server.router.unary_clients == {}
 
 

@@ -16,7 +16,7 @@ from kvstore.api.errors import CONTEXT_DEADLINE_EXCEEDED, LEADER_CHANGED
 from kvstore.server.front.calls import Call, Method, Plan
 from kvstore.server.front.connection import GrpcConnection
 from kvstore.server.front.router import GrpcRouter
-from kvstore.server.http2.head import Heads
+from kvstore.server.http2.head import HeadCache
 from kvstore.server.mvcc.steps import Steps
 from kvstore.server.rpc import lanes
 from kvstore.server.rpc.reader import (
@@ -59,7 +59,7 @@ class Desk:
         finally:
             self.open[client] -= 1
 
-    async def turn(self) -> None:
+    async def iterate(self) -> None:
         before = self.slices
         await asyncio.sleep(0)
         assert self.slices - before <= 3  # one that gets a slot, one that has one, and a new one
@@ -91,9 +91,9 @@ def test_every_read_ends_and_leaves_nothing(events: list[tuple[str, int] | int |
             elif event == "install":
                 desk.reader.installs += 1
             else:
-                await desk.turn()
+                await desk.iterate()
         while desk.open.total() or not all(read.done() for read, _ in reads):
-            await desk.turn()
+            await desk.iterate()
         for read, slices in reads:
             if not read.cancelled():
                 error = read.exception()
@@ -102,7 +102,7 @@ def test_every_read_ends_and_leaves_nothing(events: list[tuple[str, int] | int |
     asyncio.run(asyncio.wait_for(scenario(), WAIT_S))
 
 
-def test_endless_reads_leave_places_to_other_clients_and_never_hold_up_short_ones() -> None:
+def test_endless_reads_leave_slots_to_other_clients_and_never_hold_up_short_ones() -> None:
     async def scenario() -> None:
         desk = Desk()
         for _ in range(2 * SLOTS):
@@ -117,7 +117,7 @@ def test_endless_reads_leave_places_to_other_clients_and_never_hold_up_short_one
     asyncio.run(asyncio.wait_for(scenario(), WAIT_S))
 
 
-def test_a_client_with_many_unread_answers_gets_no_further_place() -> None:
+def test_a_client_with_many_unread_responses_gets_no_further_slot() -> None:
     async def scenario() -> None:
         desk = Desk()
         reads = [desk.read("slow", 50) for _ in range(SLOTS)]
@@ -133,12 +133,12 @@ def test_a_client_with_many_unread_answers_gets_no_further_place() -> None:
 
 
 @pytest.mark.parametrize("how", ["reset", "deadline", "task"])
-def test_a_cancelled_read_frees_its_room_while_others_wait_ahead_of_it(
+def test_a_cancelled_read_frees_its_memory_while_others_wait_ahead_of_it(
     monkeypatch: pytest.MonkeyPatch, how: str
 ) -> None:
     monkeypatch.setattr(lanes, "QUEUED_BYTES", 2 * lanes.CALL_BYTES)
     plan = Plan(GrpcRouter(), "/s/m", Method("s", "m", "unary", bytes, bytes), {})
-    connection = GrpcConnection(Heads(lambda head: None), "client")
+    connection = GrpcConnection(HeadCache(lambda head: None), "client")
 
     async def scenario() -> None:
         desk = Desk()
@@ -151,7 +151,7 @@ def test_a_cancelled_read_frees_its_room_while_others_wait_ahead_of_it(
             else:
                 desk.reader.start(Read(call, endless, call.reply, call.fail, call.is_over))
             for _ in range(6):
-                await desk.turn()
+                await desk.iterate()
             return call, future
 
         for _ in range(SLOTS_PER_CLIENT + 1):
@@ -164,7 +164,7 @@ def test_a_cancelled_read_frees_its_room_while_others_wait_ahead_of_it(
                 call.leave()
             else:
                 call.end(CONTEXT_DEADLINE_EXCEEDED)
-            await desk.turn()
+            await desk.iterate()
         await start()
         assert desk.reader.refused == 0
         call, future = await start()

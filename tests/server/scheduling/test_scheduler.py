@@ -56,7 +56,7 @@ def test_work_runs_at_once_for_half_of_the_budget():
         (Work.APPLYING, True, BUDGET_S / 2),
     ],
 )
-def test_only_a_client_that_asks_for_more_than_its_turn_shortens_iterations(
+def test_only_a_client_that_asks_for_more_than_a_time_slice_shortens_iterations(
     work, served, at_once_s
 ):
     processor = Processor()

@@ -11,7 +11,7 @@ from kvstore.pb.kv_pb2 import Event
 from kvstore.pb.rpc_pb2 import WatchResponse
 from kvstore.server.mvcc.steps import drain
 from kvstore.server.watch import history
-from kvstore.server.watch.history import Cohort, has_few_keys, need_of, read_keys, read_slice
+from kvstore.server.watch.history import Cohort, cohort_key, has_few_keys, read_keys, read_slice
 from tests.server.watch.world import NODELETE, NOPUT, Journal, World
 
 KEYS = [b"a", b"b", b"c", b"d", b"e"]
@@ -88,7 +88,7 @@ class Stored:
     def events(self, watcher, last):
         """Return what a watcher should get up to revision `last`."""
         filters = [kind for kind in (NOPUT, NODELETE) if watcher.drop >> kind & 1]
-        events = self.journal.between(*need_of(watcher)[:3], last, filters)
+        events = self.journal.between(*cohort_key(watcher)[:3], last, filters)
         return [
             event
             if watcher.prev_kv and event.kv.mod_revision > self.store.compact_revision
@@ -115,14 +115,16 @@ def test_reading_by_key_ends_with_the_revision_that_reaches_a_limit(seed, monkey
     stored = Stored(seed)
     for _ in range(80):
         watcher, newest = stored.watcher(), stored.store.revision
-        changed = {e.kv.mod_revision for e in stored.journal.between(*need_of(watcher)[:3], newest)}
+        changed = {
+            e.kv.mod_revision for e in stored.journal.between(*cohort_key(watcher)[:3], newest)
+        }
         sizes = {
             last: sum(e.kv.ByteSize() + e.prev_kv.ByteSize() for e in stored.events(watcher, last))
             for last in sorted(changed)[:-1]
         }
         most, most_bytes = stored.limit(monkeypatch, sizes.values())
         ends = [last for n, last in enumerate(sizes, 1) if n == most or sizes[last] >= most_bytes]
-        cohort, end = Cohort(*need_of(watcher)), min(ends, default=newest)
+        cohort, end = Cohort(*cohort_key(watcher)), min(ends, default=newest)
         assert read_keys(stored.store, cohort) == end
         assert events_of(cohort) == stored.events(watcher, end)
 
@@ -156,7 +158,7 @@ def test_a_sweep_serves_all_members_of_the_first_cohorts_that_it_passes(monkeypa
         by_need = {}
         for watcher in watchers:
             if watcher.next_revision in range(start, start + most):
-                by_need.setdefault(need_of(watcher), []).append(watcher)
+                by_need.setdefault(cohort_key(watcher), []).append(watcher)
         expected = [group for group in [*by_need.values()][:3] if group[0].next_revision <= end]
         assert [cohort.members for cohort in cohorts] == expected
         for cohort in cohorts:

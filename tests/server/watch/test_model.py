@@ -25,8 +25,8 @@ RANGES = [
     *((b"aa", b"bb"), (b"b", b"\x00"), (b"", b"\x00")),
 ]
 SMALL_LIMITS = {
-    "behind.CATCH_UP_EVENTS": 3,
-    "behind.CATCH_UP_WATCHERS": 2,
+    "unsynced.CATCH_UP_EVENTS": 3,
+    "unsynced.CATCH_UP_WATCHERS": 2,
     "history.CATCH_UP_BYTES": 150,
     "history.CATCH_UP_COHORTS": 2,
     "history.CATCH_UP_KEYS": 1,

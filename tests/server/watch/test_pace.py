@@ -7,7 +7,7 @@ from itertools import product
 import pytest
 
 from kvstore.server.watch import pace
-from kvstore.server.watch.pace import LONGEST_S, Pacer
+from kvstore.server.watch.pace import MAX_DELAY_S, Pacer
 from tests.server.watch.world import noting_world, revisions
 
 
@@ -38,7 +38,7 @@ def test_batches_for_many_watchers_gather_for_a_bounded_time():
     paced = Paced(600)
     assert [paced.write(2) for _ in range(3)] == [[2, 3], [], []]
     ((wait_s, waited),) = paced.timers
-    assert wait_s == pytest.approx(LONGEST_S)
+    assert wait_s == pytest.approx(MAX_DELAY_S)
     paced.world.now += wait_s
     waited()
     assert revisions([paced.clients[0].take_one()]) == [4, 5, 6, 7]
@@ -59,7 +59,7 @@ def test_a_compaction_ends_the_wait_while_previous_values_are_still_there():
 
 
 def test_the_wait_grows_with_the_last_fan_out_and_has_one_timer(monkeypatch):
-    for name, seconds in (("RESPONSE_S", 2), ("SHORTEST_S", 3), ("LONGEST_S", 7)):
+    for name, seconds in (("RESPONSE_S", 2), ("MIN_DELAY_S", 3), ("MAX_DELAY_S", 7)):
         monkeypatch.setattr(pace, name, seconds)
     for watchers, elapsed in product(range(1, 6), range(6)):
         paced, left = Paced(watchers), min(2 * watchers, 7) - elapsed

@@ -220,7 +220,7 @@ def test_ticks_are_never_too_close_together_and_rare_without_watches() -> None:
     assert world.hub.next_tick(late) == late + PROGRESS_INTERVAL_S
 
 
-def test_a_request_for_progress_is_dropped_if_a_snapshot_comes_before_its_answer() -> None:
+def test_a_request_for_progress_is_dropped_if_a_snapshot_comes_before_its_response() -> None:
     """WCH-37: its watches are behind then."""
     world = noting_world()
     client = world.client()

@@ -48,7 +48,7 @@ def test_any_number_of_waiting_events_of_a_watch_leave_as_one_piece():
         assert (len(pieces), number) == (1, 1)
 
 
-def test_history_is_asked_for_only_once_the_queue_has_room():
+def test_history_is_asked_for_only_once_the_queue_has_capacity():
     world, asked = World(queue_limit=1), []
     world.hub.on_behind = lambda: asked.append(len(client.stream.queue))
     client = world.client()

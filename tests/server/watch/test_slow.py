@@ -84,13 +84,13 @@ def test_the_queue_is_bounded_in_bytes() -> None:
 def test_other_streams_do_not_notice_a_slow_one() -> None:
     """WCH-47."""
     world = World(queue_limit=3)
-    slow, quick = world.client(), world.client()
+    slow, fast = world.client(), world.client()
     slow.watch(b"a")
-    quick.watch(b"a")
+    fast.watch(b"a")
     received = []
     for _ in range(10):
         world.put(b"a")
-        received += quick.take()
+        received += fast.take()
     assert revisions(received) == list(range(2, 12))
     assert len(slow.stream.queue) == 3
 

@@ -136,7 +136,7 @@ def test_a_slice_reads_no_further_key_once_it_has_enough_events(monkeypatch):
         assert enough <= world.hub.events_waiting() < enough + 2
 
 
-def test_watchers_of_single_keys_take_turns(monkeypatch):
+def test_watchers_of_single_keys_are_served_round_robin(monkeypatch):
     monkeypatch.setattr(unsynced, "CATCH_UP_EVENTS", 1)
     monkeypatch.setattr(history, "CATCH_UP_REVISIONS", 1)
     world, keys = World(), [b"a", b"b", b"c"]
