@@ -39,7 +39,7 @@ def add(group: argparse._ActionsContainer) -> None:
         "--patience",
         type=above_zero,
         metavar="SECONDS",
-        help="time that a process has to answer a lost watch, an ended lease or a failed call"
+        help="time that a process has to handle a lost watch, an ended lease or a failed call"
         f" (default {PATIENCE_S:g}; with --kubernetes, {KUBERNETES_PATIENCE_S:g})",
     )
     group.add_argument(
@@ -53,20 +53,20 @@ def add(group: argparse._ActionsContainer) -> None:
         "--setup",
         action="append",
         metavar="SHELL_COMMAND",
-        help="run it before the program, to seed data or write a config file; with {copy} in it,"
-        " once for each copy",
+        help="command that runs before the program, to seed data or write a config file; if it"
+        " contains {copy}, it runs once for each copy",
     )
     group.add_argument(
         "--ready",
         metavar="SHELL_COMMAND",
-        help="faults wait until it exits with 0 (default: until the program has made no new kind"
-        " of call for a second)",
+        help="delay faults until this command succeeds (default: until the program has made no new"
+        " kind of call for a second)",
     )
     group.add_argument(
         "--base-port",
         type=whole(1, 65535),
         metavar="PORT",
-        help="serve a program with a fixed address on the ports of kvstore local: 2379",
+        help="client port of the first member, for a program with a fixed address such as :2379",
     )
     group.add_argument(
         "--supervised",
@@ -77,13 +77,13 @@ def add(group: argparse._ActionsContainer) -> None:
     group.add_argument(
         "--check",
         metavar="SHELL_COMMAND",
-        help="for services: must exit with 0 after healing; retried while the program runs",
+        help="command that must succeed after healing; it is retried while the program runs",
     )
     group.add_argument(
         "--load",
         action="append",
         metavar="SHELL_COMMAND",
-        help="run it once beside the program, to give that work; no fault is aimed at it",
+        help="command that runs once, to give the program work; no fault is aimed at it",
     )
     group.add_argument(
         "--compare",
@@ -111,7 +111,7 @@ def add(group: argparse._ActionsContainer) -> None:
         "--copies",
         type=whole(1, MAX_COPIES),
         default=1,
-        help="run several copies, and pause them too; {copy} and KVSTORE_COPY are 1, 2 ...",
+        help="run this many processes of the program; {copy} and KVSTORE_COPY number them from 1",
     )
     group.add_argument(
         "--kubernetes",
@@ -149,8 +149,8 @@ def add(group: argparse._ActionsContainer) -> None:
         "--timeout",
         type=above_zero,
         metavar="SECONDS",
-        help="time for --setup, the first call and --ready, and after healing for the exit, the"
-        " check, or the end of the work of --compare (default 30)",
+        help="time limit for each wait: for --setup, --ready, --check, the program's first call,"
+        " and the end of its work after healing (default 30)",
     )
     group.add_argument(
         "--shrink",

@@ -24,7 +24,7 @@ class MirrorBase(Mapping[AnyStr, AnyStr]):
         self._replica: Replica[AnyStr] = Replica(connection, prefix)
         self._closed = False
         self._load: Callable[[AnyStr, AnyStr], Any] | None = None
-        """Parses a value whenever it is read, so that a bad one spoils no other key."""
+        """Parses a value whenever it is read, so that a malformed value affects only its key."""
 
     @property
     def revision(self) -> int:
@@ -76,7 +76,7 @@ class MirrorBase(Mapping[AnyStr, AnyStr]):
         return replica
 
     def _resume(self, inherited: Replica[AnyStr]) -> Replica[AnyStr]:
-        """Go on in a forked child. That has to wait for the cluster, which only threads can do."""
+        """Resume in a forked child. Only the blocking `Mirror` can, because it must wait."""
         inherited.connection.require_open()
         return inherited
 

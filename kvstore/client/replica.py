@@ -36,7 +36,7 @@ class Replica(Generic[AnyStr]):
         self._in_children: dict[Connection, Replica[AnyStr]] = {}
 
     async def in_this_process(self) -> Replica[AnyStr]:
-        """Return the replica that takes this one's place in a forked child. Raises ClientError."""
+        """Return the replica that replaces this one in a forked child. Raises ClientError."""
         connection = self.connection.in_this_process()
         own = self._in_children.setdefault(connection, Replica(connection, self._prefix))
         await connection.runtime.shield(own._start_once)
@@ -47,21 +47,21 @@ class Replica(Generic[AnyStr]):
             if not self._started:
                 await self._start()
 
-    def read(self, look: Callable[[dict[AnyStr, AnyStr]], T]) -> T:
-        """Look at the values of one revision.
+    def read(self, reader: Callable[[dict[AnyStr, AnyStr]], T]) -> T:
+        """Call `reader` on the values of one revision.
 
         The main thread never takes the lock, or a signal handler would stop the updates.
         """
         before = self._sequence
-        result = look(self.values)
+        result = reader(self.values)
         if before == self._sequence and before % 2 == 0:
             return result
 
-        def look_again() -> T:
+        def read_locked() -> T:
             with self._lock:
-                return look(self.values)
+                return reader(self.values)
 
-        return worker.call(look_again)
+        return worker.call(read_locked)
 
     @contextlib.contextmanager
     def _changing(self) -> Iterator[None]:
@@ -90,7 +90,7 @@ class Replica(Generic[AnyStr]):
                     for kv in (await pages.read()).kvs:
                         values[decode(kv.key, like)] = decode(kv.value, like)
                 break
-            except Compacted:  # fewer pages are harder to overtake
+            except Compacted:  # use larger pages, to finish before the next compaction
                 page_size = 4 * page_size or MAX_PAGE_KEYS
         with self._changing():
             self.values, self.revision = values, pages.revision

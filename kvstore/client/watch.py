@@ -49,14 +49,14 @@ async def orders_progress(
     """Return whether a member sends requested progress only after all earlier events (WCH-32)."""
     known = member.orders_progress
     if known is None:
-        ask = partial(connection.unary, "Maintenance/Status", rpc_pb2.StatusRequest())
+        get_status = partial(connection.unary, "Maintenance/Status", rpc_pb2.StatusRequest())
         try:
-            version = (await ask(member, metadata, timeout_s)).version
+            version = (await get_status(member, metadata, timeout_s)).version
             known = tuple(map(int, re.findall(r"\d+", version))) >= ORDERED_PROGRESS_SINCE
         except grpc.RpcError as error:
             if is_transient(error):
                 raise
-            known = error.code() is not grpc.StatusCode.UNIMPLEMENTED  # only new ones check rights
+            known = error.code() is not grpc.StatusCode.UNIMPLEMENTED  # only new servers need auth
         member.orders_progress = known
     return known
 
@@ -87,7 +87,7 @@ class Watch:
         return await self._connection.fail_over(self._register, READ, timeout_s, CHECK_S)
 
     async def read(self) -> rpc_pb2.WatchResponse:
-        """Return the next response, however long the cluster is away. Raises ClientError."""
+        """Return the next response, however long an outage lasts. Raises ClientError."""
         while not self._fragments or self._fragments[-1].fragment:
             self._require_open()
             if self._stream is not None:
@@ -200,7 +200,7 @@ class Watch:
             except grpc.RpcError as error:
                 if is_transient(error):
                     raise
-        # Progress keeps a quiet watch ahead of compactions. etcd's proxy never answers: back off.
+        # Progress keeps an idle watch ahead of compactions. etcd's proxy never answers: back off.
         due = periods.bit_count() == 1
         if due and await orders_progress(self._connection, member, stream.metadata, CHECK_S):
             stream.send(_PROGRESS)
