@@ -38,7 +38,7 @@ MINORITY_FAULTS = ("cut off", "deaf", "mute", "half reached", "dead", "flapping"
 one crashes and starts again and again."""
 
 
-def draw_surroundings(plan: Plan) -> RandomConfig:
+def draw_config(plan: Plan) -> RandomConfig:
     """Draw a plan's random configuration, or return the default one for a plain plan."""
     if plan.days and plan.plain:
         return RandomConfig(tick_s=DAYS_TICK_S, unhurried=True)

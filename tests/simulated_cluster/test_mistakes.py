@@ -63,18 +63,18 @@ def test_replacing_adds_no_member_to_a_cluster_that_its_initial_cluster_contradi
     assert run(4, "wrong-endpoint")["refused: contradicting --initial-cluster"]
 
 
-def test_an_original_elects_nobody_once_the_claim_of_its_copy_is_committed() -> None:
+def test_an_original_elects_nobody_once_the_incarnation_of_its_clone_is_committed() -> None:
     assert run(3, "original-returns")["id went to the second directory"]
 
 
-def test_a_follower_with_an_overwritten_claim_in_its_log_accepts_the_original_as_leader() -> None:
+def test_a_follower_with_an_overwritten_incarnation_accepts_the_original_as_leader() -> None:
     assert run(3, "copy-elsewhere")["refused: claim not committed"]
 
 
 @pytest.mark.long
 def test_every_mistake_is_made_and_every_refusal_is_reached() -> None:
     counts = sum((run(seed, kind) for kind in EPISODES for seed in range(4)), Counter[str]())
-    for seed in range(4, 20):  # only some rollbacks begin a branch
+    for seed in range(4, 20):  # only some rollbacks fork the log
         if not counts["refused: another branch"]:
             counts += run(seed, "any-rollback")
     expected = {

@@ -1,4 +1,4 @@
-"""A copy of a member whose claim was never committed keeps no right to the member's id."""
+"""A clone of a member keeps no right to the member id unless its takeover is committed."""
 
 import asyncio
 
@@ -17,7 +17,7 @@ from tests.harness.sampling import rest_long
 pytestmark = pytest.mark.medium
 
 NOTICED_S = 2 * (PEER_TIMEOUT_S + HEAD_START_S)
-"""Ample virtual time for a member to give up on an original and turn to its copy."""
+"""Ample virtual time for a member to give up on an original and turn to its clone."""
 
 
 @pytest.fixture(params=rest_long(range(2)))
@@ -40,22 +40,22 @@ def leader_last(site):
     return sorted(site.members, key=lambda host: host.parts.member.is_leader)
 
 
-async def show_a_copy(site, original, witness):
-    """Let only one member meet a copy of another. Return the copy."""
+async def show_a_clone(site, original, witness):
+    """Let only one member meet a clone of another. Return the clone."""
     await asyncio.sleep(1.0)  # until the original's database has its start
-    copy = site.new_host(original.command.name)
-    copy.mount(site.clone(original.directory))
-    site.isolate([witness, copy])
-    copy.start()
+    clone = site.new_host(original.command.name)
+    clone.mount(site.clone(original.directory))
+    site.isolate([witness, clone])
+    clone.start()
     await asyncio.sleep(NOTICED_S)
-    return copy
+    return clone
 
 
 def test_an_original_that_has_returned_keeps_its_id_when_it_restarts(run):
     async def episode(site):
         witness, original, leader = leader_last(site)
-        copy = await show_a_copy(site, original, witness)
-        copy.kill()
+        clone = await show_a_clone(site, original, witness)
+        clone.kill()
         site.hosts.links.heal()
         connected = witness.parts.transport.stats.connected
         await site.until(lambda: len(connected) == 2 and witness.leader, PATIENCE_S)
@@ -72,25 +72,25 @@ def test_an_original_that_has_returned_keeps_its_id_when_it_restarts(run):
     run(episode, members=3)
 
 
-@pytest.mark.parametrize("copy_stops", rest_long([False, True]))
-def test_an_id_that_was_granted_among_four_voters_makes_no_quorum_among_three(run, copy_stops):
+@pytest.mark.parametrize("clone_stops", rest_long([False, True]))
+def test_an_id_that_was_granted_among_four_voters_makes_no_quorum_among_three(run, clone_stops):
     async def episode(site):
         witness, original, fourth, leader = leader_last(site)
-        copy = await show_a_copy(site, original, witness)
-        if copy_stops:
-            copy.kill()
+        clone = await show_a_clone(site, original, witness)
+        if clone_stops:
+            clone.kill()
         site.hosts.links.heal()
         site.hosts.cut(witness, original)
         for other in (original, fourth, leader):
-            site.hosts.cut(copy, other)
+            site.hosts.cut(clone, other)
         site.members.remove(fourth)
         await upkeep.remove_id(site, id_of(fourth))
         fourth.kill()
         await site.settle()
-        site.isolate([witness, copy])
+        site.isolate([witness, clone])
         await site.settle([original, leader])
 
-        copy.start()
+        clone.start()
         await asyncio.sleep(NOTICED_S)
 
         assert not await site.read(witness)
