@@ -14,7 +14,6 @@ from typing import Any, Final
 import pytest
 
 from kvstore.testing.simulation.settings import Settings, using
-from kvstore.text.quantities import seconds
 
 SECTION: Final = "simulate"
 _SETTINGS: Final = pytest.StashKey[Settings]()
@@ -25,7 +24,7 @@ _MAX_RANDOM_SEED: Final = 1_000_000_000
 def add_options(parser: pytest.Parser) -> None:
     add = parser.getgroup("simulate", "kvstore.testing.simulate").addoption
     add("--simulate-seeds", type=_count, metavar="N", help="seeds that must pass in each test")
-    add("--simulate-seconds", type=seconds, metavar="S", help="try seeds for this long in each")
+    add("--simulate-seconds", type=_seconds, metavar="S", help="try seeds for this long in each")
     add("--simulate-start", type=_start, default=1, metavar="SEED", help="first seed, or random")
     add("--simulate-jobs", type=_jobs, default=1, metavar="N", help="processes for each, or auto")
 
@@ -42,6 +41,12 @@ def _count(text: str) -> int:
 
 def _start(text: str) -> int | None:
     return None if text == "random" else _whole_number(text, 0, ", or random")
+
+
+def _seconds(text: str) -> float:
+    from kvstore.text.quantities import seconds  # late, because every pytest run loads this module
+
+    return seconds(text)
 
 
 def _jobs(text: str) -> int:
