@@ -1,7 +1,7 @@
-"""Parses and runs the commands that talk to a cluster as etcdctl's do.
+"""Parses and runs the commands that talk to a cluster like etcdctl's commands.
 
 Flags, variables (``ETCDCTL_ENDPOINTS`` ...), output and exit codes are etcdctl's, so scripts can
-use either program. docs/commands.md lists the differences.
+use either program. docs/reference/command-details.md lists the differences.
 """
 
 from __future__ import annotations
@@ -41,7 +41,7 @@ Flag = Callable[[argparse.ArgumentParser], object]
 
 
 class Failed(Exception):
-    """Ends a command with an exit code. An empty text says that the cause is printed already."""
+    """Ends a command with an exit code. The message is empty if the cause is already printed."""
 
     def __init__(self, text: str, code: int = EXIT_ERROR) -> None:
         super().__init__(text)
@@ -75,9 +75,9 @@ class Invocation(contextlib.ExitStack):
         return self.enter_context(connect(self.settings, endpoints))
 
     def endpoints(self, *, all_members: bool) -> list[str]:
-        """Return the given endpoints, or those that the members advertise."""
+        """Return the given endpoints, or with `all_members` the advertised client URLs."""
         if not all_members:
-            parse_endpoints(self.options.endpoints)  # for its errors
+            parse_endpoints(self.options.endpoints)  # raises if an endpoint is malformed
             return list(split_endpoints(self.options.endpoints))
         urls = [url for member in self.client.members() for url in member.clientURLs]
         given = self.settings
@@ -97,10 +97,10 @@ class Invocation(contextlib.ExitStack):
         *,
         fields: Iterable[str] | None = None,
     ) -> None:
-        """Print a result in the format that was asked for, or the text if it lacks that format.
+        """Print a result in the ``--write-out`` format, or `text` if that format is unavailable.
 
         Args:
-            record: for JSON. If it is a response, it also supplies the `fields`.
+            record: the value to print as JSON. A protobuf response also supplies the `fields`.
         """
         if fields is None and isinstance(record, Message):
             fields = field_output.of_response(record)
@@ -124,24 +124,26 @@ class Action:
 
     Attributes:
         operands: as the usage shows them. Their number follows from [brackets] and "...".
-        miscounted: the error for a wrong number of operands, where etcdctl's text matters.
-        patient: unless ``--command-timeout`` is given, a request may take long.
-        formats: it has ``--write-out`` and ``--hex``.
+        operand_count_error: the error for a wrong number of operands, where etcdctl's text matters.
+        long_running: whether ``--command-timeout`` defaults to `global_flags.LONG_TIMEOUT`.
+        formats: whether the command has ``--write-out`` and ``--hex``.
     """
 
     run: Callable[[Invocation], None]
     operands: str
     description: str
     flags: Sequence[Flag] = ()
-    miscounted: str = ""
-    patient: bool = False
+    operand_count_error: str = ""
+    long_running: bool = False
     formats: bool = True
 
     def check(self, name: str, words: Sequence[str]) -> None:
         """Raise BadArguments for a wrong number of operands."""
         least, most = len(self.operands.partition("[")[0].split()), len(self.operands.split())
         if len(words) < least or (len(words) > most and "..." not in self.operands):
-            raise BadArguments(self.miscounted or f"{name} takes {self.operands or 'no arguments'}")
+            raise BadArguments(
+                self.operand_count_error or f"{name} takes {self.operands or 'no arguments'}"
+            )
 
 
 def switch(*names: str, text: str) -> Flag:
@@ -149,9 +151,9 @@ def switch(*names: str, text: str) -> Flag:
     return lambda parser: parser.add_argument(*names, action="store_true", help=text)
 
 
-def option(*names: str, text: str, **how: Any) -> Flag:
-    """Return a flag with a value. `how` is for `add_argument`."""
-    return lambda parser: parser.add_argument(*names, help=text, **how)
+def option(*names: str, text: str, **keywords: Any) -> Flag:
+    """Return a flag with a value. `keywords` go to `add_argument`."""
+    return lambda parser: parser.add_argument(*names, help=text, **keywords)
 
 
 def number(text: str, what: str, *, base: int = 10, signed: bool = True) -> int:
@@ -191,7 +193,7 @@ def _define(
     for add in action.flags:
         add(parser)
     shared = parser.add_argument_group("shared options")
-    add_flags(shared, environment, patient=action.patient)
+    add_flags(shared, environment, long_running=action.long_running)
     if action.formats:
         out = environment.get("ETCDCTL_WRITE_OUT") or "simple"
         shared.add_argument("-w", "-o", "--write-out", choices=FORMATS, default=out, help="format")
@@ -241,14 +243,14 @@ def run(
 
 
 @contextlib.contextmanager
-def failing_as(code: int, endpoints: str, form: str = "{}") -> Iterator[None]:
+def failing_as(code: int, endpoints: str, template: str = "{}") -> Iterator[None]:
     """Give the client's errors another exit code or text, where etcdctl does."""
     try:
         yield
     except InvalidSetting:
         raise
     except ClientError as error:
-        raise Failed(form.format(explain(error, endpoints)), code) from None
+        raise Failed(template.format(explain(error, endpoints)), code) from None
 
 
 def _fail(text: str, code: int) -> int:

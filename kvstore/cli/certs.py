@@ -57,10 +57,12 @@ def main(arguments: Sequence[str]) -> int:
     sys.stdout.write(
         _report(folder, entries, now) + _commands(folder, members, hosts, options.clients)
     )
-    # Renewing them unasked could give a revoked user a valid certificate again.
+    # Renewing unlisted users could give a revoked user a valid certificate again.
     users = {path.stem.removeprefix("client-") for path in folder.path.glob("client-*.crt")}
-    if options.force and (left := sorted(users - set(options.clients))):
-        sys.stderr.write(f"kvstore certs: not in --clients, so not renewed: {', '.join(left)}\n")
+    if options.force and (not_renewed := sorted(users - set(options.clients))):
+        sys.stderr.write(
+            f"kvstore certs: not in --clients, so not renewed: {', '.join(not_renewed)}\n"
+        )
     return 0
 
 
@@ -80,7 +82,7 @@ Keep {AUTHORITY}.key to yourself: whoever has it can make certificates.
 
 
 def _members(hosts: Sequence[str]) -> list[str]:
-    """Return the hosts that run a member. Others cannot reach one at a loopback address."""
+    """Return the hosts that run a member. Prefer non-loopback hosts, which peers reach."""
     named = [host for host in hosts if not host.startswith("*")]
     return [host for host in named if not _is_loopback(host)] or named[:1]
 
@@ -94,8 +96,8 @@ def _url(host: str, port: int) -> str:
 
 
 def _server_flags(folder: Folder, host: str, members: Sequence[str]) -> list[str]:
-    everywhere = "::" if ":" in host else "0.0.0.0"  # behind NAT, a host cannot bind its address
-    listen = host if _is_loopback(host) else everywhere
+    wildcard = "::" if ":" in host else "0.0.0.0"  # behind NAT, a host cannot bind its address
+    listen = host if _is_loopback(host) else wildcard
     return [
         f"--name={host}",
         "--data-dir=data",
@@ -111,22 +113,24 @@ def _server_flags(folder: Folder, host: str, members: Sequence[str]) -> list[str
 def _commands(
     folder: Folder, members: Sequence[str], hosts: Sequence[str], users: Sequence[str]
 ) -> str:
-    """Return what to paste. A certificate does not say which of its hosts are members."""
+    """Return the commands that start and reach the members; only the flags if none is known."""
     parts = [
-        (f"On {host}:", _pasted(_server_flags(folder, host, members), "kvstore server"))
+        (f"On {host}:", _shell_command(_server_flags(folder, host, members), "kvstore server"))
         for host in members
     ]
     if not members:
         heading = "Each member needs these flags. With --hosts, this shows their whole commands:"
-        parts.append((heading, _pasted(folder.server_flags())))
+        parts.append((heading, _shell_command(folder.server_flags())))
     if users:
         endpoints = ",".join(_url(host, CLIENT_PORT) for host in members or hosts[:1])
         flags = [f"--endpoints={endpoints}", *folder.client_flags(users[0])]
-        parts.append((f"Then connect as {users[0]}:", _pasted(flags, "kvstore endpoint health")))
+        parts.append(
+            (f"Then connect as {users[0]}:", _shell_command(flags, "kvstore endpoint health"))
+        )
     return "".join(f"\n{heading}\n\n    {command}\n" for heading, command in parts)
 
 
-def _pasted(flags: Sequence[str], command: str = "") -> str:
+def _shell_command(flags: Sequence[str], command: str = "") -> str:
     """Return a command and its flags for a shell, each flag on its own line."""
     return " \\\n    ".join([*filter(None, [command]), *map(shlex.quote, flags)])
 

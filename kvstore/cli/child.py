@@ -13,7 +13,7 @@ from kvstore.system.console import decode_word
 
 SIGNALS: Final = (signal.SIGINT, signal.SIGTERM)
 CHECK_S: Final = 0.2
-"""Time between two looks for signals while a command runs."""
+"""Time between two checks for signals while a command runs."""
 EXIT_BY_SIGNAL: Final = 128
 """Plus the signal's number, as shells report it."""
 

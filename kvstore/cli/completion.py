@@ -29,27 +29,27 @@ def parser() -> Parser:
 
 
 def parser_of(name: str) -> Parser:
-    """Return the parser of a command. For one that parses by itself, it has only the flags."""
-    command, stand_in = COMMANDS[name], Parser(prog=f"kvstore {name}")
+    """Return the parser of a command. For server and chaos, it only lists their flags."""
+    command, flags_only = COMMANDS[name], Parser(prog=f"kvstore {name}")
     if name == "server":
         for flag in (flag for flag in FLAGS if flag.status is Status.IMPLEMENTED):
-            how = "store_true" if flag.kind is Kind.BOOL else "store"
-            stand_in.add_argument(
-                f"--{flag.name}", action=how, help=flag.description.replace("%", "%%")
+            action_name = "store_true" if flag.kind is Kind.BOOL else "store"
+            flags_only.add_argument(
+                f"--{flag.name}", action=action_name, help=flag.description.replace("%", "%%")
             )
-    elif name == "chaos":  # it is another program, which this one does not import
-        asked = [sys.executable, "-P", "-m", "jepsen", "chaos", "--help"]
-        text = subprocess.run(asked, capture_output=True, text=True, check=False).stdout
+    elif name == "chaos":  # kvstore must not import jepsen, so read its help
+        help_command = [sys.executable, "-P", "-m", "jepsen", "chaos", "--help"]
+        text = subprocess.run(help_command, capture_output=True, text=True, check=False).stdout
         for word, value in re.findall(r"(?m)^  (--[\w-]+)( \S)?", text):
-            stand_in.add_argument(word, action="store" if value else "store_true")
+            flags_only.add_argument(word, action="store" if value else "store_true")
     elif command.module:
         module = command.load()
         own = getattr(module, "ACTIONS", None)
         return actions.parser_of(name, own, {}) if own else module.parser()
-    return stand_in
+    return flags_only
 
 
-def _mark_files(parser: Parser) -> None:
+def _enable_file_completion(parser: Parser) -> None:
     for action in parser._actions:
         is_file = action.type is Path or action.dest in ("cacert", "cert", "key", "filename")
         if is_file or action.dest.endswith(("_file", "_dir")) or action.dest == "words":
@@ -57,7 +57,7 @@ def _mark_files(parser: Parser) -> None:
         if action.dest == "words":
             action.help = "operands"
     for subparser in parser.commands().values():
-        _mark_files(subparser)
+        _enable_file_completion(subparser)
 
 
 def main(arguments: Sequence[str]) -> int:
@@ -66,7 +66,7 @@ def main(arguments: Sequence[str]) -> int:
     commands = top.add_subparsers()
     for name, command in COMMANDS.items():
         commands.add_parser(name, help=command.summary)
-        _mark_files(own := parser_of(name))
+        _enable_file_completion(own := parser_of(name))
         own.description = command.summary
         commands.choices[name] = own
     print(shtab.complete(top, shell))

@@ -1,4 +1,4 @@
-"""Turns the `global_flags` into a client, and refuses those that it cannot honour."""
+"""Turns the `global_flags` into a client, and refuses flags that the client cannot honour."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ import os
 import sys
 from typing import Final
 
-# gRPC prints each refused handshake. What is wrong is in the error, too.
+# gRPC prints each refused handshake. Our error message already names the cause.
 os.environ.setdefault("GRPC_VERBOSITY", "NONE")
 
 import grpc
@@ -43,7 +43,7 @@ def settings_of(options: argparse.Namespace) -> Settings:
         if name in options.given and not getattr(options, name):  # perhaps an unset variable
             sys.stderr.write(f"Warning: --{name} is empty, and so ignored\n")
     if options.insecure_skip_tls_verify and _has_tls(options, options.endpoints):
-        variable = "ETCDCTL_INSECURE_SKIP_TLS_VERIFY"  # other programs may need it, so it may stay
+        variable = "ETCDCTL_INSECURE_SKIP_TLS_VERIFY"  # only warn: etcdctl may need the variable
         sys.stderr.write(f"Warning: {variable} is ignored: {_ALWAYS_VERIFIED}\n")
     return Settings(
         options.endpoints,

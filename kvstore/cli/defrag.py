@@ -22,8 +22,8 @@ def defragment(data_dir: Path) -> tuple[int, int]:
     before = path.stat()
     if is_etcd_database(path):
         raise DataDirError(f"{path} was written by etcd: use etcdutl defrag")
-    with ExitStack() as held:
-        held.callback(os.close, lock(data_dir))
+    with ExitStack() as cleanup:
+        cleanup.callback(os.close, lock(data_dir))
         check_pages(str(path))
         with closing(LmdbFile(str(path))) as tables:
             if load_format(tables) is None and load_applied(tables):
@@ -32,7 +32,7 @@ def defragment(data_dir: Path) -> tuple[int, int]:
                 )
             check_versions(tables, str(path))
         Path(f"{path}{PACKED_SUFFIX}").unlink(missing_ok=True)
-        held.callback(Path(f"{path}-lock").unlink, missing_ok=True)
+        cleanup.callback(Path(f"{path}-lock").unlink, missing_ok=True)
         with closing(LmdbBackend(path)) as backend:
             pack(backend)
         if os.geteuid() == 0:  # after sudo, the member must still be able to open the file

@@ -1,4 +1,4 @@
-"""``kvstore du``: prints what `kvstore.dashboard.monitor.usage` has measured."""
+"""``kvstore du``: prints the database's space usage by prefix and by key."""
 
 from __future__ import annotations
 

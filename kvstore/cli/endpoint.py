@@ -1,4 +1,4 @@
-"""``kvstore endpoint health | status | hashkv``: asks each endpoint by itself, all at once."""
+"""``kvstore endpoint health | status | hashkv``: queries all endpoints concurrently."""
 
 from __future__ import annotations
 
@@ -26,10 +26,12 @@ _STATUS_HEADER: Final = (
 )
 
 
-def _ask_each(call: Invocation, ask: Callable[[Client], T]) -> list[tuple[str, T | ClientError]]:
+def _query_each(
+    call: Invocation, query: Callable[[Client], T]
+) -> list[tuple[str, T | ClientError]]:
     def attempt(client: Client) -> T | ClientError:
         try:
-            return ask(client)
+            return query(client)
         except ClientError as error:
             return error
 
@@ -43,52 +45,54 @@ def _reason(error: ClientError, endpoint: str) -> str:
     return explain(error, endpoint).partition("\n")[0]
 
 
-def _answers(
-    call: Invocation, what: str, ask: Callable[[Client], T]
+def _collect_responses(
+    call: Invocation, what: str, query: Callable[[Client], T]
 ) -> tuple[list[tuple[str, T]], bool]:
-    """Report each failure. Return the answers, and whether all endpoints gave one."""
-    results, answers = _ask_each(call, ask), []
+    """Report each failure. Return the responses, and whether all endpoints responded."""
+    results, responses = _query_each(call, query), []
     for endpoint, result in results:
         if isinstance(result, ClientError):
             why = _reason(result, endpoint)
             sys.stderr.write(f"Failed to get the {what} of endpoint {endpoint} ({why})\n")
         else:
-            answers.append((endpoint, result))
-    return answers, len(answers) == len(results)
+            responses.append((endpoint, result))
+    return responses, len(responses) == len(results)
 
 
 def _status(call: Invocation) -> None:
-    answers, complete = _answers(call, "status", Client.status)
+    responses, complete = _collect_responses(call, "status", Client.status)
     rows = [
         (
             *(endpoint, f"{s.header.member_id:x}", s.version, human_bytes(s.dbSize)),
             *(boolean(s.leader == s.header.member_id), boolean(s.isLearner)),
             *(str(s.raftTerm), str(s.raftIndex), str(s.raftAppliedIndex), ", ".join(s.errors)),
         )
-        for endpoint, s in answers
+        for endpoint, s in responses
     ]
     table = Table(_STATUS_HEADER, rows)
-    records = [{"Endpoint": e, "Status": s} for e, s in answers]
-    fields = (line for answer in answers for line in field_output.of_status(*answer))
+    records = [{"Endpoint": e, "Status": s} for e, s in responses]
+    fields = (line for response in responses for line in field_output.of_status(*response))
     call.show(as_lines(table), records, table, fields=fields)
     if not complete:
         raise Failed("")
 
 
 def _hash_kv(call: Invocation) -> None:
-    answers, complete = _answers(call, "hash", lambda client: client.hash_kv(call.options.rev))
-    table = Table(("endpoint", "hash"), [(e, str(found.hash)) for e, found in answers])
-    records = [{"Endpoint": e, "HashKV": h} for e, h in answers]
-    fields = (line for answer in answers for line in field_output.of_hash(*answer))
+    responses, complete = _collect_responses(
+        call, "hash", lambda client: client.hash_kv(call.options.rev)
+    )
+    table = Table(("endpoint", "hash"), [(e, str(found.hash)) for e, found in responses])
+    records = [{"Endpoint": e, "HashKV": h} for e, h in responses]
+    fields = (line for response in responses for line in field_output.of_hash(*response))
     call.show(as_lines(table), records, table, fields=fields)
     if not complete:
         raise Failed("")
 
 
 def _probe(client: Client) -> tuple[float, str]:
-    """Return the time of a linearizable read, and what is wrong."""
+    """Return the latency of a linearizable read, and an error message or ""."""
     began = time.monotonic()
-    with contextlib.suppress(PermissionDenied):  # which only a member with a leader can say
+    with contextlib.suppress(PermissionDenied):  # this error also proves that there is a leader
         client.get("health")
     took = time.monotonic() - began
     try:
@@ -101,7 +105,7 @@ def _probe(client: Client) -> tuple[float, str]:
 def _health(call: Invocation) -> None:
     began, records, rows, lines = time.monotonic(), [], [], []
     fields: list[str] = []
-    for endpoint, result in _ask_each(call, _probe):
+    for endpoint, result in _query_each(call, _probe):
         if isinstance(result, ClientError):
             took, error = duration(time.monotonic() - began), _reason(result, endpoint)
         else:
@@ -134,6 +138,6 @@ ACTIONS: Final = {
         "",
         "Print a hash of each endpoint's keys and history. At one revision, all must be equal.",
         (CLUSTER, option("--rev", type=integer, default=0, text="hash up to this revision")),
-        patient=True,
+        long_running=True,
     ),
 }

@@ -15,10 +15,10 @@ from kvstore.cli.local_cluster.fault_socket import (
     DEFAULT_DATA_DIR,
     DEFAULT_TLS_DIR,
     GREETING_S,
-    Answer,
     Request,
-    ask,
+    Response,
     connect,
+    send_request,
 )
 from kvstore.cli.parser import Parser
 from kvstore.testing.access.security import ROOT
@@ -47,8 +47,10 @@ def parser() -> Parser:
         description="Inject a fault into the cluster of a running kvstore local.",
         epilog="Example: kvstore fault pause leader --for 10s. NAME --help shows its options.",
     )
-    where = f"the cluster's data directory ({DEFAULT_DATA_DIR} or {DEFAULT_TLS_DIR}, here or above)"
-    parser.add_argument("--data-dir", type=Path, metavar="DIR", help=where)
+    data_dir_help = (
+        f"the cluster's data directory ({DEFAULT_DATA_DIR} or {DEFAULT_TLS_DIR}, here or above)"
+    )
+    parser.add_argument("--data-dir", type=Path, metavar="DIR", help=data_dir_help)
     parser.set_defaults(for_s=None, user="", password="")
     commands = parser.add_subparsers(dest="name", metavar="NAME", required=True, title="commands")
     for name in (*CATALOGUE, *_OWN_COMMANDS):
@@ -76,7 +78,7 @@ def parser() -> Parser:
         if name == "rollback":
             command.add_argument("--yes", action="store_true", help="do not ask for confirmation")
         command.add_argument(
-            "--data-dir", type=Path, metavar="DIR", default=argparse.SUPPRESS, help=where
+            "--data-dir", type=Path, metavar="DIR", default=argparse.SUPPRESS, help=data_dir_help
         )
     return parser
 
@@ -153,7 +155,7 @@ def _catalogue() -> str:
     return f"Faults (see kvstore fault NAME --help):\n{''.join(lines)}\n"
 
 
-def _send(options: argparse.Namespace) -> Answer:
+def _send(options: argparse.Namespace) -> Response:
     if options.name == "list":
         sys.stdout.write(_catalogue())
         sys.stdout.flush()
@@ -164,26 +166,26 @@ def _send(options: argparse.Namespace) -> Answer:
     arguments, keywords = fault_options.bind(fault, options) if fault else ([], {})
     request = Request(options.name, arguments, keywords, options.for_s, _root_password(options))
     with connect(data_dir) as connection:
-        return ask(connection, request)
+        return send_request(connection, request)
 
 
 def main(arguments: Sequence[str]) -> int:
     """Run ``kvstore fault`` with ``arguments``; return the exit code."""
     options = parser().parse_args(arguments or ["--help"])
     try:
-        answer = _send(options)
+        response = _send(options)
     except NoCluster as error:
         only_browsing = options.name == "list" and options.data_dir is None
-        answer = Answer(f"Note: {error}.\n") if only_browsing else Answer(error=str(error))
+        response = Response(f"Note: {error}.\n") if only_browsing else Response(error=str(error))
     except (FaultError, OSError) as error:
-        answer = Answer(error=str(error))
+        response = Response(error=str(error))
     except EOFError:
-        answer = Answer(error="there is no password: pass --user root:PASSWORD")
+        response = Response(error="there is no password: pass --user root:PASSWORD")
     except KeyboardInterrupt:
         sys.stderr.write("\nkvstore fault: interrupted; kvstore fault list shows what is active\n")
         return EXIT_INTERRUPTED
-    sys.stdout.write(answer.output)
+    sys.stdout.write(response.output)
     sys.stdout.flush()
-    if answer.error:
-        sys.stderr.write(f"kvstore fault: {answer.error}\n")
-    return 1 if answer.error else 0
+    if response.error:
+        sys.stderr.write(f"kvstore fault: {response.error}\n")
+    return 1 if response.error else 0

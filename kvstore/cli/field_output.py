@@ -10,7 +10,7 @@ from kvstore.pb import rpc_pb2
 from kvstore.pb.auth_pb2 import Permission
 
 
-class _Bare(str):
+class _Unquoted(str):
     """Text that is printed without quotes."""
 
 
@@ -19,7 +19,7 @@ def lines(**fields: str | bytes | int) -> Iterator[str]:
     for name, value in fields.items():
         if isinstance(value, bool):
             value = boolean(value)
-        elif isinstance(value, str | bytes) and not isinstance(value, _Bare):
+        elif isinstance(value, str | bytes) and not isinstance(value, _Unquoted):
             value = quoted(value)
         yield f'"{name}" : {value}'
 
@@ -48,14 +48,16 @@ def of_status(endpoint: str, status: rpc_pb2.StatusResponse) -> Iterator[str]:
         RaftIndex=status.raftIndex,
         RaftTerm=status.raftTerm,
         RaftAppliedIndex=status.raftAppliedIndex,
-        Errors=_Bare(f"[{' '.join(status.errors)}]"),
+        Errors=_Unquoted(f"[{' '.join(status.errors)}]"),
         Endpoint=endpoint,
     )
     yield ""
 
 
 def of_health(endpoint: str, took: str, error: str) -> Iterator[str]:
-    yield from lines(Endpoint=endpoint, Health=not error, Took=_Bare(took), Error=_Bare(error))
+    yield from lines(
+        Endpoint=endpoint, Health=not error, Took=_Unquoted(took), Error=_Unquoted(error)
+    )
     yield ""
 
 
@@ -95,7 +97,7 @@ def _of_keys(response: object) -> Iterator[str]:
                 yield from of_response(getattr(each, each.WhichOneof("response") or ""))
         case rpc_pb2.WatchResponse():
             for event in response.events:
-                yield from lines(Type=_Bare("DELETE" if event.type else "PUT"))
+                yield from lines(Type=_Unquoted("DELETE" if event.type else "PUT"))
                 if event.HasField("prev_kv"):
                     yield from _of_key(event.prev_kv, "Prev")
                 yield from _of_key(event.kv)
@@ -127,12 +129,14 @@ def _of_administration(response: object) -> Iterator[str]:
                 yield ""
         case rpc_pb2.AlarmResponse():
             for alarm in response.alarms:
-                kind = _Bare(rpc_pb2.AlarmType.Name(alarm.alarm))
+                kind = _Unquoted(rpc_pb2.AlarmType.Name(alarm.alarm))
                 yield from lines(MemberID=alarm.memberID, AlarmType=kind)
                 yield ""
         case rpc_pb2.AuthRoleGetResponse():
             for each in response.perm:
-                access = _Bare(f" {Permission.Type.Name(each.permType)}")  # etcdctl has two spaces
+                access = _Unquoted(
+                    f" {Permission.Type.Name(each.permType)}"
+                )  # etcdctl has two spaces
                 yield from lines(PermType=access, Key=each.key, RangeEnd=each.range_end)
         case rpc_pb2.AuthRoleListResponse():
             yield " ".join(['"Roles" :', *map(quoted, response.roles)])

@@ -63,7 +63,7 @@ def command_first(
 
 
 class FlagParser(Parser):
-    """A parser for `read`. A default that is text may come from a variable, so it is checked."""
+    """Parses as pflag does. String defaults may come from variables, so they are validated too."""
 
     def read(self, words: Sequence[str]) -> argparse.Namespace:
         """Return the options, or exit with the help or an error.

@@ -47,13 +47,13 @@ def _seconds(text: str) -> float:
         ) from None
 
 
-def _listed(text: str) -> str:
+def _unquoted_list(text: str) -> str:
     """Remove the quotes that the items of a list may have."""
     return ",".join(item for row in csv.reader(text.splitlines()) for item in row)
 
 
 class _Accumulate(argparse.Action):
-    """Adds to the list of an earlier flag."""
+    """Joins the values of a repeated flag with commas."""
 
     def __call__(self, _: Any, options: Any, value: Any, __: Any = None) -> None:
         setattr(options, self.dest, ",".join(filter(None, [vars(options).get(self.dest), value])))
@@ -67,7 +67,9 @@ class GlobalFlag(NamedTuple):
 
 FLAGS: Final[Mapping[str, GlobalFlag]] = {
     "endpoints": GlobalFlag(
-        "127.0.0.1:2379", "members to connect to, separated by commas; may be repeated", _listed
+        "127.0.0.1:2379",
+        "members to connect to, separated by commas; may be repeated",
+        _unquoted_list,
     ),
     "cacert": GlobalFlag("", "CA file that verifies the servers' certificates"),
     "cert": GlobalFlag("", "client certificate file"),
@@ -90,7 +92,7 @@ FLAGS: Final[Mapping[str, GlobalFlag]] = {
 }
 CHANNEL_FLAGS: Final = tuple(name for name in FLAGS if name.startswith(("keepalive-", "max-")))
 """``status`` and ``ui`` lack these, because the monitor configures its own channels."""
-PATIENT: Final = "10m"
+LONG_TIMEOUT: Final = "10m"
 """The ``--command-timeout`` of commands whose time grows with the database."""
 
 SWITCHES: Final = frozenset(
@@ -104,23 +106,23 @@ def add_flags(
     parser: argparse._ActionsContainer,
     environment: Mapping[str, str],
     *,
-    patient: bool = False,
+    long_running: bool = False,
     channel: bool = True,
     hidden: bool = False,
 ) -> None:
     """Add the flags to a `FlagParser`, with the variables as their defaults."""
-    for name, (usual, text, kind) in FLAGS.items():
+    for name, (flag_default, text, kind) in FLAGS.items():
         if name in CHANNEL_FLAGS and not channel:
             continue
-        default = PATIENT if patient and name == "command-timeout" else usual
-        how: dict[str, Any] = {"action": "store_true"} if kind is boolean else {"type": kind}
+        default = LONG_TIMEOUT if long_running and name == "command-timeout" else flag_default
+        keywords: dict[str, Any] = {"action": "store_true"} if kind is boolean else {"type": kind}
         if name == "endpoints":
-            how["action"] = _Accumulate
+            keywords["action"] = _Accumulate
         shown = f"{text} ({default})" if default and kind is not boolean else text
         parser.add_argument(
             *["-d"] * (name == "discovery-srv"),
             f"--{name}",
             default=environment.get(f"ETCDCTL_{name.upper().replace('-', '_')}") or default,
             help=argparse.SUPPRESS if hidden else shown,
-            **how,
+            **keywords,
         )

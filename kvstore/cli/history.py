@@ -48,7 +48,7 @@ def _print_history(call: Invocation) -> None:
 
 
 def read(client: Client, key: bytes, timeout_s: float = REPLAY_S) -> History:
-    """Return all that the cluster still knows about a key."""
+    """Return all changes of a key since the last compaction."""
     while True:
         oldest = _oldest_revision(client, key)
         events = client.history(key, timeout_s=timeout_s)
@@ -68,7 +68,7 @@ def read(client: Client, key: bytes, timeout_s: float = REPLAY_S) -> History:
 def _oldest_revision(client: Client, key: bytes) -> int:
     """Return the oldest revision that can be read, by bisection.
 
-    A watch would name it, but never answers if there has been no compaction.
+    A watch would report that revision, but stays silent if there has been no compaction.
     """
     if _is_readable(client, key, 1):
         return 1

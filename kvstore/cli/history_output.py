@@ -1,4 +1,4 @@
-"""What ``kvstore history`` prints: diffs for people, or JSON for programs."""
+"""The output of ``kvstore history``: diffs for people, or JSON for programs."""
 
 from __future__ import annotations
 
@@ -14,10 +14,10 @@ from kvstore.text.line_diff import Line, line_diff, lines_of, shortened
 from kvstore.text.printable import as_text, printable
 
 MAX_LINES: Final = 200
-"""Of one change."""
+"""Most lines that are printed for one change."""
 _HEADING: Final = "1"
 _STYLES: Final = {"-": "31", "+": "32", "~": "33", " ": "", "note": "2"}
-"""Parameters of ANSI's "select graphic rendition", by a line's mark."""
+"""Parameters of ANSI's "select graphic rendition", by a diff line's sign."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -68,7 +68,7 @@ def as_json(history: History, limit: int) -> str:
 def text_lines(
     history: History, limit: int, *, colour: bool, secrets: bool = False
 ) -> Iterator[str]:
-    """Yield the newest `limit` changes (0: all) as diffs, then what is missing and why."""
+    """Yield the newest `limit` changes (0: all) as diffs, then notes on any omissions."""
 
     def styled(text: str, style: str) -> str:
         return f"\x1b[{style}m{text}\x1b[0m" if colour and style else text
@@ -79,21 +79,23 @@ def text_lines(
             yield ""
         found = compare(history.key, change.previous, change.value, secrets=secrets)
         by = (
-            f" by {printable(found.writer)}" if found and found.writer and _is_known(change) else ""
+            f" by {printable(found.writer)}"
+            if found and found.writer and _is_previous_known(change)
+            else ""
         )
         yield styled(f"revision {change.revision}: {_what_happened(change)}{by}", _HEADING)
         lines = list(_diff(change) if found is None else _object_diff(change, found))
         hidden |= found is not None and found.hidden
         if (cut := len(lines) - MAX_LINES) > 1:
             lines[MAX_LINES:] = [Line("note", f"{cut} more lines; -w json has the whole values")]
-        for mark, text in lines:
-            line = f"  ({text})" if mark == "note" else f"{mark} {printable(text)}"
-            yield styled(line, _STYLES[mark])
-    gaps = list(_gaps(history, len(history.changes) - len(shown)))
-    gaps += ["--show-secrets shows what is hidden."] * hidden
-    if shown and gaps:
+        for sign, text in lines:
+            line = f"  ({text})" if sign == "note" else f"{sign} {printable(text)}"
+            yield styled(line, _STYLES[sign])
+    omissions = list(_omission_notes(history, len(history.changes) - len(shown)))
+    omissions += ["--show-secrets shows what is hidden."] * hidden
+    if shown and omissions:
         yield ""
-    yield from gaps
+    yield from omissions
 
 
 def _what_happened(change: Change) -> str:
@@ -103,13 +105,13 @@ def _what_happened(change: Change) -> str:
     return f"{'changed' if known else 'oldest value left'} (version {change.version})"
 
 
-def _is_known(change: Change) -> bool:
+def _is_previous_known(change: Change) -> bool:
     """Return whether the state before a change is known."""
     return change.previous is not None or change.version <= 1
 
 
 def _object_diff(change: Change, found: Difference) -> Iterator[Line]:
-    return (line if _is_known(change) else Line(" ", line.text) for line in found.lines)
+    return (line if _is_previous_known(change) else Line(" ", line.text) for line in found.lines)
 
 
 def _diff(change: Change) -> Iterator[Line]:
@@ -117,7 +119,7 @@ def _diff(change: Change) -> Iterator[Line]:
     if change.value == change.previous:
         yield Line("note", "same value")
         return
-    if not _is_known(change):
+    if not _is_previous_known(change):
         yield from (Line(" ", shortened(line)) for line in lines_of(new))
     elif "\n" in old.strip() + new.strip() or (fields := json_diff(old, new)) is None:
         yield from line_diff(old, new)
@@ -130,7 +132,7 @@ def _diff(change: Change) -> Iterator[Line]:
         yield Line("note", "empty value")
 
 
-def _gaps(history: History, over_limit: int) -> Iterator[str]:
+def _omission_notes(history: History, over_limit: int) -> Iterator[str]:
     boundary = history.compact_revision
     if not history.changes:
         since = f"has not existed since revision {boundary}" if boundary else "has never existed"

@@ -17,7 +17,7 @@ DECODE_FLAGS: Final = (switch("--decode", text="show Kubernetes' objects as YAML
 
 
 def check_decoding(options: argparse.Namespace) -> None:
-    """Raise BadArguments if another flag would undo ``--decode``, and so show what it hides."""
+    """Raise BadArguments if another flag would undo ``--decode``, and so reveal Secrets."""
     if options.decode and (options.hex or options.write_out in ("json", "fields")):
         raise BadArguments("--decode prints YAML, so it cannot be used with --hex, json or fields")
 
@@ -39,16 +39,16 @@ def as_text(response: Message, options: argparse.Namespace) -> bytes:
 
 
 def _lines(response: Message, options: argparse.Namespace) -> Iterator[bytes]:
-    shown = _as_hex if options.hex else bytes
+    render = _as_hex if options.hex else bytes
 
     decodes, secrets = getattr(options, "decode", False), getattr(options, "show_secrets", False)
 
     def value(kv: Any) -> bytes:
-        return _decoded(kv, secrets) if decodes else shown(kv.value)
+        return _decoded(kv, secrets) if decodes else render(kv.value)
 
     def pairs(kvs: Iterable[Any]) -> Iterator[bytes]:
         for kv in kvs:
-            yield _printable(kv.key) if decodes else shown(kv.key)
+            yield _printable(kv.key) if decodes else render(kv.key)
             yield value(kv)
 
     match response:
@@ -101,7 +101,7 @@ def _changes(event: Any, secrets: bool) -> list[bytes]:
     if event.type or not event.HasField("prev_kv"):
         return []
     found = compare(event.kv.key, event.prev_kv.value, event.kv.value, secrets=secrets)
-    lines = [text for mark, text in found.lines if mark == "~"] if found else []
+    lines = [text for sign, text in found.lines if sign == "~"] if found else []
     by = [f"by {found.writer}"] if found and found.writer else []
     return (
         [_printable(event.kv.key), *(printable(line).encode() for line in by + lines)]

@@ -15,7 +15,7 @@ from kvstore.system.console import encode_word
 _SORT: Final = {"KEY": 0, "VERSION": 1, "CREATE": 2, "MODIFY": 3, "VALUE": 4}
 _ORDER: Final = {"": 0, "ASCEND": 1, "DESCEND": 2}
 FROM_KEY: Final = b"\0"
-"""As a key: the first one. As range_end: all keys from the key on."""
+"""As a key, this is the lowest key. As a range_end, it means that the range has no end."""
 _PUT_NEEDS: Final = "put command needs 1 argument and input from stdin or 2 arguments"
 RANGE_NEEDS: Final = "command needs one argument as key and an optional argument as range_end"
 

@@ -24,7 +24,7 @@ from kvstore.pb import rpc_pb2
 from kvstore.system.console import decode_word
 
 RENEW_AFTER: Final = 1 / 3
-"""Share of the TTL."""
+"""Fraction of the TTL after which ``keep-alive`` renews a lease."""
 
 
 def _id(call: Invocation) -> int:
@@ -89,7 +89,7 @@ def _keep_alive(call: Invocation) -> None:
 
 
 def _renew_after_outage(call: Invocation, lease_id: int) -> rpc_pb2.LeaseKeepAliveResponse:
-    """Try until the cluster answers: a new leader gives every lease its whole time again."""
+    """Try until the cluster answers: a new leader resets every lease to its full TTL."""
     while True:
         try:
             return call.client.renew_lease(lease_id)

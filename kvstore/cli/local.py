@@ -18,9 +18,9 @@ from kvstore.cli.local_cluster.cluster import LocalCluster, check_log_is_inside
 from kvstore.cli.local_cluster.dashboard import LocalDashboard
 from kvstore.cli.local_cluster.directory import (
     CERTS_DIR,
-    SHAPE_FILE,
-    claim_data_dir,
+    OPTIONS_FILE,
     locked,
+    prepare_data_dir,
     temporary_directory,
 )
 from kvstore.cli.local_cluster.errors import Damaged, LocalError
@@ -73,14 +73,14 @@ def parser() -> Parser:
         default=DEFAULT_BASE_PORT,
         help="client port of the first member (%(default)s)",
     )
-    where = parser.add_mutually_exclusive_group()
-    where.add_argument(
+    storage = parser.add_mutually_exclusive_group()
+    storage.add_argument(
         "--data-dir",
         type=Path,
         help="where to keep the data; the next run continues with it "
         f"({DEFAULT_DATA_DIR}, with --tls {DEFAULT_TLS_DIR})",
     )
-    where.add_argument(
+    storage.add_argument(
         "--ephemeral",
         action="store_true",
         help="use a temporary directory, removed at the end, and do not sync writes",
@@ -137,21 +137,25 @@ def parser() -> Parser:
 
 
 def _arguments(arguments: Sequence[str]) -> argparse.Namespace:
-    options = (used := parser()).parse_args(arguments)
+    options = (local_parser := parser()).parse_args(arguments)
     if not 0 <= options.ui_port <= MAX_PORT:
-        used.error(f"--ui-port must be 0 to {MAX_PORT} (set to {options.ui_port})")
+        local_parser.error(f"--ui-port must be 0 to {MAX_PORT} (set to {options.ui_port})")
     if options.nodes and not options.kubernetes:
-        used.error("--nodes works only with --kubernetes; --size sets the number of members")
+        local_parser.error(
+            "--nodes works only with --kubernetes; --size sets the number of members"
+        )
     if not 0 <= options.nodes <= MAX_NODES:
-        used.error(f"--nodes must be 0 to {MAX_NODES} (set to {options.nodes})")
+        local_parser.error(f"--nodes must be 0 to {MAX_NODES} (set to {options.nodes})")
     options.tls |= options.kubernetes
     options.data_dir = options.data_dir or (DEFAULT_TLS_DIR if options.tls else DEFAULT_DATA_DIR)
     if not 1 <= options.size <= MAX_SIZE:
-        used.error(f"--size must be 1 to {MAX_SIZE} (set to {options.size})")
+        local_parser.error(f"--size must be 1 to {MAX_SIZE} (set to {options.size})")
     if not 1 <= options.base_port <= MAX_PORT - 1:
-        used.error(f"--base-port must be 1 to {MAX_PORT - 1} (set to {options.base_port})")
+        local_parser.error(f"--base-port must be 1 to {MAX_PORT - 1} (set to {options.base_port})")
     if options.size > 1 and parse_command_line(options.flags).values.get("listen-metrics-urls"):
-        used.error("--flags: members cannot share --listen-metrics-urls; use their client ports")
+        local_parser.error(
+            "--flags: members cannot share --listen-metrics-urls; use their client ports"
+        )
     return options
 
 
@@ -167,9 +171,9 @@ def _run(options: argparse.Namespace, printer: Printer, to_repair: str) -> None:
     if options.kubernetes:
         require(APISERVER)
     ports = client_ports(options.size, options.base_port)
-    has_data = not options.ephemeral and (options.data_dir / SHAPE_FILE).exists()
-    if has_data:  # if it needs other ports, freeing these would not help
-        claim_data_dir(options.data_dir, options.size, options.base_port, tls=options.tls)
+    has_data = not options.ephemeral and (options.data_dir / OPTIONS_FILE).exists()
+    if has_data:  # report mismatched options first: freeing the ports would not help
+        prepare_data_dir(options.data_dir, options.size, options.base_port, tls=options.tls)
     check_ports(ports, has_data=has_data, client_address=options.client_address)
     withheld = os.environ.keys() - child_environment().keys()
     if ignored := ", ".join(sorted(name for name in withheld if name in BY_ENV)):
@@ -178,7 +182,7 @@ def _run(options: argparse.Namespace, printer: Printer, to_repair: str) -> None:
         data_dir = options.data_dir
         if options.ephemeral:
             data_dir = stack.enter_context(temporary_directory())
-        claim_data_dir(data_dir, options.size, options.base_port, tls=options.tls)
+        prepare_data_dir(data_dir, options.size, options.base_port, tls=options.tls)
         stack.enter_context(locked(data_dir))
         folder = Folder(data_dir / CERTS_DIR) if options.tls else None
         if folder is not None:

@@ -1,4 +1,4 @@
-"""``kvstore lock`` and ``kvstore elect``. SIGINT and SIGTERM release what they hold."""
+"""``kvstore lock`` and ``kvstore elect``. SIGINT and SIGTERM release the lock or resign."""
 
 from __future__ import annotations
 

@@ -28,8 +28,8 @@ from kvstore.system import WINDOWS, needs_posix
 from kvstore.text.spelling import did_you_mean, meant
 
 GC_OBJECTS: Final = 150_000
-"""New objects between two collections: more than a start makes. With the default of 700,
-collections take a fifth of it."""
+"""New objects between two collections: more than startup allocates. With the default of 700,
+collections take a fifth of the startup time."""
 
 EXIT_USAGE: Final = 2
 _JEPSEN: Final = ("-P", "-m", "jepsen")  # -P: modules in the working directory must not hide ours
@@ -71,7 +71,7 @@ def _command_first(words: list[str]) -> list[str]:
     return command_first(words, IN_ETCDCTL, ours) or as_server or words
 
 
-def _command_meant(word: str) -> str:
+def _suggested_command(word: str) -> str:
     similar = meant(word, [*sorted(COMMANDS), *SYNONYMS, *ONLY_IN_ETCDCTL])
     return f"etcdctl {similar}" if similar in ONLY_IN_ETCDCTL else SYNONYMS.get(similar, similar)
 
@@ -81,14 +81,14 @@ def _unknown_command(words: Sequence[str]) -> str:
     if not words or not words[0]:
         return "no command given"
     if not words[0].startswith("-"):
-        return f'unknown command "{words[0]}"{did_you_mean(_command_meant(words[0]))}'
+        return f'unknown command "{words[0]}"{did_you_mean(_suggested_command(words[0]))}'
     from kvstore.cli.flag_parser import operand_positions
     from kvstore.server.flags.table import BY_NAME
 
     if flag := meant(words[0].partition("=")[0], [*BY_NAME, "help", "version"]):
         return f'unknown command "{words[0]}"{did_you_mean(f"--{flag}")}'
     for word in (words[at] for at in operand_positions(words)):
-        if word not in COMMANDS and (similar := _command_meant(word)):
+        if word not in COMMANDS and (similar := _suggested_command(word)):
             return f'unknown command "{word}"{did_you_mean(similar)}'
     return f'expected a command before "{words[0]}"'
 
@@ -112,7 +112,7 @@ def asks_for_help(words: Sequence[str]) -> bool:
 
 
 def _help_or_refusal(name: str, words: list[str], environment: Mapping[str, str]) -> int:
-    """Answer for a command that Windows cannot run."""
+    """Print the help or an error for a command that Windows cannot run."""
     if not asks_for_help(words):
         sys.stderr.write(needs_posix(f"kvstore {name}") + "\n")
         return EXIT_USAGE
@@ -128,7 +128,7 @@ def main(
     arguments: Sequence[str] | None = None, environment: Mapping[str, str] = os.environ
 ) -> int:
     """Run the command; return its exit code."""
-    if arguments is None:  # the process is ours
+    if arguments is None:  # run as a program, not called as a function
         collect_rarely()
         if WINDOWS:
             from kvstore.system.console import use_utf8
@@ -147,8 +147,8 @@ def main(
     if command in COMMANDS and COMMANDS[command].module:
         if arguments is not None:
             return _run(command, rest, environment)
-        guarded = signals.run_server if command == "server" else signals.run_command
-        return guarded(lambda: _run(command, rest, environment))
+        run_with_signals = signals.run_server if command == "server" else signals.run_command
+        return run_with_signals(lambda: _run(command, rest, environment))
     if command == "chaos":
         # Run as a separate program: the server must not depend on the code that breaks it.
         signals.hold()

@@ -15,7 +15,7 @@ from typing import Final, TextIO
 from kvstore.server.snapshot.progress import Progress, unreported
 
 REDRAW_S: Final = 0.1
-"""Least time between two lines of the same step."""
+"""Minimum time between two redraws of the same step."""
 _BAR_COLUMNS: Final = 20
 _DEFAULT_COLUMNS: Final = 80
 _UNITS: Final = ("B", "kB", "MB", "GB", "TB", "PB", "EB")
@@ -42,17 +42,17 @@ class _Meter:
     def __init__(self, descriptor: int, unit: str) -> None:
         self._descriptor, self._unit = descriptor, unit
         self._step = ""
-        self._started = self._drawn = 0.0
+        self._started_at = self._drawn_at = 0.0
         self._columns_used = 0
 
     def report(self, step: str, done: int, total: int) -> None:
         now = time.monotonic()
         if step != self._step:
-            self._step, self._started = step, now
-        elif now - self._drawn < REDRAW_S and done != total:
+            self._step, self._started_at = step, now
+        elif now - self._drawn_at < REDRAW_S and done != total:
             return
-        self._drawn = now
-        self._draw(describe(step, done, total, now - self._started, self._unit))
+        self._drawn_at = now
+        self._draw(describe(step, done, total, now - self._started_at, self._unit))
 
     def erase(self) -> None:
         if self._columns_used:
@@ -61,10 +61,10 @@ class _Meter:
     def _draw(self, line: str, end: str = "") -> None:
         with suppress(OSError):  # a closed terminal must not end a backup
             # A line that wraps cannot be overwritten.
-            room = (os.get_terminal_size(self._descriptor).columns or _DEFAULT_COLUMNS) - 1
-            # Counted before it is written, because Ctrl-C can come in between.
+            width = (os.get_terminal_size(self._descriptor).columns or _DEFAULT_COLUMNS) - 1
+            # Record the width first, so that `erase` covers the line even after Ctrl-C.
             self._columns_used = max(self._columns_used, len(line))
-            os.write(self._descriptor, f"\r{line.ljust(self._columns_used)[:room]}{end}".encode())
+            os.write(self._descriptor, f"\r{line.ljust(self._columns_used)[:width]}{end}".encode())
 
 
 def describe(step: str, done: int, total: int, elapsed_s: float, unit: str = "") -> str:

@@ -30,7 +30,7 @@ class Parser(argparse.ArgumentParser):
         Any error may have a misspelt flag as its cause: a required flag seems to be missing, or
         the flag's value is taken for a subcommand.
         """
-        super().error(message + did_you_mean(*self._flags_meant(self._words)))
+        super().error(message + did_you_mean(*self._suggested_flags(self._words)))
 
     def _check_value(self, action: argparse.Action, value: Any) -> None:
         try:
@@ -46,7 +46,7 @@ class Parser(argparse.ArgumentParser):
         self._words = words = list(sys.argv[1:] if args is None else args)
         return words
 
-    def _flags_meant(self, words: Sequence[str]) -> Iterator[str]:
+    def _suggested_flags(self, words: Sequence[str]) -> Iterator[str]:
         commands = self.commands()
         own = list(takewhile(lambda word: word != "--" and word not in commands, words))
         command, *rest = words[len(own) :] or [""]
@@ -57,7 +57,7 @@ class Parser(argparse.ArgumentParser):
             elif subparser and (similar := meant(flag, subparser._documented_flags())):
                 yield f"{similar} after {command}"
         if subparser:
-            yield from subparser._flags_meant(rest)
+            yield from subparser._suggested_flags(rest)
 
     def commands(self) -> dict[str, Parser]:
         """Return the subparsers by name."""

@@ -30,7 +30,7 @@ _Handler = Callable[[int, FrameType | None], None]
 
 
 def hold() -> None:
-    """Keep the signals pending until a function of this module takes them, even across exec."""
+    """Block the signals, even across exec, until `run_server` or `run_command` handles them."""
     signal.pthread_sigmask(signal.SIG_BLOCK, _SIGNALS)
 
 
@@ -43,7 +43,9 @@ def run_server(run: Callable[[], int]) -> int:
     if _caller_handles_signals():
         _release()
         return run()
-    with _handling(dict.fromkeys(_SIGNALS, _exit_with_0), lambda _: 0, 0, finally_=signal.SIG_IGN):
+    with _handling(
+        dict.fromkeys(_SIGNALS, _exit_with_0), lambda _: 0, 0, final_action=signal.SIG_IGN
+    ):
         return run()
 
 
@@ -57,7 +59,7 @@ def run_command(run: Callable[[], int], cleanup_s: float | None = CLEANUP_S) -> 
     Args:
         cleanup_s: time after a signal at which the process exits regardless; None for never.
     """
-    if WINDOWS:  # it has only Ctrl-C, and cannot hold it
+    if WINDOWS:  # Windows has only Ctrl-C, and cannot block it
         try:
             return run()
         except KeyboardInterrupt:
@@ -72,20 +74,24 @@ def run_command(run: Callable[[], int], cleanup_s: float | None = CLEANUP_S) -> 
         if os.getpid() != pid:  # a forked worker must not run its parent's cleanup
             _die(number)
         terminated = True
-        interrupt = signal.getsignal(signal.SIGINT)  # asyncio has its own, which cancels
+        interrupt = signal.getsignal(signal.SIGINT)  # asyncio's handler cancels the main task
         (interrupt if callable(interrupt) else signal.default_int_handler)(signal.SIGINT, frame)
 
     def repeat_lost(lost: sys.UnraisableHookArgs) -> None:
         """Send the signal again if it has interrupted a finalizer: Python drops that exception."""
         if not issubclass(lost.exc_type, KeyboardInterrupt):
-            report(lost)
+            previous_hook(lost)
             return
         number = signal.SIGTERM if terminated else signal.SIGINT
-        again = threading.Timer(_REPEAT_S, signal.pthread_kill, (main_thread, number))
-        again.daemon = True
-        again.start()
+        timer = threading.Timer(_REPEAT_S, signal.pthread_kill, (main_thread, number))
+        timer.daemon = True
+        timer.start()
 
-    main_thread, report, sys.unraisablehook = threading.get_ident(), sys.unraisablehook, repeat_lost
+    main_thread, previous_hook, sys.unraisablehook = (
+        threading.get_ident(),
+        sys.unraisablehook,
+        repeat_lost,
+    )
     try:
         with _handling({signal.SIGTERM: terminate}, lambda n: _EXIT_BY_SIGNAL + n, cleanup_s):
             code = run()
@@ -98,7 +104,7 @@ def run_command(run: Callable[[], int], cleanup_s: float | None = CLEANUP_S) -> 
         raise
     finally:
         if sys.unraisablehook is repeat_lost:
-            sys.unraisablehook = report
+            sys.unraisablehook = previous_hook
     if terminated:
         _die(signal.SIGTERM)
     return code
@@ -123,23 +129,23 @@ def _handling(
     handlers: dict[signal.Signals, _Handler],
     exit_code: Callable[[int], int],
     cleanup_s: float | None,
-    finally_: signal.Handlers | None = None,
+    final_action: signal.Handlers | None = None,
 ) -> Iterator[None]:
-    """Install the handlers, except for a signal that the parent ignores; then end `hold`.
+    """Install the handlers, except for a signal that the parent ignores; then unblock the signals.
 
     Args:
-        finally_: the action for signals from the end of the context to that of the process.
+        final_action: the action for signals between the end of the context and the exit.
     """
-    held = signal.SIGTERM in signal.pthread_sigmask(signal.SIG_BLOCK, _SIGNALS)
+    was_blocked = signal.SIGTERM in signal.pthread_sigmask(signal.SIG_BLOCK, _SIGNALS)
     with ExitStack() as undo:
         for number, handler in handlers.items():
             before = signal.getsignal(number)
             if before is not signal.SIG_IGN:
                 signal.signal(number, handler)
-            if not held:  # a program has called us, and goes on afterwards
+            if not was_blocked:  # an embedding program needs its handlers back
                 undo.callback(signal.signal, number, before)
-            elif finally_ is not None:
-                undo.callback(signal.signal, number, finally_)
+            elif final_action is not None:
+                undo.callback(signal.signal, number, final_action)
         if cleanup_s is not None:
             undo.enter_context(_deadline(exit_code, cleanup_s))
         _release()
@@ -149,21 +155,21 @@ def _handling(
 @contextmanager
 def _deadline(exit_code: Callable[[int], int], cleanup_s: float) -> Iterator[None]:
     """Exit from a thread after a signal, because Python runs no handler during a call into C."""
-    ours = signal.getsignal(signal.SIGTERM)
+    own_handler = signal.getsignal(signal.SIGTERM)
     source, sink = os.pipe()
     ended = False
 
     def watch() -> None:
         with open(source, "rb", buffering=0) as pipe:
             while received := pipe.read(1):
-                if received[0] in _SIGNALS and signal.getsignal(signal.SIGTERM) is ours:
+                if received[0] in _SIGNALS and signal.getsignal(signal.SIGTERM) is own_handler:
                     time.sleep(cleanup_s)
-                    if not ended and signal.getsignal(signal.SIGTERM) is ours:
+                    if not ended and signal.getsignal(signal.SIGTERM) is own_handler:
                         os._exit(exit_code(received[0]))
 
     os.set_blocking(sink, False)
     before = signal.set_wakeup_fd(sink, warn_on_full_buffer=False)
-    with suppress(RuntimeError):  # at the limit of threads, the handlers must do
+    with suppress(RuntimeError):  # at the thread limit, go on without a deadline
         threading.Thread(target=watch, name="signals", daemon=True).start()
     try:
         yield

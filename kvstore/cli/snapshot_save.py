@@ -56,7 +56,7 @@ def save(options: argparse.Namespace, progress: Progress = unreported) -> str:
 
 
 def _check_replaceable(target: Path) -> None:
-    """Refuse a target that nobody means to lose: a device, a pipe, a member's database."""
+    """Refuse to overwrite a device, a pipe or a member's database."""
     if not target.exists():
         return
     if not target.is_file():
@@ -73,7 +73,7 @@ def _fetch(options: argparse.Namespace, file: BinaryIO, progress: Progress) -> s
         progress("Waiting for the snapshot", 0, 0)
         try:
             for response in client.snapshot():
-                # The digest is the last 32 bytes of all, and does not cover itself.
+                # The digest is the stream's last 32 bytes, and does not cover itself.
                 last += response.blob
                 digest.update(last[:-DIGEST_BYTES])
                 last = last[-DIGEST_BYTES:]

@@ -1,4 +1,4 @@
-"""``kvstore alarm``, ``compaction`` and ``defrag``: the commands that give space back."""
+"""``kvstore alarm``, ``compaction`` and ``defrag``: the commands that reclaim disk space."""
 
 from __future__ import annotations
 
@@ -90,13 +90,13 @@ ACTIONS: Final = {
         "REVISION",
         'Discard the history before a revision, or with "now" all of it. Then run defrag.',
         (switch("--physical", text="wait until the old versions have left the database"),),
-        patient=True,
+        long_running=True,
     ),
     "defrag": Action(
         _defragment,
         "",
         "Shrink the databases of the endpoints, one after the other, or that of a stopped member.",
         (CLUSTER, option("--data-dir", metavar="DIR", text="of a stopped member")),
-        patient=True,
+        long_running=True,
     ),
 }

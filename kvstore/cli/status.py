@@ -1,4 +1,4 @@
-"""``kvstore status``: the dashboard's cluster page in words."""
+"""``kvstore status``: prints a cluster's health, its members, and advice for each problem."""
 
 from __future__ import annotations
 
@@ -72,7 +72,7 @@ async def _observe(settings: Settings) -> tuple[ClusterState, str]:
     monitor = ClusterMonitor(settings)
     try:
         state = await monitor.state()
-        if all(member.serves for member in state.members):  # rates need a second look
+        if all(member.serves for member in state.members):  # rates need a second sample
             await asyncio.gather(monitor.compare(), asyncio.sleep(FRESH_S))
             state = await monitor.state()
         else:
@@ -94,8 +94,8 @@ def in_words(state: ClusterState, settings: Settings, endpoints: str) -> str:
     for problem in state.problems:
         text = wrapper.fill(f"! {printable(problem.text)}")
         parts.append(f"{text}\n{textwrap.indent(problem.command, '    ')}")
-    unaddressed = any("ETCDCTL_ENDPOINTS=" not in problem.command for problem in state.problems)
-    if unaddressed or (state.problems and (settings.tls or settings.user)):
+    lacks_endpoints = any("ETCDCTL_ENDPOINTS=" not in problem.command for problem in state.problems)
+    if lacks_endpoints or (state.problems and (settings.tls or settings.user)):
         parts.append(f"These commands need:\n    {exports(settings, endpoints)}")
     return "\n\n".join(filter(None, parts))
 

@@ -100,7 +100,7 @@ def _request(line: str) -> RequestOp:
 
 
 def _section(call: Invocation, title: str, parse: Callable[[str], T]) -> Iterator[T]:
-    """Yield what the lines up to the next empty one say."""
+    """Parse and yield each line of standard input, up to the next empty line."""
     if call.options.interactive:
         output.write(f"{title}:")
     while (data := sys.stdin.buffer.readline()).endswith(b"\n"):

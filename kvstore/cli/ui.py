@@ -54,25 +54,25 @@ def parser(environment: Mapping[str, str] = os.environ) -> FlagParser:
 
 
 def _arguments(arguments: Sequence[str], environment: Mapping[str, str]) -> argparse.Namespace:
-    options = (used := parser(environment)).read(arguments)
+    options = (ui_parser := parser(environment)).read(arguments)
     if not 0 <= options.port <= MAX_PORT:
-        used.error(f"--port must be 0 to {MAX_PORT} (set to {options.port})")
+        ui_parser.error(f"--port must be 0 to {MAX_PORT} (set to {options.port})")
     if options.data_dir and (why := needs_posix("kvstore ui --data-dir")):
-        used.exit(2, f"{why}\n")
+        ui_parser.exit(2, f"{why}\n")
     if options.data_dir and not options.write:
-        used.error("--data-dir allows faults, so it needs --write")
+        ui_parser.error("--data-dir allows faults, so it needs --write")
     if options.data_dir and not fault_socket.socket_path(options.data_dir).is_socket():
-        used.error(f"--data-dir {options.data_dir}: no kvstore local runs there")
+        ui_parser.error(f"--data-dir {options.data_dir}: no kvstore local runs there")
     return options
 
 
 def _send_fault(name: str, arguments: list[object]) -> tuple[str, str]:
     try:
         with fault_socket.connect(Path()) as connection:
-            answer = fault_socket.ask(connection, fault_socket.Request(name, arguments))
+            response = fault_socket.send_request(connection, fault_socket.Request(name, arguments))
     except OSError as error:
         return "", f"kvstore local does not answer: {error.strerror or error}"
-    return answer.output, answer.error
+    return response.output, response.error
 
 
 def _enter_data_dir(data_dir: Path, settings: Settings) -> tuple[Faults, Settings]:

@@ -17,13 +17,13 @@ from kvstore.pb.auth_pb2 import Permission
 from kvstore.system.console import decode_word, encode_word
 
 
-def _saying(method: Callable[..., object], text: str) -> Callable[[Invocation], None]:
+def _simple_command(method: Callable[..., object], text: str) -> Callable[[Invocation], None]:
     """Return a command that passes its operands to a method of the client, and to `text`."""
     return lambda call: call.show(text.format(*call.words), method(call.client, *call.words))
 
 
 def _new_password(call: Invocation, name: str) -> str:
-    warnings.simplefilter("ignore", getpass.GetPassWarning)  # getpass also says it in words
+    warnings.simplefilter("ignore", getpass.GetPassWarning)  # getpass prints its own warning
     try:
         if not call.options.interactive:
             password = again = sys.stdin.readline().rstrip("\r\n")
@@ -106,7 +106,7 @@ def _keys(key: bytes, range_end: bytes) -> str:
     return f"[{decode_word(key)}, {end}" if range_end else decode_word(key)
 
 
-def _permitted(call: Invocation, operands: list[str]) -> dict[str, Any]:
+def _permission_range(call: Invocation, operands: list[str]) -> dict[str, Any]:
     if not operands[0] and any(operands[1:]):  # etcdctl drops the end, and so means only one key
         raise BadArguments("an empty key cannot start a range: use --prefix for all keys")
     keys = key_range(call.options, operands)
@@ -118,21 +118,23 @@ def _grant_permission(call: Invocation) -> None:
     access: Any = word.lower()
     if access not in get_args(Access):
         raise BadArguments(f"invalid permission type: {word}; expected read, write or readwrite")
-    keys = _permitted(call, operands)
+    keys = _permission_range(call, operands)
     call.show(f"Role {role} updated", call.client.grant_permission(role, access, **keys))
 
 
 def _revoke_permission(call: Invocation) -> None:
     role, *operands = call.words
-    keys = _permitted(call, operands)
+    keys = _permission_range(call, operands)
     response = call.client.revoke_permission(role, **keys)
     what = "range" if keys["range_end"] else "key"
     which = _keys(encode_word(operands[0]), keys["range_end"])
     call.show(f"Permission of {what} {which} is revoked from role {role}", response)
 
 
-def _switching(method: Callable[[Client], object], text: str) -> Callable[[Invocation], None]:
-    """etcdctl prints the same in every format."""
+def _auth_switch_command(
+    method: Callable[[Client], object], text: str
+) -> Callable[[Invocation], None]:
+    """Return a command that prints `text` in every output format, as etcdctl does."""
 
     def run(call: Invocation) -> None:
         method(call.client)
@@ -175,17 +177,19 @@ ACTIONS: Final = {
     "user list": Action(_list_users, "", "List the users."),
     "user passwd": Action(_change_password, "NAME", "Change a user's password.", (_INTERACTIVE,)),
     "user grant-role": Action(
-        _saying(Client.grant_role, "Role {1} is granted to user {0}"),
+        _simple_command(Client.grant_role, "Role {1} is granted to user {0}"),
         "USER ROLE",
         "Give a role to a user.",
     ),
     "user revoke-role": Action(
-        _saying(Client.revoke_role, "Role {1} is revoked from user {0}"),
+        _simple_command(Client.revoke_role, "Role {1} is revoked from user {0}"),
         "USER ROLE",
         "Take a role from a user.",
     ),
-    "user delete": Action(_saying(Client.delete_user, "User {} deleted"), "NAME", "Delete a user."),
-    "role add": Action(_saying(Client.add_role, "Role {} created"), "NAME", "Add a role."),
+    "user delete": Action(
+        _simple_command(Client.delete_user, "User {} deleted"), "NAME", "Delete a user."
+    ),
+    "role add": Action(_simple_command(Client.add_role, "Role {} created"), "NAME", "Add a role."),
     "role get": Action(
         lambda call: _show_role(call, call.words[0]), "NAME", "Print a role's permissions."
     ),
@@ -202,14 +206,16 @@ ACTIONS: Final = {
         "Take back a permission. The keys must be those that were granted.",
         RANGE_FLAGS,
     ),
-    "role delete": Action(_saying(Client.delete_role, "Role {} deleted"), "NAME", "Delete a role."),
+    "role delete": Action(
+        _simple_command(Client.delete_role, "Role {} deleted"), "NAME", "Delete a role."
+    ),
     "auth enable": Action(
-        _switching(Client.enable_auth, "Authentication Enabled"),
+        _auth_switch_command(Client.enable_auth, "Authentication Enabled"),
         "",
         "Demand a login from now on. The user root must exist; it gets the role root.",
     ),
     "auth disable": Action(
-        _switching(Client.disable_auth, "Authentication Disabled"),
+        _auth_switch_command(Client.disable_auth, "Authentication Disabled"),
         "",
         "Let everybody do everything. Users and roles are kept.",
     ),

@@ -100,8 +100,8 @@ def _run_for_each_event(command: Sequence[str], response: rpc_pb2.WatchResponse)
 def _run(command: Sequence[str], variables: Mapping[str, bytes]) -> int:
     """Return a command's exit code. A signal ends the command first, and then this process."""
     signals: list[int] = []
-    heeded = [each for each in child.SIGNALS if signal.getsignal(each) != signal.SIG_IGN]
-    with child.on_signals(signals.append, heeded):
+    not_ignored = [each for each in child.SIGNALS if signal.getsignal(each) != signal.SIG_IGN]
+    with child.on_signals(signals.append, not_ignored):
         process = child.start(command, variables)
         while not signals and not _ends_within(process, child.CHECK_S):
             pass

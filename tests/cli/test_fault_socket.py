@@ -10,7 +10,7 @@ from pathlib import Path
 import pytest
 
 from kvstore.cli.local_cluster import fault_socket
-from kvstore.cli.local_cluster.fault_socket import SOCKET_FILE, Answer, FaultServer, Request
+from kvstore.cli.local_cluster.fault_socket import SOCKET_FILE, FaultServer, Request, Response
 
 
 @pytest.fixture(params=["no sockets", "no modes"])
@@ -30,7 +30,7 @@ def data_dir(request, tmp_path, monkeypatch):
         monkeypatch.setattr(socket.socket, "bind", refuse)
     else:
         monkeypatch.setattr(Path, "chmod", ignore)
-    monkeypatch.setattr(fault_socket, "SPARE_ROOT", tmp_path, raising=False)
+    monkeypatch.setattr(fault_socket, "FALLBACK_ROOT", tmp_path, raising=False)
     (path := tmp_path / ("long" * 30)).mkdir()
     return path
 
@@ -39,9 +39,9 @@ def test_a_cluster_is_reached_by_any_path_although_a_killed_one_left_its_socket(
     (link := tmp_path / "link").symlink_to(data_dir)
     FaultServer(data_dir).server_close()
     with FaultServer(data_dir) as server:
-        server.serve(lambda request: Answer(request.name))
+        server.serve(lambda request: Response(request.name))
         with fault_socket.connect(link) as connection:
-            assert fault_socket.ask(connection, Request("list")) == Answer("list")
+            assert fault_socket.send_request(connection, Request("list")) == Response("list")
         assert not os.listdir(data_dir)
     assert not any(path.is_socket() for path in tmp_path.rglob("*"))
 

@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from kvstore.cli.local_cluster.directory import SHAPE_FILE, claim_data_dir
+from kvstore.cli.local_cluster.directory import OPTIONS_FILE, prepare_data_dir
 from kvstore.cli.local_cluster.errors import LocalError
 from kvstore.cli.main import main
 from kvstore.testing.launch.processes import PROGRAM
@@ -47,10 +47,10 @@ def test_forced_certificates_keep_those_of_others(tmp_path: Path) -> None:
 
 
 def test_local_refuses_a_description_that_it_did_not_write(tmp_path: Path) -> None:
-    (tmp_path / SHAPE_FILE).write_text("[1]")
+    (tmp_path / OPTIONS_FILE).write_text("[1]")
     with pytest.raises(LocalError, match="was not written by kvstore local"):
-        claim_data_dir(tmp_path, 3, 2379)
-    assert (tmp_path / SHAPE_FILE).read_text() == "[1]"
+        prepare_data_dir(tmp_path, 3, 2379)
+    assert (tmp_path / OPTIONS_FILE).read_text() == "[1]"
 
 
 @pytest.mark.parametrize(

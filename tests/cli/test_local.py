@@ -20,7 +20,7 @@ import pytest
 
 from kvstore.cli.local import MAX_SIZE, main
 from kvstore.cli.local_cluster.cluster import LocalCluster, blames_data
-from kvstore.cli.local_cluster.directory import claim_data_dir
+from kvstore.cli.local_cluster.directory import prepare_data_dir
 from kvstore.cli.local_cluster.errors import LocalError
 from kvstore.cli.local_cluster.output import Printer
 from kvstore.cli.local_cluster.ports import check_ports, client_ports
@@ -137,29 +137,29 @@ def test_the_advice_for_a_taken_port_suits_the_data(
 ) -> None:
     port = free_base_port()
     if made_with is not None:
-        claim_data_dir(tmp_path, 1, port + made_with)
+        prepare_data_dir(tmp_path, 1, port + made_with)
     with socket.create_server(("127.0.0.1", port)):
         assert main(["--size=1", f"--base-port={port}", f"--data-dir={tmp_path}"]) == 1
     assert advice.format(port=port + 10) in capsys.readouterr().err
 
 
 def test_claiming_a_directory_again_leaves_its_files(tmp_path: Path) -> None:
-    claim_data_dir(tmp_path / "data", 3, 2379)
+    prepare_data_dir(tmp_path / "data", 3, 2379)
     (tmp_path / "data/member").write_text("kept")
-    claim_data_dir(tmp_path / "data", 3, 2379)
+    prepare_data_dir(tmp_path / "data", 3, 2379)
     assert (tmp_path / "data/member").read_text() == "kept"
 
 
 def test_data_of_a_cluster_of_another_shape_are_refused(tmp_path: Path) -> None:
-    claim_data_dir(tmp_path, 3, 2379)
+    prepare_data_dir(tmp_path, 3, 2379)
     with pytest.raises(LocalError, match=r"made with --size 3 --base-port 2379 without"):
-        claim_data_dir(tmp_path, 5, 2379)
+        prepare_data_dir(tmp_path, 5, 2379)
 
 
 def test_a_data_directory_that_is_a_file_is_refused(tmp_path: Path) -> None:
     (tmp_path / "file").write_text("")
     with pytest.raises(LocalError, match=r"--data-dir .*file"):
-        claim_data_dir(tmp_path / "file", 3, 2379)
+        prepare_data_dir(tmp_path / "file", 3, 2379)
 
 
 @pytest.mark.parametrize(
@@ -285,7 +285,7 @@ def test_with_tls_the_lines_shown_work_and_nobody_gets_in_without_a_certificate(
         cluster.process.send_signal(signal.SIGINT)
         assert cluster.end() == 0
     with pytest.raises(LocalError, match=r"made with --size 1 --base-port \d+ --tls: use the same"):
-        claim_data_dir(tmp_path / "data", 1, cluster.port)
+        prepare_data_dir(tmp_path / "data", 1, cluster.port)
 
 
 @pytest.mark.long

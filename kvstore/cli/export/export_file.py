@@ -1,10 +1,10 @@
-"""Writes the lines of an export so that no part of them can pass for the whole.
+"""Writes the lines of an export so that an import recognises a truncated export.
 
 A finished export is just its lines. Until then, however the process ends:
 
-- The output stops inside a record. Each write does, and a pipe takes it whole or not at all.
-- A regular file, which a full disk or a power cut can end anywhere, has `UNFINISHED_MARK` in place
-  of the first brace. The brace returns once all the rest is durable.
+- The output stops inside a record. Each write ends inside one, and pipe writes are atomic.
+- A regular file, which a full disk or a power cut can end anywhere, has `UNFINISHED_SENTINEL` in
+  place of the first brace. The brace returns once all the rest is durable.
 
 After a failure that the process survives, `FAILED_RECORD` follows, even if no key was written.
 """
@@ -19,7 +19,7 @@ from collections.abc import Iterable
 from contextlib import ExitStack, suppress
 from typing import BinaryIO, Final
 
-from kvstore.cli.export.json_objects import FAILED_RECORD, UNFINISHED_MARK
+from kvstore.cli.export.json_objects import FAILED_RECORD, UNFINISHED_SENTINEL
 from kvstore.system import WINDOWS
 from kvstore.system.files import appends, descriptor_path, sync_if_supported
 from kvstore.system.posix import fcntl
@@ -30,8 +30,8 @@ WRITE_BYTES: Final = 512 if WINDOWS else select.PIPE_BUF
 def write_lines(lines: Iterable[bytes], stream: BinaryIO) -> None:
     """Write JSON objects, each with its line break. Raises OSError, and whatever `lines` does."""
     stream.flush()
-    with ExitStack() as held:
-        output = _Output(getattr(stream, "raw", stream), held)
+    with ExitStack() as cleanup:
+        output = _Output(getattr(stream, "raw", stream), cleanup)
         try:
             for line in lines:
                 output.add(line)
@@ -42,21 +42,21 @@ def write_lines(lines: Iterable[bytes], stream: BinaryIO) -> None:
                     output.flush()
             raise
         output.flush()
-        output.unmark()
+        output.remove_sentinel()
 
 
 class _Output:
-    def __init__(self, raw: BinaryIO, held: ExitStack) -> None:
+    def __init__(self, raw: BinaryIO, cleanup: ExitStack) -> None:
         self._raw, self._pending = raw, bytearray()
-        self._file = _rewritable(raw, held)
+        self._file = _rewritable(raw, cleanup)
         self._start: int | None = None
-        """The offset of the mark."""
+        """The offset of `UNFINISHED_SENTINEL`."""
 
     def add(self, line: bytes) -> None:
         pending = self._pending
         pending += line
         while len(pending) > WRITE_BYTES:
-            # The output would be whole just before a line break, and just after one.
+            # Never stop just before or after a line break: the output would look complete.
             line_break = pending.find(b"\n", WRITE_BYTES - 1, WRITE_BYTES + 1)
             self._write(WRITE_BYTES if line_break < 0 else line_break - 1)
 
@@ -72,32 +72,32 @@ class _Output:
         if self._file is not None and self._start is None:
             start = self._raw.tell() - written
             try:
-                os.pwrite(self._file, UNFINISHED_MARK.encode(), start)
+                os.pwrite(self._file, UNFINISHED_SENTINEL.encode(), start)
                 self._start = start
             except OSError:  # some file systems can only append
                 self._file = None
 
-    def unmark(self) -> None:
+    def remove_sentinel(self) -> None:
         if self._file is not None and self._start is not None:
             sync_if_supported(self._file)
             os.pwrite(self._file, b"{", self._start)
             sync_if_supported(self._file)
 
 
-def _rewritable(raw: BinaryIO, held: ExitStack) -> int | None:
+def _rewritable(raw: BinaryIO, cleanup: ExitStack) -> int | None:
     """Return a descriptor that writes at any offset of the output, if that is a regular file."""
-    if WINDOWS:  # it does not tell whether a descriptor appends
+    if WINDOWS:  # Windows does not tell whether a descriptor appends
         return None
     try:
         descriptor = raw.fileno()
         if not stat.S_ISREG(os.fstat(descriptor).st_mode):
             return None
-        with suppress(OSError):  # exports to the same file take turns, or their records would mix
+        with suppress(OSError):  # serialise exports to one file, or their records would mix
             fcntl.lockf(descriptor, fcntl.LOCK_EX)
-            held.callback(fcntl.lockf, descriptor, fcntl.LOCK_UN)
+            cleanup.callback(fcntl.lockf, descriptor, fcntl.LOCK_UN)
         if appends(descriptor) and (path := descriptor_path(descriptor)):
             descriptor = os.open(path, os.O_WRONLY)
-            held.callback(os.close, descriptor)
+            cleanup.callback(os.close, descriptor)
         return None if appends(descriptor) else descriptor
     except OSError:
         return None

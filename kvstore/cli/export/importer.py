@@ -20,8 +20,8 @@ BATCH_KEYS: Final = 128
 """The default of ``--max-txn-ops``. A batch that a server refuses as too large is halved."""
 BATCH_BYTES: Final = 1 << 19
 ATTEMPTS: Final = 10
-"""For a batch whose keys others keep changing, or whose answers keep getting lost."""
-KEYS_NAMED: Final = 5
+"""Most attempts for a batch whose keys keep changing, or whose responses keep getting lost."""
+MAX_KEYS_IN_MESSAGE: Final = 5
 
 
 class Conflict(Exception):
@@ -32,7 +32,7 @@ class _Row(NamedTuple):
     key: bytes
     value: bytes
     line: int
-    seen: int
+    compared_revision: int
     """The key's ``mod_revision`` in the cluster, or 0 if it is missing."""
 
 
@@ -49,7 +49,7 @@ class Importer:
         self._progress, self._batch_keys = progress, BATCH_KEYS
         self._differing: list[bytes] = []
         self._db = sqlite3.connect("")
-        self._db.execute("create table rows (key blob primary key, value blob, line, seen)")
+        self._db.execute("create table rows (key blob primary key, value blob, line, revision)")
         self._db.execute("create table omitted (key blob, listing)")
         self._listings_with_values: set[int] = set()
 
@@ -57,7 +57,7 @@ class Importer:
         self._db.close()
 
     def read(self, records: Iterable[Record], *, leased: bool) -> None:
-        """Take all records. Raises BadFile, and OSError if there is no room for them."""
+        """Store all records. Raises BadFile, and OSError if the temporary disk is full."""
         for key, value, has_lease, line, omitted, listing in records:
             if not omitted:
                 self._listings_with_values.add(listing)
@@ -82,16 +82,20 @@ class Importer:
             raise OSError(f"cannot keep the keys in a temporary file (TMPDIR): {error}") from None
 
     def compare(self, client: Client) -> None:
-        """Count what would change, and make sure that the server would accept it."""
+        """Count the keys that would change, and check that the server would accept the writes."""
 
         def compare(batch: list[_Row]) -> None:
             changed = self._changed(client, batch)
-            existing = [row for row in changed if row.seen]
+            existing = [row for row in changed if row.compared_revision]
             for row in existing:
-                self._run("update rows set seen = ? where key = ?", row.seen, row.key)
+                self._run(
+                    "update rows set revision = ? where key = ?", row.compared_revision, row.key
+                )
             for key in {row.key for row in batch} - {row.key for row in changed}:
                 self._run("delete from rows where key = ?", key)
-            self._differing += [row.key for row in existing][: KEYS_NAMED - len(self._differing)]
+            self._differing += [row.key for row in existing][
+                : MAX_KEYS_IN_MESSAGE - len(self._differing)
+            ]
             self.new += len(changed) - len(existing)
             self.different += len(existing)
             self.equal += len(batch) - len(changed)
@@ -101,7 +105,7 @@ class Importer:
         by_size = "select * from rows order by 2 * length(key) + length(value) desc limit 1"
         for row in map(_Row._make, self._run(by_size)):
             try:
-                _without_effect(client, row.key, Put(row.key, row.value), ())
+                _dry_run(client, row.key, Put(row.key, row.value), ())
             except InvalidRequest as error:
                 raise BadFile(f"line {row.line}: the server refuses this value ({error})") from None
 
@@ -116,36 +120,44 @@ class Importer:
                 )
 
     def _changed(self, client: Client, batch: list[_Row]) -> list[_Row]:
-        """Return the rows that the cluster lacks. The puts never run, but need the permission."""
+        """Return the rows that the cluster lacks. Unexecuted puts check the write permission."""
         puts, gets = [Put(row.key) for row in batch], [Get(row.key) for row in batch]
-        entries = _without_effect(client, batch[0].key, puts, gets)
+        entries = _dry_run(client, batch[0].key, puts, gets)
         return [
-            row._replace(seen=entry.mod_revision if entry else 0)
+            row._replace(compared_revision=entry.mod_revision if entry else 0)
             for row, entry in zip(batch, entries, strict=True)
             if entry is None or entry.value != row.value
         ]
 
     def conflicts(self) -> str:
         """Say which keys have other values."""
-        names = ", ".join(map(quoted, self._differing)) + ", ..." * (self.different > KEYS_NAMED)
+        names = ", ".join(map(quoted, self._differing)) + ", ..." * (
+            self.different > MAX_KEYS_IN_MESSAGE
+        )
         return f"the cluster has other values for {count(self.different, 'key')} ({names})"
 
     def write(self, client: Client, *, overwrite: bool) -> None:
-        """Write what has to change. Raises Conflict, ClientError."""
+        """Write the new and the changed keys. Raises Conflict, ClientError."""
 
         def write(batch: list[_Row]) -> None:
-            left = batch
+            remaining = batch
             for attempt in range(1, ATTEMPTS + 1):
-                guards = [Key(row.key).mod_revision == row.seen for row in left]
+                conditions = [
+                    Key(row.key).mod_revision == row.compared_revision for row in remaining
+                ]
                 try:
-                    if not left or client.txn(*guards, then=[Put(r.key, r.value) for r in left]):
+                    if not remaining or client.txn(
+                        *conditions, then=[Put(r.key, r.value) for r in remaining]
+                    ):
                         break
                 except OutcomeUnknown:
                     if attempt == ATTEMPTS:
                         raise
-                left = self._changed(client, left)
-                if not overwrite and (taken := [row.key for row in left if row.seen]):
-                    raise Conflict(f"{quoted(taken[0])} got another value during the import")
+                remaining = self._changed(client, remaining)
+                if not overwrite and (
+                    conflicting := [row.key for row in remaining if row.compared_revision]
+                ):
+                    raise Conflict(f"{quoted(conflicting[0])} got another value during the import")
             else:
                 raise Conflict(f"{quoted(batch[0].key)} or a key near it keeps changing")
             self.written += len(batch)
@@ -176,9 +188,7 @@ class Importer:
             yield row
 
 
-def _without_effect(
-    client: Client, key: bytes, puts: Operations[R], gets: Operations[R]
-) -> list[R]:
+def _dry_run(client: Client, key: bytes, puts: Operations[R], gets: Operations[R]) -> list[R]:
     """Return the results of the reads, from a transaction whose condition cannot hold."""
     for _ in range(ATTEMPTS - 1):
         with contextlib.suppress(OutcomeUnknown):

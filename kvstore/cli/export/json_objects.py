@@ -16,23 +16,23 @@ from typing import Any, BinaryIO, Final
 CHUNK_BYTES: Final = 1 << 18
 MAX_RECORD_CHARACTERS: Final = 1 << 30
 """Six characters for each byte of the largest value that a server can be made to accept."""
-UNFINISHED_MARK: Final = "!"
-"""Stands for the first brace of a file while an export writes it."""
+UNFINISHED_SENTINEL: Final = "!"
+"""Replaces the first brace of a file while an export writes it."""
 FAILED_RECORD: Final = '{"error": "the export failed, so keys are missing"}'
-_INCOMPLETE: Final = re.compile(f'{UNFINISHED_MARK}"key|{re.escape(FAILED_RECORD)}')
+_INCOMPLETE: Final = re.compile(f'{UNFINISHED_SENTINEL}"key|{re.escape(FAILED_RECORD)}')
 _SPACE: Final = re.compile(r"[ \t\r\n\ufeff]*")
-"""Files that were joined have a byte order mark in the middle."""
+"""Whitespace, and the byte order marks that concatenated files have in the middle."""
 _RESPONSE_FIELDS: Final = ("header", "kvs", "count", "more")
 _RESPONSE: Final = re.compile(rf'\{{\s*"({"|".join(_RESPONSE_FIELDS)})"')
-_AHEAD: Final = 4096
-"""Characters that are read before a value's kind, or a cut-off token, is judged."""
+_LOOKAHEAD: Final = 4096
+"""Characters to buffer, enough to recognise a value's kind or a truncated token."""
 
 
 class BadFile(Exception):
-    """The text names the line and the cause."""
+    """The file cannot be imported. The message names the line and the cause."""
 
 
-def _unique(pairs: list[tuple[str, Any]]) -> dict[str, Any]:
+def _reject_duplicates(pairs: list[tuple[str, Any]]) -> dict[str, Any]:
     found = dict(pairs)
     if len(found) < len(pairs):
         raise ValueError("a field occurs twice")
@@ -43,11 +43,11 @@ class Reader:
     """A file in UTF-8, UTF-16 or UTF-32."""
 
     def __init__(self, file: BinaryIO) -> None:
-        self._file, self._json = file, json.JSONDecoder(object_pairs_hook=_unique)
+        self._file, self._json = file, json.JSONDecoder(object_pairs_hook=_reject_duplicates)
         first = file.read(4)
         self._encoding = json.detect_encoding(first)
         self._decoder = codecs.getincrementaldecoder(self._encoding)()
-        self._text, self._at, self._line, self._ended = "", 0, 1, False
+        self._text, self._position, self._line, self._ended = "", 0, 1, False
         self._decode(first)
 
     def at_end(self) -> bool:
@@ -55,17 +55,17 @@ class Reader:
         return not self._peek()
 
     def records(self) -> Iterator[tuple[int, int, Any]]:
-        """Yield each record after the numbers of its listing and its first line. Raises BadFile.
+        """Yield (listing number, first line number, record) for each record. Raises BadFile.
 
         Each array and each response is a listing. The records outside of them are listing 0.
         """
         listings = count(1)
         while first := self._peek():
-            if _INCOMPLETE.match(self._text, self._at):
-                raise self._bad("the export did not finish, so keys are missing; export again")
+            if _INCOMPLETE.match(self._text, self._position):
+                raise self._error("the export did not finish, so keys are missing; export again")
             if first == "[":
                 yield from self._array(next(listings))
-            elif _RESPONSE.match(self._text, self._at):
+            elif _RESPONSE.match(self._text, self._position):
                 yield from self._response(next(listings))
             else:
                 yield 0, *self._value()
@@ -86,13 +86,13 @@ class Reader:
             else:
                 fields[str(name)] = self._value()[1]
         if fields.get("more") is True:
-            raise self._bad('"more" is true, so etcdctl has printed only some of the keys')
+            raise self._error('"more" is true, so etcdctl has printed only some of the keys')
         if has_keys:
             return
         if fields.get("count") not in (None, 0, "0"):
-            raise self._bad("this listing counts keys but has none, as with --count-only")
+            raise self._error("this listing counts keys but has none, as with --count-only")
         if other := fields.keys() - _RESPONSE_FIELDS:
-            raise self._bad(f"this is not the output of get: it has {min(other)!r} and no keys")
+            raise self._error(f"this is not the output of get: it has {min(other)!r} and no keys")
 
     def _items(self, brackets: str) -> Iterator[None]:
         """Yield before each item between two brackets."""
@@ -105,16 +105,16 @@ class Reader:
 
     def _expect(self, character: str) -> None:
         if (found := self._peek()) != character:
-            raise self._bad(f"expected {character!r}, not {repr(found) if found else 'the end'}")
-        self._at += 1
+            raise self._error(f"expected {character!r}, not {repr(found) if found else 'the end'}")
+        self._position += 1
 
     def _value(self) -> tuple[int, Any]:
         self._peek()
         while True:
             try:
-                value, end = self._json.raw_decode(self._text, self._at)
+                value, end = self._json.raw_decode(self._text, self._position)
             except json.JSONDecodeError as error:
-                cut_off = error.msg.startswith("Unterminated") or error.pos + _AHEAD > len(
+                cut_off = error.msg.startswith("Unterminated") or error.pos + _LOOKAHEAD > len(
                     self._text
                 )
                 if cut_off and not self._ended and len(self._text) < MAX_RECORD_CHARACTERS:
@@ -122,11 +122,11 @@ class Reader:
                     continue
                 self._advance(error.pos)
                 why = f"this is not JSON ({error.msg.removesuffix(' at')})"
-                if self._ended and "\n" not in self._text[self._at :]:
+                if self._ended and "\n" not in self._text[self._position :]:
                     why += "; the file may be cut off, as by an export that did not finish"
-                raise self._bad(why) from None
+                raise self._error(why) from None
             except (ValueError, RecursionError) as error:
-                raise self._bad(str(error)) from None
+                raise self._error(str(error)) from None
             line = self._line
             self._advance(end)
             return line, value
@@ -134,18 +134,18 @@ class Reader:
     def _peek(self) -> str:
         """Skip space, and return the next character; "" at the end."""
         while True:
-            if space := _SPACE.match(self._text, self._at):
+            if space := _SPACE.match(self._text, self._position):
                 self._advance(space.end())
-            if self._ended or self._at + _AHEAD <= len(self._text):
-                return self._text[self._at : self._at + 1]
+            if self._ended or self._position + _LOOKAHEAD <= len(self._text):
+                return self._text[self._position : self._position + 1]
             self._read()
 
     def _advance(self, to: int) -> None:
-        self._line += self._text.count("\n", self._at, to)
-        self._at = to
+        self._line += self._text.count("\n", self._position, to)
+        self._position = to
 
     def _read(self) -> None:
-        self._text, self._at = self._text[self._at :], 0
+        self._text, self._position = self._text[self._position :], 0
         self._decode(self._file.read(max(CHUNK_BYTES, len(self._text))))
 
     def _decode(self, data: bytes) -> None:
@@ -156,7 +156,7 @@ class Reader:
             self._advance(len(self._text))
             self._line += error.object[: error.start].count(b"\n")
             name = self._encoding.removesuffix("-sig").upper()
-            raise self._bad(f"this is not {name}; expected JSON in UTF-8 or UTF-16") from None
+            raise self._error(f"this is not {name}; expected JSON in UTF-8 or UTF-16") from None
 
-    def _bad(self, why: str) -> BadFile:
+    def _error(self, why: str) -> BadFile:
         return BadFile(f"line {self._line}: {why}")

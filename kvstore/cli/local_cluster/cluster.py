@@ -39,7 +39,7 @@ from kvstore.testing.launch.processes import START_S, Member, NotInTime, wait_un
 SERVED_FILE: Final = "served"
 """File in the data directory that names the cluster incarnation that served last. Once it exists,
 a member without data joins the others. It must never begin a cluster of its own."""
-PORT_S: Final = 20.0
+PEER_PORT_TIMEOUT_S: Final = 20.0
 """Time for a member to open its peer port, seconds: it loads its data first."""
 LAST_LINES: Final = 20
 """Log lines in which a member that ends may have said that it was removed."""
@@ -66,11 +66,11 @@ def blames_data(log: str, data_dir: Path) -> bool:
 def check_log_is_inside(member: Member) -> None:
     """Raise LocalError for a member that has inherited ``ETCD_WAL_DIR``, as they did up to 0.6.0.
 
-    The user has to bring the log, because the variable may now name that of a real server.
+    The user has to copy the log, because the variable may now name a real server's log.
     """
-    outside, root = os.environ.get("ETCD_WAL_DIR"), member.data_dir / "member"
-    if outside and has_data(member.data_dir) and not segments(member.data_dir):
-        copy = shlex.join(["cp", "-R", outside, str(root / "wal")])
+    wal_dir, root = os.environ.get("ETCD_WAL_DIR"), member.data_dir / "member"
+    if wal_dir and has_data(member.data_dir) and not segments(member.data_dir):
+        copy = shlex.join(["cp", "-R", wal_dir, str(root / "wal")])
         raise LocalError(
             f"{member.name} has data but no log, and members ignore ETCD_WAL_DIR. If its log is"
             f" there, run `{copy}`. Otherwise, unset the variable"
@@ -88,7 +88,7 @@ class LocalCluster(Cluster):
         user_flags: the words of ``--flags``.
     """
 
-    _sets_no_proxy = False  # the greeting shows what the user's shell lacks
+    _sets_no_proxy = False  # the greeting prints the exports that the user's shell lacks
 
     def __init__(
         self,
@@ -112,7 +112,7 @@ class LocalCluster(Cluster):
         self.folder, self.client_address, self.user_flags = folder, client_address, user_flags
         self.busy = threading.Lock()
         self.stopping = False
-        self._log_begins: dict[str, int] = {}
+        self._log_start_offsets: dict[str, int] = {}
         self._open_files = {member.name: OpenFiles(member.data_dir) for member in self.members}
         self._watched: set[str] = set()
         self._lost_directory: set[str] = set()
@@ -149,22 +149,28 @@ class LocalCluster(Cluster):
         if rescued(self.directory) and not any(has_data(m.data_dir) for m in self.members):
             raise Damaged("only rescued data is left, so the cluster needs a repair")
         with_data = [m for m in self.members if self.has_served() and has_data(m.data_dir)]
-        known = [member for member in with_data if not self.was_removed(member)] or with_data
+        peers = [member for member in with_data if not self.was_removed(member)] or with_data
         for number in chosen:
             member = self.members[number]
             is_new = not segments(member.data_dir)
-            together = [*(m for m in known if m is not member), member] if known and is_new else []
-            member.joins = ",".join(f"{m.name}={m.peer_url}" for m in together)
+            initial_cluster = (
+                [*(m for m in peers if m is not member), member] if peers and is_new else []
+            )
+            member.joins = ",".join(f"{m.name}={m.peer_url}" for m in initial_cluster)
             member.removed = False
         for number in sorted(chosen, key=lambda i: bool(self.members[i].joins)):
             member = self.members[number]
             if member.joins:
                 with contextlib.suppress(NotInTime):
-                    wait_until(lambda: self.stopping or _can_be_asked(known), PORT_S, "a peer")
+                    wait_until(
+                        lambda: self.stopping or _peer_listens_or_none_runs(peers),
+                        PEER_PORT_TIMEOUT_S,
+                        "a peer",
+                    )
             if self.stopping:
                 raise InterruptedError("the cluster is stopping")
             log = member.log_path
-            self._log_begins[member.name] = log.stat().st_size if log.exists() else 0
+            self._log_start_offsets[member.name] = log.stat().st_size if log.exists() else 0
             self._lost_directory.discard(member.name)
             super().start(number, wait=False)
         if wait:
@@ -263,7 +269,7 @@ class LocalCluster(Cluster):
         """Return the end of what a member's latest process has logged."""
         with contextlib.suppress(FileNotFoundError), member.log_path.open("rb") as log:
             size = log.seek(0, os.SEEK_END)
-            log.seek(max(self._log_begins.get(member.name, 0), size - _TAIL_BYTES))
+            log.seek(max(self._log_start_offsets.get(member.name, 0), size - _TAIL_BYTES))
             return [line.decode(errors="replace").rstrip() for line in deque(log, count)]
         return []
 
@@ -274,7 +280,7 @@ class LocalCluster(Cluster):
         return any(_REMOVED in line for line in self.last_lines(member, LAST_LINES))
 
 
-def _can_be_asked(members: Sequence[Member]) -> bool:
+def _peer_listens_or_none_runs(members: Sequence[Member]) -> bool:
     """Return whether one of the members listens for peers, or none runs."""
     running = [member for member in members if member.running]
     return not running or any(has_listener(HOST, member.place.peer_port) for member in running)

@@ -27,7 +27,7 @@ STOP_S: Final = 3.0
 
 
 class LocalDashboard:
-    """Listens at once; `start` begins to answer."""
+    """The dashboard's process. Its port opens at once, and is served after `start`."""
 
     def __init__(self, cluster: LocalCluster, port: int, *, faults: bool) -> None:
         """Raises OSError if the port is taken. With `faults`, the cluster takes fault requests."""
@@ -61,7 +61,7 @@ class LocalDashboard:
                 process_group=0,
             )
         assert self._process.stdin is not None
-        with contextlib.suppress(BrokenPipeError):  # `report_end` says so
+        with contextlib.suppress(BrokenPipeError):  # `report_end` reports the exit
             self._process.stdin.write(f"{token}\n".encode())
         return f"{self._url}?token={token}"
 

@@ -14,13 +14,13 @@ from kvstore.cli.local_cluster.errors import LocalError
 from kvstore.system.posix import fcntl
 from kvstore.testing.launch.watchdog import WATCHDOG
 
-SHAPE_FILE: Final = "local.json"
+OPTIONS_FILE: Final = "local.json"
 """File in the data directory that records the options it was made with."""
 CERTS_DIR: Final = "certs"
 """Where in the data directory the certificates of ``--tls`` are."""
 
 
-def claim_data_dir(data_dir: Path, size: int, base_port: int, *, tls: bool = False) -> None:
+def prepare_data_dir(data_dir: Path, size: int, base_port: int, *, tls: bool = False) -> None:
     """Create the directory, or check that it holds a cluster made with the same options.
 
     The data contains the members' peer URLs, so with other ones the members would wait for each
@@ -29,25 +29,25 @@ def claim_data_dir(data_dir: Path, size: int, base_port: int, *, tls: bool = Fal
     Raises:
         LocalError: the directory cannot be written, or holds a different cluster.
     """
-    path, shape = data_dir / SHAPE_FILE, {"size": size, "base_port": base_port}
+    path, settings = data_dir / OPTIONS_FILE, {"size": size, "base_port": base_port}
     if tls:
-        shape["tls"] = True
+        settings["tls"] = True
     try:
         data_dir.mkdir(parents=True, exist_ok=True)
         if not path.exists():
-            path.write_text(json.dumps(shape) + "\n")
+            path.write_text(json.dumps(settings) + "\n")
             return
-        found = json.loads(path.read_text())
+        stored = json.loads(path.read_text())
     except (OSError, ValueError) as error:
         raise LocalError(f"--data-dir {data_dir}: {error}") from error
-    if not isinstance(found, dict) or "size" not in found:
+    if not isinstance(stored, dict) or "size" not in stored:
         raise LocalError(f"{path} was not written by kvstore local: use another --data-dir")
-    if found != shape:
+    if stored != settings:
         options = " ".join(
             f"--{key.replace('_', '-')}" + ("" if value is True else f" {value}")
-            for key, value in found.items()
+            for key, value in stored.items()
         )
-        options += "" if "tls" in found else " without --tls"
+        options += "" if "tls" in stored else " without --tls"
         raise LocalError(
             f"--data-dir {data_dir} holds a cluster made with {options}: use the same options, "
             f"use another --data-dir, or move the directory aside"
@@ -57,9 +57,9 @@ def claim_data_dir(data_dir: Path, size: int, base_port: int, *, tls: bool = Fal
 @contextlib.contextmanager
 def locked(data_dir: Path) -> Iterator[None]:
     """Keep other runs out of a directory. Free ports prove nothing: all members may be down."""
-    with (data_dir / SHAPE_FILE).open("r+") as shape:
+    with (data_dir / OPTIONS_FILE).open("r+") as settings:
         try:
-            fcntl.flock(shape, fcntl.LOCK_EX | fcntl.LOCK_NB)
+            fcntl.flock(settings, fcntl.LOCK_EX | fcntl.LOCK_NB)
         except BlockingIOError:
             raise LocalError(
                 f"another kvstore local is using {data_dir}: stop it, or use another --data-dir"

@@ -1,6 +1,6 @@
 """The Unix socket in a data directory through which ``kvstore fault`` reaches ``kvstore local``.
 
-The server greets with an empty line. Then the client sends a `Request` and gets an `Answer`, each
+The server greets with an empty line. Then the client sends a `Request` and gets a `Response`, each
 as one line of JSON. A socket's address holds about 100 bytes, so both ends briefly change into a
 directory with a longer path. They must do that before they start any thread.
 
@@ -24,10 +24,10 @@ from typing import Any, Final
 
 DEFAULT_DATA_DIR: Final = Path(".kvstore", "local")
 DEFAULT_TLS_DIR: Final = Path(".kvstore", "tls")
-"""The default with ``--tls``: a cluster cannot change from one to the other."""
+"""The default with ``--tls``: a cluster cannot switch between TLS and plain text."""
 SOCKET_FILE: Final = "fault.sock"
-SPARE_ROOT: Final = Path("/tmp")
-"""Not TMPDIR, which may differ between two shells."""
+FALLBACK_ROOT: Final = Path("/tmp")
+"""Parent of the fallback sockets. It is not TMPDIR, which may differ between two shells."""
 MAX_ADDRESS_BYTES: Final = 100
 GREETING_S: Final = 30.0
 """Longest wait for the server's greeting, seconds."""
@@ -46,16 +46,16 @@ class Request:
 
 
 @dataclass(frozen=True, slots=True)
-class Answer:
+class Response:
     """Text for the user. The request has failed if there is an `error`."""
 
     output: str = ""
     error: str = ""
 
 
-def _spare_path(data_dir: Path) -> Path:
+def _fallback_path(data_dir: Path) -> Path:
     found = data_dir.stat()  # the same for every spelling of the path
-    return SPARE_ROOT / f"kvstore-sockets-{os.geteuid()}" / f"{found.st_dev}-{found.st_ino}"
+    return FALLBACK_ROOT / f"kvstore-sockets-{os.geteuid()}" / f"{found.st_dev}-{found.st_ino}"
 
 
 def _is_private(path: Path) -> bool:
@@ -67,9 +67,9 @@ def _is_private(path: Path) -> bool:
 def socket_path(data_dir: Path) -> Path:
     """Return where the socket of a directory's cluster is, if one runs."""
     with contextlib.suppress(OSError):
-        spare = _spare_path(data_dir)
-        if _is_private(spare.parent) and spare.is_socket():
-            return spare
+        fallback = _fallback_path(data_dir)
+        if _is_private(fallback.parent) and fallback.is_socket():
+            return fallback
     return data_dir / SOCKET_FILE
 
 
@@ -97,7 +97,7 @@ def _listen(path: Path) -> socket.socket:
     return listener
 
 
-def _line(message: Request | Answer) -> bytes:
+def _line(message: Request | Response) -> bytes:
     return json.dumps(asdict(message), default=str).encode() + b"\n"
 
 
@@ -113,13 +113,13 @@ def connect(data_dir: Path) -> socket.socket:
     return connection
 
 
-def ask(connection: socket.socket, request: Request) -> Answer:
-    """Send a request and wait for its answer."""
-    with contextlib.suppress(ConnectionError), connection.makefile("rb") as answers:
+def send_request(connection: socket.socket, request: Request) -> Response:
+    """Send a request and wait for its response."""
+    with contextlib.suppress(ConnectionError), connection.makefile("rb") as responses:
         connection.sendall(_line(request))
-        if (line := answers.readline()).endswith(b"\n"):
-            return Answer(**json.loads(line))
-    return Answer(error="the cluster stopped before it answered")
+        if (line := responses.readline()).endswith(b"\n"):
+            return Response(**json.loads(line))
+    return Response(error="the cluster stopped before it answered")
 
 
 class FaultServer(socketserver.ThreadingTCPServer):  # Windows lacks the subclass for AF_UNIX
@@ -129,27 +129,27 @@ class FaultServer(socketserver.ThreadingTCPServer):  # Windows lacks the subclas
 
     def __init__(self, data_dir: Path) -> None:
         self._path = data_dir / SOCKET_FILE
-        self._answer: Callable[[Request], Answer] | None = None
+        self._handler: Callable[[Request], Response] | None = None
         for stale in (socket_path(data_dir), self._path):
             if stale.is_socket():  # left by a run that was killed
                 stale.unlink()
         try:
             self.socket = _listen(self._path)
         except OSError:
-            self._path = _spare_path(data_dir)
+            self._path = _fallback_path(data_dir)
             self._path.parent.mkdir(0o700, exist_ok=True)
             if not _is_private(self._path.parent):
                 raise PermissionError(f"other users could use {self._path.parent}") from None
             self.socket = _listen(self._path)
         socketserver.BaseServer.__init__(self, str(self._path), socketserver.BaseRequestHandler)
 
-    def serve(self, answer: Callable[[Request], Answer]) -> None:
+    def serve(self, handler: Callable[[Request], Response]) -> None:
         """Begin to answer requests, each in its own thread."""
-        self._answer = answer
+        self._handler = handler
         threading.Thread(target=self.serve_forever, args=(_POLL_S,), daemon=True).start()
 
     def finish_request(self, request: Any, client_address: Any) -> None:
-        assert self._answer is not None
+        assert self._handler is not None
         with contextlib.suppress(ConnectionError), request.makefile("rb") as requests:
             request.sendall(b"\n")
             if not (line := requests.readline()):
@@ -157,12 +157,14 @@ class FaultServer(socketserver.ThreadingTCPServer):  # Windows lacks the subclas
             try:
                 parsed = Request(**json.loads(line))
             except (TypeError, ValueError):
-                request.sendall(_line(Answer(error="the cluster runs another version of kvstore")))
+                request.sendall(
+                    _line(Response(error="the cluster runs another version of kvstore"))
+                )
             else:
-                request.sendall(_line(self._answer(parsed)))
+                request.sendall(_line(self._handler(parsed)))
 
     def __exit__(self, *_: object) -> None:
-        if self._answer is not None:
+        if self._handler is not None:
             self.shutdown()
         self.server_close()
         self._path.unlink(missing_ok=True)

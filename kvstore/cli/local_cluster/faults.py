@@ -16,7 +16,7 @@ import grpc
 from kvstore.api import errors
 from kvstore.cli.local_cluster.cluster import LocalCluster
 from kvstore.cli.local_cluster.errors import LocalError
-from kvstore.cli.local_cluster.fault_socket import Answer, Request
+from kvstore.cli.local_cluster.fault_socket import Request, Response
 from kvstore.cli.local_cluster.output import fault_command
 from kvstore.cli.local_cluster.repair import repair
 from kvstore.cli.local_cluster.startup import wait_serving
@@ -47,29 +47,29 @@ class LocalFaults:
         self._active: dict[Injection, threading.Timer | None] = {}
         self._heals_at: dict[Injection, float] = {}
         self._ended: deque[Injection] = deque(maxlen=MAX_ENDED)
-        """Since the last ``heal``."""
+        """The faults that have ended since the last ``heal``."""
         warnings.filterwarnings("ignore", ".* affects no link")  # the caller gets an error instead
 
-    def answer(self, request: Request) -> Answer:
-        """Carry out a request. Faults take turns, while ``list`` is answered at once."""
+    def handle(self, request: Request) -> Response:
+        """Carry out a request. Faults run one at a time, while ``list`` is answered at once."""
         cluster = self._cluster
         if request.name == "list":
-            return Answer(self._list())
+            return Response(self._list())
         if request.name == "state":
-            return Answer(json.dumps(self._state()))
+            return Response(json.dumps(self._state()))
         with cluster.busy:
             if cluster.stopping:
-                return Answer(error="the cluster is stopping")
-            known = cluster.root_password  # a timer may need it later
-            cluster.root_password = request.root_password or known
+                return Response(error="the cluster is stopping")
+            previous_password = cluster.root_password  # a timer may need it later
+            cluster.root_password = request.root_password or previous_password
             try:
                 cluster.rescue()
                 if request.name == "repair":
                     return self._repair()
                 return self._heal() if request.name == "heal" else self._inject(request)
             except _FAILURES as error:
-                cluster.root_password = known
-                return Answer(error=_explain(request.name, error))
+                cluster.root_password = previous_password
+                return Response(error=_explain(request.name, error))
 
     def report(self) -> None:
         """Print the faults that have ended. The caller holds ``cluster.busy``."""
@@ -78,7 +78,7 @@ class LocalFaults:
                 timer.cancel()
                 del self._heals_at[injection]
             self._ended.append(injection)
-            self._write(f"Healed: {_with_proof(injection)}\n")
+            self._write(f"Healed: {_with_hits(injection)}\n")
 
     def killed(self) -> set[str]:
         """Return the names of the members that an active fault has killed."""
@@ -86,11 +86,11 @@ class LocalFaults:
         return {name for fault in faults if fault.name == "kill" for name in fault.targets}
 
     def heal_at_exit(self) -> None:
-        """Heal what can be healed without starting members."""
+        """Heal all faults except those that need a member to start."""
         with contextlib.suppress(*_FAILURES):
             self._cluster.heal()
 
-    def _inject(self, request: Request) -> Answer:
+    def _inject(self, request: Request) -> Response:
         if request.name not in CATALOGUE:
             raise ValueError("the cluster runs a version of kvstore without this fault")
         injection = CATALOGUE[request.name](self._cluster, *request.arguments, **request.keywords)
@@ -108,18 +108,18 @@ class LocalFaults:
             except FaultMissed as error:
                 injection.heal()
                 raise FaultMissed(f"{error}, so nothing is injected") from None
-        text = f"Injected: {_with_proof(injection)}"
+        text = f"Injected: {_with_hits(injection)}"
         if injection.active or injection.unit == "call":  # it may have reached its count by now
             self._active[injection] = None
             if request.for_s:
                 text += f"; heals after {request.for_s:g} s"
                 self._heal_at(injection, heals_at)
         self._write(f"{text}\n")
-        return Answer(f"{text}\n")
+        return Response(f"{text}\n")
 
     def _heal_at(self, injection: Injection, when: float) -> None:
         def heal() -> None:
-            # Only starting members must take its turn. Another fault may be waiting for this heal.
+            # Lock only to start members: a fault that holds the lock may be waiting for this heal.
             with self._cluster.busy if injection.name == "kill" else contextlib.nullcontext():
                 try:
                     injection.heal()
@@ -132,7 +132,7 @@ class LocalFaults:
         self._active[injection], self._heals_at[injection] = timer, when
         timer.start()
 
-    def _repair(self) -> Answer:
+    def _repair(self) -> Response:
         cluster = self._cluster
         for fault in cluster.faults:
             if fault.name not in ("kill", "nospace"):  # healing these two may need the repair
@@ -142,9 +142,9 @@ class LocalFaults:
                 cluster.resume(number)
         text = repair(cluster, wait_serving(cluster))
         self._write(text)
-        return Answer(text)
+        return Response(text)
 
-    def _heal(self) -> Answer:
+    def _heal(self) -> Response:
         cluster = self._cluster
         ended_members = [m for m in cluster.members if not m.running and not m.removed]
         damaged = [m for m in ended_members if cluster.damage(m) or not cluster.may_restart(m)]
@@ -156,7 +156,7 @@ class LocalFaults:
         ended = list(self._ended)
         self._ended.clear()
         lines = [
-            f"{'Healed' if each in active else 'Ended earlier'}: {_with_proof(each)}"
+            f"{'Healed' if each in active else 'Ended earlier'}: {_with_hits(each)}"
             for each in ended
         ]
         lines += [f"Started: {' '.join(down)}"] if down else []
@@ -164,7 +164,7 @@ class LocalFaults:
             lines += [f"Still down: {names}. To repair:", f"  {fault_command(cluster)} repair"]
         missed = "; ".join(f"{each} hit no {each.unit}" for each in ended if not each.hits)
         output = "\n".join(lines or ["No fault was active."]) + "\n"
-        return Answer(output, missed and f"all faults are healed, but {missed}")
+        return Response(output, missed and f"all faults are healed, but {missed}")
 
     def _state(self) -> dict[str, object]:
         cluster = self._cluster
@@ -201,7 +201,7 @@ def _left_out(members: Sequence[Member]) -> Iterator[None]:
             member.removed = False
 
 
-def _with_proof(injection: Injection) -> str:
+def _with_hits(injection: Injection) -> str:
     if injection.hits:
         return f"{injection} (hit {injection.proof})"
     return f"{injection} (hit no {injection.unit}{' yet' if injection.active else ''})"

@@ -13,7 +13,7 @@ from kvstore.text.words import count
 
 
 class LocalControlPlane(ControlPlane):
-    """A control plane that says what happens to it."""
+    """A control plane that reports the starts and exits of its programs."""
 
     def __init__(self, cluster: LocalCluster, nodes: int) -> None:
         super().__init__(cluster, nodes=nodes)
@@ -21,7 +21,7 @@ class LocalControlPlane(ControlPlane):
         self._expected: list[str] = []
 
     def start_and_greet(self) -> str:
-        """Start it, and return how to use it. Raises ControlPlaneError, InterruptedError."""
+        """Start the programs; return instructions. Raises ControlPlaneError, InterruptedError."""
         self._start(lambda: self._cluster.stopping)
         if self._cluster.stopping:
             raise InterruptedError

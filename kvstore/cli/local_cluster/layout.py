@@ -65,7 +65,7 @@ class LocalLayout(Layout):
         ]
 
     def _require_unused(self, directory: Path) -> None:
-        """Accept earlier data: `claim_data_dir` has checked that its addresses are the same."""
+        """Accept earlier data: `prepare_data_dir` has checked that its addresses are the same."""
 
     def _name(self, number: int) -> str:
         return member_name(number)

@@ -1,4 +1,4 @@
-"""What ``kvstore local`` prints: the greeting, log lines, and hints about ended members."""
+"""The output of ``kvstore local``: the greeting, log lines, and hints about ended members."""
 
 from __future__ import annotations
 
@@ -37,11 +37,13 @@ class Printer:
         self._width = width
         forced = bool(environment.get("FORCE_COLOR"))
         self._coloured = (forced or out.isatty()) and not environment.get("NO_COLOR")
-        self._seen: dict[str, str] = {}
+        self._colour_by_name: dict[str, str] = {}
 
     def line(self, name: str, text: str) -> None:
         """Write one line of member ``name``."""
-        colour = self._seen.setdefault(name, _COLOURS[len(self._seen) % len(_COLOURS)])
+        colour = self._colour_by_name.setdefault(
+            name, _COLOURS[len(self._colour_by_name) % len(_COLOURS)]
+        )
         prefix = f"{name.ljust(self._width)} |"
         if self._coloured:
             prefix = f"\x1b[{colour}m{prefix}\x1b[0m"
@@ -70,19 +72,21 @@ def greeting(cluster: LocalCluster, roles: Sequence[str]) -> str:
     ]
     if cluster.folder is None:
         endpoints = ",".join(member.endpoint for member in cluster.members)
-        more = ""
+        exports = ""
     else:
         folder = Folder(cluster.folder.path.absolute())  # the other terminal may be anywhere
         endpoints, variables = ",".join(urls), folder.client_variables(ROOT)
-        more = "".join(f"  export ETCDCTL_{shlex.quote(variable)}\n" for variable in variables)
+        exports = "".join(f"  export ETCDCTL_{shlex.quote(variable)}\n" for variable in variables)
     if lists := exemptions(os.environ):
-        more += f"  export {' '.join(f'{k}={shlex.quote(hosts)}' for k, hosts in lists.items())}\n"
+        exports += (
+            f"  export {' '.join(f'{k}={shlex.quote(hosts)}' for k, hosts in lists.items())}\n"
+        )
     return f"""{table(rows)}
 {_exposure(cluster)}
 Try it in another terminal:
 
   export ETCDCTL_ENDPOINTS={endpoints}
-{more}  {command} put greeting hello
+{exports}  {command} put greeting hello
   {command} get greeting
   {fault_command(cluster)} list
 

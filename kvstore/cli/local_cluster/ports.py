@@ -70,7 +70,7 @@ def check_ports(
                 require_free(host, port)
             except OSError as error:
                 in_use = error.errno == errno.EADDRINUSE
-                reason = _holder(host, port) if in_use else error.strerror
+                reason = _why_in_use(host, port) if in_use else error.strerror
                 problems.append(f"port {port} ({use} port of {member_name(number)}): {reason}")
     if problems:
         advice = "Stop it, try again, or choose another --base-port."
@@ -85,7 +85,7 @@ def check_ports(
         )
 
 
-def _holder(host: str, port: int) -> str:
+def _why_in_use(host: str, port: int) -> str:
     """Say what is using a port."""
     if has_listener(host, port):
         return "another program listens there"

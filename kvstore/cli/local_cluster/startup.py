@@ -23,7 +23,7 @@ POLL_S: Final = 0.05
 START_TIMEOUT_S: Final = 60.0
 """Longest wait until the cluster serves, seconds. A restart may have to replay a long log."""
 MINORITY_S: Final = 10.0
-"""The same once most of the members have ended: the others may still be all that are left."""
+"""Longest wait once most members have ended. If those were removed, the rest may have a quorum."""
 
 
 def start_members(cluster: LocalCluster, on_poll: Callable[[], object]) -> set[int]:

@@ -65,7 +65,7 @@ class Supervisor:
         self._rescue_failed = False
         self._logs = Logs(cluster.members, printer.line if show_logs else None)
         self._faults = LocalFaults(cluster, printer.write)
-        self._hurry = self._start_again = False
+        self._skip_graceful_stop = self._restart_requested = False
         self._leader_pid = 0
         self._pids: dict[str, int] = {}
         """Each member's process as last reported; 0 once its end was reported."""
@@ -83,7 +83,7 @@ class Supervisor:
         try:
             with self._cluster.busy:
                 if server is not None:
-                    server.serve(self._faults.answer)
+                    server.serve(self._faults.handle)
                 self._greet(self._start_repaired() if repairs else self._start())
             while not self._cluster.stopping:
                 self._report()
@@ -98,9 +98,9 @@ class Supervisor:
 
     def _on_signal(self, number: int, _frame: object) -> None:
         if number == signal.SIGUSR1:
-            self._start_again = True
+            self._restart_requested = True
         else:
-            self._hurry, self._cluster.stopping = self._cluster.stopping, True
+            self._skip_graceful_stop, self._cluster.stopping = self._cluster.stopping, True
 
     def _start(self) -> set[int]:
         cluster = self._cluster
@@ -156,8 +156,8 @@ class Supervisor:
                 if self._rescue():
                     self._report_members()
                     self._diagnose()
-                if self._start_again and not self._rescue_failed:
-                    self._start_again = False
+                if self._restart_requested and not self._rescue_failed:
+                    self._restart_requested = False
                     self._restart_ended()
             finally:
                 self._cluster.busy.release()
@@ -209,13 +209,13 @@ class Supervisor:
         cluster, killed = self._cluster, self._faults.killed()
         ended = False
         for member in self._members:
-            now = pid(member) if member.running else 0
-            if now == self._pids[member.name]:
+            current_pid = pid(member) if member.running else 0
+            if current_pid == self._pids[member.name]:
                 continue
-            self._pids[member.name] = now
+            self._pids[member.name] = current_pid
             self._reported_damage.discard(member.name)
-            if now:
-                self._printer.write(f"{member.name} runs again (pid {now})\n")
+            if current_pid:
+                self._printer.write(f"{member.name} runs again (pid {current_pid})\n")
                 continue
             ended = True
             member.removed = cluster.was_removed(member)
@@ -248,7 +248,7 @@ class Supervisor:
         cluster.stopping = True
         if self._plane:
             self._plane.close()
-        if self._hurry:
+        if self._skip_graceful_stop:
             return
         for member in self._members:
             _signal(member, signal.SIGCONT)
@@ -270,7 +270,7 @@ class Supervisor:
 
     def _wait(self, pending: Callable[[], bool], timeout_s: float) -> None:
         give_up_at = time.monotonic() + timeout_s
-        while pending() and not self._hurry and time.monotonic() < give_up_at:
+        while pending() and not self._skip_graceful_stop and time.monotonic() < give_up_at:
             self._logs.read()
             time.sleep(POLL_S)
 
