@@ -179,7 +179,7 @@ def drawn(seed: int) -> str:
         "stopped keep foreign keep",
         "stopped remove no-log no-database",
         "running keep empty keep",
-        "running remove old clone",
+        "running remove foreign old",
         *map(drawn, SEEDS),
     ],
 )
@@ -239,10 +239,12 @@ def test_a_majority_on_copies_from_the_same_run_does_not_discard_the_last_write(
     assert terminal.follow_steps() == {"old", "new", "last"}
 
 
-def test_data_that_is_deleted_whole_while_in_use_outlives_the_run_and_a_plain_start(terminal):
+@pytest.mark.parametrize("line", ["rm -r .kvstore", "rm -r .kvstore && mv copy .kvstore"])
+def test_data_that_is_deleted_whole_while_in_use_outlives_the_run_and_a_plain_start(terminal, line):
     terminal.start()
+    terminal.shell("cp -a .kvstore copy").wait(WAIT_S)
     terminal.put("last")
-    shutil.rmtree(terminal.cwd / ".kvstore")
+    assert terminal.shell(line).wait(WAIT_S) == 0
     assert terminal.process.wait(WAIT_S) == 1
     terminal.start()
     assert terminal.follow_steps() == {"old", "new", "last"}

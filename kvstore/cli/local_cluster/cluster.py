@@ -204,9 +204,11 @@ class LocalCluster(Cluster):
                 files.save()
             files.close()
             self._watched.discard(member.name)
+        if lost:  # the same command may have reached other members meanwhile
+            self.rescue()
 
     def watch_directories(self) -> None:
-        """Let `rescue` cover the running members. Before they serve, they may convert old files."""
+        """Include all running members in `rescue`, and call it."""
         self._watched.update(member.name for member in self.members if member.running)
         self.rescue()
 
@@ -222,10 +224,13 @@ class LocalCluster(Cluster):
 
     def record_serving(self, number: int) -> None:
         """Record that a member serves. Its quorum has all writes, so rescued data is a backup."""
-        if incarnation := cluster_incarnation(self.members[number].data_dir):
+        member = self.members[number]
+        incarnation = cluster_incarnation(member.data_dir)
+        superseded = rescued(self.directory)
+        self.watch_directories()  # kills the member if that directory was not its own any more
+        if incarnation and member.running:
             (self.directory / SERVED_FILE).write_text(incarnation)
-            move_aside(rescued(self.directory), self.directory)
-        self.watch_directories()
+            move_aside(superseded, self.directory)
 
     def majority_runs(self) -> bool:
         """Return whether most of the members that were not removed are running."""

@@ -142,6 +142,14 @@ class FaultServer(socketserver.ThreadingTCPServer):  # Windows lacks the subclas
                 raise PermissionError(f"other users could use {self._path.parent}") from None
             self.socket = _listen(self._path)
         socketserver.BaseServer.__init__(self, str(self._path), socketserver.BaseRequestHandler)
+        self._bound = self._path.stat()
+        self._data_dir = data_dir
+
+    def is_reachable(self) -> bool:
+        """Return False if the socket was deleted, or the data directory replaced by a copy."""
+        with contextlib.suppress(OSError):
+            return os.path.samestat(self._bound, socket_path(self._data_dir).stat())
+        return False
 
     def serve(self, handler: Callable[[Request], Response]) -> None:
         """Begin to answer requests, each in its own thread."""

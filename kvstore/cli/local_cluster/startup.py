@@ -65,6 +65,7 @@ def wait_serving(cluster: LocalCluster, on_poll: Callable[[], object] | None = N
         for number in starting:
             if serves(cluster, number):
                 serving.add(number)
+                cluster.watch_directories()  # clients can write from now on
             if cluster.stopping:
                 raise InterruptedError("the cluster is stopping")
         time.sleep(POLL_S)

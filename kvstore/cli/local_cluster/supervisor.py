@@ -16,7 +16,7 @@ from typing import Final
 from kvstore.cli.local_cluster.cluster import LocalCluster
 from kvstore.cli.local_cluster.dashboard import LocalDashboard
 from kvstore.cli.local_cluster.errors import Damaged, LocalError
-from kvstore.cli.local_cluster.fault_socket import FaultServer, socket_path
+from kvstore.cli.local_cluster.fault_socket import FaultServer
 from kvstore.cli.local_cluster.faults import LocalFaults
 from kvstore.cli.local_cluster.kubernetes import LocalControlPlane
 from kvstore.cli.local_cluster.logs import Logs
@@ -63,6 +63,7 @@ class Supervisor:
         self._reported_damage: set[str] = set()
         self._diagnose_at = 0.0
         self._rescue_failed = False
+        self._server: FaultServer | None = None
         self._logs = Logs(cluster.members, printer.line if show_logs else None)
         self._faults = LocalFaults(cluster, printer.write)
         self._skip_graceful_stop = self._restart_requested = False
@@ -78,6 +79,7 @@ class Supervisor:
         Raises:
             LocalError: the cluster did not start, or no member is left.
         """
+        self._server = server
         for number in (*stop_signals(), signal.SIGUSR1):
             signal.signal(number, self._on_signal)
         try:
@@ -202,7 +204,7 @@ class Supervisor:
         self._diagnose_at = time.monotonic() + DIAGNOSE_S
 
     def _takes_requests(self) -> bool:
-        return socket_path(self._cluster.directory).is_socket()
+        return self._server is not None and self._server.is_reachable()
 
     def _report_members(self) -> None:
         """Report members that have started or ended. Raises LocalError if none is left."""
