@@ -143,7 +143,8 @@ def test_all_problems_of_a_config_file_are_reported_once(tmp_path: Path) -> None
     assert done.returncode == CONFIG_EXIT
     assert [line.get("error", line["msg"]) for line in lines] == [
         'ignored unknown key "nmae" in c; did you mean "name"?',
-        '--config-file c: key "election-timeout" must be an integer (line 1)',
+        '--config-file c: key "election-timeout" must be an integer: a number of milliseconds'
+        " without a unit (line 1)",
         '--config-file c: key "pre-vote" must be true or false (line 3)',
         '--cipher-suites: unexpected TLS cipher suite "A"',
     ]
