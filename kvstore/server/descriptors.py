@@ -45,7 +45,7 @@ def client_connections(ports: int) -> int:
     """Return the maximum number of connections for each of `ports` client ports.
 
     Raises:
-        TooFewDescriptors: there would be fewer than LEAST_CLIENTS.
+        TooFewDescriptors: there would be fewer than MIN_CLIENTS.
     """
     limit, needed = open_files(), ports * MIN_CLIENTS
     reserved = OWN_DESCRIPTORS + PEER_CONNECTIONS
