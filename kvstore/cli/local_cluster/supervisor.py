@@ -16,7 +16,7 @@ from typing import Final
 from kvstore.cli.local_cluster.cluster import LocalCluster
 from kvstore.cli.local_cluster.dashboard import LocalDashboard
 from kvstore.cli.local_cluster.errors import Damaged, LocalError
-from kvstore.cli.local_cluster.fault_socket import FaultServer, socket_path
+from kvstore.cli.local_cluster.fault_socket import FaultServer
 from kvstore.cli.local_cluster.faults import LocalFaults
 from kvstore.cli.local_cluster.kubernetes import LocalControlPlane
 from kvstore.cli.local_cluster.logs import Logs
@@ -63,9 +63,10 @@ class Supervisor:
         self._reported_damage: set[str] = set()
         self._diagnose_at = 0.0
         self._rescue_failed = False
+        self._server: FaultServer | None = None
         self._logs = Logs(cluster.members, printer.line if show_logs else None)
         self._faults = LocalFaults(cluster, printer.write)
-        self._hurry = self._start_again = False
+        self._skip_graceful_stop = self._restart_requested = False
         self._leader_pid = 0
         self._pids: dict[str, int] = {}
         """Each member's process as last reported; 0 once its end was reported."""
@@ -78,12 +79,13 @@ class Supervisor:
         Raises:
             LocalError: the cluster did not start, or no member is left.
         """
+        self._server = server
         for number in (*stop_signals(), signal.SIGUSR1):
             signal.signal(number, self._on_signal)
         try:
             with self._cluster.busy:
                 if server is not None:
-                    server.serve(self._faults.answer)
+                    server.serve(self._faults.handle)
                 self._greet(self._start_repaired() if repairs else self._start())
             while not self._cluster.stopping:
                 self._report()
@@ -98,9 +100,9 @@ class Supervisor:
 
     def _on_signal(self, number: int, _frame: object) -> None:
         if number == signal.SIGUSR1:
-            self._start_again = True
+            self._restart_requested = True
         else:
-            self._hurry, self._cluster.stopping = self._cluster.stopping, True
+            self._skip_graceful_stop, self._cluster.stopping = self._cluster.stopping, True
 
     def _start(self) -> set[int]:
         cluster = self._cluster
@@ -156,8 +158,8 @@ class Supervisor:
                 if self._rescue():
                     self._report_members()
                     self._diagnose()
-                if self._start_again and not self._rescue_failed:
-                    self._start_again = False
+                if self._restart_requested and not self._rescue_failed:
+                    self._restart_requested = False
                     self._restart_ended()
             finally:
                 self._cluster.busy.release()
@@ -202,20 +204,20 @@ class Supervisor:
         self._diagnose_at = time.monotonic() + DIAGNOSE_S
 
     def _takes_requests(self) -> bool:
-        return socket_path(self._cluster.directory).is_socket()
+        return self._server is not None and self._server.is_reachable()
 
     def _report_members(self) -> None:
         """Report members that have started or ended. Raises LocalError if none is left."""
         cluster, killed = self._cluster, self._faults.killed()
         ended = False
         for member in self._members:
-            now = pid(member) if member.running else 0
-            if now == self._pids[member.name]:
+            current_pid = pid(member) if member.running else 0
+            if current_pid == self._pids[member.name]:
                 continue
-            self._pids[member.name] = now
+            self._pids[member.name] = current_pid
             self._reported_damage.discard(member.name)
-            if now:
-                self._printer.write(f"{member.name} runs again (pid {now})\n")
+            if current_pid:
+                self._printer.write(f"{member.name} runs again (pid {current_pid})\n")
                 continue
             ended = True
             member.removed = cluster.was_removed(member)
@@ -248,7 +250,7 @@ class Supervisor:
         cluster.stopping = True
         if self._plane:
             self._plane.close()
-        if self._hurry:
+        if self._skip_graceful_stop:
             return
         for member in self._members:
             _signal(member, signal.SIGCONT)
@@ -270,7 +272,7 @@ class Supervisor:
 
     def _wait(self, pending: Callable[[], bool], timeout_s: float) -> None:
         give_up_at = time.monotonic() + timeout_s
-        while pending() and not self._hurry and time.monotonic() < give_up_at:
+        while pending() and not self._skip_graceful_stop and time.monotonic() < give_up_at:
             self._logs.read()
             time.sleep(POLL_S)
 
