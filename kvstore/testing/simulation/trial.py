@@ -301,7 +301,8 @@ class _Trial:
     def _judge(self) -> Verdict:
         verdict = self._test.judge(recording := self._recording())
         self._judged = recording, verdict
-        return verdict
+        # A control run may clear these errors, so they must not end the wait for other incidents.
+        return replace(verdict, errors=()) if verdict.needs_control else verdict
 
 
 @contextlib.contextmanager

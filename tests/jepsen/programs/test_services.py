@@ -109,14 +109,14 @@ def test_no_fault_comes_while_a_start_makes_new_kinds_of_calls(tmp_path):
 def test_copies_and_a_load_on_one_fixed_port_are_told_apart(tmp_path):
     [port] = free_ports(1)
     fixed = f"export ETCDCTL_ENDPOINTS=localhost:{port}"
-    script = f"{fixed}; while :; do etcdctl put by/$KVSTORE_COPY 1; sleep 0.1; done"
+    script = f"{fixed}; while :; do etcdctl put by/$KVSTORE_COPY 1; etcdctl get a; done"
     options = [f"--base-port={port}", "--copies=2", f"--load={fixed}; {WRITER}", "--steps=fail@1"]
     code, output = run(tmp_path, script, *options, "--strict")
     assert code == 0, output
     keys = {
         name: {c.key for c in each.calls} - {b""} for name, each in recorded(tmp_path)[1].items()
     }
-    assert keys == {"copy 1": {b"by/1"}, "copy 2": {b"by/2"}, "load": {b"a"}}
+    assert keys == {"copy 1": {b"by/1", b"a"}, "copy 2": {b"by/2", b"a"}, "load": {b"a"}}
 
 
 @pytest.mark.parametrize("host", ["127.0.0.1", "::1"])

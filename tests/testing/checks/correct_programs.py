@@ -283,7 +283,10 @@ async def leader(habits):
                 await asyncio.sleep(0.5)
             fence = created_at(b"leader", taken.header.revision)
             await habits.call("KV/Put", pb.PutRequest(key=own, lease=lease))
-            while not renewing.done():
+            # A single term must end by itself. To give up an endless one for good is a bug.
+            for _ in range(40) if once else itertools.count():
+                if renewing.done():
+                    break
                 await habits.call("KV/Txn", pb.TxnRequest(compare=fence, success=[put(b"report")]))
                 await asyncio.sleep(0.5)
 

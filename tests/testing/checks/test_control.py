@@ -115,6 +115,23 @@ def test_a_leader_needs_its_watch_in_a_second_term_unless_it_steps_down_again(st
     assert not text if steps_down else "error watch-abandoned" in text, text
 
 
+def test_a_suspicion_that_is_cleared_does_not_hide_a_later_incident():
+    async def service(etcd, _):
+        job = asyncio.wait_for(watch(etcd, 0), 20)
+        await asyncio.gather(job, register(etcd, 1), return_exceptions=True)
+
+    @simulate(seeds=[1], strict=True)
+    async def test(sim):
+        sim.spawn("web", serve, service, None)
+        await asyncio.sleep(1)
+        sim.compact_watch()
+        await asyncio.sleep(3)
+        sim.expire_lease()
+
+    with pytest.raises(CheckFailed, match="found key-not-restored after"):
+        test()
+
+
 def test_a_run_without_a_suspicion_has_no_control_run():
     starts = []
 
