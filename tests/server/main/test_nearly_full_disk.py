@@ -12,10 +12,10 @@ import pytest
 
 from kvstore.api.errors import EtcdError
 from kvstore.cli.defrag import defragment
+from kvstore.server.bootstrap import first_start
 from kvstore.server.main.assembly import Parts
 from kvstore.server.main.backups import Backups
 from kvstore.server.storage.backend.pack import PackedFile
-from kvstore.server.storage.wal.log import Wal
 from tests.server.main.running import PATIENCE_S, compact, put, run_member, until
 from tests.server.storage.disks import leave_free, mounted_tmpfs
 
@@ -116,7 +116,7 @@ def test_a_defragmentation_needs_only_the_space_of_its_result(disk: Path) -> Non
 def test_a_defragmentation_makes_way_for_the_next_segment_of_the_log(
     disk: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setitem(Wal.create.__kwdefaults__, "segment_bytes", 10 * MIB)
+    monkeypatch.setattr(first_start, "SEGMENT_BYTES", 10 * MIB)
     append, copied, reclaimed = PackedFile.append_stored, Event(), Event()
 
     def append_and_wait(*arguments: object) -> None:

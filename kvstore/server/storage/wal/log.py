@@ -202,7 +202,7 @@ class Wal:
         """Read a log and open it for appending after its last valid frame.
 
         A torn write at the very end is cut off and noted. The last frame is written and synced
-        is_retry: before a SIGKILL it may have been written but not synced, or its sync may have
+        again: before a SIGKILL it may have been written but not synced, or its sync may have
         failed. From now on, the member relies on it.
 
         Raises `WalNotInitialised`, `WalLocked`, `WalCorrupt` (refuse to start), `WalFailed`.

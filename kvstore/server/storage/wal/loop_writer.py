@@ -46,7 +46,7 @@ class LoopWriter:
         self._group_bytes = group_bytes
         self._loop = asyncio.get_running_loop()
         self._thread = ThreadPoolExecutor(1, thread_name_prefix="wal-writer")
-        # start now: the thread limit may be reached later
+        # Start the thread now, because the limit on threads may be reached later.
         self._thread.submit(lambda: None)
         self._waiting: list[tuple[int, Batch] | _Release] = []
         self._busy = False
