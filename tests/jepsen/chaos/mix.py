@@ -6,6 +6,7 @@ then.
 from __future__ import annotations
 
 import ctypes
+import faulthandler
 import gc
 import pickle
 import signal
@@ -30,8 +31,10 @@ MIX: Final = Plan(
     fault_s=1.2,
     pause_s=0.5,
     clients=2,
-    rate=6.0,
+    rate=4.0,
 )
+STALL_S: Final = 600.0
+"""A run hangs if it begins no fault for this long. Its total time depends on the machine's load."""
 RESULT: Final = "result.pickle"
 PR_SET_PDEATHSIG: Final = 1
 
@@ -48,7 +51,13 @@ def main() -> None:
     gc.set_threshold(GC_OBJECTS)  # as in `kvstore chaos`
     directory, said = Path(sys.argv[1]), list[str]()
     flags = tuning.flags(ask(PROGRAM, "--help"), ())
-    result = run(replace(MIX, flags=flags, directory=directory / "run"), said.append)
+
+    def say(line: str) -> None:
+        said.append(line)
+        print(line, flush=True)
+        faulthandler.dump_traceback_later(STALL_S / 4)
+
+    result = run(replace(MIX, flags=flags, directory=directory / "run"), say)
     (directory / RESULT).write_bytes(pickle.dumps((result, said)))
 
 

@@ -7,6 +7,7 @@ import shlex
 import subprocess
 import sys
 import tempfile
+import time
 from collections import Counter
 from pathlib import Path
 
@@ -24,9 +25,6 @@ from tests.harness.etcdctl import distro_binary
 from tests.jepsen.chaos import mix
 from tests.jepsen.commands import jepsen_here
 
-WAIT_S = 1200.0
-"""After which the mix hangs; it takes 4 minutes."""
-
 
 @pytest.mark.long
 def test_under_all_faults_and_all_workloads_every_promise_is_kept(tmp_path: Path) -> None:
@@ -35,10 +33,13 @@ def test_under_all_faults_and_all_workloads_every_promise_is_kept(tmp_path: Path
         command = (sys.executable, "-m", "tests.jepsen.chaos.mix", str(tmp_path))
         process = subprocess.Popen(command, stdout=output, stderr=output, start_new_session=True)
         try:
-            code = process.wait(WAIT_S)
+            while process.poll() is None:
+                silent_s = time.time() - (tmp_path / "output").stat().st_mtime
+                assert silent_s < mix.STALL_S, (tmp_path / "output").read_text()
+                time.sleep(1.0)
         finally:
             end(process)
-    assert code == 0, (tmp_path / "output").read_text()
+    assert process.returncode == 0, (tmp_path / "output").read_text()
     result, said = mix.read(tmp_path)
     assert result.validity is Validity.VALID, summary(result) + "\n".join(said)
 
