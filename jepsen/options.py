@@ -8,6 +8,8 @@ import os
 from collections.abc import Callable
 from pathlib import Path
 
+from kvstore.text import quantities
+
 
 def whole(least: int, most: int | None = None) -> Callable[[str], int]:
     """Return an option type for whole numbers from `least` to `most`, both included."""
@@ -35,6 +37,14 @@ def above_zero(text: str) -> float:
     if number <= 0:
         raise argparse.ArgumentTypeError(f"{text} is not greater than 0")
     return number
+
+
+def time_limit(text: str) -> float:
+    """Option type for a duration that may also be 0 or ``inf``. Returns seconds."""
+    try:
+        return float(text)
+    except ValueError:
+        return quantities.seconds_or_zero(text)
 
 
 def output_file(text: str) -> Path:

@@ -18,6 +18,7 @@ from jepsen.options import above_zero, whole
 from jepsen.workloads import WORKLOADS
 from kvstore.testing.kinds.catalogue import KINDS
 from kvstore.testing.kinds.kind import Requires
+from kvstore.text import quantities
 from kvstore.text.spelling import did_you_mean, meant
 
 SIZE: Final = 3
@@ -36,7 +37,7 @@ ONLY_FOR_SERVER: Final = ("workloads", "clients", "rate", "network", "every_faul
 def add(parser: argparse.ArgumentParser) -> None:
     parser.add_argument(
         "--seconds",
-        type=above_zero,
+        type=quantities.seconds,
         default=SECONDS,
         help=f"seconds of faults (default {SECONDS}; with --kubernetes, at least {KUBERNETES_S};"
         f" without a command, {SERVER_S})",
@@ -55,13 +56,13 @@ def add(parser: argparse.ArgumentParser) -> None:
     )
     parser.add_argument(
         "--fault-seconds",
-        type=above_zero,
+        type=quantities.seconds,
         default=FAULT_S,
         help=f"mean length of a fault (default {FAULT_S:g}; without a command, {SERVER_FAULT_S:g})",
     )
     parser.add_argument(
         "--pause-seconds",
-        type=above_zero,
+        type=quantities.seconds,
         default=0.5,
         help="mean pause between faults (default %(default)g)",
     )

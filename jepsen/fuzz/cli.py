@@ -23,6 +23,7 @@ from jepsen.fuzz.attempt import Target
 from jepsen.fuzz.table import MODULE_OF, TARGETS
 from jepsen.options import output_directory, whole
 from kvstore.cli.parser import Parser
+from kvstore.text import quantities
 from kvstore.text.spelling import did_you_mean, meant
 
 FOUND: Final = Path("tests/fuzz/found")
@@ -60,7 +61,9 @@ def parser() -> argparse.ArgumentParser:
         " memory. Exit code: 0 if there is none, 1 if there is one.",
     )
     parser.add_argument("names", nargs="*", metavar="NAME", help=f"from: {', '.join(TARGETS)}")
-    parser.add_argument("--seconds", type=whole(1), default=10, help="for each (default: 10)")
+    parser.add_argument(
+        "--seconds", type=quantities.whole_seconds, default=10, help="for each (default: 10)"
+    )
     parser.add_argument(
         "--seed", type=whole(1), help="repeat a run (default: another one each time)"
     )

@@ -23,7 +23,7 @@ from jepsen import document
 from jepsen.mutants.checkout import Refused, require_source_checkout
 from jepsen.mutants.find import SIM_BUDGET_S, Outcome, hunt, method_of
 from jepsen.mutants.registry import TOPICS, Mutant, mutants
-from jepsen.options import whole
+from jepsen.options import time_limit, whole
 
 LIMITS_S: Final = {"sim": 4 * SIM_BUDGET_S, "chaos": 480.0, "power": 300.0}
 """Time after which the search for one mutant is killed, by kind of test."""
@@ -55,7 +55,10 @@ def main(arguments: Sequence[str]) -> int:
     parser.add_argument("--jobs", type=whole(1), default=1, help="simulations to run in parallel")
     parser.add_argument("--seed", type=int, default=0, help="first seed")
     parser.add_argument(
-        "--budget", type=float, default=SIM_BUDGET_S, help="processor seconds per simulated mutant"
+        "--budget",
+        type=time_limit,
+        default=SIM_BUDGET_S,
+        help="processor seconds per simulated mutant",
     )
     parser.add_argument("--worker", action="store_true", help=argparse.SUPPRESS)
     options = parser.parse_args(arguments)

@@ -14,7 +14,7 @@ from jepsen.chaos.faults import (
     PROGRAM_MIX,
 )
 from jepsen.chaos.options import FAULT_S, KUBERNETES_S, SECONDS, SIZE, choose_times, names_among
-from jepsen.options import above_zero, whole
+from jepsen.options import whole
 from jepsen.programs import ports, samples
 from jepsen.programs.schedule import FIRST
 from kvstore.testing.checks import rules
@@ -24,6 +24,7 @@ from kvstore.testing.kinds.catalogue import defaults
 from kvstore.testing.kinds.kind import Mix
 from kvstore.testing.kube import manifests
 from kvstore.testing.kube.nodes import MAX_NODES
+from kvstore.text import quantities
 
 MAX_COPIES: Final = 32
 TIMEOUT_S: Final = 30.0
@@ -37,7 +38,7 @@ def add(group: argparse._ActionsContainer) -> None:
     )
     group.add_argument(
         "--patience",
-        type=above_zero,
+        type=quantities.seconds,
         metavar="SECONDS",
         help="time that a process has to handle a lost watch, an ended lease or a failed call"
         f" (default {PATIENCE_S:g}; with --kubernetes, {KUBERNETES_PATIENCE_S:g})",
@@ -147,7 +148,7 @@ def add(group: argparse._ActionsContainer) -> None:
     )
     group.add_argument(
         "--timeout",
-        type=above_zero,
+        type=quantities.seconds,
         metavar="SECONDS",
         help="time limit for each wait: for --setup, --ready, --check, the program's first call,"
         " and the end of its work after healing (default 30)",

@@ -18,7 +18,7 @@ from dataclasses import dataclass, replace
 from itertools import islice, takewhile
 
 from jepsen import document
-from jepsen.options import above_zero, output_file, whole
+from jepsen.options import output_file, time_limit, whole
 from jepsen.sim import ledger
 from jepsen.sim.clients import OPT_IN_WORKLOADS, SHARED
 from jepsen.sim.days import simulation_of
@@ -28,6 +28,7 @@ from jepsen.sim.plan import CHAOS_S, Plan
 from jepsen.sim.shrink import Failed, shrink
 from jepsen.sim.simulator import Outcome, Simulation
 from kvstore.testing.world.loop import Violation
+from kvstore.text import quantities
 
 SHOWN_FAILURES = 3
 """How many failing seeds are printed in full and shrunk."""
@@ -58,7 +59,7 @@ def parser() -> argparse.ArgumentParser:
     parser.add_argument("--seeds", type=whole(1), default=100, help="how many (default 100)")
     parser.add_argument(
         "--budget",
-        type=above_zero,
+        type=quantities.seconds,
         default=math.inf,
         help="processor seconds after which no further seed begins",
     )
@@ -90,11 +91,11 @@ def parser() -> argparse.ArgumentParser:
         help="of `kvstore chaos`, for a third of the clients (default: drawn)",
     )
     parser.add_argument(
-        "--chaos", type=above_zero, default=CHAOS_S, help="virtual seconds of faults"
+        "--chaos", type=quantities.seconds, default=CHAOS_S, help="virtual seconds of faults"
     )
     parser.add_argument(
         "--days",
-        type=above_zero,
+        type=quantities.days,
         default=0.0,
         help="virtual days of each run: hours of calm between short times of faults",
     )
@@ -138,7 +139,10 @@ def parser() -> argparse.ArgumentParser:
     parser.add_argument("--trace", action="store_true", help="print every event; implies one job")
     parser.add_argument("--hash", action="store_true", help="print the trace's digests alone")
     parser.add_argument(
-        "--shrink", type=float, default=SHRINK_S, help="seconds for making a failing run smaller"
+        "--shrink",
+        type=time_limit,
+        default=SHRINK_S,
+        help="seconds for making a failing run smaller",
     )
     return parser
 

@@ -17,10 +17,10 @@ from pathlib import Path
 from typing import Final
 
 from jepsen.chaos.faults import FAULTS
-from jepsen.options import above_zero
 from jepsen.power import disk
 from jepsen.soak.rounds import Ended, Round, RoundResult, rounds, run_round
 from kvstore.cli.parser import Parser
+from kvstore.text import quantities
 
 CHAOS_S: Final = 90.0
 FAILURES: Final = (Ended.INVALID, Ended.BROKEN)
@@ -35,11 +35,14 @@ def parser() -> argparse.ArgumentParser:
         " round was judged valid, so nothing is known.",
     )
     parser.add_argument(
-        "--minutes", type=above_zero, default=30, help="minutes to run (default: 30)"
+        "--minutes", type=quantities.minutes, default=30, help="minutes to run (default: 30)"
     )
     parser.add_argument("--seed", type=int, help="first seed (default: the current time)")
     parser.add_argument(
-        "--chaos-seconds", type=above_zero, default=CHAOS_S, help="seconds of faults in a chaos run"
+        "--chaos-seconds",
+        type=quantities.seconds,
+        default=CHAOS_S,
+        help="seconds of faults in a chaos run",
     )
     parser.add_argument("--out", type=Path, help="directory for reports and the summary")
     return parser

@@ -37,6 +37,11 @@ def minutes(text: str) -> float:
     return _above_zero(text, _duration(text, unit_s=60))
 
 
+def days(text: str) -> float:
+    """Parse a duration above 0; return days, which is also the unit of a bare number."""
+    return _above_zero(text, _duration(text, unit_s=86_400))
+
+
 def size(text: str) -> int:
     """Parse a size such as ``4096``, ``8GB`` or ``1.5MiB``; return bytes. A kB has 1,000 bytes."""
     found = _SIZE.fullmatch(text.upper())
