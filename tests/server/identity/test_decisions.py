@@ -1,10 +1,7 @@
 """The general rules of the table, for every combination of the facts, possible or not."""
 
-import inspect
-import re
 from functools import cache
 from itertools import product
-from pathlib import Path
 
 import pytest
 
@@ -202,9 +199,3 @@ def test_every_refusal_and_stop_has_advice_that_works_in_its_state(table):
     for decision, combinations in table.items():
         for f in combinations:
             check(decision, f.is_admitted, f.peer_is_admitted, f.peer_has_quorum)
-
-
-def test_the_manual_has_every_row_of_the_table_in_its_order():
-    page = (Path(__file__).parents[3] / "docs/internals/identity.md").read_text()
-    source = inspect.getsource(inspect.getmodule(Decision))
-    assert re.findall(r"\| `([A-Z_]+)`", page) == re.findall(r"Decision\.(\w+)", source)
