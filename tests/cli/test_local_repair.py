@@ -179,6 +179,7 @@ def drawn(seed: int) -> str:
         "stopped keep foreign keep",
         "stopped remove no-log no-database",
         "running keep empty keep",
+        "running overwrite overwrite keep",
         "running remove foreign old",
         *map(drawn, SEEDS),
     ],
