@@ -39,11 +39,7 @@ class Rpc:
 
 @cache
 def rpcs_of(service: str) -> tuple[Rpc, ...]:
-    """Return the RPCs of a service: ``KV``, or with a package, ``v3lockpb.Lock``.
-
-    Raises:
-        KeyError: there is no such service.
-    """
+    """Return the RPCs of a service, such as ``KV`` or ``v3lockpb.Lock``. Raises KeyError."""
     if "." not in service:
         service = f"etcdserverpb.{service}"
     services = {s.full_name: s for f in _FILES for s in f.DESCRIPTOR.services_by_name.values()}
@@ -52,11 +48,7 @@ def rpcs_of(service: str) -> tuple[Rpc, ...]:
 
 @cache
 def find_rpc(name: str) -> Rpc:
-    """Return an RPC by its name: ``KV/Put``, or with a package, ``v3lockpb.Lock/Lock``.
-
-    Raises:
-        KeyError: there is no such RPC.
-    """
+    """Return an RPC by name, such as ``KV/Put`` or ``v3lockpb.Lock/Lock``. Raises KeyError."""
     service, _, method = name.partition("/")
     return {rpc.name: rpc for rpc in rpcs_of(service)}[method]
 

@@ -9,9 +9,9 @@ from __future__ import annotations
 from typing import Final
 
 VERSION: Final = "3.6.14"
-"""The etcd release announced by Status and ``/version``. The cluster version follows from the
-cluster level (`formats.LEVELS`). It is the first release with all our rules for logins and
-permissions, which changed in each one from 3.6.9 on."""
+"""The etcd release announced by Status and ``/version``: the first with all our rules for logins
+and permissions, which changed in every release from 3.6.9 on. The cluster version is separate, and
+follows from the cluster level (`formats.LEVELS`)."""
 STORAGE_VERSION: Final = "3.6.0"
 """The storage version announced: `VERSION` with patch 0."""
 
@@ -33,8 +33,7 @@ def own_version() -> str:
 def versions(cluster_version: str) -> dict[str, str]:
     """Return the content of ``/version`` (HTP-06), in etcd's order.
 
-    Args:
-        cluster_version: "" until the leader has set it.
+    `cluster_version` is "" until the leader has set it.
     """
     return {
         "etcdserver": VERSION,

@@ -34,7 +34,7 @@ Call = Callable[[Arguments], Awaitable[Json]]
 
 STATIC: Final = Path(__file__).with_name("static")
 MAX_BODY_BYTES: Final = 64 << 20
-"""JSON needs up to six bytes for a byte of a value, and a diff has two values."""
+"""Largest request body. JSON needs up to six bytes per byte of a value, and a diff has two."""
 QUORUM_KNOWN_S: Final = 3.0
 _TYPES: Final = {".js": "text/javascript", ".css": "text/css", ".svg": "image/svg+xml"}
 _ERRORS: Final[tuple[tuple[type[client.ClientError], int, str], ...]] = (
@@ -89,7 +89,7 @@ class Dashboard:
         app.router.add_post("/api/events", self._events)
         app.router.add_post("/api/{name}", self._call)
         for path in STATIC.iterdir():
-            if path.suffix in _TYPES:  # the system's table of types is wrong on some machines
+            if path.suffix in _TYPES:  # the system's MIME types are wrong on some machines
                 app.router.add_get(f"/static/{path.name}", partial(_file, path))
         app.on_response_prepare.append(_add_headers)
         return app
@@ -127,7 +127,7 @@ class Dashboard:
         return asdict(usage) | {"command": command, "free_command": FREE_SPACE}
 
     def _advise(self, problem: Problem) -> Problem:
-        """Make advice on the flags of ``kvstore status`` name ``kvstore ui`` instead."""
+        """In advice to rerun ``kvstore status`` with other flags, name ``kvstore ui`` instead."""
         if problem.kind == "login" or problem.command == WAIT_LONGER:
             return replace(problem, command=problem.command.replace(CHECK_AGAIN, "kvstore ui"))
         return problem
@@ -153,7 +153,7 @@ class Dashboard:
         return web.json_response(await call(arguments))
 
     async def _events(self, request: web.Request) -> web.StreamResponse:
-        """Send a line of JSON for each batch. A page that does not read gets larger summaries."""
+        """Stream one line of JSON per batch of events. For a slow page, more events are skipped."""
         batches = events.live(self._store, await self._arguments(request))
         response = web.StreamResponse(headers={"Content-Type": "application/x-ndjson"})
         with contextlib.suppress(ConnectionError):

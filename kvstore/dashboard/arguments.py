@@ -28,7 +28,7 @@ class Arguments:
         self._body = body
 
     def data(self, name: str, *, required: bool = False) -> bytes:
-        """Return a key or value."""
+        """Return a string field, such as a key or value, as bytes."""
         value = self._body.get(name, None if required else "")
         if not isinstance(value, str):
             raise Refused(400, f"The field {name} must be a string.")
@@ -44,7 +44,7 @@ class Arguments:
         raise Refused(400, f"The {name} cannot be empty.")
 
     def number(self, name: str, *, required: bool = False) -> int:
-        """Return a revision or offset."""
+        """Return a non-negative integer field, such as a revision or offset."""
         value = self._body.get(name, None if required else 0)
         if type(value) is not int or not 0 <= value <= _MAX_NUMBER:
             raise Refused(400, f"The field {name} must be a whole number, 0 or more.")

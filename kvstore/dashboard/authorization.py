@@ -24,11 +24,11 @@ HEADERS: Final = {
     "Cache-Control": "no-store",
 }
 _LOOPBACK: Final = re.compile(r"(127\.0\.0\.1|localhost|\[::1\])(:\d+)?", re.IGNORECASE)
-"""Any port is fine: an SSH tunnel changes it."""
+"""The accepted Host headers. Any port is allowed, because an SSH tunnel changes it."""
 
 
 def check_source(request: web.Request) -> None:
-    """Refuse a name that merely resolves to this machine, and pages of other origins."""
+    """Refuse requests with a non-loopback Host (DNS rebinding) or from another origin."""
     host = request.headers.get("Host", "")
     if not _LOOPBACK.fullmatch(host):
         raise Refused(403, "The dashboard answers only at 127.0.0.1 and localhost.")

@@ -20,7 +20,7 @@ async def put(store: Store, arguments: Arguments) -> Json:
 
 
 async def put_command(arguments: Arguments) -> Json:
-    """Return the command for `put`, and write nothing."""
+    """Return the shell command that is equivalent to `put`, without running it."""
     key, value = text(arguments.key()), text(arguments.data("value"))
     expected = arguments.number("expected")
     return {"command": commands.guarded_put(key, value, expected, keep_lease=bool(expected))}
@@ -34,7 +34,7 @@ async def delete(store: Store, arguments: Arguments) -> Json:
 
 
 async def delete_command(arguments: Arguments) -> Json:
-    """Return the command for `delete`, and delete nothing."""
+    """Return the shell command that is equivalent to `delete`, without running it."""
     return {"command": commands.guarded_delete(text(arguments.key()), arguments.number("expected"))}
 
 

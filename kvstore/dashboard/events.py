@@ -1,4 +1,4 @@
-"""Sends live events to a page a few times a second. A burst is cut to its newest and a count."""
+"""Sends live events to a page in batches. Of a large batch, older events are only counted."""
 
 from __future__ import annotations
 
@@ -37,7 +37,7 @@ class Batch:
         self._newest.extend(events[-BATCH_EVENTS:])
 
     async def take(self, store: Store) -> Json:
-        """Return the newest events and the numbers of older ones, and start afresh."""
+        """Return the newest events and counts of the skipped ones, and empty the batch."""
         shown = [event.kv for event in self._newest]
         deletes = self._deletes - sum(not kv.version for kv in shown)
         skipped = {"puts": self._total - len(shown) - deletes, "deletes": deletes}
@@ -51,11 +51,11 @@ async def _row(store: Store, kv: kv_pb2.KeyValue) -> Json:
     row = {"key": text(kv.key), "revision": kv.mod_revision, "version": kv.version}
     old = None if kv.version == 1 else b""
     if kv.version > 1 and decode(kv.key, kv.value):
-        # With prev_kv, the watch would bring the old value of every key, even in a large deletion.
+        # Read the old value separately: prev_kv would fetch it for every key of a large deletion.
         with contextlib.suppress(ClientError, TimeoutError):
             async with asyncio.timeout(OLD_VALUE_S):
-                found = await store.get(kv.key, revision=kv.mod_revision - 1, serializable=True)
-            old = found.kvs[0].value if found.kvs else b""
+                prior = await store.get(kv.key, revision=kv.mod_revision - 1, serializable=True)
+            old = prior.kvs[0].value if prior.kvs else b""
     return row | {"preview": summary(kv.key, old, kv.value)}
 
 

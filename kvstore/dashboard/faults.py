@@ -40,7 +40,7 @@ class Experiments:
         self._probe: Probe | None = None
         self._timeline: deque[Json] = deque(maxlen=TIMELINE)
         self._measuring: Json | None = None
-        """The action to which write gaps are attributed."""
+        """The timeline entry (a fault or heal) that gets the probe's longest gap between writes."""
         self._term = 0
 
     async def state(self, _: Arguments) -> Json:

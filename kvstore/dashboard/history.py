@@ -20,7 +20,7 @@ from kvstore.dashboard.store import Store, View
 
 VERSIONS: Final = 20
 CHEAP_REVISIONS: Final = 20_000
-"""A longer history is searched for deletions only if the user asks."""
+"""Most revisions that are searched for deletions without the user asking for it."""
 REPLAY_S: Final = 60.0
 DELETED_KEYS: Final = 500
 _CONCURRENT_READS: Final = 50
@@ -70,33 +70,33 @@ def _add_previews(key: bytes, rows: list[Json], values: list[bytes]) -> None:
 
 
 async def _deletions_of(store: Store, key: bytes, after: int, until: int) -> deque[int]:
-    found: deque[int] = deque(maxlen=VERSIONS)
+    revisions: deque[int] = deque(maxlen=VERSIONS)
     replay = store.deletions(key, after, until, prefix=False)
     async with _replay_timeout(), contextlib.aclosing(replay):
         async for kv in replay:
-            found.append(kv.mod_revision)
-    return found
+            revisions.append(kv.mod_revision)
+    return revisions
 
 
 async def deleted_keys(store: Store, arguments: Arguments) -> Json:
     """List the most recently deleted keys under a prefix that contain a text and are still gone."""
-    prefix, wanted = arguments.data("prefix"), text(arguments.data("text")).casefold()
+    prefix, query = arguments.data("prefix"), text(arguments.data("text")).casefold()
     view = await store.view(prefix, arguments.number("revision"))
-    found: OrderedDict[bytes, int] = OrderedDict()
+    deleted_at: OrderedDict[bytes, int] = OrderedDict()
     complete = True
     replay = store.deletions(prefix, view.oldest, view.revision, prefix=True)
     async with _replay_timeout(), contextlib.aclosing(replay):
         async for kv in replay:
-            if wanted in text(kv.key).casefold():
-                found[kv.key] = kv.mod_revision
-                found.move_to_end(kv.key)
-            if len(found) > DELETED_KEYS:
-                found.popitem(last=False)
+            if query in text(kv.key).casefold():
+                deleted_at[kv.key] = kv.mod_revision
+                deleted_at.move_to_end(kv.key)
+            if len(deleted_at) > DELETED_KEYS:
+                deleted_at.popitem(last=False)
                 complete = False
-    gone = await _missing(view, list(reversed(found)))
+    gone = await _missing(view, list(reversed(deleted_at)))
     return {
         "view": view.json(),
-        "rows": [{"key": text(key), "revision": found[key]} for key in gone],
+        "rows": [{"key": text(key), "revision": deleted_at[key]} for key in gone],
         "complete": complete,
         "command": on_key("watch", text(prefix), "--prefix", f"--rev={view.oldest}"),
     }

@@ -25,12 +25,11 @@ SEPARATOR: Final = b"/"
 
 
 def revision_flags(arguments: Arguments) -> list[str]:
-    """Return the flag for the revision that was asked for."""
+    """Return the ``--rev`` flag for the requested revision, if there is one."""
     return [f"--rev={revision}"] if (revision := arguments.number("revision")) else []
 
 
 def describe(kv: kv_pb2.KeyValue) -> Json:
-    """Return a key with its value and metadata."""
     return {
         "key": text(kv.key),
         "value": text(kv.value),
@@ -75,20 +74,20 @@ async def children(store: Store, arguments: Arguments) -> Json:
 async def search(store: Store, arguments: Arguments) -> Json:
     """List the keys under a prefix that contain a text, ignoring case."""
     prefix, began = arguments.data("prefix"), monotonic()
-    wanted = text(arguments.data("text")).casefold()
+    query = text(arguments.data("text")).casefold()
     view = await store.view(prefix, arguments.number("revision"))
     start = max(arguments.data("cursor"), prefix)
     fields = {"range_end": prefix_end(prefix), "keys_only": True, "serializable": view.stale}
-    # A long search must not begin with small pages in every call.
-    fitting = min(PAGE_BYTES // (len(start) + KEY_OVERHEAD_BYTES), MAX_PAGE_KEYS)
-    pages = Pages(store, fitting if start != prefix else 0, start, view.revision, **fields)
+    # A resumed search begins with full pages, rather than growing them again in each call.
+    page_keys = min(PAGE_BYTES // (len(start) + KEY_OVERHEAD_BYTES), MAX_PAGE_KEYS)
+    pages = Pages(store, page_keys if start != prefix else 0, start, view.revision, **fields)
     rows: list[Json] = []
     while True:
         page = await pages.read()
         cursor, left = None, page.count
         for kv in page.kvs:
             left, cursor = left - 1, kv.key
-            if wanted in text(cursor).casefold():
+            if query in text(cursor).casefold():
                 rows.append({"key": text(cursor), "leased": bool(kv.lease)})
                 if len(rows) == ROWS:
                     break
@@ -109,16 +108,16 @@ async def read(store: Store, arguments: Arguments) -> Json:
     """Return one key, or null, and its current mod revision for a conditional write."""
     key = arguments.key()
     view = await store.view(key, arguments.number("revision"))
-    kvs = now = (await view.get(key)).kvs
+    kvs = current = (await view.get(key)).kvs
     if view.revision != view.newest:
-        now = (await view.get(key, revision=view.newest, keys_only=True)).kvs
+        current = (await view.get(key, revision=view.newest, keys_only=True)).kvs
     secrets = arguments.flag("secrets")
     shown = await asyncio.to_thread(decoded, kvs[0], secrets=secrets) if kvs else None
     flags = [*revision_flags(arguments), *["--decode"] * bool(shown)]
     return {
         "view": view.json(),
         "entry": describe(kvs[0]) | ({"object": shown} if shown else {}) if kvs else None,
-        "current_revision": now[0].mod_revision if now else 0,
+        "current_revision": current[0].mod_revision if current else 0,
         "command": on_key(
             "get", text(key), *flags, *["--show-secrets"] * (secrets and bool(shown))
         ),

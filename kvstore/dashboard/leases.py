@@ -23,12 +23,10 @@ KEYS_SHOWN: Final = 5
 QUEUE_SHOWN: Final = 20
 MANY_KEYS: Final = 1000
 MANY_KEYS_S: Final = 30.0
-"""The keys of a large lease are fetched only this often: etcd sends all of them or none."""
+"""How long the keys of a lease with over `MANY_KEYS` are cached. etcd cannot page them."""
 
 
 class Leases:
-    """Serves the dashboard's page of leases."""
-
     def __init__(self, store: Store) -> None:
         self._store = store
         self._large: dict[int, tuple[float, Json]] = {}
@@ -66,7 +64,7 @@ class Leases:
         return {"command": _lease_command("revoke", id_)}
 
     async def _find(self, wanted: str) -> list[int]:
-        """Return the lease ids that contain a text. A user who may not list must give a full id."""
+        """Return the ids that contain `wanted`. Without list permission, it must be a full id."""
         try:
             response = await self._store.call("Lease/LeaseLeases", rpc_pb2.LeaseLeasesRequest())
         except PermissionDenied:

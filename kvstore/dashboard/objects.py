@@ -21,8 +21,7 @@ def decoded(kv: kv_pb2.KeyValue, *, secrets: bool) -> Json | None:
 def summary(key: bytes, old: bytes | None, new: bytes) -> str:
     """Return what a write changed in an object, or the beginning of any other value.
 
-    Args:
-        old: None if the key is new, and empty if its earlier value is unknown.
+    `old` is None if the key is new, and empty if its earlier value is unknown.
     """
     difference = compare(key, old, new)
     if difference is None or (old and new and decode(key, new) is None):
@@ -34,13 +33,13 @@ def summary(key: bytes, old: bytes | None, new: bytes) -> str:
 async def changes(arguments: Arguments) -> Json:
     """Compare two values, of which one is an object, as `diff` does for texts."""
     old, new = (arguments.data(name) or None for name in ("old", "new"))
-    found = await asyncio.to_thread(
+    diff = await asyncio.to_thread(
         compare, arguments.key(), old, new, secrets=arguments.flag("secrets")
     )
-    lines = found.lines if found else []
+    lines = diff.lines if diff else []
     return {
         "lines": lines[:MAX_LINES],
         "complete": len(lines) <= MAX_LINES,
-        "writer": found.writer if found else "",
-        "hidden": bool(found and found.hidden),
+        "writer": diff.writer if diff else "",
+        "hidden": bool(diff and diff.hidden),
     }

@@ -21,7 +21,7 @@ from kvstore.dashboard.monitor.silence import reason_of
 PREFIX: Final = "kvstore-probe/"
 INTERVAL_S: Final = 0.05
 TIMEOUT_S: Final = 1.0
-"""After this time the probe tries another member. It is part of the gap that a pause causes."""
+"""Timeout of a write before the probe tries another member. It adds to the measured gap."""
 CHECK_S: Final = 0.5
 MAX_S: Final = 1800.0
 """Time after which a forgotten probe switches itself off."""
@@ -127,5 +127,5 @@ class Probe:
 
     async def _check(self) -> None:
         count = self.acknowledged
-        found = await self._client.get(self.prefix, range_end=self._key(count), count_only=True)
-        self.checked, self.lost = count, count - found.count
+        response = await self._client.get(self.prefix, range_end=self._key(count), count_only=True)
+        self.checked, self.lost = count, count - response.count

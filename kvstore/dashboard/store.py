@@ -26,7 +26,7 @@ class View:
     oldest: int
     """The revision of the last compaction, or 1."""
     stale: bool
-    """No quorum has confirmed `newest`."""
+    """Whether `newest` was read without a quorum, and so may be outdated."""
 
     async def get(self, key: bytes, **fields: Any) -> rpc_pb2.RangeResponse:
         fields.setdefault("revision", self.revision)
@@ -93,9 +93,9 @@ class Store(AsyncClient):
         return low
 
     def new_watch(self, idle_s: float = IDLE_S, **fields: Any) -> Watch:
-        """Return a watch that is not open yet. It gets all events of a revision at once.
+        """Return an unopened watch whose responses are not fragmented.
 
-        Fragments would save memory, but etcd 3.5 takes a minute of CPU to cut 75,000 events.
+        Fragments would save memory, but etcd 3.5 takes a minute of CPU to split 75,000 events.
         """
         return Watch(self._connection, idle_s, **fields)
 

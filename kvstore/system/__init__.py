@@ -22,7 +22,7 @@ def needs_posix(what: str) -> str:
 
 def needs_linux(what: str) -> str:
     """Return why something that only Linux offers is unavailable here, "" on Linux."""
-    from kvstore.system import procfs  # it would slow the start of every command
+    from kvstore.system import procfs  # imported late, to keep the start of commands fast
 
     return "" if procfs.mounted() else f"{what} needs Linux with /proc"
 

@@ -18,7 +18,7 @@ Wrap = Callable[[Function], Function]
 _VARARGS_AND_KEYWORDS: Final = 3
 _WORD: Final = ctypes.sizeof(ctypes.c_void_p)
 _FINALIZED: Final = 1
-"""A bit in the word before an object: its finalizer has been called."""
+"""The flag in an object's GC header that says that its finalizer has run."""
 _IMMUTABLE: Final = 1 << 8
 """Py_TPFLAGS_IMMUTABLETYPE."""
 _SETATTRO: Final = 69
@@ -50,7 +50,7 @@ def _api(name: str, result: Any, *arguments: Any) -> Function:
 
 
 def _fields_of(builtin: Any) -> _Builtin:
-    """Raises RuntimeError unless the object is laid out as expected."""
+    """Return a builtin's C struct. Raises RuntimeError if its layout is not as expected."""
     size = object.__basicsize__ + ctypes.sizeof(_Builtin)
     if platform.python_implementation() == "CPython" and type(builtin).__basicsize__ == size:
         fields = _Builtin.from_address(id(builtin) + object.__basicsize__)
@@ -68,14 +68,14 @@ def replaced_builtin(builtin: Any, wrap: Wrap) -> Iterator[None]:
     old = _Definition.from_address(fields.definition)
     call = ctypes.cast(ctypes.pythonapi.PyObject_Call, pointer)
     definition = _Definition(old.name, call, _VARARGS_AND_KEYWORDS, old.doc)
-    before = fields.definition, fields.self, fields.vectorcall
+    original = fields.definition, fields.self, fields.vectorcall
     _api("Py_IncRef", None, ctypes.py_object)(replacement)  # the builtin owns its `self`
-    after = ctypes.addressof(definition), id(replacement), None
-    fields.definition, fields.self, fields.vectorcall = after  # atomic under the GIL
+    patched = ctypes.addressof(definition), id(replacement), None
+    fields.definition, fields.self, fields.vectorcall = patched  # atomic under the GIL
     try:
         yield
     finally:
-        fields.definition, fields.self, fields.vectorcall = before
+        fields.definition, fields.self, fields.vectorcall = original
         _api("Py_DecRef", None, ctypes.py_object)(replacement)
 
 
@@ -83,14 +83,14 @@ def replaced_builtin(builtin: Any, wrap: Wrap) -> Iterator[None]:
 def replaced_attribute(owner: type, name: str, value: object) -> Iterator[None]:
     """Replace an attribute of a class, even of one that is written in C."""
     [namespace] = gc.get_referents(owner.__dict__)
-    modified, before = _api("PyType_Modified", None, ctypes.py_object), namespace[name]
+    type_modified, original = _api("PyType_Modified", None, ctypes.py_object), namespace[name]
     namespace[name] = value
-    modified(owner)
+    type_modified(owner)
     try:
         yield
     finally:
-        namespace[name] = before
-        modified(owner)
+        namespace[name] = original
+        type_modified(owner)
 
 
 @contextmanager
@@ -98,12 +98,12 @@ def mutable(kind: type) -> Iterator[None]:
     """Allow assignments to a C class. Only a real assignment updates its type slots."""
     count = cast(Any, type).__basicsize__ // ctypes.sizeof(ctypes.c_ulong)
     fields = (ctypes.c_ulong * count).from_address(id(kind))
-    position, before = list(fields).index(kind.__flags__), kind.__flags__ & _IMMUTABLE
+    position, immutable_bit = list(fields).index(kind.__flags__), kind.__flags__ & _IMMUTABLE
     fields[position] &= ~_IMMUTABLE
     try:
         yield
     finally:
-        fields[position] |= before
+        fields[position] |= immutable_bit
 
 
 def attribute_setters(kind: type) -> tuple[Function, Function]:

@@ -16,7 +16,7 @@ from kvstore.system import WINDOWS
 from kvstore.system.posix import fcntl
 
 _UNSUPPORTED: Final = frozenset((errno.ENOTSUP, errno.EOPNOTSUPP, errno.EINVAL, errno.ENOTTY))
-"""The errors for operations that a file system lacks. On macOS the first two differ."""
+"""The errnos for an operation that a file system lacks. On macOS, ENOTSUP != EOPNOTSUPP."""
 
 # From macOS's <sys/fcntl.h>; Python does not export them.
 _F_PREALLOCATE, _F_ALLOCATEALL, _F_PEOFPOSMODE = 42, 4, 3
@@ -26,7 +26,7 @@ _F_OFD_SETLK: Final[int] = getattr(fcntl, "F_OFD_SETLK", 0)
 HAS_OPEN_FILE_LOCKS: Final = bool(_F_OFD_SETLK)
 """Whether `lock_range` works. On macOS, only recent builds of Python have it."""
 _TYPE_COMES_FIRST: Final = sys.platform == "linux"
-"""The order in ``struct flock``, which POSIX leaves open."""
+"""Whether ``l_type`` is the first field of ``struct flock``. POSIX leaves the order open."""
 
 
 def sync_file(fd: int) -> None:
@@ -68,8 +68,8 @@ def preallocate(fd: int, size: int) -> None:
     with _if_supported():  # unlike glibc, musl does not emulate posix_fallocate
         if hasattr(os, "posix_fallocate"):
             os.posix_fallocate(fd, 0, size)
-        elif hasattr(fcntl, "F_FULLFSYNC") and (more := size - os.fstat(fd).st_size) > 0:
-            request = _FSTORE.pack(_F_ALLOCATEALL, _F_PEOFPOSMODE, 0, more, 0)
+        elif hasattr(fcntl, "F_FULLFSYNC") and (missing := size - os.fstat(fd).st_size) > 0:
+            request = _FSTORE.pack(_F_ALLOCATEALL, _F_PEOFPOSMODE, 0, missing, 0)
             fcntl.fcntl(fd, _F_PREALLOCATE, request)
     if os.fstat(fd).st_size < size:
         os.ftruncate(fd, size)
@@ -83,7 +83,7 @@ def write_parts(fd: int, parts: Sequence[bytes], offset: int) -> int:
 
 
 def appends(fd: int) -> bool:
-    """Return whether writes go to the file's end. On Linux, even those at an offset do."""
+    """Return whether `fd` has O_APPEND. On Linux, even `pwrite` then writes at the end."""
     return bool(fcntl.fcntl(fd, fcntl.F_GETFL) & os.O_APPEND)
 
 

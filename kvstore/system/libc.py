@@ -13,7 +13,7 @@ from typing import Final
 _M_TRIM_THRESHOLD, _M_MMAP_THRESHOLD = -1, -3
 _PR_SET_CHILD_SUBREAPER = 36
 _MCL_CURRENT, _MCL_FUTURE, _MCL_ONFAULT = 1, 2, 4
-"""Linux's values, on all architectures for which our dependencies have wheels."""
+"""Flags of mlockall(2) on Linux, equal on all architectures where our dependencies have wheels."""
 
 _LMDB_SEMAPHORE: Final = re.compile(rb"/MDB[rw][!-~]{10}(?=\0)")
 
@@ -32,8 +32,8 @@ def lock_touched_pages() -> bool:
     if sys.platform != "linux":
         return False
     if LIBC.mlockall(_MCL_CURRENT | _MCL_FUTURE | _MCL_ONFAULT):
-        number = ctypes.get_errno()
-        raise OSError(number, os.strerror(number))
+        code = ctypes.get_errno()
+        raise OSError(code, os.strerror(code))
     return True
 
 

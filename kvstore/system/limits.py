@@ -8,7 +8,7 @@ from typing import Final
 from kvstore.system.posix import resource
 
 OPEN_MAX: Final = 10_240
-"""The soft limit that every macOS accepts. Some refuse more, although the hard one is infinite."""
+"""A soft limit that every macOS accepts. Some refuse more, even with an infinite hard limit."""
 
 _UNLIMITED: Final = 2**30
 """Used in place of RLIM_INFINITY."""
@@ -22,8 +22,8 @@ def open_files() -> int:
 def raise_open_files(wanted: int = _UNLIMITED) -> None:
     """Raise the soft limit towards `wanted`, as far as the system allows. Never lowers it."""
     hard = resource.getrlimit(resource.RLIMIT_NOFILE)[1]
-    most = min(wanted, _finite(hard))
-    for soft in (most, min(most, OPEN_MAX)):
+    target = min(wanted, _finite(hard))
+    for soft in (target, min(target, OPEN_MAX)):
         if soft > open_files():
             with contextlib.suppress(ValueError, OSError):
                 resource.setrlimit(resource.RLIMIT_NOFILE, (soft, hard))

@@ -13,15 +13,14 @@ def require_free(host: str, port: int) -> None:
     try:
         _bind(host, port, reuse=False)
     except OSError:
-        # Closed connections may linger there, and SO_REUSEADDR ignores them. But on macOS it also
-        # ignores a listener on 0.0.0.0, such as Docker's.
+        # Retry with SO_REUSEADDR, which ignores lingering closed connections. On macOS it also
+        # ignores a listener on 0.0.0.0, such as Docker's, so check for one by connecting.
         _bind(host, port, reuse=True)
         if has_listener(host, port):
             raise
 
 
 def has_listener(host: str, port: int) -> bool:
-    """Return whether a program accepts connections there."""
     with socket.socket() as probe:
         probe.settimeout(_CONNECT_S)
         return probe.connect_ex((host, port)) == 0

@@ -60,8 +60,8 @@ def network_bytes() -> tuple[int, int]:
     """Return the bytes received and sent in this network namespace, by all its processes."""
     lines = _read("self/net/netstat").splitlines()
     rows = [line.split() for line in lines if line.startswith("IpExt:")]
-    found: dict[str, str] = dict(zip(*rows, strict=False))
-    return int(found.get("InOctets", 0)), int(found.get("OutOctets", 0))
+    counters: dict[str, str] = dict(zip(*rows, strict=False))
+    return int(counters.get("InOctets", 0)), int(counters.get("OutOctets", 0))
 
 
 def may_try_io_uring() -> bool:
@@ -74,7 +74,6 @@ def may_try_io_uring() -> bool:
 
 
 def is_traced(pid: int) -> bool:
-    """Return whether a tracer is attached to a process."""
     return _field(f"{pid}/status", "TracerPid:") not in ("", "0")
 
 
@@ -102,18 +101,18 @@ def socket_owners(pids: Iterable[int]) -> dict[tuple[str, int], int]:
     owners = {
         name: root for root in roots for pid in _family(root, children) for name in _open_files(pid)
     }
-    found = {}
+    by_address = {}
     for line in _read("net/tcp").splitlines()[1:]:
         fields = line.split()
         if owner := owners.get(f"socket:[{fields[9]}]"):
             host, _, port = fields[1].partition(":")
-            found[socket.inet_ntoa(bytes.fromhex(host)[::-1]), int(port, 16)] = owner
-    return found
+            by_address[socket.inet_ntoa(bytes.fromhex(host)[::-1]), int(port, 16)] = owner
+    return by_address
 
 
 def tcp_sockets(port: int) -> list[TcpSocket]:
     """Return the sockets with a local port. gRPC and Java reach IPv4 through IPv6 sockets."""
-    found, suffix = [], f":{port:04X}"
+    sockets, suffix = [], f":{port:04X}"
     for table in ("net/tcp", "net/tcp6"):
         for line in _read(table).splitlines()[1:]:
             _, local, remote, *_, user, _, inode = line.split()[:10]
@@ -121,12 +120,11 @@ def tcp_sockets(port: int) -> list[TcpSocket]:
             if is_open and local.endswith(suffix):
                 near, far = _ipv4_address(local), _ipv4_address(remote)
                 if near and far:
-                    found.append(TcpSocket(near, far, int(user), int(inode)))
-    return found
+                    sockets.append(TcpSocket(near, far, int(user), int(inode)))
+    return sockets
 
 
 def holds(pid: int, sock: TcpSocket) -> bool:
-    """Return whether a process has a socket open."""
     return f"socket:[{sock.inode}]" in _open_files(pid)
 
 
@@ -146,7 +144,6 @@ def _open_files(pid: int) -> list[str]:
 
 
 def descendants(pid: int) -> list[int]:
-    """Return the children of a process, their children, and so on."""
     return _family(pid, _children())[1:]
 
 

@@ -25,7 +25,7 @@ def set_keepalive(sock: socket.socket, idle_s: float, interval_s: float, probes:
 
 
 def set_user_timeout(sock: socket.socket, seconds: float) -> None:
-    """End a connection whose data stays unacknowledged. Only Linux can; see `peer.probe`."""
+    """Set how long sent data may stay unacknowledged. Linux only; see `peer.probe`."""
     if milliseconds := math.ceil(min(seconds * 1000, _MAX_USER_TIMEOUT_MS)):
         _set(sock, socket.IPPROTO_TCP, "TCP_USER_TIMEOUT", milliseconds)
 

@@ -12,8 +12,8 @@ CONTEXT_CHARACTERS: Final = 40
 """Characters kept on both sides of the change in a long line."""
 MAX_LINE_CHARACTERS: Final = 2000
 MAX_COMPARED: Final = 10_000
-"""Most items, of both sides, between the first and the last change that are matched one by one.
-Matching takes quadratic time, so more count as one replaced block."""
+"""Most items (old plus new) between the first and last change that are matched individually.
+Matching takes quadratic time, so a longer stretch is reported as one replaced block."""
 
 
 class Line(NamedTuple):

@@ -44,10 +44,10 @@ def days(text: str) -> float:
 
 def size(text: str) -> int:
     """Parse a size such as ``4096``, ``8GB`` or ``1.5MiB``; return bytes. A kB has 1,000 bytes."""
-    found = _SIZE.fullmatch(text.upper())
-    if found is None:
+    match = _SIZE.fullmatch(text.upper())
+    if match is None:
         raise ArgumentTypeError(f"{text!r} is not a size such as 4096, 64MiB or 8GB")
-    whole, fraction, prefix, binary = found.groups("")
+    whole, fraction, prefix, binary = match.groups("")
     power = "KMGT".index(prefix) + 1 if prefix else 0
     return int(int(whole + fraction) * (1024 if binary else 1000) ** power // 10 ** len(fraction))
 

@@ -26,16 +26,16 @@ def meant(typed: str, known: Iterable[str]) -> str:
     word = _plain(typed)
     if word in names:
         return names[word]
-    longer = [name for name in names if name.startswith(word) and len(word) >= _MIN_PREFIX]
+    prefixed = [name for name in names if name.startswith(word) and len(word) >= _MIN_PREFIX]
     similar = nearest(word, names, cutoff=0.65 if len(word) <= _SHORT_NAME else 0.75)
-    if longer and not nearest(word, [similar]):
-        similar = min(longer, key=len)
+    if prefixed and not nearest(word, [similar]):
+        similar = min(prefixed, key=len)
     # One letter resembles too many words to be a good guess.
     return names[similar] if len(similar) > 1 and len(word) > 1 else ""
 
 
 def did_you_mean(*names: str) -> str:
-    """Return the question that ends an error message; empty if all ``names`` are."""
+    """Return "; did you mean ...?" for an error message, or "" if all ``names`` are empty."""
     listed = " and ".join(dict.fromkeys(filter(None, names)))
     return f"; did you mean {listed}?" if listed else ""
 

@@ -62,13 +62,13 @@ def quoted(data: bytes, limit: int = 60) -> str:
 
 
 def value_words(key: bytes, value: bytes) -> str:
-    """Return a value quoted, or the kind and name of a Kubernetes object, which shows no data."""
+    """Return a value in quotes. For a Kubernetes object, return only its kind and name."""
     stored = decode(key, value)
     return quoted(value) if stored is None else f"({quoted(stored.title.encode(), 120)[1:-1]})"
 
 
 def keys_words(key: bytes, range_end: bytes) -> str:
-    """Return a key, a prefix or a range."""
+    """Describe a key, a prefix or a range for a message."""
     if not range_end:
         return quoted(key)
     if range_end == b"\0":

@@ -35,7 +35,7 @@ YEAR: Final = timedelta(days=365)
 SERVER_USAGE: Final = (ExtendedKeyUsageOID.SERVER_AUTH,)
 CLIENT_USAGE: Final = (ExtendedKeyUsageOID.CLIENT_AUTH,)
 PEER_USAGE: Final = (*SERVER_USAGE, *CLIENT_USAGE)
-"""For members: they dial each other, and etcd's gateway dials its own client port."""
+"""A member is also a TLS client: it dials peers, and etcd's gateway dials its own client port."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -78,7 +78,6 @@ class Authority:
         return cls(_pair(builder.sign(key, hashes.SHA256()), key))
 
     def has_signed(self, pem: bytes) -> bool:
-        """Return whether a certificate comes from this authority."""
         try:
             _load(pem).verify_directly_issued_by(self._certificate)
         except (InvalidSignature, TypeError, ValueError):
@@ -144,13 +143,9 @@ def own_certificate(directory: Path, hosts: Sequence[str], years: int) -> tuple[
 
 
 def expires_soon(pem: bytes, now: datetime) -> bool:
-    """Return whether the first certificate of a PEM file has less than `EXPIRES_SOON` left.
+    """Return whether the first certificate of a PEM file expires within `EXPIRES_SOON`.
 
-    Args:
-        now: a timezone-aware time.
-
-    Raises:
-        ValueError: there is no certificate in it.
+    `now` must be timezone-aware. Raises ValueError if the file has no certificate.
     """
     return valid_until(pem) - now < EXPIRES_SOON
 

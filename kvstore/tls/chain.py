@@ -28,7 +28,7 @@ MAX_CANDIDATES: Final = 100
 """Most issuers tried for one chain. Certificates with equal names can form very many paths."""
 MIN_RSA_BITS: Final = 1024
 SAFE_RSA_BITS: Final = 2048
-"""Go refuses keys below the first size. Below the second, OpenSSL decides."""
+"""Go refuses RSA keys below `MIN_RSA_BITS`. Up to `SAFE_RSA_BITS`, OpenSSL's policy decides."""
 MAX_RSA_EXPONENT: Final = 2**31 - 1
 
 Anchors = Mapping[bytes, Sequence[Certificate]]
@@ -47,7 +47,7 @@ _MAY_BE_CRITICAL: Final = {
     der.EXTENDED_KEY_USAGE,
 }
 _SHA2: Final = (hashes.SHA256(), hashes.SHA384(), hashes.SHA512())
-# Each family numbers its three hashes consecutively.
+# Object identifier -> hash. In each family, the three hashes have consecutive identifiers.
 _PKCS1: Final = {f"2a864886f70d0101{n:02x}": sha for n, sha in enumerate(_SHA2, 11)}
 _ECDSA: Final = {f"2a8648ce3d0403{n:02x}": sha for n, sha in enumerate(_SHA2, 2)}
 _DIGESTS: Final = {f"6086480165030402{n:02x}": sha for n, sha in enumerate(_SHA2, 1)}
@@ -59,16 +59,12 @@ def verify_chain(
 ) -> list[Certificate]:
     """Return a valid chain from the first certificate of `presented` to an anchor.
 
-    Args:
-        usage: `der.CLIENT_AUTH` or `der.SERVER_AUTH`.
-
-    Raises:
-        Refused: there is no valid chain.
+    `usage` is `der.CLIENT_AUTH` or `der.SERVER_AUTH`. Raises `Refused` if no chain is valid.
     """
     problem = reasons.UNKNOWN_AUTHORITY
     for chain in _paths(presented, anchors):
         try:
-            # From the anchor down, so that only trusted keys are used.
+            # Verify from the anchor down, so that only trusted keys check signatures.
             if all(_has_signed(*link) for link in pairwise(reversed(chain))):
                 for certificate in presented:
                     check_syntax(certificate, sent=True)
@@ -97,7 +93,7 @@ def _paths(presented: Sequence[Certificate], anchors: Anchors) -> Iterator[list[
 
 
 def _is_same(one: Certificate, other: Certificate) -> bool:
-    """Return whether two certificates are for the same owner, who may be in a chain only once."""
+    """Return whether two certificates have the same owner. A chain may not repeat an owner."""
     return (one.subject, one.public_key) == (other.subject, other.public_key) and (
         one.extensions.get(der.ALT_NAMES) == other.extensions.get(der.ALT_NAMES)
     )
@@ -107,8 +103,8 @@ def issuers_of(
     certificate: Certificate, presented: Sequence[Certificate], anchors: Anchors
 ) -> list[Certificate]:
     """Return the distinct certificates whose subject is the issuer of `certificate`."""
-    known = (*anchors.get(certificate.issuer, ()), *presented[1:])
-    return list({each.der: each for each in known if each.subject == certificate.issuer}.values())
+    pool = (*anchors.get(certificate.issuer, ()), *presented[1:])
+    return list({each.der: each for each in pool if each.subject == certificate.issuer}.values())
 
 
 def _key(certificate: Certificate) -> PublicKeyTypes:

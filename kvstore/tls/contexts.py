@@ -46,7 +46,7 @@ log = logging.getLogger("kvstore.tls.contexts")
 
 
 class Context(ssl.SSLContext):
-    """A context that knows the verifier of its handshakes, if it verifies the other end."""
+    """An SSL context with the `Trust` that checks the other end's certificates, if any."""
 
     trust: Trust
 
@@ -102,15 +102,15 @@ class _Socket(Verifying, ssl.SSLSocket):
 
 def peer_chain(session: ssl.SSLObject) -> list[bytes]:
     """Return the certificates (DER) that the other end has presented, the leaf first."""
-    own = session.getpeercert(binary_form=True)
-    if own is None:
+    leaf = session.getpeercert(binary_form=True)
+    if leaf is None:
         return []
     if sys.version_info >= (3, 13):
         chain = session.get_unverified_chain()
     else:
         inner: Any = session._sslobj  # type: ignore[attr-defined]  # made public in Python 3.13
         chain = [each.public_bytes(_DER) for each in inner.get_unverified_chain() or ()]
-    return [own, *chain[1:]]  # OpenSSL may forget the chain, but never the leaf
+    return [leaf, *chain[1:]]  # OpenSSL may forget the chain, but never the leaf
 
 
 def with_own_certificate(
@@ -142,13 +142,9 @@ class ServerTls:
     """The TLS context and the certificate checks for incoming connections."""
 
     def __init__(self, settings: TlsSettings, alpn: Sequence[str] = ()) -> None:
-        """Read all files.
+        """Read all files. Raises TlsError if one is missing or cannot be used.
 
-        Args:
-            alpn: protocols that are spoken here, the preferred one first.
-
-        Raises:
-            TlsError: a file is missing or cannot be used.
+        `alpn` lists the supported protocols, the preferred one first.
         """
         self._settings = settings
         self._alpn = list(alpn)
@@ -252,7 +248,7 @@ class ClientTls:
         context = Context(ssl.PROTOCOL_TLS_CLIENT)
         _set_versions_and_ciphers(context, settings)
         context.sslobject_class, context.sslsocket_class = Session, _Socket
-        context.check_hostname = False  # these two classes check it
+        context.check_hostname = False  # `Verifying` checks the host name instead
         context.options |= ssl.OP_NO_RENEGOTIATION
         if getattr(settings, self._pair[0]):
             _load_pair(context, settings, *self._pair)
@@ -272,7 +268,7 @@ class _Reloading(Generic[_Loaded]):
         self._warned_stamp: _Stamp | None = None
 
     def get(self) -> _Loaded:
-        """Return the newest usable state."""
+        """Return the value, reloading it if a file has changed. If that fails, keep the old one."""
         stamp = self._stat_files()
         if stamp != self._stamp:
             try:
@@ -295,10 +291,10 @@ def _note_name(session: ssl.SSLObject, name: str | None, _: ssl.SSLContext) -> N
 
 def _stamp(path: str) -> tuple[int, int, int]:
     try:
-        found = os.stat(path)
+        stat = os.stat(path)
     except OSError:
         return (0, 0, 0)
-    return (found.st_mtime_ns, found.st_ino, found.st_size)
+    return (stat.st_mtime_ns, stat.st_ino, stat.st_size)
 
 
 def _set_versions_and_ciphers(context: ssl.SSLContext, settings: TlsSettings) -> None:
@@ -310,12 +306,12 @@ def _set_versions_and_ciphers(context: ssl.SSLContext, settings: TlsSettings) ->
     unknown = [name for name in settings.cipher_suites if name not in CIPHERS]
     if unknown:
         raise TlsError(f'--cipher-suites: unexpected TLS cipher suite "{unknown[0]}"')
-    older = [CIPHERS[name] for name in settings.cipher_suites if CIPHERS[name]]
-    if not older:  # only TLS 1.3 suites are listed
+    tls12_ciphers = [CIPHERS[name] for name in settings.cipher_suites if CIPHERS[name]]
+    if not tls12_ciphers:  # only TLS 1.3 suites are listed
         context.minimum_version = ssl.TLSVersion.TLSv1_3
         return
     try:
-        context.set_ciphers(":".join(older))
+        context.set_ciphers(":".join(tls12_ciphers))
     except ssl.SSLError:
         names = ",".join(settings.cipher_suites)
         raise TlsError(f"--cipher-suites: OpenSSL here supports none of {names}") from None
@@ -330,7 +326,7 @@ def _load_pair(context: ssl.SSLContext, settings: TlsSettings, cert: str, key: s
             raise _unusable(settings, field, error) from None
     cert_file, key_file = getattr(settings, cert), getattr(settings, key)
     try:
-        # Without a password OpenSSL would ask for one on the terminal.
+        # Pass an empty password, or OpenSSL would prompt for one on the terminal.
         context.load_cert_chain(cert_file, key_file, password="")
     except (ssl.SSLError, ValueError) as error:
         other = "not a certificate and its key in PEM form, without a password"
@@ -383,9 +379,9 @@ def _read(path: str | None) -> bytes:
 
 def _warn_of_key_usage(settings: TlsSettings) -> None:
     """Warn of a server certificate that some clients refuse without telling the server why."""
-    own = der.read_pem(_read(settings.cert_file))
+    chain = der.read_pem(_read(settings.cert_file))
     with contextlib.suppress(ValueError):
-        if own and not own[0].allows(der.DIGITAL_SIGNATURE):
+        if chain and not chain[0].allows(der.DIGITAL_SIGNATURE):
             log.warning(
                 "%s lacks the key usage digitalSignature: clients built on BoringSSL, such as"
                 " grpcio, may refuse it, and TLS 1.2 works only if its key is RSA; if that affects"

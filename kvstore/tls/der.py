@@ -62,11 +62,11 @@ _WIDE_STRINGS: Final = {0x1C: "utf-32-be", 0x1E: "utf-16-be"}
 
 def elements(data: bytes) -> list[tuple[int, bytes]]:
     """Split consecutive DER elements into (tag, content)."""
-    found, at = [], 0
-    while at < len(data):
-        tag, start, at = _element(data, at)
-        found.append((tag, data[start:at]))
-    return found
+    result, offset = [], 0
+    while offset < len(data):
+        tag, start, offset = _element(data, offset)
+        result.append((tag, data[start:offset]))
+    return result
 
 
 def _element(data: bytes, at: int) -> tuple[int, int, int]:
@@ -87,18 +87,18 @@ def _element(data: bytes, at: int) -> tuple[int, int, int]:
 
 def content(data: bytes, tag: int = SEQUENCE) -> bytes:
     """Return the content of the only element in `data`."""
-    [(found, inside)] = elements(data)
-    if found != tag:
-        raise ValueError(f"tag {found:#x} instead of {tag:#x}")
-    return inside
+    [(actual_tag, body)] = elements(data)
+    if actual_tag != tag:
+        raise ValueError(f"tag {actual_tag:#x} instead of {tag:#x}")
+    return body
 
 
 def items(data: bytes, tag: int = SEQUENCE) -> list[bytes]:
     """Return the contents of consecutive elements that must all have one tag."""
-    found = elements(data)
-    if any(other != tag for other, _ in found):
+    parsed = elements(data)
+    if any(other != tag for other, _ in parsed):
         raise ValueError(f"an element without tag {tag:#x}")
-    return [inside for _, inside in found]
+    return [body for _, body in parsed]
 
 
 def first(data: bytes, tag: int = SEQUENCE) -> bytes:
@@ -189,8 +189,8 @@ class Certificate:
     @property
     def path_length(self) -> int | None:
         """The most intermediate CAs that may be below it; None for any number."""
-        found = dict(self.extension(BASIC_CONSTRAINTS)).get(_INTEGER)
-        return None if found is None else int.from_bytes(found, signed=True)
+        encoded = dict(self.extension(BASIC_CONSTRAINTS)).get(_INTEGER)
+        return None if encoded is None else int.from_bytes(encoded, signed=True)
 
     @property
     def key_id(self) -> bytes | None:
@@ -215,11 +215,11 @@ def parse(der: bytes) -> Certificate:
 
 def read_pem(pem: bytes) -> list[Certificate]:
     """Return the certificates of a PEM file, without the malformed ones."""
-    found = []
+    certificates = []
     for block in _PEM.findall(pem):
         with contextlib.suppress(ValueError):
-            found.append(Certificate(base64.b64decode(block)))
-    return found
+            certificates.append(Certificate(base64.b64decode(block)))
+    return certificates
 
 
 def attributes(name: bytes) -> list[tuple[str, tuple[int, bytes]]]:

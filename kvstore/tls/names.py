@@ -40,23 +40,23 @@ _CONTROL: Final = re.compile(rb"[\0-\x1f\x7f]")
 _BAD_ESCAPE: Final = re.compile(rb"%(?![\da-fA-F]{2})")
 
 Subtrees = dict[tuple[bool, int], set[bytes]]
-"""(whether excluded, form) -> bases, with their domains in lower case."""
+"""(is excluded, name form) -> the subtrees' base names, with domains in lower case."""
 
 
 def subtrees(issuer: Certificate) -> Subtrees:
     """Return the name constraints of a CA."""
-    found: Subtrees = {}
+    constraints: Subtrees = {}
     if der.NAME_CONSTRAINTS not in issuer.extensions:
-        return found
+        return constraints
     for kind, listed in der.elements(der.content(issuer.extensions[der.NAME_CONSTRAINTS])):
         if kind not in (_PERMITTED, _EXCLUDED):
             raise ValueError("invalid name constraints")
         for subtree in der.items(listed):
             (form, base), *_ = der.elements(subtree)
-            found.setdefault((kind == _EXCLUDED, form), set()).add(_base(form, base))
-    if not found:
+            constraints.setdefault((kind == _EXCLUDED, form), set()).add(_base(form, base))
+    if not constraints:
         raise ValueError("empty name constraints")
-    return found
+    return constraints
 
 
 def has_other_forms(issuer: Certificate) -> bool:
@@ -88,14 +88,14 @@ def permits(issuer: Certificate, below: Sequence[Certificate]) -> bool:
 def uri_host(uri: bytes) -> bytes:
     """Return the host of a URI, without its port; empty if it has none."""
     main, _, fragment = uri.partition(b"#")
-    found = None if _CONTROL.search(main) else _URI.fullmatch(main)
-    escaped = b"" if found and found["opaque"] else main.partition(b"?")[0]
-    if not found or _BAD_ESCAPE.search(escaped + b"#" + fragment):
+    match = None if _CONTROL.search(main) else _URI.fullmatch(main)
+    escaped = b"" if match and match["opaque"] else main.partition(b"?")[0]
+    if not match or _BAD_ESCAPE.search(escaped + b"#" + fragment):
         raise ValueError("invalid URI")
-    host = found["host"] or found["colons"] or b""
+    host = match["host"] or match["colons"] or b""
     if host.startswith(b"["):
         IPv6Address(host[1:-1].decode())
-    _domain(host + (found["port"] or b""))
+    _domain(host + (match["port"] or b""))
     return host
 
 
@@ -115,7 +115,8 @@ def _base(form: int, base: bytes) -> bytes:
 
 
 def _covers(bases: Set[bytes], form: int, name: bytes, *, widely: bool) -> bool:
-    """Return whether a name is in one of some subtrees, by the wider or the narrower reading."""
+    """Return whether a name is in any subtree. `widely` picks the wider of Go's and OpenSSL's
+    interpretations, else the narrower."""
     if form == der.IP:
         short = name.removeprefix(_MAPPED) if len(name) == 16 else name
         if widely:
@@ -153,11 +154,11 @@ def _domain(name: bytes) -> bytes:
 
 def _mailbox(address: bytes) -> tuple[bytes, bytes]:
     """Return the user of an email address, without quoting, and its domain."""
-    found = _MAILBOX.fullmatch(address)
-    if not found:
+    match = _MAILBOX.fullmatch(address)
+    if not match:
         raise ValueError("invalid email address")
-    user = found[1][1:-1] if found[1].startswith(b'"') else found[1]
-    return re.sub(rb"\\(.)", rb"\1", user), _domain(found[2])
+    user = match[1][1:-1] if match[1].startswith(b'"') else match[1]
+    return re.sub(rb"\\(.)", rb"\1", user), _domain(match[2])
 
 
 def _is_address(host: bytes) -> bool:

@@ -48,7 +48,7 @@ def satisfies_policies(chain: Sequence[Certificate]) -> bool:
 def _mappings(certificate: Certificate) -> list[tuple[bytes, bytes]]:
     """Return the (issuer's policy, equivalent policy of the subject) pairs of a CA."""
     pairs = (der.elements(pair) for pair in certificate.listed(der.POLICY_MAPPINGS))
-    return [(issuers, own) for (_, issuers), (_, own), *_ in pairs]
+    return [(source, target) for (_, source), (_, target), *_ in pairs]
 
 
 def _lower(count: int, limit: bytes | None) -> int:

@@ -12,8 +12,8 @@ OWN_CERTIFICATE: Final = "cert.pem"
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class TlsSettings:
-    """A field is the flag of the same name, for peers with ``peer-`` before it, unless stated
-    otherwise. Paths are empty if they are not set."""
+    """TLS settings. Unless stated otherwise, each field is the flag of the same name, prefixed with
+    ``peer-`` for peers. Unset paths are empty."""
 
     cert_file: str = ""
     key_file: str = ""

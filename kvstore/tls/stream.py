@@ -15,7 +15,7 @@ from typing import Any, Final
 from kvstore.tls.verify import identify
 
 RECORD_BYTES: Final = 16_384
-"""Longest piece that OpenSSL decrypts at once."""
+"""Most plaintext bytes in one TLS record, and so in one read from OpenSSL."""
 READ_BYTES: Final = 256 * 1024
 """Size of the read buffer of a `TlsProtocol`, which serves the few connections between members."""
 
@@ -55,12 +55,12 @@ class SecureTransport(asyncio.Transport):
         incoming, session = self._incoming, self._session
         incoming.write(data)
         pieces = []
-        over = False
+        at_eof = False
         try:
             while incoming.pending or session.pending():
                 piece = session.read(RECORD_BYTES)
                 if not piece:
-                    over = True
+                    at_eof = True
                     break
                 pieces.append(piece)
         except ssl.SSLWantReadError:
@@ -74,7 +74,7 @@ class SecureTransport(asyncio.Transport):
             self.flush()
         if pieces:
             self.protocol.data_received(pieces[0] if len(pieces) == 1 else b"".join(pieces))
-        if over and not self._raw.is_closing() and not self.protocol.eof_received():
+        if at_eof and not self._raw.is_closing() and not self.protocol.eof_received():
             self.close()
 
     def lost(self, error: Exception | None) -> None:
@@ -90,7 +90,7 @@ class SecureTransport(asyncio.Transport):
         if self._ended or not data:
             return
         written = self._session.write(data)
-        if written < len(data):  # one record at a time
+        if written < len(data):  # OpenSSL may take only one record per call
             rest = memoryview(data)[written:]
             while rest:
                 rest = rest[self._session.write(rest) :]
@@ -161,11 +161,7 @@ class SecureTransport(asyncio.Transport):
 
 
 class TlsProtocol(asyncio.BufferedProtocol):
-    """Takes over a plain connection: first `handshake`, then `open`.
-
-    Attributes:
-        closed: set once the connection has ended.
-    """
+    """Takes over a plain connection: first `handshake`, then `open`. Sets `closed` at its end."""
 
     def __init__(
         self, raw: asyncio.Transport, context: ssl.SSLContext, host: str | None = None

@@ -36,10 +36,9 @@ _NEVER_CRITICAL: Final = {der.KEY_ID, der.AUTHORITY_KEY_ID, der.AUTHORITY_ACCESS
 
 @lru_cache(maxsize=128)
 def check_syntax(certificate: Certificate, *, sent: bool) -> None:
-    """Raise ValueError if etcd cannot read a certificate.
+    """Raise ValueError if etcd could not parse a certificate.
 
-    Args:
-        sent: whether it comes from the other end, not from the trusted file.
+    `sent` means that it comes from the other end, not from the file of trusted CAs.
     """
     _require(certificate.version <= 3, "version")
     _require(bool(certificate.validity), "validity")

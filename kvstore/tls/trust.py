@@ -35,7 +35,7 @@ if TYPE_CHECKING:
 
 MAX_CHAIN_BYTES: Final = 32 * 1024
 MAX_CHAIN_LENGTH: Final = 16
-"""Anyone can send a larger chain, so it is read only after OpenSSL has accepted it."""
+"""Largest chain that is parsed before OpenSSL has accepted it, since anyone can send one."""
 
 _HANDSHAKE, _CERTIFICATE, _FINISHED = 22, 11, 20
 _NO_COMPRESSED_CERTIFICATES: Final = 1 << 34
@@ -138,8 +138,8 @@ class Trust:
     ) -> None:
         if record != _HANDSHAKE or direction != "read" or kind not in (_CERTIFICATE, _FINISHED):
             return
-        first = session.context
-        chosen = self._usual if kind == _CERTIFICATE else first
+        initial = session.context
+        chosen = self._usual if kind == _CERTIFICATE else initial
         if kind == _CERTIFICATE and len(data) <= MAX_CHAIN_BYTES:
             try:
                 chosen = self._choose(session, _certificates(data, version)) or chosen
@@ -147,11 +147,11 @@ class Trust:
                 session.problem = str(error)
             except ValueError as error:
                 session.problem = reasons.MALFORMED + str(error)
-        # The callback would run for every record. A session drops it when it is assigned a context
-        # that has none.
-        _CALLBACK.__set__(first, None)
+        # Detach the callback from this session, or it would run for every record. A session drops
+        # it when it is assigned a context that has none.
+        _CALLBACK.__set__(initial, None)
         session.context = chosen
-        _CALLBACK.__set__(first, self._on_message)
+        _CALLBACK.__set__(initial, self._on_message)
 
     def _choose(self, session: Any, chain: Sequence[bytes]) -> ssl.SSLContext | None:
         """Return the context in which OpenSSL should verify a chain; None for the usual one."""
@@ -189,19 +189,19 @@ class Trust:
 
 def _certificates(message: bytes, version: int) -> list[bytes]:
     """Split a Certificate message (RFC 5246, 7.4.2; RFC 8446, 4.4.2)."""
-    modern = version >= ssl.TLSVersion.TLSv1_3
-    at = 8 + int.from_bytes(message[4:5]) if modern else 7
-    found: list[bytes] = []
-    while at < len(message) and len(found) <= MAX_CHAIN_LENGTH:
+    is_tls13 = version >= ssl.TLSVersion.TLSv1_3
+    at = 8 + int.from_bytes(message[4:5]) if is_tls13 else 7
+    chain: list[bytes] = []
+    while at < len(message) and len(chain) <= MAX_CHAIN_LENGTH:
         start, at = at + 3, at + 3 + int.from_bytes(message[at : at + 3])
-        found.append(message[start:at])
-        if modern:  # skip its extensions
+        chain.append(message[start:at])
+        if is_tls13:  # skip its extensions
             at += 2 + int.from_bytes(message[at : at + 2])
-    return found
+    return chain
 
 
 def _is_standard(presented: Sequence[Certificate], anchors: Anchors) -> bool:
-    """Return whether OpenSSL accepts a chain whenever it is valid."""
+    """Return whether a chain is conventional enough that OpenSSL accepts it if it is valid."""
     if not _is_standard_leaf(presented[0]):
         return False
     for certificate in presented:
@@ -228,9 +228,9 @@ def _has_standard_usage(certificate: Certificate) -> bool:
 
 def _points_to(certificate: Certificate, issuer: Certificate) -> bool:
     """Return whether the authority key identifier fits an issuer, which may have been renewed."""
-    named = dict(certificate.extension(der.AUTHORITY_KEY_ID))
+    fields = dict(certificate.extension(der.AUTHORITY_KEY_ID))
     return (
-        (_KEY_ID not in named or issuer.key_id in (None, named[_KEY_ID]))
-        and (_SERIAL not in named or int.from_bytes(named[_SERIAL], signed=True) == issuer.serial)
-        and (_ISSUER not in named or named[_ISSUER] == der.encode(_DIRECTORY_NAME, issuer.issuer))
+        (_KEY_ID not in fields or issuer.key_id in (None, fields[_KEY_ID]))
+        and (_SERIAL not in fields or int.from_bytes(fields[_SERIAL], signed=True) == issuer.serial)
+        and (_ISSUER not in fields or fields[_ISSUER] == der.encode(_DIRECTORY_NAME, issuer.issuer))
     )

@@ -38,17 +38,13 @@ class Identity:
 
 
 def identify(certificate: bytes) -> Identity:
-    """Read a certificate (DER).
-
-    Raises:
-        Refused: it is not a certificate that can be read.
-    """
+    """Return the identity in a DER certificate. Raises `Refused` if it cannot be parsed."""
     try:
-        found = der.parse(certificate)
-        names = found.names
+        parsed = der.parse(certificate)
+        names = parsed.names
         return Identity(
-            found.serial,
-            found.common_name,
+            parsed.serial,
+            parsed.common_name,
             tuple(name.decode("ascii", "replace") for form, name in names if form == der.DNS),
             tuple(_address(name) for form, name in names if form == der.IP),
         )
@@ -58,8 +54,8 @@ def identify(certificate: bytes) -> Identity:
 
 def _address(address: str | bytes) -> str:
     """Return the canonical form of an IP address. Raises ValueError."""
-    found = ipaddress.ip_address(address)
-    return str(getattr(found, "ipv4_mapped", None) or found)
+    parsed = ipaddress.ip_address(address)
+    return str(getattr(parsed, "ipv4_mapped", None) or parsed)
 
 
 def read_revoked(data: bytes) -> frozenset[int]:
@@ -86,7 +82,7 @@ def check_revoked(presented: Sequence[bytes], revoked: frozenset[int]) -> None:
 def check_names(
     identity: Identity, *, common_names: Iterable[str] = (), hostnames: Iterable[str] = ()
 ) -> None:
-    """Raise `Refused` unless a certificate has one of the allowed names. None given: all may pass.
+    """Raise `Refused` if there are allowed names and the certificate has none of them.
 
     Args:
         hostnames: DNS names or IP addresses, compared with the subject alternative names only.
@@ -142,11 +138,11 @@ def _matches(pattern: str, host: str) -> bool:
     """Return whether a host matches a certificate's DNS name, whose first label may be ``*``."""
     if pattern == "*" or pattern.endswith("."):
         return pattern.lower() == host.lower()
-    wanted = pattern.lower().split(".")
-    given = host.lower().removesuffix(".").split(".")
-    if not all(given) or len(wanted) != len(given):
+    expected = pattern.lower().split(".")
+    labels = host.lower().removesuffix(".").split(".")
+    if not all(labels) or len(expected) != len(labels):
         return False
-    return wanted[1:] == given[1:] and wanted[0] in ("*", given[0])
+    return expected[1:] == labels[1:] and expected[0] in ("*", labels[0])
 
 
 def failure(reason: str | None, verify_code: int = 0) -> str:

@@ -15,7 +15,7 @@ from kvstore.dashboard.monitor.state import ClusterState, Comparison
 from kvstore.dashboard.monitor.survey import Response, Survey
 
 FRESH_S: Final = 0.3
-"""Callers within this time share one result."""
+"""How long a polled state is reused for other callers, seconds."""
 FAILED_MEMBER_WAIT_S: Final = 0.1
 """Time to wait for members that failed last time. A later response counts in the next round."""
 COMPARE_S: Final = 60.0
@@ -45,7 +45,7 @@ class ClusterMonitor:
         self._comparing: asyncio.Task[ClusterState] | None = None
 
     def recent(self, max_age_s: float) -> ClusterState | None:
-        """Return the last state, unless it is older than this."""
+        """Return the last polled state, or None if it is older than `max_age_s`."""
         return self._last if monotonic() - self._last_at < max_age_s else None
 
     async def state(self) -> ClusterState:
@@ -62,15 +62,15 @@ class ClusterMonitor:
             return state
 
     async def compare(self) -> ClusterState:
-        """Compare the data of the members that answered last. Later states keep the result."""
+        """Compare the data of the members that answered the last poll, and cache the result."""
         monitors = {m.url: m for m in [*self._given, *self._discovered.values()]}
         members = self._survey().comparable()
-        found = await compare([Replica(each, monitors[each.endpoint]) for each in members])
-        agreed = found.members and not found.groups
+        comparison = await compare([Replica(each, monitors[each.endpoint]) for each in members])
+        agreed = comparison.members and not comparison.groups
         self._compare_at = monotonic() + (COMPARE_S if agreed else RECOMPARE_S)
-        self._comparison = found
+        self._comparison = comparison
         rate = self._last.writes_per_s if self._last else None
-        return replace(self._survey().combined(found), writes_per_s=rate)
+        return replace(self._survey().combined(comparison), writes_per_s=rate)
 
     def compare_if_due(self) -> None:
         """Start a comparison in the background, unless one is running or recent."""
@@ -96,10 +96,10 @@ class ClusterMonitor:
 
     async def _discover(self) -> list[MemberMonitor]:
         """Monitor the members that no given endpoint covers; return the new monitors."""
-        wanted = self._survey().uncovered()
-        for url in self._discovered.keys() - wanted.keys():
+        urls = self._survey().uncovered()
+        for url in self._discovered.keys() - urls.keys():
             await self._discovered.pop(url).close()
-        new = {url: self._monitor(wanted[url]) for url in wanted if url not in self._discovered}
+        new = {url: self._monitor(urls[url]) for url in urls if url not in self._discovered}
         self._discovered |= new
         return list(new.values())
 

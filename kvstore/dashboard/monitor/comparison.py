@@ -34,7 +34,7 @@ PAGE_KEYS: Final = 16
 MAX_PAGES: Final = 64
 MAX_SAMPLE_BYTES: Final = 4 * 2**20
 SAMPLE_S: Final = 0.3
-"""No further page is read after this many pages, bytes per member, or seconds."""
+"""Limits of one sample: pages, bytes per member, and seconds."""
 ATTEMPTS: Final = 3
 """Attempts at a comparison, if compactions keep removing the chosen revision."""
 
@@ -78,7 +78,7 @@ class _Run:
         committed = max((self._replicas[id_].state.revision for id_ in self._current), default=0)
         for _ in range(ATTEMPTS):
             revisions = await self._revisions()
-            # A linearizable read cannot precede a revision that any member has shown before.
+            # A linearizable read must reach every revision seen before, or its member lacks data.
             reached = {i: revisions[i] >= committed for i in revisions if i in self._current}
             if len(set(reached.values())) > 1:
                 return _verdict("revision", committed, reached)
@@ -135,8 +135,9 @@ class _Run:
             return hashed
         sample = await self._sample(revision)
         if hashed and hashed.groups:
-            # Releases of etcd hash differently. And while no key is live, its hash includes what a
-            # compaction has yet to remove. Otherwise, a difference counts if it shows twice.
+            # Unequal hashes can be false alarms: etcd's releases hash differently, and with no live
+            # key the hash includes what a compaction has yet to remove. In those cases rely on the
+            # sample. In all others, hash again to confirm.
             versions = {replica.state.version for replica in self._replicas.values()}
             hashed = await self._hash(revision) if sample.keys and len(versions) == 1 else None
         if hashed is None or sample.groups:
@@ -193,16 +194,16 @@ class _Run:
         if not keys:
             return Comparison(reason="counting keys may be slow, and no recent change is readable")
         request = rpc_pb2.RangeRequest(revision=revision, serializable=True)
-        deadline, read, size = monotonic() + SAMPLE_S, 0, 0
+        deadline, keys_read, size = monotonic() + SAMPLE_S, 0, 0
         for key in keys:
             request.key = key
             pages = await self._ask("KV/Range", lambda _: request)
             digests = {id_: _digest(page) for id_, page in pages.items()}
-            read, size = read + 1, size + max(page.ByteSize() for page in pages.values())
+            keys_read, size = keys_read + 1, size + max(page.ByteSize() for page in pages.values())
             if _sample_is_done(digests, size, deadline):
                 break
         result = _verdict("recent", revision, digests)
-        result.sampled_keys = read
+        result.sampled_keys = keys_read
         return result
 
 
@@ -228,8 +229,8 @@ def _digest(page: rpc_pb2.RangeResponse) -> tuple[int, bytes]:
 
 
 def _verdict(method: str, revision: int, findings: Mapping[str, Hashable]) -> Comparison:
-    alike = defaultdict[Hashable, list[str]](list)
+    by_result = defaultdict[Hashable, list[str]](list)
     for id_, finding in findings.items():
-        alike[finding].append(id_)
-    groups = sorted(alike.values(), key=len, reverse=True) if len(alike) > 1 else []
+        by_result[finding].append(id_)
+    groups = sorted(by_result.values(), key=len, reverse=True) if len(by_result) > 1 else []
     return Comparison(method, revision, list(findings), groups)

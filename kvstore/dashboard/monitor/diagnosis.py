@@ -30,10 +30,10 @@ from kvstore.dashboard.monitor.words import listing
 MAX_LAG: Final = 10_000
 """Tolerated lag in entries. Members are polled at different times, which looks like lag."""
 QUOTA_WARNING_SHARE: Final = 0.8
-"""Share of the quota at which the server starts to warn, too."""
+"""Fraction of the quota from which usage is a problem. The server warns at the same level."""
 _STATUS: Final = "kvstore endpoint status --cluster -w table"
 FREE_SPACE: Final = "kvstore compaction --physical now && kvstore defrag --cluster"
-"""Defragmenting frees nothing before the compaction has ended."""
+"""The command that frees space. ``--physical`` waits, or the defragmentation would free nothing."""
 
 
 def summary_of(
@@ -49,21 +49,21 @@ def summary_of(
 
 
 def _availability(state: ClusterState) -> str:
-    quorum, heard = quorum_of(state), len(answering(state))
+    quorum, responders = quorum_of(state), len(answering(state))
     if quorum is Quorum.CONFIRMED:
         leader = next((m.name for m in state.members if m.id and m.id == state.leader), "")
         serving = _count_phrase(sum(member.serves for member in state.members), state, "serve")
         return f"{serving}; {leader} leads" if leader else serving
     if quorum is Quorum.ELSEWHERE:
         return "No member that answers serves, but others have a quorum"
-    if not heard:
+    if not responders:
         return "No member answers, so the state of the cluster is unknown"
-    some = _count_phrase(heard, state, "answer")
+    phrase = _count_phrase(responders, state, "answer")
     if quorum is Quorum.ELECTING:
-        return f"No leader: {some}, and a majority is connected"
+        return f"No leader: {phrase}, and a majority is connected"
     if quorum is Quorum.LOST:
-        return f"No quorum{' in reach' * may_serve_unseen(state)}: {some}, and none has a leader"
-    return f"The quorum is unknown: {some}, but no read confirms it"
+        return f"No quorum{' in reach' * may_serve_unseen(state)}: {phrase}, and none has a leader"
+    return f"The quorum is unknown: {phrase}, but no read confirms it"
 
 
 def _count_phrase(count: int, state: ClusterState, verb: str) -> str:
@@ -73,22 +73,22 @@ def _count_phrase(count: int, state: ClusterState, verb: str) -> str:
 
 def comparison_of(state: ClusterState) -> str:
     """Return in one sentence which data was compared."""
-    found = state.comparison
-    if found.method == "none":
-        return f"Data was not compared: {found.reason}."
-    sample = f"key counts and {found.sampled_keys or 0:,} of {found.keys or 0:,} keys"
+    check = state.comparison
+    if check.method == "none":
+        return f"Data was not compared: {check.reason}."
+    sample = f"key counts and {check.sampled_keys or 0:,} of {check.keys or 0:,} keys"
     what = {
         "hash": "hashes of all keys",
         "sample": sample,
-        "recent": f"only {found.sampled_keys} of the keys changed last",
+        "recent": f"only {check.sampled_keys} of the keys changed last",
         "revision": "only revisions",
-    }[found.method]
-    everyone = set(found.members) == {member.id for member in state.members}
-    who = f"all {len(found.members)} members" if everyone else _names(found.members, state)
-    if found.only_sampled:
-        who += f", and {sample} on {_names(found.only_sampled, state)},"
-    result = "they differ" if found.groups else "no difference"
-    return f"Compared {what} on {who} at revision {found.revision:,}: {result}."
+    }[check.method]
+    everyone = set(check.members) == {member.id for member in state.members}
+    who = f"all {len(check.members)} members" if everyone else _names(check.members, state)
+    if check.only_sampled:
+        who += f", and {sample} on {_names(check.only_sampled, state)},"
+    result = "they differ" if check.groups else "no difference"
+    return f"Compared {what} on {who} at revision {check.revision:,}: {result}."
 
 
 def _names(ids: Sequence[str], state: ClusterState) -> str:
@@ -137,16 +137,16 @@ def _silence(member: MemberState) -> str:
 
 
 def _data_problems(state: ClusterState) -> Iterator[Problem]:
-    found = state.comparison
-    if not found.groups:
+    check = state.comparison
+    if not check.groups:
         return
-    largest, *others = found.groups
-    at = f"at revision {found.revision:,}"
-    command = f"kvstore endpoint hashkv --cluster --rev={found.revision} -w table"
-    if found.method == "revision":
+    largest, *others = check.groups
+    at = f"at revision {check.revision:,}"
+    command = f"kvstore endpoint hashkv --cluster --rev={check.revision} -w table"
+    if check.method == "revision":
         command = _STATUS
     if doubt := _doubt_about_data(state):
-        text = f"The data of {_names(found.members, state)} differs {at}. Which is right is unknown"
+        text = f"The data of {_names(check.members, state)} differs {at}. Which is right is unknown"
         yield with_quorum(state.quorum, "data", f"{text}: {doubt}.", "Solve that first.", command)
         return
     if _is_majority(largest, state):
@@ -158,7 +158,7 @@ def _data_problems(state: ClusterState) -> Iterator[Problem]:
         stop = f"Stop {'each odd member' if odd[1:] else 'it'}"
     else:
         cause = (
-            f"The data of {_names(found.members, state)} differs {at}, and no majority agrees."
+            f"The data of {_names(check.members, state)} differs {at}, and no majority agrees."
             " Save a snapshot of each, and decide which is right."
         )
         stop = "Then stop each wrong member"
@@ -177,13 +177,13 @@ def _is_majority(ids: Sequence[str], state: ClusterState) -> bool:
 
 def _doubt_about_data(state: ClusterState) -> str:
     """Return why it is unknown which member has the wrong data, or ""."""
-    found = state.comparison
+    comparison = state.comparison
     if state.member_list == "unknown":
         return "no member list tells which members were left out"
     if any(map(refuses_fork, state.members)):
         return "members are on different branches"
-    left_out = sorted(_started_voters(state) - set(found.members))
-    if left_out and not _is_majority(found.groups[0], state):
+    left_out = sorted(_started_voters(state) - set(comparison.members))
+    if left_out and not _is_majority(comparison.groups[0], state):
         return f"{_names(left_out, state)} could not be compared"
     return ""
 
@@ -308,7 +308,7 @@ def _member_problems(member: MemberState, state: ClusterState) -> Iterator[Probl
 
 
 def _unstarted(member: MemberState, state: ClusterState) -> Problem:
-    """Advise a removal only if the quorum says that the member has never served, nor runs now."""
+    """Describe an unstarted member. Advise removal only if serving voters show it is absent."""
     witnesses = [voter for voter in _serving_voters(state) if voter.has_metrics]
     connected = any(other.peers.get(member.id) for other in state.members)
     if state.member_list == "current" and witnesses and not connected:
@@ -320,11 +320,11 @@ def _unstarted(member: MemberState, state: ClusterState) -> Problem:
 
 def _unreachable(state: ClusterState) -> dict[str, list[str]]:
     """Map a member's id to the names of the members that cannot reach it at its peer URL."""
-    found = defaultdict[str, list[str]](list)
+    reporters = defaultdict[str, list[str]](list)
     for member in answering(state):
         for id_ in member.unreachable_peers:
-            found[id_].append(member.name)
-    return found
+            reporters[id_].append(member.name)
+    return reporters
 
 
 def _peer_url_problems(state: ClusterState) -> Iterator[Problem]:

@@ -32,7 +32,7 @@ class Quorum(Enum):
     CLAIMED = auto()
     """A voter says that it has a leader, but no read was answered."""
     UNKNOWN = auto()
-    """A member's report is missing, which might show a leader, or newer data."""
+    """A member has not reported, and it might have a leader or newer data."""
     ELECTING = auto()
     """No member has a leader, but a majority is connected."""
     LOST = auto()
@@ -58,7 +58,7 @@ def answering(state: ClusterState) -> list[MemberState]:
 
 
 def claiming_a_leader(state: ClusterState) -> list[MemberState]:
-    """Return the voters that report a leader. Learners never campaign, so keep a dead one."""
+    """Return the voters that report a leader. A learner may go on reporting a dead leader."""
     return [member for member in answering(state) if member.has_leader and not member.learner]
 
 
@@ -69,9 +69,9 @@ def without_metrics(state: ClusterState) -> list[MemberState]:
 
 def connected_but_silent(state: ClusterState) -> set[str]:
     """Return the ids of the members that are known to run, but did not answer this client."""
-    heard = answering(state)
-    connected = {id_ for member in heard for id_ in _connected(member)} & _silent(state)
-    if any(member.is_kvstore for member in heard) or all(member.learner for member in heard):
+    reached = answering(state)
+    connected = {id_ for member in reached for id_ in _connected(member)} & _silent(state)
+    if any(member.is_kvstore for member in reached) or all(member.learner for member in reached):
         return connected
     # etcd 3.5 goes on listing a frozen or powered-off peer as connected. So such a peer counts as
     # down if it has not responded, and a voter has no leader.
@@ -97,7 +97,7 @@ def _connected(member: MemberState) -> set[str]:
 
 
 def _ids(state: ClusterState) -> set[str]:
-    """Return all member ids, from metrics if the list is unknown: its login needs a quorum."""
+    """Return all member ids. Use metrics if MemberList failed, as its login needs a quorum."""
     ids = {member.id for member in state.members if member.id}
     if state.member_list == "unknown":
         ids |= {id_ for member in answering(state) for id_ in (*member.peers, *member.known_peers)}

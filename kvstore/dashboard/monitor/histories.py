@@ -45,13 +45,13 @@ def main_incarnation(responses: Sequence[tuple[MemberState, int]]) -> str:
     Args:
         responses: each endpoint's state, and the length of its member list.
     """
-    known = [(state, listed) for state, listed in responses if state.history]
+    reports = [(state, size) for state, size in responses if state.history]
 
     def weight(response: tuple[MemberState, int]) -> tuple[int, int, bool]:
-        state, listed = response
-        return len({s.id for s, _ in known if s.history == state.history}), listed, state.serves
+        state, size = response
+        return len({s.id for s, _ in reports if s.history == state.history}), size, state.serves
 
-    return max(known, key=weight)[0].history if known else ""
+    return max(reports, key=weight)[0].history if reports else ""
 
 
 def is_foreign(state: MemberState, history: str) -> bool:

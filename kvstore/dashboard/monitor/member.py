@@ -35,7 +35,7 @@ HEALTH_KEY: Final = b"health"
 SCRAPE_S: Final = 3.0
 """Interval between scrapes of a healthy member. Each keeps it busy for milliseconds."""
 SLOW_SHARE: Final = 0.1
-"""Share of the timeout after which a member that has not answered is scraped meanwhile."""
+"""Fraction of the timeout after which ``/metrics`` is scraped while the RPCs are still pending."""
 _ALARM: Final = re.compile(r"(?:memberID:(\d+)\s+)?alarm:(\w+)")
 _NOT_ON_LEARNER: Final = NOT_SUPPORTED_FOR_LEARNER.message.removeprefix("etcdserver: ")
 _FSYNC: Final = "etcd_disk_wal_fsync_duration_seconds"
@@ -97,7 +97,7 @@ class MemberMonitor:
         await self._scraper.close()
 
     async def call(self, name: str, request: Any) -> Any:
-        """Call a unary RPC, which does not count in the rate of reads. Raises ClientError."""
+        """Call a unary RPC, and leave it out of the reported read rate. Raises ClientError."""
         self._own_reads += name == "KV/Range"
         return await self._client.call(name, request)
 
@@ -159,7 +159,7 @@ class MemberMonitor:
         self.state = state
 
     async def _list_alarms(self, state: MemberState) -> None:
-        """List alarms if Status failed: it needs root in etcd. Cached, as it adds a log entry."""
+        """Call Alarm, for users who may not call Status. Cached: each call adds a log entry."""
         if self._alarms is None or monotonic() >= self._alarms_at + SCRAPE_S:
             self._alarms = await self._try("Maintenance/Alarm", rpc_pb2.AlarmRequest())
             self._alarms_at = monotonic()
@@ -218,7 +218,7 @@ class MemberMonitor:
         if (ranges := growth("etcd_mvcc_range_total")) is not None:
             reads_per_s = max(ranges - self._own_reads, 0) / (now - self._scraped_at)
         seconds, count = growth(f"{_FSYNC}_sum"), growth(f"{_FSYNC}_count")
-        if not count:  # an idle member: the mean since its start
+        if not count:  # no recent fsync, so use the mean since the member's start
             seconds, count = metrics.value(f"{_FSYNC}_sum"), metrics.value(f"{_FSYNC}_count")
         if count and seconds is not None:
             fsync_ms = 1000 * seconds / count

@@ -89,7 +89,7 @@ class Scraper:
             return Metrics()
 
     def _reload(self) -> None:
-        """Read the TLS files again, which may have been renewed. A pipe can be read only once."""
+        """Reload the TLS files, which may have been renewed, unless one of them is a pipe."""
         if self._tls and all(os.path.isfile(path) for path in astuple(self._tls) if path):
             with contextlib.suppress(OSError):
                 self._context = _context(self._tls)

@@ -25,10 +25,9 @@ _IF_GONE: Final = 'If most members are gone for good, see "Lost quorum" in the m
 
 
 def quorum_problem(state: ClusterState, *, comparable: bool) -> Problem | None:
-    """Return the problem of a quorum that is not confirmed, unless other problems explain it.
+    """Return the problem of an unconfirmed quorum, unless other problems explain it.
 
-    Args:
-        comparable: all logs are of one cluster incarnation, so one of them is the newest.
+    `comparable` means that all logs are of one cluster incarnation, so one of them is the newest.
     """
     match quorum_of(state):
         case Quorum.ELSEWHERE:

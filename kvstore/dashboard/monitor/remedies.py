@@ -14,7 +14,7 @@ WAIT_LONGER: Final = "kvstore status --dial-timeout=30s"
 
 
 def with_quorum(quorum: bool, kind: str, cause: str, remedy: str, command: str) -> Problem:
-    """Return a problem whose remedy or command works only in a cluster that serves."""
+    """Return a problem with its remedy, or without it if the quorum that it needs is missing."""
     if quorum:
         return Problem(kind, f"{cause} {remedy}", command)
     return Problem(kind, f"{cause} The remedy needs a member that serves.", CHECK_AGAIN)

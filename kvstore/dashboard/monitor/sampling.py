@@ -24,7 +24,7 @@ class Span(NamedTuple):
 
 
 def spans() -> Generator[Span, rpc_pb2.RangeResponse, None]:
-    """Yield the whole key space, then parts of the largest unread span. Send back each page."""
+    """Yield all keys, then parts of the largest unread span. The caller sends each page read."""
     unread: list[tuple[int, Span, bytes, bytes]] = []
 
     def note(span: Span, page: rpc_pb2.RangeResponse) -> None:

@@ -30,7 +30,7 @@ def explain_silence(error: grpc.RpcError) -> str:
     details = str(error.details()).removesuffix(": OK")
     hint = next((hint for sign, hint in _HINTS.items() if sign in details), "")
     cause = details.rpartition(": ")[2]
-    # The resolver puts its errors in brackets, of which only the closing ones are left here.
+    # The resolver puts its errors in brackets. Strip those whose opening bracket was cut off.
     return (cause if "[" in cause else cause.rstrip("]")) + hint
 
 

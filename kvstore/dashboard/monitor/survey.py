@@ -19,7 +19,7 @@ from kvstore.dashboard.monitor.waiting import FORK
 from kvstore.pb import rpc_pb2
 
 CONNECT_S: Final = 5.0
-"""Time after its start in which a member may not have connected to all peers yet."""
+"""How long after its start a member may lack peer connections without being reported."""
 
 
 class Response(NamedTuple):
@@ -43,7 +43,7 @@ class Survey:
     def __init__(
         self, given: Sequence[Response], discovered: Sequence[Response], *, secure: bool = False
     ) -> None:
-        """`secure`: the given endpoints use TLS, so the password must go to no plain URL."""
+        """`secure`: the given endpoints use TLS, so skip plain URLs to protect the password."""
         responses = [*given, *discovered]
         self._secure = secure
         self._given = [response.state for response in given]
@@ -72,12 +72,12 @@ class Survey:
         """Return the client URLs of the members that no given endpoint covers."""
         urls = {state.endpoint for state in self._given}
         ids = {state.id for state in self._given if not self._foreign(state)}
-        wanted: dict[str, Endpoint] = {}
+        endpoints: dict[str, Endpoint] = {}
         for member in self._member_list:
             advertised = self._advertised(member)
             if urls.isdisjoint(advertised) and f"{member.ID:x}" not in ids:
-                wanted |= advertised
-        return wanted
+                endpoints |= advertised
+        return endpoints
 
     def comparable(self) -> list[MemberState]:
         """Return the members that answer and should have the same data."""
@@ -100,7 +100,7 @@ class Survey:
         if leader := max(leaders, key=lambda member: member.term, default=None):
             state.leader, state.term = leader.id, leader.term
             for member in own:
-                forked = (member.id, FORK) in leader.refused_peers  # so indexes are unrelated
+                forked = (member.id, FORK) in leader.refused_peers  # its log is not comparable
                 if (
                     leader.commit_index is not None
                     and member.applied_index is not None
@@ -124,27 +124,27 @@ class Survey:
 
     def _advertised(self, member: rpc_pb2.Member) -> dict[str, Endpoint]:
         """Return a member's usable client URLs."""
-        found = {}
+        endpoints = {}
         for url in member.clientURLs:
             with contextlib.suppress(InvalidSetting):
                 endpoint = parse_endpoint(url)
                 if endpoint.secure or not self._secure:
-                    found[url_of(endpoint, tls=False)] = endpoint
-        return found
+                    endpoints[url_of(endpoint, tls=False)] = endpoint
+        return endpoints
 
     def _members(self) -> tuple[list[MemberState], list[MemberState]]:
         """Return the members, and the given endpoints that belong to none of them."""
         members, strays = [], self._given
         for member in self._member_list:
             id_, urls = f"{member.ID:x}", self._advertised(member)
-            own = [
+            matches = [
                 s
                 for s in self._states
                 if s.id == id_ or (s.endpoint in urls and not self._shows_its_id(s))
             ]
-            strays = [s for s in strays if s not in own]
-            if own:
-                state = max(own, key=lambda s: (s.answers, not self._foreign(s), s.serves))
+            strays = [s for s in strays if s not in matches]
+            if matches:
+                state = max(matches, key=lambda s: (s.answers, not self._foreign(s), s.serves))
             else:
                 url = next(iter(member.clientURLs), "")
                 error = "another member answers there" if urls else "it has no TLS address"
@@ -161,12 +161,13 @@ class Survey:
 
 
 def _link(one: MemberState, other: MemberState) -> Link:
-    """A link is down if either end says so, or if the ends have had time and never connected."""
+    """Return the link, which is down if either end says so or they have not connected in time."""
     ends = one.id, other.id
     if OTHER_INCARNATION in (one.error, other.error):
         return Link(ends, False)
     if reports := {one.peers.get(other.id), other.peers.get(one.id)} - {None}:
         return Link(ends, all(reports))
-    # Only listed members have peer URLs. Other endpoints may be one member, or of two clusters.
+    # Require peer URLs, which only listed members have. Two unlisted endpoints may be the same
+    # member, or belong to different clusters.
     settled = all(m.serves and m.peer_urls and (m.uptime_s or 0) >= CONNECT_S for m in (one, other))
     return Link(ends, False if settled else None)

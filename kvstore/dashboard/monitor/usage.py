@@ -21,8 +21,9 @@ from kvstore.pb import kv_pb2
 
 ROWS: Final = 10
 MAX_NAMES: Final = 50_000
-"""Keys, and prefixes, that are counted at a time. Beyond that, the smallest and deepest count only
-for the prefix above. So totals are exact, but a row may lack what it had while it was small."""
+"""Most keys, and most prefixes, that are tracked at a time. Beyond that, the smallest keys and
+deepest prefixes are merged into their parent prefix. Totals stay exact, but a row may be too
+low."""
 _PAGE_BYTES: Final = 4096
 _PAGE_HEADER_BYTES: Final = 16
 _VERSION_BYTES: Final = 28
@@ -51,11 +52,11 @@ class Row:
 
 @dataclass(frozen=True, slots=True)
 class Usage:
-    """A database's space usage. A field is None if the user lacks the permission to read it.
+    """A database's space usage. `db_bytes` and `free_bytes` are None if Status is denied.
 
     Attributes:
-        prefixes: the largest ones at the first level where the keys diverge. The prefix that they
-            share stands for the keys directly under it.
+        prefixes: the largest ones at the first level where the keys diverge. The row of their
+            common prefix counts only the keys directly under it.
         free_bytes: the space that a defragmentation would free now.
         compactable_bytes: the further space that it would free after a compaction.
     """
@@ -73,8 +74,8 @@ class Usage:
 def stored_bytes(kv: kv_pb2.KeyValue) -> int:
     """Return a version's size on disk. One that cannot share a page takes whole pages."""
     size = kv.ByteSize() + _VERSION_BYTES
-    if (sharing := (_PAGE_BYTES - _PAGE_HEADER_BYTES) // size) >= 2:
-        return _PAGE_BYTES // sharing
+    if (per_page := (_PAGE_BYTES - _PAGE_HEADER_BYTES) // size) >= 2:
+        return _PAGE_BYTES // per_page
     return -(-size // _PAGE_BYTES) * _PAGE_BYTES
 
 

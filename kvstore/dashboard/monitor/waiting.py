@@ -21,11 +21,11 @@ FORK_CAUSE: Final = (
 def reasons(state: ClusterState) -> dict[str, str]:
     """Return why members wait, by id: ``new``, ``provisional``, ``moved`` or ``branch``."""
     serving = {member.id for member in state.members if member.serves}
-    found = {id_: reason for member in state.members for id_, reason in member.waiting}
+    by_id = {id_: reason for member in state.members for id_, reason in member.waiting}
     for member in state.members:
         if member.serves and not member.learner:
-            found |= {id_: reason for id_, reason in member.refused_peers if reason == FORK}
-    return {id_: reason for id_, reason in found.items() if id_ not in serving}
+            by_id |= {id_: reason for id_, reason in member.refused_peers if reason == FORK}
+    return {id_: reason for id_, reason in by_id.items() if id_ not in serving}
 
 
 def serves_elsewhere(state: ClusterState) -> bool:

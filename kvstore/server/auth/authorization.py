@@ -20,7 +20,8 @@ from kvstore.server.auth.tokens import Identity
 class _Outdated(Ranges):
     """Ranges of a caller who was identified before the last change of users or roles.
 
-    Only requests that ask for keys are refused then. Others do not depend on the revision (AUT-16).
+    They refuse every request that needs a key permission. Others do not depend on the revision
+    (AUT-16).
     """
 
     __slots__ = ()

@@ -189,12 +189,12 @@ def may_queue(
     grants: Grants, request: lock_pb2.LockRequest | election_pb2.CampaignRequest, leases: Leases
 ) -> bool:
     """Require READ on the whole queue, and WRITE on the caller's waiter key."""
-    first, end = _queue(request.name)
+    start, end = _queue(request.name)
     if request.lease:
-        own = grants.write.covers(first + b"%x" % request.lease)
+        writable = grants.write.covers(start + b"%x" % request.lease)
     else:
-        own = grants.write.covers(first, end)  # the server will choose the lease
-    return own and grants.read.covers(first, end) and may_attach(grants, request.lease, leases)
+        writable = grants.write.covers(start, end)  # the server will choose the lease
+    return writable and grants.read.covers(start, end) and may_attach(grants, request.lease, leases)
 
 
 def may_unlock(grants: Grants, request: lock_pb2.UnlockRequest, leases: Leases) -> bool:

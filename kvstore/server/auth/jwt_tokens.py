@@ -31,9 +31,9 @@ from kvstore.api.errors import INVALID_AUTH_TOKEN, VERIFY_ONLY, EtcdError
 from kvstore.server.auth.tokens import Identity
 
 TTL_S: Final = 300.0
-"""Default of the option ttl."""
+"""Default lifetime of a JWT: the option ``ttl`` of --auth-token."""
 MAX_VERIFIED: Final = 10_000
-"""Maximum number of tokens remembered as valid. When it is reached, all are checked again."""
+"""Most verified tokens that are cached. A full cache is cleared."""
 
 PrivateKey = rsa.RSAPrivateKey | ec.EllipticCurvePrivateKey | ed25519.Ed25519PrivateKey
 PublicKey = rsa.RSAPublicKey | ec.EllipticCurvePublicKey | ed25519.Ed25519PublicKey
@@ -90,8 +90,7 @@ class JwtTokens:
     def issue(self, identity: Identity, letters: str, index: int, now: float) -> str:
         """Return a signed token. `letters` and `index` are for simple tokens only.
 
-        Raises:
-            EtcdError: VERIFY_ONLY.
+        Raises EtcdError: VERIFY_ONLY.
         """
         if self._signing_key is None:
             raise EtcdError(VERIFY_ONLY)
@@ -104,11 +103,11 @@ class JwtTokens:
 
     def identify(self, token: str, revision: int, now: float) -> Identity:
         """Return user and auth revision as the token states them; see `Tokens`."""
-        known = self._verified.get(token)
-        if known is None:
-            known = self._verify(token, now)
-        identity, end = known
-        if now >= end:
+        cached = self._verified.get(token)
+        if cached is None:
+            cached = self._verify(token, now)
+        identity, expires_at = cached
+        if now >= expires_at:
             self._verified.pop(token, None)
             raise EtcdError(INVALID_AUTH_TOKEN)
         return identity
@@ -129,9 +128,9 @@ class JwtTokens:
             claims = json.loads(content, parse_constant=_refuse_constant)
             user = claims["username"]
             identity = Identity(user, int(_number(claims["revision"])))
-            end = _number(claims["exp"]) if "exp" in claims else math.inf
-            begin = _number(claims["nbf"]) if "nbf" in claims else 0.0
-            if not isinstance(user, str) or begin > now:
+            expires_at = _number(claims["exp"]) if "exp" in claims else math.inf
+            not_before = _number(claims["nbf"]) if "nbf" in claims else 0.0
+            if not isinstance(user, str) or not_before > now:
                 raise EtcdError(INVALID_AUTH_TOKEN)
         except (
             jwt.PyJWTError,
@@ -144,8 +143,8 @@ class JwtTokens:
             raise EtcdError(INVALID_AUTH_TOKEN) from None
         if len(self._verified) >= MAX_VERIFIED:
             self._verified.clear()
-        self._verified[token] = identity, end
-        return identity, end
+        self._verified[token] = identity, expires_at
+        return identity, expires_at
 
 
 def _number(claim: object) -> float:

@@ -19,11 +19,11 @@ MAX_COST: Final = 31
 DEFAULT_COST: Final = 10
 """Default of --bcrypt-cost. Each step doubles the time."""
 MAX_PASSWORD_BYTES: Final = 72
-"""bcrypt ignores the rest of a longer password."""
+"""Longest password. bcrypt would ignore any further bytes."""
 
 _HASH_BYTES: Final = 60
 _NO_HASH: Final = "$2b$%02d$" + "." * 53
-"""A hash that no password is known to have."""
+"""A dummy hash to check for unknown users. No known password matches it."""
 
 Request = TypeVar("Request", AuthUserAddRequest, AuthUserChangePasswordRequest)
 
@@ -34,11 +34,7 @@ def usable_cost(cost: int) -> int:
 
 
 def hash_password(password: str, cost: int = DEFAULT_COST) -> str:
-    """Return the bcrypt hash of a new password.
-
-    Raises:
-        EtcdError: PASSWORD_TOO_LONG.
-    """
+    """Return the bcrypt hash of a new password. Raises EtcdError: PASSWORD_TOO_LONG."""
     secret = password.encode()
     if len(secret) > MAX_PASSWORD_BYTES:
         raise EtcdError(PASSWORD_TOO_LONG)
@@ -48,8 +44,7 @@ def hash_password(password: str, cost: int = DEFAULT_COST) -> str:
 def without_password(request: Request, cost: int = DEFAULT_COST) -> Request:
     """Return the request for the log: it has the hash instead of the password (AUT-06).
 
-    Raises:
-        EtcdError: PASSWORD_TOO_LONG.
+    Raises EtcdError: PASSWORD_TOO_LONG.
     """
     entry = type(request)()
     entry.CopyFrom(request)

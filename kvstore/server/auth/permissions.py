@@ -55,8 +55,8 @@ class Permissions:
 
     def of(self, user: str) -> Grants:
         """Return the grants of a user, `NOBODY` for unknown names."""
-        known = self._known.get(user)
-        return known if known is not None else self._build(user)
+        cached = self._known.get(user)
+        return cached if cached is not None else self._build(user)
 
     def _build(self, name: str) -> Grants:
         user = self._users.get(name)

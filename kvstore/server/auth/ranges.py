@@ -50,7 +50,7 @@ class Ranges:
                 does the same; there it depends on the shape of a tree.)
         """
         bounds = self._bounds
-        at = bisect_right(bounds, key)
-        if not at & 1:
+        position = bisect_right(bounds, key)
+        if not position & 1:
             return False
-        return not end or at == len(bounds) or (end != FROM_KEY and end <= bounds[at])
+        return not end or position == len(bounds) or (end != FROM_KEY and end <= bounds[position])

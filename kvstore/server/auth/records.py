@@ -63,7 +63,7 @@ def encode_user(user: User) -> bytes:
 
 
 def decode_user(value: bytes) -> User:
-    """Raise ValueError or protobuf's DecodeError if the value is not a user."""
+    """Parse a user. Raises ValueError or protobuf's DecodeError."""
     name, password, roles, no_password = "", b"", [], False
     for number, content in _fields(value):
         if number == _NAME:
@@ -78,13 +78,13 @@ def decode_user(value: bytes) -> User:
 
 
 def encode_role(role: Role) -> bytes:
-    # AuthRoleGetResponse has permissions in the same field, and encodes thousands in one call.
+    # AuthRoleGetResponse uses the same field number, so it can encode all permissions in one call.
     permissions = AuthRoleGetResponse(perm=role.permissions).SerializeToString()
     return _field(_NAME, role.name.encode()) + permissions
 
 
 def decode_role(value: bytes) -> Role:
-    """Raise ValueError or protobuf's DecodeError if the value is not a role."""
+    """Parse a role. Raises ValueError or protobuf's DecodeError."""
     name, permissions = "", []
     for number, content in _fields(value):
         if number == _NAME:
@@ -106,14 +106,14 @@ def _field(number: int, content: bytes) -> bytes:
 
 def _fields(value: bytes) -> Iterator[tuple[int, bytes]]:
     """Yield (number, content). Raises ValueError."""
-    at = 0
-    while at < len(value):
-        tag, at = _varint(value, at)
-        length, at = _varint(value, at)
-        if tag & 7 != _LENGTH_DELIMITED or at + length > len(value):
-            raise ValueError(f"there is no valid field before byte {at}")
-        yield tag >> 3, value[at : at + length]
-        at += length
+    offset = 0
+    while offset < len(value):
+        tag, offset = _varint(value, offset)
+        length, offset = _varint(value, offset)
+        if tag & 7 != _LENGTH_DELIMITED or offset + length > len(value):
+            raise ValueError(f"there is no valid field before byte {offset}")
+        yield tag >> 3, value[offset : offset + length]
+        offset += length
 
 
 def _varint(value: bytes, at: int) -> tuple[int, int]:

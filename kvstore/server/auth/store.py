@@ -93,7 +93,7 @@ class AuthStore:
     # Turning authentication on and off.
 
     def auth_enable(self) -> None:
-        """Check requests from now on. Does nothing if they are checked already (AUT-01).
+        """Turn authentication on, if it is off (AUT-01).
 
         The auth revision stays (AUT-21).
 
@@ -119,7 +119,7 @@ class AuthStore:
         self.tokens.clear()
         self._raise_revision()
 
-    # Logging in: the hash is checked outside the log, then an entry says who may have a token.
+    # Logging in: the password is verified outside the log, then a log entry issues the token.
 
     def password_hash(self, name: str) -> bytes:
         """Return the user's bcrypt hash; empty for unknown users.
@@ -142,8 +142,7 @@ class AuthStore:
     def check_login(self, name: str) -> None:
         """Check, when the login's entry is applied, that the user may still have a token.
 
-        Raises:
-            EtcdError: AUTH_NOT_ENABLED, AUTH_FAILED.
+        Raises EtcdError: AUTH_NOT_ENABLED, AUTH_FAILED.
         """
         if not self.enabled:
             raise EtcdError(errors.AUTH_NOT_ENABLED)
@@ -154,8 +153,7 @@ class AuthStore:
     def user_add(self, request: rpc_pb2.AuthUserAddRequest) -> None:
         """Add a user. The request has a hash instead of a password; see `passwords`.
 
-        Raises:
-            EtcdError: USER_EMPTY, AUTH_NAME_TOO_LONG, USER_ALREADY_EXIST (AUT-04).
+        Raises EtcdError: USER_EMPTY, AUTH_NAME_TOO_LONG, USER_ALREADY_EXIST (AUT-04).
         """
         _check_name(request.name, errors.USER_EMPTY)
         if request.name in self._users:
@@ -229,14 +227,12 @@ class AuthStore:
         return self._user(name).roles
 
     def user_list(self) -> list[str]:
-        """Return the names of all users, ascending."""
         return sorted(self._users)
 
     def role_add(self, request: rpc_pb2.AuthRoleAddRequest) -> None:
         """Add a role without permissions.
 
-        Raises:
-            EtcdError: ROLE_EMPTY, AUTH_NAME_TOO_LONG, ROLE_ALREADY_EXIST (AUT-04).
+        Raises EtcdError: ROLE_EMPTY, AUTH_NAME_TOO_LONG, ROLE_ALREADY_EXIST (AUT-04).
         """
         _check_name(request.name, errors.ROLE_EMPTY)
         if request.name in self._roles:
@@ -278,11 +274,11 @@ class AuthStore:
         permissions = list(role.permissions)
         first = bisect_left(permissions, new.key, key=_KEY)
         end = bisect_right(permissions, new.key, key=_KEY)
-        same = [at for at in range(first, end) if _same_interval(permissions[at], new)]
-        if same:
-            permissions[same[0]] = new
-            for at in reversed(same[1:]):  # a snapshot of etcd may bring more than one
-                del permissions[at]
+        matches = [i for i in range(first, end) if _same_interval(permissions[i], new)]
+        if matches:
+            permissions[matches[0]] = new
+            for i in reversed(matches[1:]):  # a snapshot of etcd may bring more than one
+                del permissions[i]
         else:
             permissions.insert(end, new)
         self._put_role(replace(role, permissions=tuple(permissions)))
@@ -291,8 +287,7 @@ class AuthStore:
     def role_revoke_permission(self, request: rpc_pb2.AuthRoleRevokePermissionRequest) -> None:
         """Remove the permission for exactly this interval (AUT-09).
 
-        Raises:
-            EtcdError: ROLE_NOT_FOUND, PERMISSION_NOT_GRANTED.
+        Raises EtcdError: ROLE_NOT_FOUND, PERMISSION_NOT_GRANTED.
         """
         role = self._role(request.role)
         kept = tuple(old for old in role.permissions if not _same_interval(old, request))
@@ -307,7 +302,6 @@ class AuthStore:
         return (ROOT_PERMISSION,) if name == ROOT else role.permissions
 
     def role_list(self) -> list[str]:
-        """Return the names of all roles, ascending."""
         return sorted(self._roles)
 
     def _user(self, name: str) -> User:

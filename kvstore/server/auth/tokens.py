@@ -25,7 +25,7 @@ MAX_TOKENS: Final = 100_000
 """Maximum number of tokens, about 30 MB; beyond it, the least recently used is evicted. bcrypt
 allows a member some 15,000 logins in `TTL_S`, so only a longer TTL reaches the limit."""
 RENEWAL_SHARE: Final = 0.01
-"""A use within this share of the TTL after the last renewal does not renew the token again."""
+"""Least time between two renewals of a token, as a fraction of the TTL."""
 
 
 class Identity(NamedTuple):
@@ -65,8 +65,7 @@ class Tokens(Protocol):
     def identify(self, token: str, revision: int, now: float) -> Identity:
         """Return who a token belongs to. `revision` is the current auth revision.
 
-        Raises:
-            EtcdError: INVALID_AUTH_TOKEN.
+        Raises EtcdError: INVALID_AUTH_TOKEN.
         """
 
     def forget_user(self, user: str) -> None:
@@ -101,7 +100,7 @@ class SimpleTokens:
         self._renewal_s = ttl_s * RENEWAL_SHARE
         self._limit = limit
         self._tokens: OrderedDict[str, tuple[Identity, float]] = OrderedDict()
-        """Identity and time of the last renewal, by token, the longest unused first."""
+        """Token -> (identity, time of its last renewal), least recently used first."""
 
     def issue(self, identity: Identity, letters: str, index: int, now: float) -> str:
         self._drop_expired(now)
@@ -113,11 +112,11 @@ class SimpleTokens:
 
     def identify(self, token: str, revision: int, now: float) -> Identity:
         """Return the user, at the current revision, and renew the token; see `Tokens`."""
-        found = self._tokens.get(token)
-        if found is None:
+        entry = self._tokens.get(token)
+        if entry is None:
             raise EtcdError(INVALID_AUTH_TOKEN)
-        identity, renewed = found
-        unused_s = now - renewed
+        identity, renewed_at = entry
+        unused_s = now - renewed_at
         if unused_s >= self._ttl_s:
             raise EtcdError(INVALID_AUTH_TOKEN)
         if unused_s > self._renewal_s or identity.revision != revision:
@@ -140,7 +139,7 @@ class SimpleTokens:
 
     def _drop_expired(self, now: float) -> None:
         while self._tokens:
-            token, (_, renewed) = next(iter(self._tokens.items()))
-            if now - renewed < self._ttl_s:
+            token, (_, renewed_at) = next(iter(self._tokens.items()))
+            if now - renewed_at < self._ttl_s:
                 return
             del self._tokens[token]

@@ -22,4 +22,4 @@ class BoltDamaged(BoltError):
 
 
 class BoltRefused(BoltError):
-    """A bbolt database cannot hold the data to be written; the text says which."""
+    """The data to be written breaks a limit or rule of bbolt, which the message names."""

@@ -80,7 +80,7 @@ def encode_meta(meta: Meta) -> bytes:
 
 
 def decode_meta(content: bytes) -> Meta | str:
-    """Parse a meta page's content. Return a text that says why if it is invalid."""
+    """Parse a meta page's content. If it is invalid, return the reason as a string."""
     if len(content) < META_BYTES:
         return "the file is too short for a meta page"
     magic, version, page_bytes, _flags, *rest = _META.unpack_from(content)

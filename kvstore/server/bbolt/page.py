@@ -31,46 +31,46 @@ class Page:
 
     def leaf_elements(self, low: bytes = b"", high: bytes | None = None) -> list[LeafElement]:
         """Return the elements by key; all keys must lie in [low, high). Raises `BoltDamaged`."""
-        content, end, at, last = self.content, len(self.content), 0, b""
+        content, end, offset, last_key = self.content, len(self.content), 0, b""
         elements: list[LeafElement] = []
         table = self._table(LEAF_ELEMENT)
         for flags, position, key_size, value_size in LEAF_ELEMENT.iter_unpack(table):
-            key_at = at + position
+            key_at = offset + position
             value_at = key_at + key_size
             value_end = value_at + value_size
             if value_end > end:
                 raise BoltDamaged(self.number, "an element reaches beyond the page")
             key = content[key_at:value_at]
-            if key <= last:
-                raise self._out_of_order(key, last)
+            if key <= last_key:
+                raise self._out_of_order(key, last_key)
             if flags > BUCKET_FLAG:
                 raise BoltDamaged(self.number, f"an element has unknown flags {flags:#x}")
             elements.append((key, content[value_at:value_end], flags))
-            last = key
-            at += LEAF_ELEMENT.size
+            last_key = key
+            offset += LEAF_ELEMENT.size
         if elements:
-            self._check_bounds(elements[0][0], last, low, high)
+            self._check_bounds(elements[0][0], last_key, low, high)
         return elements
 
     def branch_elements(
         self, low: bytes = b"", high: bytes | None = None
     ) -> list[tuple[bytes, int]]:
         """Return each child's first key and page, at least one; otherwise as `leaf_elements`."""
-        content, end, at, last = self.content, len(self.content), 0, b""
+        content, end, offset, last_key = self.content, len(self.content), 0, b""
         elements: list[tuple[bytes, int]] = []
         for position, key_size, child in BRANCH_ELEMENT.iter_unpack(self._table(BRANCH_ELEMENT)):
-            key_at = at + position
+            key_at = offset + position
             if key_at + key_size > end:
                 raise BoltDamaged(self.number, "an element reaches beyond the page")
             key = content[key_at : key_at + key_size]
-            if key <= last:
-                raise self._out_of_order(key, last)
+            if key <= last_key:
+                raise self._out_of_order(key, last_key)
             elements.append((key, child))
-            last = key
-            at += BRANCH_ELEMENT.size
+            last_key = key
+            offset += BRANCH_ELEMENT.size
         if not elements:
             raise BoltDamaged(self.number, "a branch page without children")
-        self._check_bounds(elements[0][0], last, low, high)
+        self._check_bounds(elements[0][0], last_key, low, high)
         return elements
 
     def free_pages(self) -> tuple[int, ...]:

@@ -67,9 +67,9 @@ class Database:
         if not 0 <= number < meta.high_water:
             raise BoltDamaged(number, f"outside of the file's {meta.high_water} pages")
         start = number * meta.page_bytes
-        own, kind, count, overflow = PAGE.unpack(self._data[start : start + PAGE.size])
-        if own != number:
-            raise BoltDamaged(number, f"it is marked as page {own}")
+        stored_number, kind, count, overflow = PAGE.unpack(self._data[start : start + PAGE.size])
+        if stored_number != number:
+            raise BoltDamaged(number, f"it is marked as page {stored_number}")
         if number + overflow >= meta.high_water:
             raise BoltDamaged(number, f"its {overflow} overflow pages reach beyond the file")
         end = start + (overflow + 1) * meta.page_bytes
@@ -119,10 +119,7 @@ class Bucket:
     def leaves(self, visit: Visit | None = None) -> Iterator[tuple[Page, list[LeafElement]]]:
         """Return the leaf pages in key order; cheaper than `items` for many keys.
 
-        Args:
-            visit: called with every page of the tree before its content is read.
-
-        Raises `BoltDamaged`.
+        Calls `visit` with each page of the tree before reading it. Raises `BoltDamaged`.
         """
         if self._inline is not None:
             return iter([(self._inline, self._inline.leaf_elements())])
@@ -194,7 +191,7 @@ def _meta_at(data: Buffer, start: int, number: int) -> Meta | str:
     raw = data[start : start + PAGE.size + META_BYTES]
     if len(raw) < PAGE.size:
         return "the file is too short for a meta page"
-    own, kind, _, _ = PAGE.unpack_from(raw)
-    if own != number or kind != META:
+    stored_number, kind, _, _ = PAGE.unpack_from(raw)
+    if stored_number != number or kind != META:
         return "it is not a bbolt database (page 0 is not a meta page)"
     return decode_meta(raw[PAGE.size :])

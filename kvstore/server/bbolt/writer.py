@@ -36,7 +36,7 @@ from kvstore.server.bbolt.layout import (
 BUFFER_BYTES: Final = 1 << 20
 """Bytes of pages that are collected for one write to the file."""
 INLINE_PART: Final = 4
-"""A bucket that needs at most a page's size divided by this is stored inside its parent."""
+"""A bucket of at most 1/`INLINE_PART` of a page is stored inline, in its parent's leaf."""
 
 _FREELIST_PAGE: Final = 2
 _FIRST_PAGE: Final = 3
@@ -47,11 +47,7 @@ _ELEMENT: Final = LEAF_ELEMENT.size
 
 
 class Output(Protocol):
-    """The part of a binary file's interface that is needed.
-
-    The pages from the fourth on are written one after another, and at the end the first three
-    together.
-    """
+    """A seekable binary file. Writes are sequential, except that pages 0 to 2 come last."""
 
     def seek(self, offset: int, /) -> int: ...
     def write(self, data: bytes, /) -> int: ...
@@ -62,12 +58,9 @@ class BoltWriter:
     """One database being written: call `bucket` for each bucket, then `finish`."""
 
     def __init__(self, file: Output, page_bytes: int = PAGE_BYTES) -> None:
-        """Write to an empty file, which stays open.
+        """Write to an empty file, which stays open. All methods pass on its write errors.
 
-        Args:
-            page_bytes: a power of two from `layout.MIN_PAGE_BYTES` to `layout.MAX_PAGE_BYTES`.
-
-        All methods raise the errors of writing to the file.
+        `page_bytes` is a power of two from `layout.MIN_PAGE_BYTES` to `layout.MAX_PAGE_BYTES`.
         """
         self.page_bytes = page_bytes
         self._file = file
@@ -93,7 +86,7 @@ class BoltWriter:
         self._flush()
         front = [self._front_page(_FREELIST_PAGE, FREELIST, b"")]
         for page in (1, 0):
-            # The page with the odd number holds the odd transaction; both lead to the same root.
+            # bbolt keeps transaction n in meta page n % 2. Both pages point to the same root.
             transaction = _TRANSACTION - page
             meta = Meta(self.page_bytes, root, 0, _FREELIST_PAGE, self._next_page, transaction)
             front.insert(0, self._front_page(page, META, encode_meta(meta)))

@@ -37,7 +37,7 @@ DEFAULT_COMPACTION_SLEEP_S: Final = 0.01
 DEFAULT_WATCH_PROGRESS_INTERVAL_S: Final = 600.0
 
 MIN_WATCH_PROGRESS_INTERVAL_S: Final = 0.1
-"""A shorter watch progress interval is raised to this."""
+"""Minimum of ``--watch-progress-notify-interval``. Shorter values are raised to it."""
 STREAM_OUTPUTS: Final = ("default", "stderr", "stdout")
 JOURNAL_OUTPUT: Final = "systemd/journal"
 """Log outputs that are not files."""
@@ -66,7 +66,7 @@ class ConfigError(Exception):
 
 
 Report = Callable[[Exception], None]
-"""Receives each problem with the settings. If it returns, the search for problems continues."""
+"""A callback for each problem with the settings. Unless it raises, validation continues."""
 
 
 def fail(problem: Exception) -> None:
@@ -132,7 +132,7 @@ class Config:
     election_ms: int = 1000
     """``--election-timeout``, milliseconds; at least 5 heartbeats, at most 50,000."""
     initial_election_tick_advance: bool = True
-    """A starting member skips to shortly before its election timeout."""
+    """At start, fast-forward the election timer to shortly before its timeout."""
     pre_vote: bool = True
     """Run a raft pre-vote before an election."""
     strict_reconfig_check: bool = True
@@ -171,12 +171,12 @@ class Config:
     join: Join | None = None
     """The cluster to join if this member has no data, or else to check the data against."""
     force_new_cluster: bool = False
-    """Continue alone with this member's data; ignored if there is none."""
+    """Start a new one-member cluster from this member's data; ignored if there is none."""
     bootstrap_defrag_megabytes: int = 0
     """``--bootstrap-defrag-threshold-megabytes``: defragment at start if that frees this many MiB;
     0: never."""
     memory_mlock: bool = False
-    """Keep touched memory in RAM."""
+    """Lock memory pages in RAM once they are used, so that they are never swapped out."""
     unsafe_no_fsync: bool = False
     """Once the member has started, sync neither its log nor its database's commits."""
     quota_backend_bytes: int = DEFAULT_QUOTA_BACKEND_BYTES

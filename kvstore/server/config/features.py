@@ -19,7 +19,7 @@ LEASE_CHECKPOINT_PERSIST: Final = "LeaseCheckpointPersist"
 ALPHA: Final = "alpha"
 BETA: Final = "beta"
 ALL: Final[Mapping[str, str]] = {"AllAlpha": ALPHA, "AllBeta": BETA}
-"""Gates that switch all gates of a stage, except those that are set themselves."""
+"""Gates that set all gates of a stage, except those that are set explicitly."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -53,9 +53,9 @@ INERT: Final[Mapping[str, str]] = {
 def enabled_gates(given: Mapping[str, bool]) -> frozenset[str]:
     """Return the names of all enabled gates, given explicit settings (for GATES and ALL)."""
     state = {name: gate.default for name, gate in GATES.items()}
-    for everything, stage in ALL.items():
-        if everything in given:
-            state |= {n: given[everything] for n, gate in GATES.items() if gate.stage == stage}
+    for group, stage in ALL.items():
+        if group in given:
+            state |= {n: given[group] for n, gate in GATES.items() if gate.stage == stage}
     state |= {name: value for name, value in given.items() if name in GATES}
     return frozenset(name for name, value in state.items() if value)
 

@@ -66,7 +66,7 @@ def parse_rotation(text: str) -> LogRotation:
         raise ValueError(f"improperly formatted log rotation config: {error}") from None
     if not isinstance(document, dict):
         raise ValueError("invalid log rotation config: it must be an object")
-    found: dict[str, int] = {}
+    options: dict[str, int] = {}
     for key, value in document.items():
         expected = _KEYS.get(key.lower())
         if expected is None or value is None:
@@ -78,13 +78,13 @@ def parse_rotation(text: str) -> LogRotation:
         assert isinstance(value, int)
         if value < 0 and key.lower() == "maxsize":
             raise ValueError(f"invalid log rotation config: {key} must be >=0 (set to {value})")
-        found[key.lower()] = max(value, 0)
+        options[key.lower()] = max(value, 0)
     return LogRotation(
-        max_size_mb=found.get("maxsize", 0) or DEFAULT_MAX_SIZE_MB,
-        max_age_days=found.get("maxage", 0),
-        max_backups=found.get("maxbackups", 0),
-        local_time=bool(found.get("localtime", False)),
-        compress=bool(found.get("compress", False)),
+        max_size_mb=options.get("maxsize", 0) or DEFAULT_MAX_SIZE_MB,
+        max_age_days=options.get("maxage", 0),
+        max_backups=options.get("maxbackups", 0),
+        local_time=bool(options.get("localtime", False)),
+        compress=bool(options.get("compress", False)),
     )
 
 
@@ -99,7 +99,7 @@ class RotatingFile(logging.Handler):
         """Open the file. Raises OSError."""
         Path(path).parent.mkdir(parents=True, exist_ok=True)
         self.stream = open(path, "ab", buffering=0)  # noqa: SIM115 - closed by close
-        super().__init__()  # registers `close` for the exit, so the file must be open by now
+        super().__init__()  # registers `close` to run at exit, so open the file first
         self._path = Path(path).resolve()
         self._rotation = rotation
         self._max_bytes = rotation.max_size_mb * MEGABYTE
@@ -120,7 +120,7 @@ class RotatingFile(logging.Handler):
             self.handleError(record)
 
     def close(self) -> None:
-        """Close the file, after waiting for the threads that tidy up."""
+        """Wait for the threads that compress and remove rotated files, then close the log."""
         for cleaner in self._cleaners:
             cleaner.join()
         self.stream.close()
@@ -152,7 +152,7 @@ class RotatingFile(logging.Handler):
         cleaner.start()
 
     def _backup_path(self) -> Path:
-        """Return an unused name; if necessary, with a time some milliseconds from now."""
+        """Return an unused path for the rotated file, advancing its timestamp if it is taken."""
         moment = datetime.now(UTC)
         while True:
             shown = moment.astimezone() if self._rotation.local_time else moment

@@ -20,9 +20,9 @@ def normal_url(text: str) -> str:
 
 def same_addresses(some: Iterable[str], others: Iterable[str]) -> bool:
     """Return whether each URL in either list leads to the same address as one in the other."""
-    one, two = tuple(some), tuple(others)
-    return all(any(same_address(a, b) for b in two) for a in one) and all(
-        any(same_address(a, b) for a in one) for b in two
+    left, right = tuple(some), tuple(others)
+    return all(any(same_address(a, b) for b in right) for a in left) and all(
+        any(same_address(a, b) for a in left) for b in right
     )
 
 
@@ -42,7 +42,7 @@ def same_address(one: str, other: str) -> bool:
 def _addresses(url: str) -> set[tuple[str, int]]:
     host, port = split_host_port(url)
     try:
-        found = socket.getaddrinfo(host, port, type=socket.SOCK_STREAM)
+        resolved = socket.getaddrinfo(host, port, type=socket.SOCK_STREAM)
     except OSError:
         return set()
-    return {(str(address[0]), port) for *_, address in found}
+    return {(str(address[0]), port) for *_, address in resolved}

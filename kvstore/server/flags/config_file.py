@@ -32,7 +32,8 @@ GO_FIELDS: Final = {
     "PeerTLSInfo.AllowedHostname": "peer-cert-allowed-hostname",
     "PeerTLSInfo.CRLFile": "peer-crl-file",
 }
-"""Undocumented keys that etcd obeys, with their flags. Ignoring them would admit more callers."""
+"""Undocumented config keys that etcd honours -> their flags. They restrict who may connect, so
+ignoring them would be unsafe."""
 
 _KEYS: Final = {
     **BY_CONFIG_KEY,
@@ -142,15 +143,15 @@ def _add_key(settings: Settings, key: str, node: Node, report: Report) -> None:
 
 def _hint(key: str) -> str:
     """Suggest a key, also for a flag's or variable's name and for a key in the wrong section."""
-    known = {name: flag.config_key for name, flag in BY_NAME.items() if flag.kind is not Kind.ANY}
-    known |= {name: field for field, name in GO_FIELDS.items() if not known[name]}
-    known |= {name: name for name in (*_KEYS, *_SECTIONS)}
+    key_of = {name: flag.config_key for name, flag in BY_NAME.items() if flag.kind is not Kind.ANY}
+    key_of |= {name: field for field, name in GO_FIELDS.items() if not key_of[name]}
+    key_of |= {name: name for name in (*_KEYS, *_SECTIONS)}
     typed = key.lower().replace("_", "-").lstrip("-").removeprefix("etcd-")
     last = typed.rpartition(".")[2]
-    name = last if last in BY_CONFIG_KEY else nearest(typed, known, cutoff=0.6)
+    name = last if last in BY_CONFIG_KEY else nearest(typed, key_of, cutoff=0.6)
     if not name:
         return ""
-    return f'; did you mean "{known[name]}"?' if known[name] else f"; --{name} has no config key"
+    return f'; did you mean "{key_of[name]}"?' if key_of[name] else f"; --{name} has no config key"
 
 
 def _value(flag: Flag, node: Node) -> Value:

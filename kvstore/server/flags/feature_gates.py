@@ -12,15 +12,15 @@ def parse_gates(text: str) -> dict[str, bool]:
     Raises:
         ValueSyntaxError: a value is missing or invalid, or a name is unknown.
     """
-    found: dict[str, bool] = {}
+    gates: dict[str, bool] = {}
     for piece in text.split(","):
         if piece:
             name, equals, value = piece.partition("=")
-            found[name.strip()] = _switch(name.strip(), equals, value.strip())
-    for name in found:
+            gates[name.strip()] = _switch(name.strip(), equals, value.strip())
+    for name in gates:
         if name not in GATES and name not in ALL:
             raise ValueSyntaxError(f"unrecognized feature gate: {name}")
-    return found
+    return gates
 
 
 def _switch(name: str, equals: str, value: str) -> bool:

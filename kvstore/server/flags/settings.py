@@ -58,8 +58,8 @@ class Reader:
         self._values = settings.values
 
     def value(self, name: str) -> Value:
-        found = self._values.get(name)
-        return default_value(BY_NAME[name]) if found is None else found
+        value = self._values.get(name)
+        return default_value(BY_NAME[name]) if value is None else value
 
     def text(self, name: str) -> str:
         value = self.value(name)
@@ -93,7 +93,8 @@ def build_config(settings: Settings, report: Report = fail) -> Config:
     """
 
     def broken(rule: Exception) -> None:
-        # An invalid value has been reported already; the rule saw the default in its place.
+        # Skip rules about flags with an invalid value: that is reported already, and the rule was
+        # checked against the flag's default.
         if settings.invalid.isdisjoint(re.findall(r"--([\w-]+)", str(rule))):
             report(rule)
 
@@ -190,7 +191,7 @@ def _initial_cluster(settings: Settings, read: Reader) -> InitialCluster:
     if read.text("discovery") or read.text("discovery-srv"):
         return ()  # this member must never form a cluster alone
     name, text = read.text("name"), read.text("initial-cluster")
-    # As in etcd, the default follows the member's name even if it is written out.
+    # As in etcd, the default --initial-cluster follows --name, even if it was passed explicitly.
     renamed = name != DEFAULT_NAME and text == BY_NAME["initial-cluster"].default
     if renamed or "initial-cluster" not in settings.values:
         return ((name, read.texts("initial-advertise-peer-urls")),)
@@ -235,10 +236,10 @@ def _client_sockets(read: Reader) -> SocketOptions:
         read.seconds("grpc-keepalive-timeout"),
     )
     default = SocketOptions()
-    wanted = interval_s > 0 and timeout_s > 0
+    keepalive_on = interval_s > 0 and timeout_s > 0
     return SocketOptions(
         reuse_port=read.switch("socket-reuse-port"),
-        keepalive_s=min(interval_s, default.keepalive_s) if wanted else 0.0,
+        keepalive_s=min(interval_s, default.keepalive_s) if keepalive_on else 0.0,
         keepalive_timeout_s=timeout_s,
     )
 

@@ -24,7 +24,7 @@ from kvstore.server.main.command_line import MASK, SECRET_FLAGS
 from kvstore.text.spelling import meant, nearest
 
 _UNNOTICED_ENV: Final = frozenset({"ETCD_UNSUPPORTED_ARCH"})
-"""Variables that etcd knows although they belong to no flag; they have no effect here."""
+"""Environment variables that etcd reads but that have no flag. They are ignored silently."""
 
 
 class UsageError(Exception):
@@ -157,11 +157,11 @@ def _add_environment(settings: Settings, environment: Mapping[str, str], report:
                 if key in BY_ENV and flag.status is not Status.IGNORED:
                     settings.invalid.add(flag.name)
                     report(ConfigError(problem))
-                else:  # an etcd that lacks the flag never reads the variable
+                else:  # only warn: an etcd without this flag would ignore the variable
                     settings.warn(f"ignoring {problem}")
                 continue
             settings.sources[flag.name] = key
-            if flag.reason:  # it is not used, and gets a warning later
+            if flag.reason:  # the flag has no effect here, and gets a warning later
                 continue
             fields = {"variable-name": key, "variable-value": _shown(flag, text)}
             notice = Notice("info", "recognized and used environment variable", fields)

@@ -1,4 +1,4 @@
-"""Settings that etcd starts with and this server cannot obey: warn of them, or refuse them.
+"""Warn about, or refuse, settings that etcd accepts and this server cannot honour.
 
 A setting is refused only if the member would do harm without it.
 """
@@ -62,7 +62,7 @@ def replace_unusable(settings: Settings) -> None:
         if replacement := _replacement(BY_NAME[name], value):
             settings.values[name], reason = replacement
             settings.warn(f"{settings.source(name)} {reason}; using {settings.values[name]}")
-    # Without a certificate, the rules refuse every https URL.
+    # Dropping half a key pair is safe: without a certificate, `config.rules` refuses https URLs.
     given = [name for name in ("cert-file", "key-file", "auto-tls") if settings.values.get(name)]
     if given in (["cert-file"], ["key-file"]):
         del settings.values[given[0]]

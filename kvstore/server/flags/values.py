@@ -96,7 +96,8 @@ _PARSERS: Final[Mapping[Kind, Callable[[str], Value]]] = {
 
 def parse_value(flag: Flag, text: str) -> Value:
     """Parse ``text`` as a value of ``flag``. Raises ValueError with Go's or etcd's reason."""
-    # An unset shell variable must not turn a join into a new cluster; etcd refuses that, too.
+    # An empty value means the default, except for --initial-cluster-state: as in etcd, an unset
+    # shell variable must not turn a join into a new cluster.
     if (flag.choices or flag.kind is Kind.URLS) and flag.name != "initial-cluster-state":
         text = text or flag.default
     if flag.name == "log-level":
@@ -111,7 +112,7 @@ def parse_value(flag: Flag, text: str) -> Value:
 
 
 def expected_form(flag: Flag, text: str) -> str:
-    """Describe the values that `flag` takes instead of `text`; "" if its parser explains that."""
+    """Describe what `flag` accepts, for an error about `text`; "" if its parser's error does."""
     if flag.choices:
         return " or ".join(filter(None, flag.choices))
     if flag.kind is Kind.BOOL:
@@ -127,5 +128,4 @@ def expected_form(flag: Flag, text: str) -> str:
 
 
 def default_value(flag: Flag) -> Value:
-    """Return the value that ``flag`` has if it is not set."""
     return parse_value(flag, flag.default)

@@ -17,7 +17,7 @@ from kvstore.server.front.exchange import Exchange, Field, HttpApp, Response, er
 ANY: Final = "*"
 
 SAFE_METHODS: Final = frozenset({"GET", "HEAD", "OPTIONS"})
-"""Methods that change nothing here. The gateway's calls are all POST."""
+"""HTTP methods that cannot write, since the gateway's calls are all POST."""
 
 _DEFAULT_PORTS: Final = {"http": ":80", "https": ":443"}
 
@@ -49,8 +49,8 @@ class AccessControl:
         if self._hosts and not exchange.secure and host not in self._hosts:
             await respond(exchange, _misdirected(host))
             return
-        sent = exchange.field(b"origin")
-        origin = sent.decode("latin-1")
+        raw_origin = exchange.field(b"origin")
+        origin = raw_origin.decode("latin-1")
         listed = _without_default_port(origin) in self._origins
         if self._origins and not listed and _is_foreign(exchange, origin):
             await respond(exchange, _forbidden_origin(origin))
@@ -59,7 +59,7 @@ class AccessControl:
             if not self._origins:
                 exchange.added += _cors_fields(ANY.encode())
             elif listed:
-                exchange.added += _cors_fields(sent)
+                exchange.added += _cors_fields(raw_origin)
             if exchange.method == "OPTIONS":
                 await exchange.send_response(200, [], b"")
                 return
@@ -80,8 +80,8 @@ def _without_default_port(origin: str) -> str:
 
 def _restricted(names: Iterable[str]) -> frozenset[str]:
     """Return the names, or an empty set if they allow everything."""
-    found = frozenset(names)
-    return frozenset() if ANY in found else found
+    unique = frozenset(names)
+    return frozenset() if ANY in unique else unique
 
 
 def _without_port(host: str) -> str:

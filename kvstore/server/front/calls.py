@@ -48,7 +48,7 @@ _MAX_TIMEOUT_LENGTH: Final = 9
 _VERSION_BEFORE_3_6: Final = re.compile(rb"3\.[0-5](\.|$)")
 
 BEARER: Final = "Bearer "
-"""May precede a token in metadata."""
+"""The optional prefix of an auth token in metadata."""
 
 OK: Final = Status(Code.OK, "")
 CANCELED: Final = Status(Code.CANCELLED, "context canceled")
@@ -101,7 +101,7 @@ class Method:
 
     @property
     def messages_sent(self) -> int:
-        """``sent`` is counted for streams only: a unary call that succeeds sends one message."""
+        """The number of responses sent. ``sent`` counts only those of streaming calls."""
         return self.handled[0] if self.kind == "unary" else self.sent
 
 
@@ -264,7 +264,7 @@ class Call:
 
     @property
     def stopped(self) -> bool:
-        """Whether this member has ended the call because it stops."""
+        """Whether the call was ended because this member is shutting down."""
         return getattr(self, "_end", None) is STOPPED
 
     def metadata(self, name: str) -> str | None:
@@ -285,7 +285,6 @@ class Call:
 
     @property
     def credentials(self) -> str | None:
-        """The call's auth token, or None."""
         return self._plan.credentials
 
     def reply(self, result: bytes | Status) -> None:

@@ -64,7 +64,7 @@ class WriteCoalescer:
         self._unflushed.append(protocol)
 
     def lazily(self, send: Callable[[], None]) -> None:
-        """Call a function within `PING_ACK_DELAY_S`."""
+        """Call `send` within `PING_ACK_DELAY_S`, batched with other delayed output."""
         if not self._lazy:
             self._loop.call_later(PING_ACK_DELAY_S, self.run, self._send_lazy)
         self._lazy[send] = None
@@ -92,7 +92,6 @@ class WriteCoalescer:
                 self.flush()
 
     def flush(self) -> None:
-        """Flush all connections that have buffered output."""
         unflushed, self._unflushed = self._unflushed, []
         for protocol in unflushed:
             _run_or_abort(protocol, protocol.flush)

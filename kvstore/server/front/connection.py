@@ -49,9 +49,10 @@ _pack_trailers = Struct(">IBI1s").pack
 READS_WAIT_BYTES: Final = 64 << 20
 WAITING_BYTES: Final = 128 << 20
 FEW_RESPONSES: Final = 2
-"""Backpressure on a connection's unread unary responses: reads wait from the first size on, and all
-requests from the second. Both limits need more than `FEW_RESPONSES` responses, so that a single
-long response blocks no small calls. Streams do not count: each has its own flow control."""
+"""Backpressure thresholds on the bytes of unary responses that a client has not read. Its read
+requests wait at `READS_WAIT_BYTES`, and all its requests at `WAITING_BYTES`. Both apply only above
+`FEW_RESPONSES` responses, so one long response blocks no small calls. Streams do not count: each
+has its own flow control."""
 
 UPLOAD_IDLE_S: Final = 60.0
 """Time after which an upload is aborted if its client could send more and does not, seconds."""
@@ -60,7 +61,7 @@ _MAX_TIMEOUT_MS: Final = 99_999_999
 """Longest grpc-timeout in milliseconds."""
 
 MIN_TABLE_BYTES: Final = 4096
-"""A client with a smaller HPACK table gets header fields as literals."""
+"""Smallest client HPACK table that is used. Below it, header fields are sent as literals."""
 
 
 class GrpcConnection(Connection):
@@ -109,13 +110,13 @@ class GrpcConnection(Connection):
         """The callbacks passed to `after_frames`; None unless frames are being handled."""
 
     def receive(self, data: bytes, now: float, share: int = SHARE_BYTES) -> int:
-        due: dict[Callable[[], None], None] = {}
-        self._after_frames = due
-        done = super().receive(data, now, share)
+        callbacks: dict[Callable[[], None], None] = {}
+        self._after_frames = callbacks
+        consumed = super().receive(data, now, share)
         self._after_frames = None
-        for notify in due:
+        for notify in callbacks:
             notify()
-        return done
+        return consumed
 
     def after_frames(self, notify: Callable[[], None]) -> None:
         """Call a function once, after the frames that have arrived together are handled."""
@@ -127,7 +128,8 @@ class GrpcConnection(Connection):
     def expire(self, now: float) -> None:
         """Refuse the uploads whose deadline has passed, and those that are silent too long.
 
-        Some clients send their requests one by one, so an older upload's progress counts too.
+        Some clients send their requests one by one, so progress on one upload keeps later ones
+        alive.
         """
         self._now, received_at = now, 0.0
         for upload in self.uploads(now):
@@ -140,8 +142,8 @@ class GrpcConnection(Connection):
 
     def current_section(self, upload: Body) -> Section:
         """Deduct the time of the upload from the call's timeout."""
-        taken_s = self._now - upload.began_at
-        left_ms = 1000 * (_timeout_s(upload) - taken_s) if taken_s >= 0.001 else math.inf
+        elapsed_s = self._now - upload.began_at
+        left_ms = 1000 * (_timeout_s(upload) - elapsed_s) if elapsed_s >= 0.001 else math.inf
         if left_ms > _MAX_TIMEOUT_MS:
             return upload.section
         return upload.section[0], b"%dm" % max(0, math.ceil(left_ms))

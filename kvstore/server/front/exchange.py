@@ -65,15 +65,13 @@ class Exchange(ABC):
 
     @property
     def is_websocket(self) -> bool:
-        """Whether this exchange is a websocket rather than a plain request."""
         return False
 
     def field(self, name: bytes) -> bytes:
         """Return the last value of a header field, or an empty one."""
-        return next((value for found, value in reversed(self.fields) if found == name), b"")
+        return next((value for key, value in reversed(self.fields) if key == name), b"")
 
     async def send_response(self, status: int, fields: Iterable[Field], body: bytes) -> None:
-        """Send a whole response."""
         await self.start(status, fields, len(body))
         if body:
             await self.write(body)

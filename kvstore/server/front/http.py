@@ -45,11 +45,7 @@ def get_only(handler: Handler) -> Handler:
 
 
 class HttpRouter:
-    """An application for exact paths. Everything else gets "404 page not found".
-
-    Args:
-        routes: path → handler.
-    """
+    """An application that maps exact paths to handlers. All others get "404 page not found"."""
 
     def __init__(self, routes: Mapping[str, Handler]) -> None:
         self._routes = dict(routes)
@@ -76,7 +72,6 @@ class HttpRouter:
 
 
 def health_routes(health: Health) -> dict[str, Handler]:
-    """Return the route of /health (HTP-02)."""
 
     async def serve(request: Request) -> Response:
         excluded = frozenset(request.query.get("exclude", ()))

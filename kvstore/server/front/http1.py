@@ -34,7 +34,7 @@ UNREAD_BYTES: Final = 1 << 16
 """Bytes of a body that are held for the application before its client must wait."""
 
 PIECE_BYTES: Final = 32_768
-"""Bytes of a body that the application gets at a time, so that it can stop early."""
+"""Largest piece of a body passed to the application, so that it can reject a body early."""
 
 IGNORED_BYTES: Final = 262_144
 """Bytes of a request body that are discarded after an early response, so that the connection can be
@@ -71,8 +71,6 @@ def _reason(status: int) -> bytes:
 
 
 class Http1Exchange(Exchange):
-    """One request on an HTTP/1.1 connection."""
-
     def __init__(
         self, protocol: Http1Protocol, request: h11.Request, peer: str, *, secure: bool
     ) -> None:
@@ -136,11 +134,7 @@ class Http1Exchange(Exchange):
 
 
 class Http1Protocol(asyncio.Protocol):
-    """An HTTP/1.1 connection.
-
-    Attributes:
-        closing: whether the connection closes after the current response.
-    """
+    """An HTTP/1.1 connection. If `closing` is set, it closes after the current response."""
 
     def __init__(self, listener: Listener, site: Site, coalescer: WriteCoalescer) -> None:
         self.closing = False
@@ -271,7 +265,6 @@ class Http1Protocol(asyncio.Protocol):
             self._transport.abort()
 
     def _switch_to_websocket(self, request: h11.Request) -> None:
-        """Hand the connection over to a `WebsocketProtocol`."""
         from kvstore.server.front.websocket import (
             WebsocketProtocol,  # slow to import, and seldom needed
         )
@@ -307,7 +300,6 @@ class Http1Protocol(asyncio.Protocol):
             self._transport.resume_reading()
 
     def _next_request(self) -> None:
-        """Reset the parser for the next request."""
         self._h11.start_next_cycle()
         self._pipelined_bytes = 0
         if not self._deferred:
@@ -386,7 +378,7 @@ class Http1Protocol(asyncio.Protocol):
             await asyncio.shield(self._writable)
 
     def send_continue(self) -> None:
-        """Send "100 Continue" if the client waits for it."""
+        """Send "100 Continue" if the client is waiting for it."""
         if self._h11.they_are_waiting_for_100_continue:
             self.send(h11.InformationalResponse(status_code=100, headers=[]))
 

@@ -31,7 +31,7 @@ message that gRPC clients accept. Requests buffered in streams count too. Above 
 client with the most unread bytes is disconnected."""
 
 FIRST_REQUEST_S: Final = 1.0
-"""Time for a new client to send its first request while others wait for its slot, seconds."""
+"""Time without a first request after which a connection may be evicted for a new one, seconds."""
 
 STOP_GRACE_S: Final = 1.0
 """Time to send the remaining responses when the port is closed, seconds."""
@@ -42,11 +42,7 @@ log = logging.getLogger("kvstore.front.listener")
 
 
 class ClientProtocol(Protocol):
-    """A client connection, as its listener sees it.
-
-    Attributes:
-        idle: whether no request is under way.
-    """
+    """A client connection, as its listener sees it. It is `idle` if no request is under way."""
 
     @property
     def idle(self) -> bool: ...
@@ -121,7 +117,7 @@ class Listener:
         self.release()
 
     def hold(self) -> None:
-        """Serve only ``GET /metrics`` until `release`. Connections that are open end, and new ones
+        """Serve only ``GET /metrics`` until `release`. Open connections are aborted, and new ones
         wait, as they do in the kernel's queue before `start`."""
         if self.held or self._stopping:
             return
@@ -160,7 +156,7 @@ class Listener:
     def _accept(self) -> None:
         for accepted in range(ACCEPTS_PER_ITERATION):
             if self._max_connections and self._connections >= self._max_connections:
-                # A client is known to be waiting only before the first accept.
+                # Evict only before the first accept: after it, there may be no client waiting.
                 if not accepted and not self._evict_silent():
                     self._pause()
                 return
@@ -184,8 +180,8 @@ class Listener:
 
         Otherwise clients could occupy all slots without a certificate or a request.
         """
-        protocol, since = next(iter(self._silent.items()), (None, 0.0))
-        if protocol is None or self._loop.time() < since + FIRST_REQUEST_S:
+        protocol, accepted_at = next(iter(self._silent.items()), (None, 0.0))
+        if protocol is None or self._loop.time() < accepted_at + FIRST_REQUEST_S:
             return False
         del self._silent[protocol]
         if self._problems.is_due("too many connections"):
@@ -219,12 +215,12 @@ class Listener:
 
     def replaced(self, old: ClientProtocol | None, new: ClientProtocol) -> None:
         """Record that the protocol `new` has taken over a connection from `old`."""
-        since = self._loop.time()
+        accepted_at = self._loop.time()
         if old is not None:
             del self.protocols[old]
-            since = self._silent.pop(old, since)
+            accepted_at = self._silent.pop(old, accepted_at)
         self.protocols[new] = None
-        self._silent[new] = since
+        self._silent[new] = accepted_at
         if self._stopping:
             new.drain()
 
@@ -255,7 +251,7 @@ class Listener:
         capacity = self._max_unread - sum(w.connection.kept_bytes for w in protocols)
         if sum(w.connection.waiting_bytes for w in protocols) <= capacity:
             return
-        # An event that many watches wait for takes its memory only once.
+        # Count shared buffers once: many watches may have queued the same event.
         buffers = {w: w.connection.waiting_buffers() for w in protocols}
         distinct = {key: size for own in buffers.values() for key, size in own.items()}
         if sum(distinct.values()) > capacity:

@@ -21,7 +21,7 @@ MAX_RECV_BYTES: Final = 1_572_864 + 524_288
 """Default for the longest message: --max-request-bytes plus 512 KiB (GEN-17)."""
 
 WINDOW_BITS: Final = {b"gzip": 31, b"deflate": 15}
-"""zlib's parameter for each known encoding."""
+"""zlib's `wbits` for each supported grpc-encoding."""
 
 TRUNCATED: Final = Status(Code.INTERNAL, "unexpected EOF")
 NO_MESSAGE: Final = Status(
@@ -48,11 +48,11 @@ def framed(messages: Sequence[bytes]) -> bytes:
 
 def unframed(data: bytes) -> list[bytes]:
     """Split length-prefixed messages: the inverse of `framed`."""
-    messages, at = [], 0
-    while at < len(data):
-        start = at + PREFIX_BYTES
-        at = start + read_prefix(data, at)[1]
-        messages.append(data[start:at])
+    messages, offset = [], 0
+    while offset < len(data):
+        start = offset + PREFIX_BYTES
+        offset = start + read_prefix(data, offset)[1]
+        messages.append(data[start:offset])
     return messages
 
 
@@ -135,16 +135,16 @@ class Splitter:
 
     def next_batch(self, most: int) -> list[bytes]:
         """Return up to `most` buffered messages. Compressed or invalid ones are left to `next`."""
-        buffer, at = self._buffer, self._at
+        buffer, offset = self._buffer, self._at
         messages: list[bytes] = []
-        while len(messages) < most and at + PREFIX_BYTES <= len(buffer):
-            flag, size = read_prefix(buffer, at)
-            start = at + PREFIX_BYTES
+        while len(messages) < most and offset + PREFIX_BYTES <= len(buffer):
+            flag, size = read_prefix(buffer, offset)
+            start = offset + PREFIX_BYTES
             if flag or size > self._limit or start + size > len(buffer):
                 break
-            at = start + size
-            messages.append(buffer[start:at])
-        self._at = at
+            offset = start + size
+            messages.append(buffer[start:offset])
+        self._at = offset
         return messages
 
     def finish(self) -> None:
@@ -154,7 +154,7 @@ class Splitter:
 
 
 def status_fields(status: Status) -> bytes:
-    """Return the encoded fields that tell a client how its call ended."""
+    """Return the HPACK-encoded grpc-status and grpc-message fields."""
     block = literal(b"grpc-status", b"%d" % status.code)
     if status.message:
         text = quote(status.message, safe=_UNQUOTED)

@@ -57,8 +57,7 @@ class Duplex(Protocol):
 class Batch:
     """Requests that have arrived together. A handler gets them, and calls `reply` once.
 
-    Attributes:
-        on_cancel: called if the call ends before the reply.
+    `on_cancel` is called if the call ends before the reply.
     """
 
     __slots__ = ("_pipeline", "on_cancel", "outcome", "requests")
@@ -176,19 +175,19 @@ class Pipeline:
             self._serve(requests, final=False)
 
     def _serve(self, requests: list[Any], *, final: bool) -> None:
-        """Serve requests until one is denied. `final`: a denial of the first is not rechecked."""
+        """Serve requests until one is denied. `final`: the first one is already being rechecked."""
         gatekeeper = self._router.gatekeeper
-        for at, request in enumerate(requests if gatekeeper is not None else ()):
+        for index, request in enumerate(requests if gatekeeper is not None else ()):
             assert gatekeeper is not None
             try:
                 gatekeeper.check(self._call, request)
             except EtcdError as error:
-                if final and not at:
+                if final and not index:
                     self._refuse(error)
                 else:
-                    self._unchecked = requests[at:]
+                    self._unchecked = requests[index:]
                     self._wait_for(gatekeeper.catch_up(), required=True)
-                requests = requests[:at]
+                requests = requests[:index]
                 break
         if requests:
             self._batches.append(batch := Batch(self, requests))
@@ -202,11 +201,11 @@ class Pipeline:
 
     def _wait_for(self, caught_up: asyncio.Future[None], *, required: bool) -> None:
         """Resume reading after `caught_up`. `required`: if that future fails, so does the call."""
-        last, self._final_status, self._paused = self._final_status, None, True
+        saved_status, self._final_status, self._paused = self._final_status, None, True
 
         def arrived(_: object) -> None:
             error = None if caught_up.cancelled() else caught_up.exception()
-            self._final_status = last
+            self._final_status = saved_status
             if required and isinstance(error, EtcdError):
                 self._unchecked = []
                 self._refuse(error)

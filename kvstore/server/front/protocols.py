@@ -21,7 +21,7 @@ if TYPE_CHECKING:
     from kvstore.server.front.secure import Door
 
 HELD_BYTES: Final = 16_384
-"""Most bytes read from a client that must wait (`Listener.hold`)."""
+"""Most bytes read from a connection while the listener holds it (`Listener.hold`)."""
 
 DETECTION_S: Final = 10.0
 """Time for a client to send enough bytes to detect its protocol, seconds."""
@@ -30,7 +30,7 @@ TICK_S: Final = 1.0
 """Interval at which the timeouts of all connections are checked, seconds."""
 
 WAITING_REQUESTS: Final = 100_000
-"""Requests that may wait while a connection is blocked. Its window bounds their bytes."""
+"""Most requests queued on a blocked connection. Its flow-control window bounds their bytes."""
 
 BUFFER_BYTES: Final = 1 << 17
 """Size of a connection's write buffer, in this process and again in the kernel. A watch event
@@ -62,11 +62,7 @@ class ProtocolDetector(asyncio.Protocol):
         http1: bool,
         previous: Door | None = None,
     ) -> None:
-        """Set up the detection for a new connection.
-
-        Args:
-            previous: the TLS layer, which this protocol replaces in the listener.
-        """
+        """`previous` is the TLS layer, which this protocol replaces in the listener."""
         self._listener = listener
         self._site = site
         self._coalescer = coalescer
@@ -114,8 +110,8 @@ class ProtocolDetector(asyncio.Protocol):
         protocol.data_received(self._data)
 
     def _asks_for_metrics(self) -> bool:
-        whole = self._data.find(b"\r\n\r\n") == len(self._data) - 4
-        return self._http1 and whole and self._data.startswith(b"GET /metrics ")
+        complete = self._data.find(b"\r\n\r\n") == len(self._data) - 4
+        return self._http1 and complete and self._data.startswith(b"GET /metrics ")
 
     def release(self) -> None:
         """Resume a connection that has waited because of `Listener.hold`."""
@@ -206,7 +202,6 @@ class Http2Protocol(asyncio.Protocol):
             self._coalescer.defer(self, busy=busy)
 
     def go_on(self) -> None:
-        """Process the deferred input."""
         self._deferred = False
         if self._transport.is_closing():
             return
@@ -216,11 +211,11 @@ class Http2Protocol(asyncio.Protocol):
 
     def _handle(self) -> None:
         connection, data = self.connection, self._unparsed
-        reads = not connection.requests or connection.blocked
-        if reads:
+        should_parse = not connection.requests or connection.blocked
+        if should_parse:
             self._unparsed = data[connection.receive(data, self._received_at) :]
         self._serve()
-        if connection.busy if reads else self._unparsed:
+        if connection.busy if should_parse else self._unparsed:
             self._defer(busy=True)
 
     def _serve(self) -> None:
@@ -288,7 +283,7 @@ class Http2Protocol(asyncio.Protocol):
         self._transport.pause_reading()
 
     def resume_writing(self) -> None:
-        self._received_at = self._loop.time()  # it is alive, and reading was paused
+        self._received_at = self._loop.time()  # the client is reading, so it is alive
         self._transport.resume_reading()
         self.connection.resume()
 
@@ -325,14 +320,14 @@ class Http2Protocol(asyncio.Protocol):
         limits, pinged = self._site.limits, self._pinged_at > self._received_at
         if limits.keepalive_s <= 0 or self._transport.is_closing():
             return
-        due = self._received_at + limits.keepalive_s
+        due_at = self._received_at + limits.keepalive_s
         if pinged:
-            due = self._pinged_at + limits.keepalive_timeout_s
-        if now < due:
-            if due - now < TICK_S:
+            due_at = self._pinged_at + limits.keepalive_timeout_s
+        if now < due_at:
+            if due_at - now < TICK_S:
                 if self._keepalive_timer is not None:
                     self._keepalive_timer.cancel()
-                self._keepalive_timer = self._loop.call_at(due, self._keep_alive, due)
+                self._keepalive_timer = self._loop.call_at(due_at, self._keep_alive, due_at)
         elif pinged:
             log.info("lost a silent client", extra={"remote": self.connection.peer})
             self._transport.abort()

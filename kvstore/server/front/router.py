@@ -43,8 +43,8 @@ SendMessages = Callable[[bytes | Sequence[bytes]], Awaitable[None]]
 UnaryHandler = Callable[[Call, Any], bytes | Awaitable[bytes] | None]
 """Returns the serialized response, an awaitable of it, or None if it calls `Call.reply` itself."""
 StreamHandler = Callable[[Call, "Requests", SendMessages], Awaitable[None]]
-Clients = dict[bytes, list[int]]
-"""Version of a client's API -> number of calls, in a list so that plans can share it."""
+CallCounts = dict[bytes, list[int]]
+"""Client API version -> number of calls, in a one-item list that each `Plan` can increment."""
 SlowCallHandler = Callable[[Call, Any, bytes | None, float], None]
 
 MAX_CLIENT_VERSIONS: Final = 64
@@ -52,15 +52,11 @@ MAX_CLIENT_VERSIONS: Final = 64
 value would otherwise add a metric series forever."""
 
 OTHER_VERSION: Final = b"other"
-"""Label for versions over the limit."""
+"""The metric label for versions beyond `MAX_CLIENT_VERSIONS`."""
 
 
 class Pipe(Protocol):
-    """The client's end of a streaming call.
-
-    Attributes:
-        peer: the client's address.
-    """
+    """The client's end of a streaming call. `peer` is the client's address."""
 
     @property
     def peer(self) -> str: ...
@@ -135,8 +131,8 @@ class GrpcRouter:
         self.learner = False
         self.gatekeeper: Gatekeeper | None = None
         self.await_login: Callable[[Call], asyncio.Future[None] | None] = lambda call: None
-        self._unary_clients: Clients = {}
-        self._stream_clients: Clients = {}
+        self._unary_clients: CallCounts = {}
+        self._stream_clients: CallCounts = {}
         self.has_leader: Callable[[], bool] = lambda: True
         self.slow_call_s = float("inf")
         self.on_slow_call: SlowCallHandler = lambda call, request, response, seconds: None
@@ -145,9 +141,9 @@ class GrpcRouter:
         self.deadlines = Deadlines()
         self.broken_rules: Counter[str] = Counter()
         self.unread_connections = 0
-        # A longer message can exceed each of the three budgets for uploads.
-        longer = max(0, max_recv_bytes - MAX_RECV_BYTES)
-        self.upload_memory = UploadMemory(UPLOAD_BYTES + 4 * longer, _later)
+        # Each of the three upload budgets must have capacity for the longest allowed message.
+        extra_bytes = max(0, max_recv_bytes - MAX_RECV_BYTES)
+        self.upload_memory = UploadMemory(UPLOAD_BYTES + 4 * extra_bytes, _later)
         self._streams: dict[Call, None] = {}
         self._waiting: dict[Call, None] = {}
         self._stopped = False
@@ -275,10 +271,10 @@ class GrpcRouter:
         if type(result) is bytes:
             call.reply(result)
         elif result is not None:
-            work = call.follow(cast(Awaitable[bytes], result))
+            future = call.follow(cast(Awaitable[bytes], result))
             if method.waits:
                 self._waiting[call] = None
-                work.add_done_callback(lambda _: self._waiting.pop(call, None))
+                future.add_done_callback(lambda _: self._waiting.pop(call, None))
 
     def _serve_after(
         self,
@@ -291,8 +287,7 @@ class GrpcRouter:
     ) -> None:
         """Serve a call once this member has caught up, and so has current tokens and permissions.
 
-        Args:
-            required: whether the call fails if catching up fails. Otherwise local state decides.
+        If catching up fails, so does the call if `required`. Otherwise local state decides.
         """
 
         def resume() -> bool:
@@ -324,10 +319,10 @@ class GrpcRouter:
         return self._admit(method, call, message, final=final)
 
     def _admit(self, method: Method, call: Call, message: Any, *, final: bool) -> Outcome:
-        """Check a request, and pass it to its handler.
+        """Authorize a request, and pass it to its handler.
 
-        Args:
-            final: whether this member has caught up. If not, it does so before a denial.
+        `final` means that this member has caught up with the leader. Otherwise it does so after a
+        denial, and checks again.
         """
         gatekeeper = self.gatekeeper
         if gatekeeper is not None:
@@ -336,15 +331,15 @@ class GrpcRouter:
             except EtcdError:
                 if final:
                     raise
-                again = partial(self._admit, method, call, message, final=True)
-                self._serve_after(gatekeeper.catch_up(), method, call, again, required=True)
+                retry = partial(self._admit, method, call, message, final=True)
+                self._serve_after(gatekeeper.catch_up(), method, call, retry, required=True)
                 return None
         if method.waits and self._stopped:
             raise EtcdError(STOPPED)
         result: Outcome = method.serve(call, message)
         return result
 
-    def _check_plan(self, plan: Plan, clients: Clients) -> list[int]:
+    def _check_plan(self, plan: Plan, clients: CallCounts) -> list[int]:
         """Check a plan on first use, and return the call counter for its client API version."""
         if plan.refusal is not None:
             raise EtcdError(plan.refusal)
@@ -548,11 +543,11 @@ def _later(seconds: float, call: Callable[[], None]) -> None:
     asyncio.get_running_loop().call_later(seconds, call)
 
 
-def _counter(clients: Clients, version: bytes) -> list[int]:
-    """Return the counter of a version. Refuse one that is not UTF-8 (GEN-14)."""
-    found = clients.get(version)
-    if found is not None:
-        return found
+def _counter(clients: CallCounts, version: bytes) -> list[int]:
+    """Return the call counter for a client API version, which must be UTF-8 (GEN-14)."""
+    counter = clients.get(version)
+    if counter is not None:
+        return counter
     try:
         version.decode()
     except UnicodeDecodeError:

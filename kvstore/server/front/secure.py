@@ -151,7 +151,7 @@ class Door(asyncio.Protocol):
                 "rejected connection on client endpoint",
                 extra={"remote-addr": address, "server-name": name, "error": reason},
             )
-        # Closing at once might destroy the alert on its way, if the client is still sending.
+        # Only half-close: a full close could lose the alert if the client is still sending.
         self._refused = True
         self._raw.write(self._outgoing.read())
         end_sending(self._raw)

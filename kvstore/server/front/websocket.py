@@ -59,7 +59,6 @@ class Websocket(Exchange):
 
     @property
     def subprotocols(self) -> list[str]:
-        """The subprotocols that the client offers."""
         offered = self.field(b"sec-websocket-protocol").decode("latin-1")
         return [name.strip() for name in offered.split(",") if name.strip()]
 
@@ -74,11 +73,11 @@ class Websocket(Exchange):
     async def start(self, status: int, fields: Iterable[Field], length: int | None = None) -> None:
         if not self.started:
             self.started = True
-            refused = [*fields, *self.added, (b"connection", b"close")]
+            headers = [*fields, *self.added, (b"connection", b"close")]
             if length is not None:
-                refused.append((b"content-length", b"%d" % length))
+                headers.append((b"content-length", b"%d" % length))
             self._protocol.send(
-                events.RejectConnection(status_code=status, headers=refused, has_body=True)
+                events.RejectConnection(status_code=status, headers=headers, has_body=True)
             )
             self._protocol.refused = True
 
@@ -105,8 +104,7 @@ class Websocket(Exchange):
 class WebsocketProtocol(asyncio.Protocol):
     """The connection of a websocket, from its opening request on.
 
-    Attributes:
-        refused: whether the application has sent an HTTP response instead of accepting.
+    `refused` is set if the application has sent an HTTP response instead of accepting.
     """
 
     def __init__(

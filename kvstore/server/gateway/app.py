@@ -132,12 +132,12 @@ class Gateway:
 
     async def _read(self, route: Rpc, exchange: Exchange, upload: JsonUpload) -> bytes:
         """Return the request in a body, serialized. Raises EtcdError."""
-        values = 0
+        value_count = 0
         while piece := await upload.read():
             if len(upload.data) > self._max_body_bytes:
                 raise too_long(self._max_body_bytes)
-            values += count_values(piece)
-            check_values(route, values)
+            value_count += count_values(piece)
+            check_values(route, value_count)
             if exchange.is_websocket:
                 break
             await self._router.scheduler.turn()  # many small pieces may arrive at once

@@ -25,7 +25,7 @@ many. The largest transaction that passes the checks has about 30,000."""
 
 INLINE_VALUES: Final = 500
 INLINE_BYTES: Final = 65_536
-"""Requests within both limits are converted at once, which takes at most 2 ms."""
+"""Largest request that is converted on the event loop, which takes at most 2 ms."""
 
 THREAD_BYTES: Final = 32_768
 """Larger responses are converted by the thread: at this size, small key-values take 9 ms."""

@@ -84,21 +84,21 @@ class MessageReader:
             raise BadJson(f"unexpected token {_excerpt(value)}, want an object")
         if depth >= MAX_NESTING:
             raise BadJson("exceeded max recursion depth")
-        found: dict[str, Any] = {}
+        values: dict[str, Any] = {}
         oneofs: dict[str, str] = {}
         for name, item in value:
             field = self._fields.get(name)
             if field is None:
                 continue
-            if field.name in found:
+            if field.name in values:
                 raise BadJson(f'duplicate field "{name}"')
             if item is None:
-                found[field.name] = None
+                values[field.name] = None
                 continue
             if field.oneof is not None and oneofs.setdefault(field.oneof, name) != name:
                 raise BadJson(f'error parsing "{name}", oneof {field.oneof} is already set')
-            found[field.name] = field.read(item, depth + 1)
-        return self._make(**found)
+            values[field.name] = field.read(item, depth + 1)
+        return self._make(**values)
 
 
 _READERS: Final[dict[str, MessageReader]] = {}
@@ -110,17 +110,17 @@ def reader(message: type[Message]) -> MessageReader:
 
 
 def _reader(descriptor: Any) -> MessageReader:
-    found = _READERS.get(descriptor.full_name)
-    if found is None:
+    cached = _READERS.get(descriptor.full_name)
+    if cached is None:
         # Register it before its fields are compiled: a transaction can contain transactions.
-        found = _READERS[descriptor.full_name] = MessageReader(descriptor)
+        cached = _READERS[descriptor.full_name] = MessageReader(descriptor)
         fields: dict[str, _Field] = {}
         for field in descriptor.fields:
             oneof = field.containing_oneof.name if field.containing_oneof else None
             compiled = _Field(field.name, oneof, _field_read(field))
             fields[field.json_name] = fields[field.name] = compiled
-        found._fields = fields
-    return found
+        cached._fields = fields
+    return cached
 
 
 def decode(message: type[Message], body: bytes) -> Message:
@@ -187,7 +187,7 @@ def _field_read(field: FieldDescriptor) -> Read:
         if type(value) is not list:
             raise BadJson(f"unexpected token {_excerpt(value)} in field {field.name}, want a list")
         # None stands for an unknown enum name.
-        return [found for item in value if (found := read(item, depth)) is not None]
+        return [parsed for item in value if (parsed := read(item, depth)) is not None]
 
     return read_list
 
@@ -229,11 +229,11 @@ def _converted(field: FieldDescriptor, kind: str, convert: Callable[[Any], Any])
 
 
 def _integer_read(field: FieldDescriptor) -> Read:
-    kind, least, most = _INTEGERS[field.type]
+    kind, minimum, maximum = _INTEGERS[field.type]
 
     def read(value: Any, depth: int) -> int:
         number = _integer(value)
-        if number is None or not least <= number <= most:
+        if number is None or not minimum <= number <= maximum:
             raise _invalid_value(field, kind, value)
         return number
 
@@ -242,13 +242,13 @@ def _integer_read(field: FieldDescriptor) -> Read:
 
 def _enum_read(field: FieldDescriptor, enum: Any) -> Read:
     names = {value.name: value.number for value in enum.values}
-    _, least, most = _INTEGERS[FieldDescriptor.TYPE_INT32]
+    _, minimum, maximum = _INTEGERS[FieldDescriptor.TYPE_INT32]
 
     def read(value: Any, depth: int) -> int | None:
         if type(value) is str:
             return names.get(value)
         number = _integer(value)
-        if number is None or not least <= number <= most:
+        if number is None or not minimum <= number <= maximum:
             raise _invalid_value(field, "enum", value)
         return number
 

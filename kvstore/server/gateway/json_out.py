@@ -37,15 +37,15 @@ def quote(text: str) -> str:
 
 def _writer(descriptor: Any) -> Write:
     """Return the writer of a message type (`Descriptor`), compiled on first use."""
-    found = _WRITERS.get(descriptor.full_name)
-    if found is not None:
-        return found
+    cached = _WRITERS.get(descriptor.full_name)
+    if cached is not None:
+        return cached
     fields: dict[int, Write] = {}
 
     def write(message: Any) -> str:
         return "{" + ",".join([fields[f.number](v) for f, v in message.ListFields()]) + "}"
 
-    _WRITERS[descriptor.full_name] = write  # before its fields: transactions contain transactions
+    _WRITERS[descriptor.full_name] = write  # register first, since transactions nest
     for field in descriptor.fields:
         fields[field.number] = _field_writer(field)
     return write

@@ -51,10 +51,10 @@ class Splitter:
             return None
         if end > self._limit:
             raise TooLong
-        found = bytes(self._buffer[:end])
+        text = bytes(self._buffer[:end])
         del self._buffer[:end]
         self._at = 0
-        return found
+        return text
 
     def finish(self) -> None:
         """Check, at the end of the body, that no object is incomplete. Raises BadJson."""
@@ -72,21 +72,21 @@ class Splitter:
                 raise BadJson(f"unexpected token {chr(buffer[0])!r}, want an object")
         while True:
             if self._in_string:
-                found = _INSIDE_STRING.search(buffer, self._at)
+                match = _INSIDE_STRING.search(buffer, self._at)
             else:
-                found = _OUTSIDE_STRING.search(buffer, self._at)
-            if found is None:
+                match = _OUTSIDE_STRING.search(buffer, self._at)
+            if match is None:
                 self._at = len(buffer)
                 return None
-            at = found.start()
-            byte = buffer[at]
+            offset = match.start()
+            byte = buffer[offset]
             if byte == 0x5C:  # backslash: skip the next byte
-                if at + 1 == len(buffer):
-                    self._at = at
+                if offset + 1 == len(buffer):
+                    self._at = offset
                     return None
-                self._at = at + 2
+                self._at = offset + 2
                 continue
-            self._at = at + 1
+            self._at = offset + 1
             if self._in_string:
                 self._in_string = False
                 continue

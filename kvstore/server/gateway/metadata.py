@@ -33,7 +33,7 @@ _UNITS_NS: Final = {
     b"H": 3600 * 10**9,
 }
 _MAX_TIMEOUT: Final = 99_999_999
-"""grpc-timeout has at most eight digits."""
+"""The largest number in a grpc-timeout, which has at most eight digits."""
 
 
 def call_metadata(headers: Headers) -> list[tuple[bytes, bytes]]:
@@ -41,15 +41,15 @@ def call_metadata(headers: Headers) -> list[tuple[bytes, bytes]]:
 
     Raises EtcdError (INVALID_ARGUMENT) for a timeout or a binary value that cannot be parsed.
     """
-    found = []
+    metadata = []
     for name, value in headers:
         if name == b"authorization":
-            found.append((name, value))
+            metadata.append((name, value))
         elif name == b"grpc-timeout":
-            found += _timeout(value)
+            metadata += _timeout(value)
         elif name.startswith(_PREFIX):
-            found += _forwarded(name[len(_PREFIX) :], value)
-    return found
+            metadata += _forwarded(name[len(_PREFIX) :], value)
+    return metadata
 
 
 def _forwarded(name: bytes, value: bytes) -> list[tuple[bytes, bytes]]:

@@ -72,7 +72,7 @@ _BINDINGS: Final[Mapping[str, str]] = {
 """Path after `PREFIX` → RPC."""
 
 _WAITING: Final = frozenset({"/v3lockpb.Lock/Lock", "/v3electionpb.Election/Campaign"})
-"""Unary RPCs that wait for other clients, for as long as their own client waits."""
+"""Unary RPCs that may block indefinitely, waiting for other clients."""
 
 ROUTES: Final[Mapping[str, Rpc]] = {PREFIX + path: find_rpc(r) for path, r in _BINDINGS.items()}
 """Full path → RPC. For a client-streaming RPC the body is a sequence of requests, else just one."""
@@ -84,7 +84,6 @@ def waits(rpc: Rpc) -> bool:
 
 
 def find_route(path: str) -> Rpc | None:
-    """Return the binding of a path, if there is one."""
     if path.startswith(ALIAS):
         path = PREFIX + path[len(ALIAS) :]
     return ROUTES.get(path)

@@ -25,7 +25,7 @@ from kvstore.server.gateway.status import HTTP_STATUS, error_headers, error_line
 from kvstore.server.scheduling.scheduler import Scheduler, Work
 
 STEP_BYTES: Final = 4096
-"""Bytes of a body examined in one step; 1.5 ms if all are brackets."""
+"""Bytes of a body that are scanned in one step. At worst (all brackets) that takes 1.5 ms."""
 
 OK_HEADERS: Final = [
     (b"content-type", b"application/json"),
@@ -34,7 +34,6 @@ OK_HEADERS: Final = [
 
 
 def too_long(limit: int) -> EtcdError:
-    """Return the error for a request longer than ``limit`` bytes of JSON."""
     return EtcdError(
         Status(
             Code.RESOURCE_EXHAUSTED, f"received message larger than max (more than {limit} bytes)"

@@ -36,8 +36,8 @@ class JsonUpload(Upload):
 
     async def read(self) -> bytes:
         """Add the next piece to `data`, and return it; empty at the end. Raises EtcdError."""
-        first = 0 if self.size > NARROW_WINDOW and self._memory.crowded else STREAM_WINDOW
-        if self.needs_window(first) and not self._refused:
+        window = 0 if self.size > NARROW_WINDOW and self._memory.crowded else STREAM_WINDOW
+        if self.needs_window(window) and not self._refused:
             self._granted.clear()
             self._memory.ask(self)
             await self._granted.wait()
@@ -64,7 +64,7 @@ class JsonUpload(Upload):
             self._exchange.expect(self.size - len(self.data))
 
     def refuse(self) -> None:
-        """End the wait in `read`, if there is one. A complete body is served all the same."""
+        """Make `read` fail for lack of memory. A body that is fully read is still served."""
         self._refused = True
         self._granted.set()
         if self._idle_timeout is not None and not self._idle_timeout.expired():

@@ -25,6 +25,6 @@ def open_websocket(websocket: Websocket) -> list[Field]:
     if offered[:1] == [_BEARER] and len(offered) > 1:
         token = offered[1]
     for pair in websocket.field(b"cookie").decode("latin-1").split(";"):
-        key, _, found = pair.strip().partition("=")
-        token = found if key == _COOKIE else token
+        key, _, value = pair.strip().partition("=")
+        token = value if key == _COOKIE else token
     return [(b"authorization", f"{_BEARER} {token}".encode("latin-1"))] if token else []

@@ -68,12 +68,12 @@ BODY_BYTES: Final = 512
 """Estimated memory of an incomplete request, not counting its bytes."""
 
 SHORT_BODY_BYTES: Final = 2 * FRAME_BYTES
-"""Bytes of a body that skip the upload accounting if its last frame is in the same input. Together
-with that frame, they still fit into the stream's initial window."""
+"""Most bytes of a body buffered without upload accounting while its last frame may be in the same
+input. Together with that frame, they still fit into the stream's initial window."""
 
 END_BYTES: Final = 1
-"""Window that must be left after the last byte of a request. Ending a stream takes none, but
-nghttp2 and Rust's h2 end one only while its window is open."""
+"""Spare flow-control window after a request's last byte. END_STREAM needs no window, but nghttp2
+and Rust's h2 send it only while the window is open."""
 
 _TOO_LONG: Final = (FRAME_BYTES + 1) << 8
 _DRAIN_PING: Final = b"draining"
@@ -162,9 +162,9 @@ class Connection(Sender):
         """(stream, flags, bytes) of a header block that continues in the next frame."""
 
     def take_requests(self) -> dict[int, tuple[Section, bytes | Stream]]:
-        taken, self.requests = self.requests, {}
-        self.limiter.requested(len(taken))
-        return taken
+        requests, self.requests = self.requests, {}
+        self.limiter.requested(len(requests))
+        return requests
 
     def return_requests(self, requests: dict[int, tuple[Section, bytes | Stream]]) -> None:
         """Put back the requests from the last `take_requests` that were not served."""
@@ -176,7 +176,7 @@ class Connection(Sender):
         return not (self.streams or self.requests or self._waiting)
 
     def uploads(self, now: float) -> list[Body]:
-        """Return the requests that are not handed over yet, oldest first."""
+        """Return the requests not yet passed to the application, oldest first."""
         for number, waiting in list(self._waiting.items()):
             if type(waiting) is tuple:  # no byte of its body has come
                 upload = self._waiting[number] = Body(
@@ -194,7 +194,7 @@ class Connection(Sender):
         """Shrink the streams' initial window under memory pressure, and restore it afterwards."""
         if self._narrow != self._upload_memory.crowded and self._preface_read and not self.over:
             if self._narrow and self._waiting:
-                return  # the waiting uploads would all send more at once
+                return  # a larger window would let all waiting uploads send more together
             self._narrow = not self._narrow
             window = NARROW_WINDOW if self._narrow else STREAM_WINDOW
             self.emit(frames.settings({frames.INITIAL_WINDOW_SIZE: window}))
@@ -216,7 +216,7 @@ class Connection(Sender):
             self.on_output()  # triggers serving, since no further input may arrive
 
     def current_section(self, upload: Body) -> Section:
-        """Return an upload's header section. A subclass deducts the elapsed time from it."""
+        """Return an upload's header section. A subclass adjusts the timeout in it."""
         return upload.section
 
     def refuse_upload(self, upload: Body) -> None:
@@ -229,10 +229,10 @@ class Connection(Sender):
 
     def _stop_waiting(self, number: int) -> bool:
         """Drop an incomplete request. Returns whether there was one."""
-        waited = self._waiting.pop(number, None)
-        if type(waited) is Body:
-            self._upload_memory.release(waited)
-        return waited is not None
+        request = self._waiting.pop(number, None)
+        if type(request) is Body:
+            self._upload_memory.release(request)
+        return request is not None
 
     # The end of streams, and of the connection.
 
@@ -418,7 +418,7 @@ class Connection(Sender):
             if kind == DATA:
                 share += end - start - (end - start) % 1024  # long frames cost little per byte
             elif kind == frames.SETTINGS:
-                share -= len(self.streams)  # a new window size visits every stream
+                share -= len(self.streams)  # charge for resizing every stream's window
             between_blocks = self._block is None
             if self._max_streams != UNLIMITED:
                 free_streams = self._free_streams()
@@ -451,15 +451,15 @@ class Connection(Sender):
         if read_head(data, len(PREFACE))[0] & 0xFF != frames.SETTINGS:
             raise ConnectionFailure(Error.PROTOCOL_ERROR, "the first frame is not SETTINGS")
         self._preface_read = True
-        ours = {
+        settings = {
             frames.MAX_CONCURRENT_STREAMS: self._max_streams,
             frames.INITIAL_WINDOW_SIZE: STREAM_WINDOW,
             frames.MAX_HEADER_LIST_SIZE: MAX_LIST_BYTES,
         }
         if self._max_streams == UNLIMITED and not self.announces_unlimited:
-            del ours[frames.MAX_CONCURRENT_STREAMS]
+            del settings[frames.MAX_CONCURRENT_STREAMS]
         self.emit(
-            frames.settings(ours),
+            frames.settings(settings),
             frames.window_update(0, CONNECTION_WINDOW - INITIAL_CREDIT),
         )
         return len(PREFACE)
@@ -530,8 +530,8 @@ class Connection(Sender):
         self._ask_for_window(upload)
 
     def _ask_for_window(self, upload: Body) -> None:
-        first = NARROW_WINDOW if self._narrow else STREAM_WINDOW
-        if upload.needs_window(first - END_BYTES):
+        initial_window = NARROW_WINDOW if self._narrow else STREAM_WINDOW
+        if upload.needs_window(initial_window - END_BYTES):
             self._upload_memory.ask(upload)
 
     def _use_credit(self, size: int) -> None:
@@ -585,9 +585,9 @@ class Connection(Sender):
 
     def _section(self, flags: int, stream: int, block: bytes) -> None:
         """Handle a complete header block. It is always decoded, to keep HPACK in sync."""
-        decoder, before = self._decoder, self._decoder.changes
+        decoder, old_changes = self._decoder, self._decoder.changes
         fields = decoder.decode(block)
-        if decoder.changes != before and self._blocks:
+        if decoder.changes != old_changes and self._blocks:
             self._blocks.clear()  # the same bytes may now mean something else
         ended = bool(flags & END_STREAM)
         if stream <= self._highest:
@@ -613,7 +613,7 @@ class Connection(Sender):
             return
         self._begin(stream, section, ended=ended)
         head = section[0]
-        if decoder.changes != before:
+        if decoder.changes != old_changes:
             decoder.remember(block, head)
             return
         if len(block) <= KEPT_BLOCK_BYTES:
@@ -682,13 +682,13 @@ class Connection(Sender):
 
     def _forget(self, stream: int) -> bool:
         """Drop a stream in whatever state it is. Returns whether it was open."""
-        waited = self._stop_waiting(stream) or self.requests.pop(stream, None) is not None
+        was_pending = self._stop_waiting(stream) or self.requests.pop(stream, None) is not None
         self._window_increments.pop(stream, None)
         self._truncated.discard(stream)
         state = self.streams.pop(stream, None)
         if state is not None:
             state.leave()
-        return waited or state is not None
+        return was_pending or state is not None
 
     def _settings(self, flags: int, stream: int, payload: bytes) -> None:
         if stream:

@@ -21,11 +21,11 @@ KEPT_BYTES: Final = 2048
 """Number and maximum size of cached header sections. Clients choose them, so both are bounded."""
 
 WHOLE_BODY_BYTES: Final = 1 << 20
-"""Window for a body that is wanted as a whole, unless the application knows its size."""
+"""Flow-control window for a non-streamed body whose size the application does not know."""
 
 _NAME: Final = re.compile(rb"[!#$%&'*+\-.^_`|~0-9a-z]+")
 _VALUE: Final = re.compile(rb"(?!\t)[^\x00\r\n]*(?<!\t)")
-"""Allows spaces at either end, unlike section 8.2.1: gRPC's metadata may have them."""
+"""A valid field value. Unlike in section 8.2.1, outer spaces are allowed, for gRPC metadata."""
 _LENGTH: Final = re.compile(rb"[0-9]{1,18}")
 _PSEUDO: Final = frozenset((b":method", b":scheme", b":path", b":authority"))
 _CONNECTION_FIELDS: Final = frozenset(
@@ -69,7 +69,7 @@ class Head:
     )
 
     def __init__(self, fields: Sequence[Field]) -> None:
-        """Raises Malformed."""
+        """Validate and store the fields. Raises Malformed."""
         pseudo, regular = _split(fields)
         self.fields = regular
         self.method = pseudo.get(b":method", b"")

@@ -19,7 +19,6 @@ from hpack.huffman_table import (
 from hpack.table import HeaderTable
 
 Field = tuple[bytes, bytes]
-"""Name and value."""
 
 TABLE_BYTES: Final = 4096
 """Size of the dynamic table that clients may use: the initial value, which is never changed."""
@@ -47,14 +46,14 @@ _REFERENCES: Final = re.compile(rb"[\x81-\xfd]*")
 _NEWEST_NAME: Final = 0x7E
 """First byte of a literal with incremental indexing that reuses the newest entry's name."""
 _SHORT_BYTES: Final = 16
-"""An encoded value of up to this length evicts at most `_MAX_EVICTED` entries."""
+"""Longest encoded value that `repeated` handles. It evicts at most `_MAX_EVICTED` entries."""
 _MAX_EVICTED: Final = 3
 KEPT_REPEATS: Final = 100
 """Number of header blocks that are cached for `Decoder.repeated`."""
 
 
 class BadBlock(Exception):
-    """A header block cannot be decoded. The connection's table is lost with it (section 2.3)."""
+    """A header block cannot be decoded, which leaves the HPACK table unusable (section 2.3)."""
 
 
 class Decoder:
@@ -87,11 +86,11 @@ class Decoder:
         self._inserted = 0
         """Number of entries ever inserted into the dynamic table."""
         self._repeats: dict[bytes, tuple[Any, int]] = {}
-        """Block with serial numbers for indexes -> (its meaning, its lowest serial number)."""
+        """Block, with serial numbers in place of indexes -> (its meaning, its lowest serial)."""
         self.varied = b""
         self._varying = varying
         self._dynamic: list[Field] = []
-        """The newest entry is the last."""
+        """The dynamic table, newest entry last."""
         self._size = 0
         self._limit = TABLE_BYTES
 
@@ -116,11 +115,11 @@ class Decoder:
         size = block[begin]
         end = begin + 1 + (size & 0x7F)
         inserted, dynamic = self._inserted, self._dynamic
-        named = block[:begin] + block[end:]
-        known = self._repeats.get(named.translate(_TO_SERIAL[inserted % _SERIALS]))
-        if known is None or not begin + 1 < end <= min(len(block), begin + 1 + _SHORT_BYTES):
+        references = block[:begin] + block[end:]
+        cached = self._repeats.get(references.translate(_TO_SERIAL[inserted % _SERIALS]))
+        if cached is None or not begin + 1 < end <= min(len(block), begin + 1 + _SHORT_BYTES):
             return None
-        meaning, oldest = known
+        meaning, oldest = cached
         # The oldest entry that the block refers to must survive the coming insertion, and be recent
         # enough for its serial number to be unambiguous.
         if oldest <= inserted - min(len(dynamic) - _MAX_EVICTED, _SERIALS - 1):
@@ -145,46 +144,46 @@ class Decoder:
         if not (_REFERENCES.fullmatch(before) and _REFERENCES.fullmatch(after)):
             return
         inserted = self._inserted - 1  # before this block's own insertion
-        numbers = [inserted - byte + 0xBE for byte in before if byte >= 0xBE]
-        numbers += [inserted + 1 - byte + 0xBE for byte in after if byte >= 0xBE]
+        serials = [inserted - byte + 0xBE for byte in before if byte >= 0xBE]
+        serials += [inserted + 1 - byte + 0xBE for byte in after if byte >= 0xBE]
         if len(self._repeats) >= KEPT_REPEATS:
             self._repeats.clear()
-        named = block[: at + 1] + after
-        key = named.translate(_TO_SERIAL[inserted % _SERIALS])
-        self._repeats[key] = meaning, min(numbers, default=inserted)
+        references = block[: at + 1] + after
+        key = references.translate(_TO_SERIAL[inserted % _SERIALS])
+        self._repeats[key] = meaning, min(serials, default=inserted)
 
     def _decode(self, block: bytes) -> list[Field]:
         dynamic = self._dynamic
         fields: list[Field] = []
         self.varied = b""
-        at, end = 0, len(block)
-        while at < end:
-            byte = block[at]
-            at += 1
-            if byte & 0x80:  # an entry (section 6.1)
+        offset, end = 0, len(block)
+        while offset < end:
+            byte = block[offset]
+            offset += 1
+            if byte & 0x80:  # an indexed field (section 6.1)
                 index = byte & 0x7F
                 if index == 0x7F:
-                    index, at = _read_integer(block, at, 0x7F)
+                    index, offset = _read_integer(block, offset, 0x7F)
                 fields.append(_STATIC[index] if index < _FIRST_DYNAMIC else dynamic[61 - index])
                 if not index:
                     raise BadBlock("a header block names entry 0")
                 continue
             if byte & 0x40:  # a literal that becomes an entry (section 6.2.1)
-                index, most = byte & 0x3F, 0x3F
+                index, prefix_max = byte & 0x3F, 0x3F
             elif byte & 0x20:  # a new size of the table (section 6.3)
                 if fields or self.varied:
                     raise BadBlock("the table changes its size after the first field")
-                at = self._resize(block, at, byte & 0x1F)
+                offset = self._resize(block, offset, byte & 0x1F)
                 continue
             else:  # any other literal (sections 6.2.2 and 6.2.3)
-                index, most = byte & 0x0F, 0x0F
-            if index == most:
-                index, at = _read_integer(block, at, most)
+                index, prefix_max = byte & 0x0F, 0x0F
+            if index == prefix_max:
+                index, offset = _read_integer(block, offset, prefix_max)
             if index:
                 name = (_STATIC[index] if index < _FIRST_DYNAMIC else dynamic[61 - index])[0]
             else:
-                name, at = _read_string(block, at)
-            value, at = _read_string(block, at)
+                name, offset = _read_string(block, offset)
+            value, offset = _read_string(block, offset)
             field = (name, value)
             if byte & 0x40:
                 self._add(field)
@@ -238,7 +237,7 @@ def _read_integer(block: bytes, at: int, value: int) -> tuple[int, int]:
 def _read_string(block: bytes, at: int) -> tuple[bytes, int]:
     """Read a string (section 5.2); return it and where it ends."""
     size = block[at]
-    packed = size & 0x80
+    is_huffman = size & 0x80
     size &= 0x7F
     at += 1
     if size == 0x7F:
@@ -247,7 +246,7 @@ def _read_string(block: bytes, at: int) -> tuple[bytes, int]:
     if end > len(block):
         raise BadBlock("a header block ends within a string")
     text = block[at:end]
-    return (huffman_decode(text) if packed else text), end
+    return (huffman_decode(text) if is_huffman else text), end
 
 
 # The library's Huffman table maps a state and four bits to the next state. This cache joins two
@@ -271,19 +270,19 @@ def huffman_decode(text: bytes) -> bytes:
 
 
 def _build_step(state: int, byte: int) -> tuple[int, bytes, bool]:
-    found, flags, at = bytearray(), 0, state >> 8
+    decoded, flags, next_state = bytearray(), 0, state >> 8
     for bits in (byte >> 4, byte & 0x0F):
-        at, flags, symbol = HUFFMAN_TABLE[at * 16 + bits]
+        next_state, flags, symbol = HUFFMAN_TABLE[next_state * 16 + bits]
         if flags & HUFFMAN_FAIL:
             raise BadBlock("a Huffman code names no symbol")
         if flags & HUFFMAN_EMIT_SYMBOL:
-            found.append(symbol)
-    step = _steps[state | byte] = (at << 8, bytes(found), bool(flags & HUFFMAN_COMPLETE))
+            decoded.append(symbol)
+    step = _steps[state | byte] = (next_state << 8, bytes(decoded), bool(flags & HUFFMAN_COMPLETE))
     return step
 
 
 def literal(name: bytes, value: bytes) -> bytes:
-    """Encode a field that leaves the client's table alone (section 6.2.2)."""
+    """Encode a field without adding it to the client's HPACK table (section 6.2.2)."""
     return b"".join((b"\x00", _size(len(name)), name, _size(len(value)), value))
 
 

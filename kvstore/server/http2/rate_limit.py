@@ -15,7 +15,7 @@ from typing import Final
 from kvstore.server.http2.frames import ConnectionFailure, Error
 
 BURST_FRAMES: Final = 10_000
-"""Resets, settings, empty frames and the like that a connection may send at once."""
+"""Resets, settings, empty frames and the like that a connection may send in one burst."""
 FRAMES_PER_S: Final = 1_000.0
 """Rate at which the budget of control frames refills."""
 FRAMES_PER_REQUEST: Final = 8
@@ -23,7 +23,7 @@ FRAMES_PER_REQUEST: Final = 8
 FRAMES_PER_WRITE: Final = 2
 """Budget added per write of responses, for a ping that measures bandwidth and a new window size."""
 MAX_FRAMES: Final = 250_000
-"""Most frames that a connection can save up, to cancel all its calls at once."""
+"""Upper limit of the budget, large enough for a client to cancel all its calls together."""
 
 PING_STRIKES: Final = 2
 """Number of pings that may violate the minimum interval before the connection is closed."""
@@ -72,8 +72,8 @@ class ControlFrameLimiter:
 
     def pinged(self, now: float, *, active: bool) -> None:
         """Count a ping. Raises ConnectionFailure, with the text that gRPC clients expect."""
-        least_s = self.ping_s if active else IDLE_PING_S
-        early = now - self._pinged_at < least_s
+        min_interval_s = self.ping_s if active else IDLE_PING_S
+        early = now - self._pinged_at < min_interval_s
         self._pinged_at = now
         if self._answered:
             self._answered, self._strikes = False, 0

@@ -42,8 +42,8 @@ NARROW_WINDOW: Final = 1 << 10
 """Replaces `STREAM_WINDOW` under memory pressure (see `upload_memory`)."""
 
 BULK_BYTES: Final = FRAME_BYTES
-"""A write with this many response bytes also carries the delayed PING acknowledgements. gRPC's
-clients wait for them before they widen their windows."""
+"""Response bytes in one socket write from which it also carries the delayed PING acknowledgements.
+gRPC clients wait for those before they widen their windows."""
 
 BATCH_BYTES: Final = 1 << 18
 """Most bytes of queued responses in one write to the socket."""
@@ -158,7 +158,7 @@ class Sender:
         return bool(self._ready) and self.window > 0 and not self.paused
 
     def waiting_buffers(self) -> dict[int, int]:
-        """Return the sizes of the buffers that hold `waiting_bytes`, by their identity."""
+        """Return ``id(buffer)`` -> size for the buffers that hold the queued responses."""
         streams = (stream for stream in self.streams.values() if type(stream) is Stream)
         return {id(p.obj): memoryview(p.obj).nbytes for stream in streams for p in stream.queue}
 
@@ -282,7 +282,7 @@ class Stream:
         self.queue: deque[memoryview] = deque()
         self._connection = connection
         self._credit = STREAM_WINDOW
-        """Bytes that the client may still send. Ignores `NARROW_WINDOW`, which it may not know."""
+        """The client's remaining window. Ignores `NARROW_WINDOW`, which may not have reached it."""
         self._expected = head.length if head is not None else None
         self._held = 0
         """Bytes received, but not yet returned to the client in a WINDOW_UPDATE."""

@@ -28,10 +28,11 @@ from kvstore.server.http2.sending import STREAM_WINDOW
 from kvstore.server.http2.uploads import Account, Queue, Source, Upload
 
 UPLOAD_BYTES: Final = 256 << 20
-"""Default of `UploadMemory.most`."""
+"""Default limit on the memory of all uploads."""
 
 STEP_BYTES: Final = 128 << 20
-"""Memory for uploads that are not admitted. In its first quarter, uploads get a full window."""
+"""Memory budget for uploads not admitted to a lane. While at most a quarter of it is used, an
+upload gets a window for its whole size."""
 
 LANE_BYTES: Final = 24 << 20
 """Memory of the admitted uploads, in each of the two lanes."""
@@ -52,11 +53,12 @@ POLL_S: Final = 0.01
 STALL_POLLS: Final = 25
 STALL_BYTES: Final = 4096
 FAST_STALL_BYTES: Final = 65_536
-"""A connection has stalled if it sends fewer bytes than its lane's limit in `STALL_POLLS` polls."""
+"""Least bytes that a connection must send in `STALL_POLLS` polls, in the slow and in the fast lane,
+to not count as stalled."""
 
 STALLED_SHARE: Final = 1 / 32
-"""Most unused window of one connection's stalled uploads that a check removes from a lane, as a
-share of the lane. A briefly frozen client must not be granted more than fits in memory."""
+"""Fraction of a lane that one stall check may reclaim from one connection. Stalled uploads keep
+their windows, so without this limit a briefly frozen client could be granted more than fits."""
 
 
 class _Lane:
@@ -100,7 +102,7 @@ class UploadMemory:
         most: int = UPLOAD_BYTES,
         later: Callable[[float, Callable[[], None]], object] = lambda seconds, call: None,
     ) -> None:
-        """`later` calls a function after some seconds."""
+        """``later(seconds, callback)`` schedules a callback."""
         self.most = most
         self.refused = 0
         self.backlog: Callable[[], int] = lambda: 0
@@ -152,8 +154,8 @@ class UploadMemory:
             self._grant(upload, min(step, upload.size))
             return
         # Too few bytes arrive in a narrow window to measure the rate.
-        least = max(STREAM_WINDOW // 2, FAST_BYTES_PER_S * (upload.received_at - upload.began_at))
-        fast = arrived >= least or upload.size <= STREAM_WINDOW
+        minimum = max(STREAM_WINDOW // 2, FAST_BYTES_PER_S * (upload.received_at - upload.began_at))
+        fast = arrived >= minimum or upload.size <= STREAM_WINDOW
         (self._fast if fast else self._slow).queue.add(upload)
         self._admit()
 
@@ -197,11 +199,11 @@ class UploadMemory:
 
     def _grant(self, upload: Upload, granted: int, lane: _Lane | None = None) -> None:
         self._count(upload, -1)
-        more, upload.granted = granted - upload.granted, granted
+        increment, upload.granted = granted - upload.granted, granted
         if lane is not None:
             lane.admitted[upload] = self._polls
         self._count(upload, 1)
-        upload.connection.widen(upload, more)
+        upload.connection.widen(upload, increment)
 
     def _refuse_one(self) -> None:
         self.refused += 1
@@ -245,7 +247,7 @@ class UploadMemory:
         self._admit()
 
     def _drop_stalled(self, lane: _Lane) -> None:
-        """Free the slots of stalled connections. On a slow link, single streams pause anyway."""
+        """Free the slots of stalled connections. Single streams may pause just from a slow link."""
         promised: Counter[Source] = Counter()
         for upload, poll in list(lane.admitted.items()):
             connection = upload.connection

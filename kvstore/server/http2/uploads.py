@@ -15,7 +15,7 @@ Section = tuple[Head, bytes]
 """A header section, and the value of the field that varies (see `hpack.Decoder`)."""
 
 _NEWEST: Final = 16
-"""Uploads that `Queue.take_newest` considers."""
+"""How many of the newest uploads `Queue.take_newest` considers."""
 
 
 class Source(Protocol):
@@ -63,7 +63,7 @@ class Body(Upload):
     number: int
     section: Section
     credit: int = STREAM_WINDOW
-    """Bytes that the client may still send. Ignores `NARROW_WINDOW`, which it may not know."""
+    """The client's remaining window. Ignores `NARROW_WINDOW`, which may not have reached it."""
     active_at: float = 0.0
     """When it was last seen sending, or waiting for the server or for an older upload."""
 
@@ -76,7 +76,6 @@ class Account:
         self.shares: dict[Source, int] = {}
 
     def add(self, connection: Source, size: int) -> None:
-        """Count more bytes, or fewer if `size` is negative."""
         self.total += size
         if share := self.shares.get(connection, 0) + size:
             self.shares[connection] = share
@@ -84,7 +83,7 @@ class Account:
             self.shares.pop(connection, None)
 
     def has_capacity(self, connection: Source, limit: int) -> bool:
-        """Return whether a connection uses less than is still free, which leaves half to others."""
+        """Return whether a connection uses under half of what the other connections leave free."""
         return self.shares.get(connection, 0) < limit - self.total
 
 
@@ -106,9 +105,9 @@ class Queue:
 
     def remove(self, upload: Upload) -> Upload:
         upload.queue = None
-        own = self._by_connection[upload.connection]
-        del self._all[upload], own[upload]
-        if not own:
+        uploads = self._by_connection[upload.connection]
+        del self._all[upload], uploads[upload]
+        if not uploads:
             del self._by_connection[upload.connection]
         return upload
 

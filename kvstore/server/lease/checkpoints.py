@@ -24,12 +24,12 @@ CHECKPOINT_BATCH: Final = 1000
 
 
 class CheckpointSchedule:
-    """The leases that are due for a checkpoint. It uses the lessor's time."""
+    """Tracks when each lease is due for a checkpoint. Times are on the lessor's clock."""
 
     __slots__ = ("_handed_out", "_heap", "interval_s")
 
     def __init__(self, interval_s: float) -> None:
-        """Set up the schedule. `interval_s` is > 0; if it is infinite, nothing is ever due."""
+        """`interval_s` must be > 0. If it is infinite, no checkpoint is ever due."""
         self.interval_s = interval_s
         self._heap: list[tuple[float, int]] = []
         self._handed_out = 0
@@ -44,21 +44,21 @@ class CheckpointSchedule:
         self, leases: Mapping[int, Lease], now: float, limit: int = CHECKPOINT_BATCH
     ) -> list[tuple[int, int]]:
         """Return up to `limit` due leases with their remaining whole seconds, rounded up."""
-        found: list[tuple[int, int]] = []
-        while self._heap and self._heap[0][0] <= now and len(found) < limit:
-            due, lease_id = heapq.heappop(self._heap)
+        batch: list[tuple[int, int]] = []
+        while self._heap and self._heap[0][0] <= now and len(batch) < limit:
+            due_at, lease_id = heapq.heappop(self._heap)
             lease = leases.get(lease_id)
-            if lease is None or lease.checkpoint_due != due:
+            if lease is None or lease.checkpoint_due != due_at:
                 continue  # revoked since, perhaps granted again
             lease.checkpoint_due = math.inf
-            left = math.ceil(lease.expiry - now)
-            if left >= lease.ttl_s:
+            remaining_s = math.ceil(lease.expiry - now)
+            if remaining_s >= lease.ttl_s:
                 self.add(lease_id, lease, now)  # just renewed: nothing to checkpoint
-            elif left > 0:
+            elif remaining_s > 0:
                 self._handed_out += 1
                 lease.handed_out = self._handed_out
-                found.append((lease_id, left))
-        return found
+                batch.append((lease_id, remaining_s))
+        return batch
 
     def clear(self, leases: Mapping[int, Lease]) -> None:
         """Clear the schedule. In the new term, earlier checkpoints are either applied or void."""

@@ -34,21 +34,21 @@ TTL_BUCKETS_S = exponential(1, 2, 24)
 """Buckets of etcd_debugging_lease_ttl_total."""
 
 EXPIRED_LIMIT = 500
-"""Maximum number of leases handed out for revocation at once (LSE-20)."""
+"""Most leases that one call of `expired` returns for revocation (LSE-20)."""
 
 EXPIRY_CHECKS = 5_000
 """Maximum number of leases that one call of `expired` looks at, which bounds its time to about 10
 ms. Most of them have been renewed."""
 
 REVOKE_RETRY_S = 3.0
-"""Time after which an expired lease that still exists is handed out again (LSE-20)."""
+"""Time after which `expired` returns a lease again if it is still not revoked (LSE-20)."""
 
 SPREAD_MIN_LEASES = 1000
 """With at least this many leases, a new leader spreads their expiries (LSE-22)."""
 
 SPREAD_PER_SECOND = 750
-"""Maximum number of leases per second that expire after a promotion that spreads them. This stays
-below what `EXPIRED_LIMIT` per half second can revoke."""
+"""Most expiries per second once a new leader has spread them. This stays below the revocation rate
+of `EXPIRED_LIMIT` per half second."""
 
 STALE_HEAP_SLACK = 1024
 """Number of outdated heap entries, beyond one per lease, that are tolerated before a rebuild."""
@@ -76,14 +76,14 @@ class Lease:
     expiry: float = math.inf
     """Monotonic seconds at which the lease ends; infinite on members that do not lead."""
     due: float = math.inf
-    """Time of the lease's only valid heap entry. due <= expiry until the lease is handed out."""
+    """Time of the lease's only valid heap entry. At most `expiry`, unless it is `revoking`."""
     keys: set[bytes] = field(default_factory=set)
     checkpoint_due: float = math.inf
     """Time of its entry in the checkpoint schedule; infinite if there is none."""
     handed_out: int = 0
-    """Number of the last checkpoint handed out to be proposed, 0 = none in this term."""
+    """Sequence number of its last checkpoint taken for proposal; 0 = none in this term."""
     settled: int = 0
-    """Number of the last checkpoint known to be cancelled or never to be applied."""
+    """Sequence number of its last checkpoint that is cancelled or can no longer be applied."""
     grant: int = 0
     """Index of the entry that granted it. Tells apart leases with the same id (`encoding`)."""
     extended: bool = False
@@ -91,7 +91,7 @@ class Lease:
 
     @property
     def revoking(self) -> bool:
-        """Whether it was handed out for revocation. Nothing may move its expiry then."""
+        """Whether `Lessor.expired` has returned it. Its expiry must not change after that."""
         return self.due > self.expiry
 
     @property
@@ -427,25 +427,25 @@ class Lessor:
         A lease that still exists after `REVOKE_RETRY_S` is returned again, because the proposal to
         revoke it may have been lost (LSE-20).
         """
-        found: list[int] = []
+        expired_ids: list[int] = []
         heap = self._heap
         for _ in range(EXPIRY_CHECKS):
-            if not heap or heap[0][0] > now or len(found) >= limit:
+            if not heap or heap[0][0] > now or len(expired_ids) >= limit:
                 break
-            due, lease_id = heap[0]
+            due_at, lease_id = heap[0]
             lease = self._leases.get(lease_id)
-            if lease is None or lease.due != due:
+            if lease is None or lease.due != due_at:
                 heapq.heappop(heap)  # revoked since, perhaps granted again
                 continue
             if lease.expiry > now:
                 lease.due = lease.expiry  # renewed since
             else:
                 lease.due = now + REVOKE_RETRY_S
-                found.append(lease_id)
+                expired_ids.append(lease_id)
             heapq.heapreplace(heap, (lease.due, lease_id))
-        return found
+        return expired_ids
 
-    # Checkpoints: which leases are due for one, and which must be cancelled before a renewal.
+    # Checkpoints, which replicate a lease's remaining time.
 
     def checkpoints_due(self, now: float) -> list[tuple[int, int]]:
         """Return (lease id, seconds left) of leases to checkpoint now. Only the leader has any."""
@@ -457,7 +457,7 @@ class Lessor:
         return lease is not None and (lease.remaining_s > 0 or lease.handed_out > lease.settled)
 
     def last_checkpoint(self, lease_id: int) -> int:
-        """Return the number of the last checkpoint handed out, for `settle_checkpoints`."""
+        """Return the sequence number of the lease's last checkpoint, for `settle_checkpoints`."""
         lease = self._leases.get(lease_id)
         return 0 if lease is None else lease.handed_out
 
@@ -484,7 +484,7 @@ def _spread(expiries: list[tuple[float, int]]) -> list[tuple[float, int]]:
     earliest = -math.inf
     spread = []
     for expiry, lease_id in expiries:
-        later = max(expiry, earliest)
-        spread.append((later, lease_id))
-        earliest = later + step
+        delayed = max(expiry, earliest)
+        spread.append((delayed, lease_id))
+        earliest = delayed + step
     return spread

@@ -39,7 +39,7 @@ def load_meta(backend: Readable, name: bytes, default: int) -> int:
 
 
 def save_meta(backend: Backend, name: bytes, revision: int) -> None:
-    """Write a revision to the pending buffer."""
+    """Store a revision under a META key. It becomes durable with the backend's next commit."""
     backend.put(META, name, _INT64.pack(revision))
 
 
@@ -60,7 +60,7 @@ class CompactionPass:
     def step(self, limit: int) -> bool:
         """Scan up to `limit` revisions and remove up to `limit`. Return whether more remain."""
         # Collect before deleting: a table must not change during a scan.
-        pairs, following = scan_slice(self._backend, REVISIONS, self._cursor, self._end, limit)
+        pairs, next_key = scan_slice(self._backend, REVISIONS, self._cursor, self._end, limit)
         scanned = [(stored, key_of(value)) for stored, value in pairs]
         self.scanned, self.removed = len(scanned), 0
         budget = limit
@@ -69,16 +69,16 @@ class CompactionPass:
             record = records.get(key)
             if record is None:
                 continue  # An earlier revision in this slice already removed the whole key.
-            wanted = record.droppable(self.reach)
-            self._drop(key, record, min(wanted, budget))
-            self.removed += min(wanted, budget)
-            budget -= min(wanted, budget)
+            droppable = record.droppable(self.reach)
+            self._drop(key, record, min(droppable, budget))
+            self.removed += min(droppable, budget)
+            budget -= min(droppable, budget)
             if budget == 0:
                 self._cursor = stored
                 return True
-        if following is None:
+        if next_key is None:
             return False
-        self._cursor = following
+        self._cursor = next_key
         return True
 
     def _drop(self, key: bytes, record: KeyRecord, count: int) -> None:

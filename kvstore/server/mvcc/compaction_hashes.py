@@ -18,7 +18,6 @@ if TYPE_CHECKING:
     from kvstore.server.mvcc.store import Store
 
 MAX_HASHES: Final = 10
-"""Number of hashes that are remembered."""
 
 
 class _Job(NamedTuple):
@@ -46,9 +45,9 @@ class CompactionHashes:
 
     def get(self, revision: int) -> HashKV | None:
         """Return the hash of the compaction at exactly `revision`, None if not remembered."""
-        for found in self._known:
-            if found.hash_revision == revision:
-                return found
+        for result in self._known:
+            if result.hash_revision == revision:
+                return result
         return None
 
     def newest_first(self) -> list[HashKV]:

@@ -24,7 +24,7 @@ Revision = tuple[bytes, int, int, int, int, int]
 lease id). The last three are 0 for a tombstone."""
 
 _KNOWN_VARINTS: Final = 1 << 17
-"""Number of encoded creation revisions that are remembered while reading."""
+"""Most decoded create revisions that `read_revisions` caches."""
 
 _VALUE_TAG: Final = 0x2A
 """The protobuf tag of `KeyValue.value`."""
@@ -46,8 +46,8 @@ class Contents:
 def load_steps(tables: Readable, sorted_keys: int | None = None) -> Steps[Contents]:
     """Read all revisions in one scan, in slices. Raises `CorruptBackend`.
 
-    Args:
-        sorted_keys: keys that one slice sorts. By default it sorts all, and holds the GIL for that.
+    Each slice sorts `sorted_keys` keys. By default one slice sorts all, and holds the GIL
+    meanwhile.
     """
     return build_steps(tables, read_revisions(tables), sorted_keys)
 
@@ -55,52 +55,52 @@ def load_steps(tables: Readable, sorted_keys: int | None = None) -> Steps[Conten
 def read_revisions(tables: Readable) -> Iterator[list[Revision]]:
     """Yield all revisions, oldest first, in slices. Raises `CorruptBackend`."""
     scanned = tables.scan(REVISIONS, b"", None)
-    known: dict[bytes, int] = {}
-    """Revisions at which keys were created, by their varint."""
-    current, number, mod = 0, b"", b""
+    decoded: dict[bytes, int] = {}
+    """Encoded varint -> create revision."""
+    current, main_varint, mod_field = 0, b"", b""
     while True:
-        if len(known) > _KNOWN_VARINTS:
-            known.clear()
-        found: list[Revision] = []
-        add = found.append
+        if len(decoded) > _KNOWN_VARINTS:
+            decoded.clear()
+        batch: list[Revision] = []
+        add = batch.append
         for stored, value in islice(scanned, SLICE_KEYS):  # one value at a time: they may be large
             main, sub = decode_revision_key(stored)
             if len(stored) == TOMBSTONE_KEY_SIZE:
                 add((key_of(value), main << 1 | 1, sub, 0, 0, 0))
                 continue
             if main != current:
-                current, number = main, varint(main)
-                mod = b"\x18" + number + b" "
+                current, main_varint = main, varint(main)
+                mod_field = b"\x18" + main_varint + b" "
             # Most values have a short key, a version below 2^14, a value, and no lease. Parsing
             # these by hand is three times as fast as protobuf.
             end = 2 + value[1]
-            at = value.find(mod, end)
-            created = value[end + 1 : at]
-            if created == number:
-                known[number] = main
-            create = known.get(created)
+            offset = value.find(mod_field, end)
+            created = value[end + 1 : offset]
+            if created == main_varint:
+                decoded[main_varint] = main
+            create = decoded.get(created)
             if create and end < 0x82:
-                at += len(mod)
-                version = value[at]
+                offset += len(mod_field)
+                version = value[offset]
                 if version >= 0x80:
-                    at += 1
-                    version = version & 0x7F | value[at] << 7
-                left = len(value) - at - 3
-                if left >= 0 and value[at + 1] == _VALUE_TAG and version < 1 << 14:
-                    size = value[at + 2]
+                    offset += 1
+                    version = version & 0x7F | value[offset] << 7
+                remaining = len(value) - offset - 3
+                if remaining >= 0 and value[offset + 1] == _VALUE_TAG and version < 1 << 14:
+                    size = value[offset + 2]
                     if size >= 0x80:
-                        left -= 1
-                        size = size & 0x7F | value[at + 3] << 7
-                    if size == left:  # otherwise the length has more bytes, or a lease follows
+                        remaining -= 1
+                        size = size & 0x7F | value[offset + 3] << 7
+                    if size == remaining:  # otherwise the length has more bytes, or a lease follows
                         add((value[2:end], main << 1, sub, create, version, 0))
                         continue
             message = KeyValue.FromString(value)
             create = message.create_revision
-            known[varint(create)] = create
+            decoded[varint(create)] = create
             add((message.key, main << 1, sub, create, message.version, message.lease))
-        if not found:
+        if not batch:
             return
-        yield found
+        yield batch
 
 
 def build_steps(
@@ -112,8 +112,8 @@ def build_steps(
     find = records.get
     attachments: dict[bytes, int] = {}
     revision = 0
-    for found in revisions:
-        for key, revision, sub, create, version, lease in found:
+    for batch in revisions:
+        for key, revision, sub, create, version, lease in batch:
             record = find(key)
             if record is None:
                 records[key] = KeyRecord(revision, sub, create, version, lease)

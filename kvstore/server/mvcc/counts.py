@@ -15,7 +15,7 @@ COUNTS_KEPT: Final = 256
 """Number of cached counts, and so of paginated lists that can be read concurrently."""
 
 BOUNDS_BYTES: Final = 64 << 10
-"""Longest start and end of a kept count, together. This bounds the memory to 16 MiB."""
+"""Longest interval bounds (start plus end) that are cached. This limits the cache to 16 MiB."""
 
 
 class CountCache:
@@ -26,7 +26,7 @@ class CountCache:
         """(revision, end, start, count)."""
 
     def keep(self, start: bytes, end: bytes | None, revision: int, count: int) -> None:
-        """Note the number of keys in [start, end) at a revision."""
+        """Cache the number of keys in [start, end) at a revision."""
         if len(start) + len(end or b"") <= BOUNDS_BYTES:
             self._kept.append((revision, end, start, count))
 

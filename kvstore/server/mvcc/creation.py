@@ -17,7 +17,7 @@ from kvstore.server.mvcc.steps import SLICE_KEYS, Steps
 from kvstore.server.mvcc.store import Store
 
 RECENT_PER_KEY = 4
-"""Recent changes that a search examines per key of a slice. They are cheaper than scanning it."""
+"""Recent index changes to examine per live key before falling back to the slower key scan."""
 
 
 def created(store: Store, key: bytes) -> int:
@@ -31,8 +31,8 @@ def created(store: Store, key: bytes) -> int:
 def modified(store: Store, key: bytes) -> int:
     """Return the revision of a live key's last write, 0 if there is none (TXN-04)."""
     record = store.index.records.get(key)
-    seen = None if record is None else record.live_at(store.newest)
-    return 0 if seen is None else seen[0]
+    revision = None if record is None else record.live_at(store.newest)
+    return 0 if revision is None else revision[0]
 
 
 def first_created_steps(store: Store, start: bytes, end: bytes | None) -> Steps[bytes | None]:
@@ -41,22 +41,23 @@ def first_created_steps(store: Store, start: bytes, end: bytes | None) -> Steps[
     The result is correct at the moment when the search ends.
     """
     while True:
-        began = store.newest
+        start_rev = store.newest
         first: tuple[int, bytes] | None = None
         cursor: bytes | None = start
         while cursor is not None:
             keys, cursor = _slice(store, cursor, end)
-            found = min(((created(store, key), key) for key in keys), default=None)
-            if found is not None and (first is None or found < first):
-                first = found
+            oldest = min(((created(store, key), key) for key in keys), default=None)
+            if oldest is not None and (first is None or oldest < first):
+                first = oldest
             if cursor is not None:
                 yield
-        # Keys that were created meanwhile may lie before the cursor, so only an older key is sure
-        # to be the first. There may be none: during a paused write, deleted keys fill slices too.
+        # A key created during the search may lie before the cursor, so trust the result only if it
+        # predates the search. Even a search of several slices may find no key: during a paused
+        # write, deleted keys fill slices too.
         if first is None:
-            if store.newest == began or store.index.count_at(start, end, store.newest) == 0:
+            if store.newest == start_rev or store.index.count_at(start, end, store.newest) == 0:
                 return None
-        elif first[0] <= began and created(store, first[1]) == first[0]:
+        elif first[0] <= start_rev and created(store, first[1]) == first[0]:
             return first[1]
 
 
@@ -81,9 +82,9 @@ def last_created_before_steps(
     while cursor is not None:
         keys, cursor = _slice(store, cursor, end)
         older = ((create, key) for key in keys if (create := created(store, key)) < revision)
-        found = max(older, default=None)
-        if found is not None and (last is None or found > last):
-            last = found
+        newest = max(older, default=None)
+        if newest is not None and (last is None or newest > last):
+            last = newest
         if cursor is not None:
             yield
     return last[1] if last else None
@@ -91,5 +92,5 @@ def last_created_before_steps(
 
 def _slice(store: Store, start: bytes, end: bytes | None) -> tuple[list[bytes], bytes | None]:
     """Return the next live keys and where to continue, None at the end of the interval."""
-    found, cursor = keys_at(store, start, end, store.newest, SLICE_KEYS)
-    return [key for key, _, _ in found], cursor
+    entries, cursor = keys_at(store, start, end, store.newest, SLICE_KEYS)
+    return [key for key, _, _ in entries], cursor

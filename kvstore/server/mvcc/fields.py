@@ -19,7 +19,7 @@ LONG_RANGE: Final = 100
 """A range with this many keys is cached only on its second read. Caching costs more than the read
 itself, and most long ranges are read once."""
 RANGES_NOTED: Final = 10_000
-"""Number of long ranges read once that are remembered."""
+"""How many long ranges are remembered as having been read once."""
 
 SPARE_BYTES: Final = KEPT_BYTES // 64
 """Extra bytes that each eviction frees, so that the next fields fit without another one."""
@@ -126,8 +126,8 @@ class WriteCache:
 
     def get_many(self, keys: Sequence[bytes]) -> list[bytes | None]:
         """Return the newest value of each key, None if it is not cached."""
-        found = list(map(self._young.get, keys))
-        if all(found):
-            return found
+        values = list(map(self._young.get, keys))
+        if all(values):
+            return values
         old = self._old.get
-        return [value or old(key) for key, value in zip(keys, found, strict=True)]
+        return [value or old(key) for key, value in zip(keys, values, strict=True)]

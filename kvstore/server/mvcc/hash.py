@@ -70,9 +70,9 @@ def hash_kv_steps(store: Store, revision: int) -> Steps[HashKV]:
     """
     # Never look up 0: in etcd, a compaction at 0 would answer all later requests for the current
     # hash.
-    known = store.compaction_hashes.get(revision) if revision else None
-    if known is not None:
-        return known
+    cached = store.compaction_hashes.get(revision) if revision else None
+    if cached is not None:
+        return cached
     compact = store.compact_revision
     if revision < 0:
         # As in etcd, a negative revision lies before the first one, so nothing is hashed.
@@ -95,8 +95,7 @@ def compaction_hash_steps(store: Store, previous: int, revision: int) -> Steps[H
 def _hash_steps(store: Store, compact: int, at: int, keeps: bool = False) -> Steps[HashKV]:
     """Hash revisions up to `at`. Skip those that a compaction at `compact` drops.
 
-    Args:
-        keeps: whether a compaction at `at` keeps something even if no key is live there.
+    `keeps` means that a compaction at `at` keeps something even if no key is live there.
     """
     with store.pinned(max(compact, 0)):
         # In etcd, a compaction that keeps nothing also skips nothing, whether removed or not. Here,
@@ -116,13 +115,13 @@ def _hash_slice(
     store: Store, crc: int, cursor: bytes, end: bytes, compact: int, keep_at: int
 ) -> tuple[int, bytes | None]:
     """Hash one slice. As a separate function, it frees the values before the hash pauses."""
-    scanned, following = scan_slice(store.backend, REVISIONS, cursor, end)
+    scanned, next_key = scan_slice(store.backend, REVISIONS, cursor, end)
     store.scanned_revisions += len(scanned)
     pieces: list[bytes] = []
     for stored, value in scanned:
         if decode_revision_key(stored)[0] > compact or _kept(store, stored, value, keep_at):
             pieces += _hashed(stored, value)
-    return crc32c(crc, b"".join(pieces)), following
+    return crc32c(crc, b"".join(pieces)), next_key
 
 
 def _any_key(store: Store, at: int) -> Steps[bool]:
@@ -139,7 +138,7 @@ def _any_key(store: Store, at: int) -> Steps[bool]:
 
 
 def _kept(store: Store, stored: bytes, value: bytes, keep_at: int) -> bool:
-    """Return whether to hash a revision up to the compact revision. Tombstones never count."""
+    """Return whether a revision at or below the compact revision is hashed. No tombstone is."""
     record = store.index.records.get(key_of(value))
     return record is not None and record.live_at(keep_at) == decode_revision_key(stored)
 
@@ -158,12 +157,12 @@ def hash_backend_steps(tables: Readable) -> Steps[tuple[int, int]]:
     Args:
         tables: must not change between slices and must hold whole entries, as a commit does.
     """
-    crc, revision, work = 0, 1, Slice()
+    crc, revision, budget = 0, 1, Slice()
     for table in HASHED_TABLES:
         crc, key = crc32c(crc, str(table).encode()), b""
         for key, value in tables.scan(table, b"", None):
             crc = crc32c(crc32c(crc, key), value)
-            if work.fills(1, len(value)):
+            if budget.fills(1, len(value)):
                 yield
         if table == REVISIONS and key:
             revision = decode_revision_key(key)[0]

@@ -204,10 +204,10 @@ class KeyIndex:
             slice_keys: keys in one step. None sorts all at once, which is faster.
         """
         keys, records = iter(self.records), iter(self.records.values())
-        while some := list(islice(keys, slice_keys)):
-            versions = [record.version for record in islice(records, len(some))]
-            self.live.update(compress(some, versions))
-            self.dead.update(compress(some, map(not_, versions)))
+        while batch := list(islice(keys, slice_keys)):
+            versions = [record.version for record in islice(records, len(batch))]
+            self.live.update(compress(batch, versions))
+            self.dead.update(compress(batch, map(not_, versions)))
             yield
         self._changes_from = revision
 
@@ -290,12 +290,12 @@ class KeyIndex:
         """
         keys = list(islice(self.live.irange(start, end, (True, False)), limit))
         records = self.records
-        found = []
+        entries = []
         for key in keys:
             record = records[key]
             subs = record.subs
-            found.append((key, record.revisions[-1] >> 1, 0 if subs is None else subs[-1]))
-        return found, keys[-1] + b"\0" if len(keys) == limit else None
+            entries.append((key, record.revisions[-1] >> 1, 0 if subs is None else subs[-1]))
+        return entries, keys[-1] + b"\0" if len(keys) == limit else None
 
     def slice_at(
         self, start: bytes, end: bytes | None, revision: int, limit: int, looked_at: int
@@ -308,12 +308,12 @@ class KeyIndex:
         bounds = (True, False)
         keys = merge(self.live.irange(start, end, bounds), self.dead.irange(start, end, bounds))
         records = self.records
-        found: list[tuple[bytes, int, int]] = []
+        entries: list[tuple[bytes, int, int]] = []
         for key in keys:
-            seen = records[key].live_at(revision)
-            if seen is not None:
-                found.append((key, seen[0], seen[1]))
+            visible = records[key].live_at(revision)
+            if visible is not None:
+                entries.append((key, visible[0], visible[1]))
             looked_at -= 1
-            if looked_at == 0 or len(found) == limit:
-                return found, key + b"\0"
-        return found, None
+            if looked_at == 0 or len(entries) == limit:
+                return entries, key + b"\0"
+        return entries, None

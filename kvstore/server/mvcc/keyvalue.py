@@ -38,7 +38,7 @@ _HEAD_BEFORE: list[bytes | tuple[()]] = [(), (), *_RANGE_HEADS[:0x80], (), *_RAN
 size keeps the empty tuple, which `startswith` never matches."""
 
 revision_key = _REVISION.pack
-"""`revision_key(main, sub)`: the REVISIONS key of a put. Tombstones append TOMBSTONE_MARK."""
+"""`revision_key(main, sub)`: the REVISIONS key of a put. Tombstones append TOMBSTONE_SUFFIX."""
 
 decode_revision_key = _REVISION.unpack_from
 """`decode_revision_key(key) -> (main, sub)`, for puts and tombstones."""
@@ -89,9 +89,7 @@ def encode_key_value(
 ) -> bytes:
     """Return a serialized `mvccpb.KeyValue`, identical to protobuf's encoding.
 
-    Args:
-        mod_field: the encoded `mod_revision` field (see `mod_revision_field`). All puts of one
-            transaction share it.
+    `mod_field` comes from `mod_revision_field`. All puts of one transaction share it.
     """
     small, key_size, size = _VARINTS, len(key), len(value)
     return b"".join(
@@ -133,12 +131,8 @@ def encode_without_value(key: bytes, create: int, main: int, version: int, lease
 def plain_put(data: bytes, start: int = 0, end: int | None = None) -> int:
     """Return where the value's field begins in a PutRequest that has only a key and a value.
 
-    Returns 0 for all others, and for encodings that are not protobuf's own. `plain_key_value`
-    can take the request's bytes as they are.
-
-    Args:
-        start: where the request begins in `data`.
-        end: where the request ends; by default at the end of `data`.
+    The request is ``data[start:end]``. Returns 0 for all other requests, and for encodings that are
+    not protobuf's own. `plain_key_value` can take the request's bytes as they are.
     """
     size = len(data) if end is None else end
     if size < start + 6 or data[start] != 0x0A:

@@ -145,31 +145,31 @@ def range_parts(store: Store, request: RangeRequest) -> Parts[None]:
     Raises:
         EtcdError: FUTURE_REV; COMPACTED, also between parts (RST-06).
     """
-    at = store.read_revision(request.revision)
+    revision = store.read_revision(request.revision)
     start, end = interval(request.key, request.range_end)
     if end is not None and end <= start:
         yield Part([], last=True)
         return
     limit, sent, cursor = max(request.limit, 0), 0, start
     if request.count_only:
-        count = yield from _while_readable(store, at, _count(store, start, end, at))
+        count = yield from _while_readable(store, revision, _count(store, start, end, revision))
         yield Part([], last=True, count=count)
         return
     while True:
-        wanted = min(SLICE_KEYS, limit - sent) if limit else SLICE_KEYS
-        found, rest_start = keys_at(store, cursor, end, at, wanted)
-        sent += len(found)
-        key_values = yield from _fetch_parts(store, at, found, request.keys_only)
+        batch_size = min(SLICE_KEYS, limit - sent) if limit else SLICE_KEYS
+        selected, rest_start = keys_at(store, cursor, end, revision, batch_size)
+        sent += len(selected)
+        key_values = yield from _fetch_parts(store, revision, selected, request.keys_only)
         if rest_start is None:
             yield Part(key_values, last=True, count=sent)
             return
         cursor = rest_start
         if limit and sent >= limit:
-            rest = yield from _while_readable(store, at, _count(store, cursor, end, at))
+            rest = yield from _while_readable(store, revision, _count(store, cursor, end, revision))
             yield Part(key_values, last=True, more=rest > 0, count=sent + rest)
             return
         yield Part(key_values)
-        _check_readable(store, at)
+        _check_readable(store, revision)
 
 
 def _fetch_parts(
@@ -177,11 +177,11 @@ def _fetch_parts(
 ) -> Parts[list[bytes]]:
     """Yield full parts with the KeyValues of `found`. Return the remaining KeyValues."""
     key_values: list[bytes] = []
-    size = read = start = 0
-    number = 1
+    size = read_bytes = start = 0
+    batch_size = 1
     while start < len(found):
-        values, looked_at = _read(store, found[start : start + number], keys_only)
-        read += looked_at
+        values, batch_bytes = _read(store, found[start : start + batch_size], keys_only)
+        read_bytes += batch_bytes
         for value in values:
             key_values.append(value)
             size += len(value)
@@ -189,12 +189,12 @@ def _fetch_parts(
             if size >= PART_BYTES:
                 break
         del values  # a stream that waits for its client must not hold further values
-        if size < PART_BYTES and read < SLICE_BYTES:
-            number = min(2 * number, PART_FETCH_KEYS)
+        if size < PART_BYTES and read_bytes < SLICE_BYTES:
+            batch_size = min(2 * batch_size, PART_FETCH_KEYS)
             continue
         yield Part(key_values)
         _check_readable(store, at)
-        key_values, size, read, number = [], 0, 0, 1
+        key_values, size, read_bytes, batch_size = [], 0, 0, 1
     return key_values
 
 
@@ -260,8 +260,8 @@ def _scan_count(store: Store, start: bytes, end: bytes | None, at: int) -> Steps
     counted = 0
     cursor: bytes | None = start
     while cursor is not None:
-        found, cursor = keys_at(store, cursor, end, at, SLICE_KEYS)
-        counted += len(found)
+        selected, cursor = keys_at(store, cursor, end, at, SLICE_KEYS)
+        counted += len(selected)
         if cursor is not None:
             yield
     return counted
@@ -280,9 +280,9 @@ def _in_order(
     key_values: list[bytes] = []
     cursor: bytes = start
     while True:
-        wanted = min(SLICE_KEYS, limit - len(key_values)) if limit else SLICE_KEYS
-        found, rest_start = keys_at(store, cursor, end, at, wanted)
-        yield from _fetch(store, found, request.keys_only, key_values, budget)
+        batch_size = min(SLICE_KEYS, limit - len(key_values)) if limit else SLICE_KEYS
+        selected, rest_start = keys_at(store, cursor, end, at, batch_size)
+        yield from _fetch(store, selected, request.keys_only, key_values, budget)
         if rest_start is None:
             return key_values, len(key_values)
         cursor = rest_start
@@ -300,16 +300,16 @@ def _fetch(
     budget: ResponseBudget | None,
 ) -> Steps[None]:
     """Append the KeyValues of `found` to `out`."""
-    size, start, number = 0, 0, 1
+    size, start, count = 0, 0, 1
     while start < len(found):
-        values, read = _read(store, found[start : start + number], keys_only)
-        start += number
+        values, read = _read(store, found[start : start + count], keys_only)
+        start += count
         if budget is not None and not budget.take(sum(map(len, values))):
             raise EtcdError(errors.RESPONSE_TOO_LARGE)
         out += values
         size += read
         # Read as many as fit in the slice, assuming that the next values are of similar size.
-        number = min(FETCH_KEYS, 2 * number, 1 + max(SLICE_BYTES - size, 0) * number // (read + 1))
+        count = min(FETCH_KEYS, 2 * count, 1 + max(SLICE_BYTES - size, 0) * count // (read + 1))
         if size >= SLICE_BYTES:
             size = 0
             yield
@@ -320,15 +320,15 @@ def _read(store: Store, found: list[SelectedKey], keys_only: bool) -> tuple[list
     if not keys_only:
         values = store.values_at([entry[1:] for entry in found])
         return values, sum(map(len, values))
-    known, read = store.index.without_values(found), 0
-    if not all(known):
+    key_values, read_bytes = store.index.without_values(found), 0
+    if not all(key_values):
         for position, (_, main, sub) in enumerate(found):
-            if known[position] is None:
+            if key_values[position] is None:
                 stored = store.present_at(main, sub)
-                known[position] = without_value(stored)
-                read += len(stored)
-    values = cast(list[bytes], known)
-    return values, read + sum(map(len, values))
+                key_values[position] = without_value(stored)
+                read_bytes += len(stored)
+    values = cast(list[bytes], key_values)
+    return values, read_bytes + sum(map(len, values))
 
 
 def _sorted(

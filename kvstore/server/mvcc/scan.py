@@ -13,11 +13,9 @@ from kvstore.server.storage.backend.contract import Backend
 def scan_slice(
     backend: Backend, table: str, cursor: bytes, end: bytes | None, limit: int = SLICE_KEYS
 ) -> tuple[list[tuple[bytes, bytes]], bytes | None]:
-    """Return the next pairs of [cursor, end), and where to continue, None at the end.
+    """Return up to `limit` pairs of [cursor, end), and where to continue, None at the end.
 
-    Args:
-        limit: maximum number of pairs. A slice ends earlier when its values reach SLICE_BYTES, but
-            has at least one pair if there are any.
+    A slice ends early when its values reach SLICE_BYTES, but has at least one pair if any exist.
     """
     pairs: list[tuple[bytes, bytes]] = []
     size = 0

@@ -43,11 +43,11 @@ class Slice:
     __slots__ = ("_left", "keys")
 
     def __init__(self, keys: int = SLICE_KEYS) -> None:
-        """`keys`: how many fill a slice, if they have no values."""
+        """`keys` is the size of a slice in keys. Bytes of values use it up, too."""
         self.keys = self._left = keys
 
     def fills(self, keys: int, size: int = 0) -> bool:
-        """Count work. Returns True if it completes the slice: the caller yields then."""
+        """Count `keys` keys and `size` bytes. Return True if the caller should now yield."""
         self._left -= keys + size * SLICE_KEYS // SLICE_BYTES
         if self._left > 0:
             return False
@@ -69,9 +69,9 @@ def join_steps(pieces: list[bytes]) -> Steps[bytes]:
     longer than a heartbeat interval."""
     if len(pieces) < 3 or sum(map(len, pieces)) <= 8 * SLICE_BYTES:
         return b"".join(pieces)
-    out, work = BytesIO(), Slice()
+    out, budget = BytesIO(), Slice()
     pieces.reverse()
     while pieces:
-        if work.fills(0, out.write(pieces.pop())):
+        if budget.fills(0, out.write(pieces.pop())):
             yield
     return out.getvalue()  # hands its buffer over without a copy

@@ -144,29 +144,28 @@ class Store:
         """
         if backend is not None:
             self.backend = backend
-        found = drain(load_steps(self.backend)) if contents is None else contents
+        loaded = drain(load_steps(self.backend)) if contents is None else contents
         self.fields, self.written = FieldCache(), WriteCache()
         self.counts = CountCache()
-        self.index = found.index
-        self.revision = self.newest = max(found.revision, FIRST_REVISION)
+        self.index = loaded.index
+        self.revision = self.newest = max(loaded.revision, FIRST_REVISION)
         self.half_written = False
-        self.compact_revision = found.compact_revision
-        self.finished_compact_revision = found.finished_compact_revision
-        self._attachments = found.attachments
+        self.compact_revision = loaded.compact_revision
+        self.finished_compact_revision = loaded.finished_compact_revision
+        self._attachments = loaded.attachments
         self._pass: CompactionPass | None = None
         self.compaction_hashes = CompactionHashes()
         self._pins: dict[int, int] = {}
 
     def take_attachments(self) -> list[tuple[bytes, int]]:
-        """Hand out, once, (key, lease id) of the keys that had a lease at the last `restore`."""
+        """Return and forget (key, lease id) of the keys that had a lease at the last `restore`."""
         attachments, self._attachments = self._attachments, {}
         return list(attachments.items())
 
     def read_revision(self, requested: int) -> int:
         """Return the revision that a read at `requested` sees; <= 0 is the latest (RNG-08).
 
-        Raises:
-            EtcdError: FUTURE_REV (RNG-09), COMPACTED (RNG-10).
+        Raises EtcdError: FUTURE_REV (RNG-09), COMPACTED (RNG-10).
         """
         if requested <= 0:
             return self.newest
@@ -179,21 +178,20 @@ class Store:
     def get(self, key: bytes, revision: int = 0) -> bytes | None:
         """Return the serialized KeyValue of `key`, None if it does not exist at `revision`.
 
-        Raises:
-            EtcdError: FUTURE_REV, COMPACTED.
+        Raises EtcdError: FUTURE_REV, COMPACTED.
         """
-        at = self.newest if revision <= 0 else self.read_revision(revision)
+        read_revision = self.newest if revision <= 0 else self.read_revision(revision)
         record = self.index.records.get(key)
         if record is None:
             return None
         newest = record.revisions[-1]
-        if newest >> 1 <= at:
+        if newest >> 1 <= read_revision:
             if newest & 1:
                 return None
             subs = record.subs
             return self.present_at(newest >> 1, 0 if subs is None else subs[-1])
-        seen = record.live_at(at)
-        return None if seen is None else self.present_at(*seen)
+        visible = record.live_at(read_revision)
+        return None if visible is None else self.present_at(*visible)
 
     def value_at(self, main: int, sub: int) -> bytes:
         """Return the serialized KeyValue written at (main, sub), empty if it is compacted.
@@ -220,7 +218,7 @@ class Store:
         keys = [revision_key(main, sub) for main, sub in revisions]
         values = self.backend.get_many(REVISIONS, keys)
         if None in values:
-            return [self.present_at(main, sub) for main, sub in revisions]  # raises for the gap
+            return [self.present_at(main, sub) for main, sub in revisions]  # raises CorruptBackend
         return cast(list[bytes], values)
 
     def live_fields(self, keys: Sequence[bytes]) -> list[bytes] | None:
@@ -232,10 +230,10 @@ class Store:
         On the first read of a long range, each field comes as two pieces (`range_pieces`).
         """
         fields = self.fields
-        found = list(map(fields.kept.get, keys))
-        if all(found):
-            return cast(list[bytes], found)
-        missing = [key for key, field in zip(keys, found, strict=True) if not field]
+        cached = list(map(fields.kept.get, keys))
+        if all(cached):
+            return cast(list[bytes], cached)
+        missing = [key for key, field in zip(keys, cached, strict=True) if not field]
         values = self._newest_values(missing)
         complete = all(values)
         if len(missing) == len(keys) and fields.is_first_read(keys):
@@ -247,7 +245,7 @@ class Store:
         if not complete:
             return None
         rest = iter(encoded)
-        return [field or next(rest) for field in found]
+        return [field or next(rest) for field in cached]
 
     def live_field(self, key: bytes) -> bytes:
         """Return `live_fields` for one live key."""
@@ -265,17 +263,17 @@ class Store:
         if all(values):
             return values
         missing = [position for position, value in enumerate(values) if not value]
-        read, start, number = 0, 0, 1
-        while start < len(missing) and read < SLICE_BYTES:
-            positions = missing[start : start + number]
-            start += number
+        read_bytes, start, batch_size = 0, 0, 1
+        while start < len(missing) and read_bytes < SLICE_BYTES:
+            positions = missing[start : start + batch_size]
+            start += batch_size
             stored = self.values_at(self.index.newest([keys[position] for position in positions]))
-            read += sum(map(len, stored))
+            read_bytes += sum(map(len, stored))
             for position, value in zip(positions, stored, strict=True):
                 values[position] = value
             # Read as many as fit in the slice, assuming that the next values are of similar size.
-            fitting = (SLICE_BYTES - read) * start // (read + 1)
-            number = min(FETCH_KEYS, 4 * number, 1 + max(fitting, 0))
+            fitting = (SLICE_BYTES - read_bytes) * start // (read_bytes + 1)
+            batch_size = min(FETCH_KEYS, 4 * batch_size, 1 + max(fitting, 0))
         return values
 
     def _forget(self, keys: Sequence[bytes]) -> None:
@@ -397,7 +395,7 @@ class Store:
         self.scanned_revisions += self._pass.scanned
         if more:
             return True
-        # Written to the same buffer after the last removal, so it never becomes durable earlier.
+        # Buffered after the last removal, so the finished revision is never durable before it.
         self.finished_compact_revision = self._pass.reach
         save_meta(self.backend, META_FINISHED, self._pass.reach)
         self.index.forget_changes(self._pass.reach)

@@ -79,7 +79,7 @@ class AuthService:
                 slot.set_result(None)
 
     async def _change(self, call: Call, request: Any) -> bytes:
-        """Carry out an RPC through the log."""
+        """Propose an auth change, and return its response once it is applied."""
         name = call.path.rpartition("/")[2]
         await self._core.wait_for_level(USERS_LEVEL)
         return await self._core.propose(Kind.AUTH, encode_operation(name, request), call)

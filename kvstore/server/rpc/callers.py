@@ -46,7 +46,6 @@ class Callers:
 
     @property
     def on(self) -> bool:
-        """Whether authentication is on."""
         return self._users.store.enabled
 
     @property
@@ -97,7 +96,7 @@ class Callers:
             raise
 
     def reader(self, call: Call, key: bytes) -> Identity | None:
-        """Return the caller if it certainly may read a key. This is the fast path of `check`.
+        """Return the caller if it is known to have read access to `key`: the fast path of `check`.
 
         After None, `check` must decide and raise the right error.
         """
@@ -107,7 +106,7 @@ class Callers:
         return identity
 
     def writer(self, call: Call, key: bytes) -> Identity | None:
-        """Return the caller if it surely may write a key; see `reader`."""
+        """Like `reader`, but for write access."""
         identity = self._current(call)
         if identity is None or not self._users.store.permissions.of(identity[0]).write.covers(key):
             return None
@@ -154,8 +153,7 @@ class Callers:
     def check_keys(self, call: Call, keys: Sequence[bytes]) -> None:
         """Check that the caller may read the keys in a response from another member.
 
-        Raises:
-            EtcdError: PERMISSION_DENIED.
+        Raises EtcdError: PERMISSION_DENIED.
         """
         if self.on and not all(self.reader(call, key) for key in keys):
             raise EtcdError(PERMISSION_DENIED)
@@ -184,7 +182,8 @@ class Callers:
             behind = is_from_unapplied_entry(call.credentials, self.applied_index())
         else:
             assert identity is not None
-            # A signed token. AuthEnable keeps the auth revision, and AuthDisable raises it.
+            # A JWT is valid before its login is applied, so compare auth revisions. AuthDisable
+            # raises the revision, but AuthEnable does not, hence the second condition.
             behind = identity.revision > self.revision or (
                 identity.revision == self.revision and not self.on
             )

@@ -130,7 +130,7 @@ class ClusterService:
         return response
 
     async def promote(self, member_id: int, call: Call | None = None, request: Any = None) -> bytes:
-        """Promote for a client, or without a call for the server itself. Raises EtcdError."""
+        """Promote a learner. `call` is None if the server itself asks. Raises EtcdError."""
         core = self._core
         _check_id(member_id)
         payload = member_id.to_bytes(8, "big")

@@ -100,7 +100,7 @@ class Core:
     async def admit(self, call: Call, request: Any) -> None:
         """Like `confirm`, but without a leader use the local permissions, which may be stale.
 
-        The last member of a cluster must allow a backup. This check is too weak for anything that
+        This lets the only surviving member serve a backup. This check is too weak for anything that
         takes effect once a leader is back.
 
         Raises:
@@ -134,11 +134,8 @@ class Core:
     def propose_call(self, call: Call, kind: Kind, caller: Identity | None = None) -> int:
         """Propose a call's request unchanged, and reply once this member has applied it.
 
-        Args:
-            caller: the authenticated user, if the fast path has already identified one.
-
-        Returns:
-            The proposal's request id.
+        Returns the proposal's request id. `caller` is the authenticated user, if the fast path has
+        already identified one.
         """
         call.timing = self.timings[kind]
         body = call.body
@@ -164,10 +161,10 @@ class Core:
                 identity = Identity(call.common_name, UNCHECKED)
             return Kind.AS_USER, encode_as(identity, kind, body)
         if call is not None:
-            found = self.callers.identify(call)
-            if found is None:
+            caller = self.callers.identify(call)
+            if caller is None:
                 raise EtcdError(USER_EMPTY)
-            identity = found
+            identity = caller
             if identity.revision > self.callers.revision:  # our permissions may be stale
                 identity = Identity(identity.user, UNCHECKED)
         return Kind.AS_USER, encode_as(identity, kind, body)
@@ -175,8 +172,7 @@ class Core:
     def propose(self, kind: Kind, body: bytes, call: Call | None = None) -> asyncio.Future[bytes]:
         """Replicate a request. The future yields the encoded response once it is applied here.
 
-        Args:
-            call: the client's call; None for the server's own requests.
+        `call` is None for the server's own requests.
         """
         future: asyncio.Future[bytes] = self.loop.create_future()
         timing = self.timings[kind]
@@ -206,13 +202,13 @@ class Core:
 
         def done(result: Result) -> None:
             if not isinstance(result, bytes) and result in _INDEFINITE:
-                self.member.listen(number, partial(_resolve, outcome))
-                outcome.add_done_callback(lambda _: self.member.forget(number))
+                self.member.listen(request_id, partial(_resolve, outcome))
+                outcome.add_done_callback(lambda _: self.member.forget(request_id))
             else:
                 _resolve(outcome, result)
             respond(result)
 
-        number = self.member.propose(kind, body, done, response.done)
+        request_id = self.member.propose(kind, body, done, response.done)
         return response, outcome
 
     def renew(self, lease_ids: Sequence[int]) -> asyncio.Future[list[int]]:
@@ -264,8 +260,7 @@ class Core:
     async def read_index_with_retry(self) -> None:
         """Like `read_index`, but keep waiting while there is no leader.
 
-        Raises:
-            EtcdError: STOPPED.
+        Raises EtcdError: STOPPED.
         """
         while True:
             try:

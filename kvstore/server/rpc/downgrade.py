@@ -30,20 +30,18 @@ NOT_IMPLEMENTED: Final = Status(
 def minor_version(text: str) -> tuple[int, int]:
     """Return (major, minor) of ``x.y`` or ``x.y.z``, ignoring z and any suffix.
 
-    Raises:
-        EtcdError: WRONG_DOWNGRADE_VERSION_FORMAT.
+    Raises EtcdError: WRONG_DOWNGRADE_VERSION_FORMAT.
     """
-    found = _VERSION.fullmatch(text)
-    if found is None:
+    match = _VERSION.fullmatch(text)
+    if match is None:
         raise EtcdError(WRONG_DOWNGRADE_VERSION_FORMAT)
-    return int(found[1]), int(found[2])
+    return int(match[1]), int(match[2])
 
 
 def check_target(target: tuple[int, int], cluster_version: str) -> None:
     """Accept exactly one minor version below the cluster's.
 
-    Raises:
-        EtcdError: INVALID_DOWNGRADE_TARGET_VERSION.
+    Raises EtcdError: INVALID_DOWNGRADE_TARGET_VERSION.
     """
     major, minor = minor_version(cluster_version)
     if target != (major, minor - 1):

@@ -107,7 +107,7 @@ class ElectionService:
             return self._response(core.store.revision, core.store.get(key) or b"")
 
     async def _leader_key(self, call: Call, name: bytes) -> bytes | None:
-        """Return the key of the election's leader at the moment of returning, or None."""
+        """Return the election leader's key, or None. The result is current when this returns."""
         store, (start, end) = self._core.store, interval_of(name)
 
         def find() -> Steps[tuple[bytes | None, int]]:

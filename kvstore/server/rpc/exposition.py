@@ -92,13 +92,13 @@ def _write_histogram(
 ) -> None:
     if spec.kind != "histogram" or histogram.bounds != spec.buckets:
         raise ValueError(f"{name} is a {spec.kind} with the buckets {spec.buckets}")
-    before = f"{labels}," if labels else ""
+    bucket_labels = f"{labels}," if labels else ""
     cumulative = histogram.cumulative()
     for bound, count in zip((*spec.buckets, math.inf), cumulative, strict=True):
-        lines.append(f'{name}_bucket{{{before}le="{go_float(bound)}"}} {count}')
-    after = f"{{{labels}}}" if labels else ""
-    lines.append(f"{name}_sum{after} {_number(histogram.total)}")
-    lines.append(f"{name}_count{after} {cumulative[-1]}")
+        lines.append(f'{name}_bucket{{{bucket_labels}le="{go_float(bound)}"}} {count}')
+    total_labels = f"{{{labels}}}" if labels else ""
+    lines.append(f"{name}_sum{total_labels} {_number(histogram.total)}")
+    lines.append(f"{name}_count{total_labels} {cumulative[-1]}")
 
 
 def _escaped(value: str) -> str:

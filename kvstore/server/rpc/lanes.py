@@ -27,7 +27,6 @@ class Lanes(Generic[Item]):
         self._bytes = 0
 
     def has_capacity(self, client: str, request_bytes: int) -> bool:
-        """Return whether a client may queue another item."""
         return (
             self._bytes + request_bytes + CALL_BYTES <= QUEUED_BYTES or client not in self.clients
         )

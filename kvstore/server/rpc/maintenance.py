@@ -58,7 +58,8 @@ class MaintenanceService:
         defragment: Callable[[], Awaitable[None]],
         reading_commit: Callable[[Callable[[str], Exception]], AbstractAsyncContextManager[None]],
     ) -> None:
-        """`reading_commit` commits the backend. Its argument makes the error of an aborted read."""
+        """`reading_commit` commits the backend, so that the commit can be read. It takes a function
+        that builds the error for an aborted read."""
         self._reading_commit = reading_commit
         self._core = core
         self._backend = backend
@@ -96,14 +97,15 @@ class MaintenanceService:
     async def hash_kv(self, call: Call, request: rpc_pb2.HashKVRequest) -> bytes:
         core = self._core
         await core.admit(call, request)
-        found = await self.hashed(request.revision, call)
+        result = await self.hashed(request.revision, call)
         response = rpc_pb2.HashKVResponse(
-            hash=found.hash,
-            compact_revision=found.compact_revision,
-            hash_revision=found.hash_revision,
+            hash=result.hash,
+            compact_revision=result.compact_revision,
+            hash_revision=result.hash_revision,
         )
-        # Clients of etcd 3.5 read the hashed revision from the header, but the store has advanced.
-        revision = core.store.revision if request.revision else found.hash_revision
+        # etcd 3.5 clients take the header's revision as the hashed one, so for revision 0 report
+        # that, even if the store has advanced since.
+        revision = core.store.revision if request.revision else result.hash_revision
         return core.header(revision) + response.SerializeToString()
 
     async def hashed(self, revision: int, call: Call | None = None) -> HashKV:
@@ -125,8 +127,8 @@ class MaintenanceService:
         core = self._core
         await core.admit(call, request)
         async with self._reading_commit(lambda reason: EtcdError(Status(Code.UNKNOWN, reason))):
-            found, revision = await self._timed(call, self._hash_last_commit, self.hash_times)
-        return core.header(revision) + rpc_pb2.HashResponse(hash=found).SerializeToString()
+            digest, revision = await self._timed(call, self._hash_last_commit, self.hash_times)
+        return core.header(revision) + rpc_pb2.HashResponse(hash=digest).SerializeToString()
 
     def _hash_last_commit(self) -> Steps[tuple[int, int]]:
         """Hash the backend's last commit, because the tables may hold a half-applied entry."""
@@ -162,8 +164,7 @@ class MaintenanceService:
     async def move_leader(self, call: Call, request: rpc_pb2.MoveLeaderRequest) -> bytes:
         """Transfer leadership and wait until it has moved; no header (MNT-28, MNT-29, GEN-05).
 
-        Raises:
-            EtcdError: NOT_LEADER, BAD_LEADER_TRANSFEREE, LEADER_TRANSFER_TIMEOUT.
+        Raises EtcdError: NOT_LEADER, BAD_LEADER_TRANSFEREE, LEADER_TRANSFER_TIMEOUT.
         """
         member, loop = self._core.member, self._core.loop
         if not member.is_leader:
@@ -172,9 +173,9 @@ class MaintenanceService:
             member.transfer_leadership(request.targetID)
         except ProposalDropped:
             raise EtcdError(BAD_LEADER_TRANSFEREE) from None
-        give_up = self._give_up_at(call)
+        give_up_at = self._give_up_at(call)
         while member.raft.leader != request.targetID:
-            if loop.time() >= give_up:
+            if loop.time() >= give_up_at:
                 raise EtcdError(LEADER_TRANSFER_TIMEOUT)
             await asyncio.sleep(TRANSFER_POLL_S)
         return b""

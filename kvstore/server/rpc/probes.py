@@ -29,7 +29,7 @@ class ProbeCounts:
 
     Attributes:
         last: (probe, check) -> 1 if it passed the last time, else 0.
-        results: (probe, check, ``success`` or ``error``) -> how often.
+        results: (probe, check, ``success`` or ``error``) -> count.
     """
 
     last: dict[tuple[str, ...], float] = field(default_factory=dict)

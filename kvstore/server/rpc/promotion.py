@@ -32,9 +32,9 @@ class PromotionChecks:
     async def check(self, learner: int) -> None:
         """Raise an EtcdError that begins like LEARNER_NOT_READY and says what is missing."""
         problem = await self._ask(learner, PeerMethod.FITS_QUOTA, b"")
-        give_up = self._core.loop.time() + SETTLE_S
+        deadline = self._core.loop.time() + SETTLE_S
         while not problem and (unreachable := await self._unreachable(learner)):
-            if self._core.loop.time() >= give_up:
+            if self._core.loop.time() >= deadline:
                 problem = unreachable
             else:
                 await asyncio.sleep(RETRY_S)

@@ -33,7 +33,7 @@ SESSION_TTL_S = 60
 """TTL of the lease granted to a call that brings none, seconds (CON-03, CON-15)."""
 
 TAKE_BYTES = 1 << 20
-"""Encoded watch responses taken from a queue at a time, bytes."""
+"""Most bytes of responses that `LocalWatch` takes from its stream in one call."""
 
 
 @contextmanager
@@ -45,8 +45,8 @@ def errors_as_unknown() -> Iterator[None]:
     try:
         yield
     except EtcdError as error:
-        keeps = error.code is Code.DEADLINE_EXCEEDED
-        raise EtcdError(Status(error.code if keeps else Code.UNKNOWN, error.message)) from None
+        is_timeout = error.code is Code.DEADLINE_EXCEEDED
+        raise EtcdError(Status(error.code if is_timeout else Code.UNKNOWN, error.message)) from None
 
 
 class LocalWatch:
@@ -62,16 +62,16 @@ class LocalWatch:
         member = self._core.member
         request = rpc_pb2.WatchCreateRequest(key=key, range_end=range_end)
         self._stream.create(request, member.applied_term, member.now)
-        self._stream.take(TAKE_BYTES)  # the reply that confirms the creation
+        self._stream.take(TAKE_BYTES)  # discard the "created" response
         self._filled.clear()
 
     async def responses(self) -> list[rpc_pb2.WatchResponse]:
         """Wait for responses and take them. One with `canceled` is the last of its watch."""
         await self._filled.wait()
-        taken, _ = self._stream.take(TAKE_BYTES)
+        data, _ = self._stream.take(TAKE_BYTES)
         if not self._stream.queue:
             self._filled.clear()
-        return [rpc_pb2.WatchResponse.FromString(response) for response in unframed(taken)]
+        return [rpc_pb2.WatchResponse.FromString(response) for response in unframed(data)]
 
     def close(self) -> None:
         self._stream.close()
@@ -87,7 +87,7 @@ class WaitQueues:
         self._waiters = Waiters(core)
 
     async def session(self, call: Call, lease: int) -> int:
-        """Return the lease, or for 0 a new one that nobody renews (CON-03)."""
+        """Return `lease`, or if it is 0, grant a new lease that is never renewed (CON-03)."""
         if lease:
             return lease
         response = await self._leases.lease_grant(
@@ -114,12 +114,12 @@ class WaitQueues:
         scheduler = self._core.scheduler
         await scheduler.turn()
         # Pick the id here, so that the lease can be revoked even if the grant is cancelled.
-        owner = lease or self._core.lessor.pick_id(self._core.random)
-        waiter = self._waiters.begin(call, name, owner, session=not lease)
+        lease_id = lease or self._core.lessor.pick_id(self._core.random)
+        waiter = self._waiters.begin(call, name, lease_id, session=not lease)
         granted = False
         try:
             if waiter.session:
-                request = rpc_pb2.LeaseGrantRequest(ID=owner, TTL=SESSION_TTL_S)
+                request = rpc_pb2.LeaseGrantRequest(ID=lease_id, TTL=SESSION_TTL_S)
                 await self._leases.lease_grant(call, request)
                 await scheduler.turn()
             await self._waiters.take(waiter, value)

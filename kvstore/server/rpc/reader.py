@@ -43,7 +43,7 @@ class Read:
 
     call: Call | None
     begin: Callable[[], Steps[Any]]
-    """A generator function, so that it fails only in a slice. May be called twice."""
+    """Creates the read's generator, so errors arise only inside a slice. May be called twice."""
     done: Callable[[Any], object]
     failed: Callable[[Exception], object]
     is_cancelled: Callable[[], bool]
@@ -80,7 +80,7 @@ class Reader:
         self._timer: asyncio.TimerHandle | None = None
 
     def start(self, read: Read) -> None:
-        """Begin a read, at once if it need not wait."""
+        """Run a read's first slice immediately if possible, else queue the read."""
         lanes = self._new.clients
         if (
             self._scheduler.has_time()
@@ -99,12 +99,12 @@ class Reader:
         The future may fail with the read's own error, REQUEST_TOO_MANY_REQUESTS, or LEADER_CHANGED
         if a snapshot is installed meanwhile.
         """
-        end: asyncio.Future[Result] = self._loop.create_future()
-        read = Read(call, begin, end.set_result, end.set_exception, end.done, parsed_bytes)
+        future: asyncio.Future[Result] = self._loop.create_future()
+        read = Read(call, begin, future.set_result, future.set_exception, future.done, parsed_bytes)
         self.start(read)
-        if not end.done():
-            end.add_done_callback(lambda _: self._dequeue(read))
-        return end
+        if not future.done():
+            future.add_done_callback(lambda _: self._dequeue(read))
+        return future
 
     async def search(self, call: Call | None, begin: Callable[[], Steps[Result]]) -> Result:
         """Like `run`, but start over if a snapshot is installed meanwhile."""

@@ -43,8 +43,8 @@ class Renewal:
     Attributes:
         ids: the lease ids.
         deadline: when it fails if still unanswered, in seconds of the event loop's clock.
-        ttls: the granted TTL of each lease in seconds, 0 if it does not exist, or RENEW_EXPIRED as
-            long as nobody could answer.
+        ttls: the granted TTL of each lease in seconds, 0 if it does not exist, or RENEW_EXPIRED
+            until the leader has answered.
         done: gets the renewal once it is complete, or the reason of a failure. None after that,
             and once its client has gone.
     """
@@ -170,7 +170,7 @@ class Renewals:
             for renewal, _ in call.asked:
                 renewal.end(outcome)
         else:
-            ttls, now, again = iter(outcome or ()), core.loop.time(), []
+            ttls, now, retries = iter(outcome or ()), core.loop.time(), []
             for renewal, missing in call.asked:
                 for position in missing:
                     renewal.ttls[position] = next(ttls, RENEW_EXPIRED)
@@ -179,9 +179,9 @@ class Renewals:
                 elif now >= renewal.deadline:
                     renewal.end(EtcdError(timeout_status(core)))
                 else:
-                    again.append(renewal)
-            if again:
-                core.loop.call_later(RETRY_S, self._enqueue, again)
+                    retries.append(renewal)
+            if retries:
+                core.loop.call_later(RETRY_S, self._enqueue, retries)
         self._enqueue(())
 
     # The leader's side.
@@ -197,10 +197,8 @@ class Renewals:
 
 
 def _pack(numbers: Sequence[int]) -> bytes:
-    """Encode lease ids or TTLs."""
     return struct.pack(f">{len(numbers)}q", *numbers)
 
 
 def _unpack(data: bytes) -> tuple[int, ...]:
-    """Decode lease ids or TTLs."""
     return struct.unpack(f">{len(data) // ID_BYTES}q", data)

@@ -21,7 +21,7 @@ from kvstore.server.front.router import SendMessages
 BLOB_BYTES: Final = 32 * 1024
 """Most bytes of the backup in one message (MNT-25)."""
 PIECE_BYTES: Final = 8 * BLOB_BYTES
-"""Bytes that are read at once and handed to the HTTP server together."""
+"""Bytes of the backup that are read and sent as one batch."""
 MAX_SNAPSHOTS: Final = 4
 """Snapshots taken or sent at the same time; further calls wait for a slot."""
 STALL_S: Final = 300.0
@@ -91,10 +91,10 @@ class SnapshotService:
     @asynccontextmanager
     async def _slot(self) -> AsyncIterator[None]:
         if self._slots.locked():
-            soon = asyncio.get_running_loop().time() + self._urgent_stall_s
+            deadline = asyncio.get_running_loop().time() + self._urgent_stall_s
             for limit in self._sending:
                 if not limit.expired():
-                    limit.reschedule(min(soon, limit.when() or soon))
+                    limit.reschedule(min(deadline, limit.when() or deadline))
         self._waiting += 1
         try:
             await self._slots.acquire()
@@ -106,14 +106,14 @@ class SnapshotService:
             self._slots.release()
 
     async def _stream(self, backup: Backup, send: SendMessages) -> None:
-        left = backup.size
-        while left:
-            piece = await backup.read(min(left, PIECE_BYTES))
+        remaining = backup.size
+        while remaining:
+            piece = await backup.read(min(remaining, PIECE_BYTES))
             messages = []
-            for at in range(0, len(piece), BLOB_BYTES):
-                blob = piece[at : at + BLOB_BYTES]
-                left -= len(blob)
-                messages.append(_message(blob, left))
+            for offset in range(0, len(piece), BLOB_BYTES):
+                blob = piece[offset : offset + BLOB_BYTES]
+                remaining -= len(blob)
+                messages.append(_message(blob, remaining))
             await self._send(messages, send, urgent=backup.urgent)
         await self._send([_message(await backup.digest(), 0)], send, urgent=backup.urgent)
 

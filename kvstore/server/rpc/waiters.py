@@ -95,7 +95,7 @@ class Waiter:
     key: bytes
     lease: int
     session: bool
-    """The lease was granted for this call, and no other client knows it."""
+    """Whether the lease was granted just for this call, so that no other client knows it."""
     key_state: KeyState
     revision: int = 0
     """Revision that created the key; 0 until the key is known to exist."""
@@ -123,8 +123,7 @@ class Waiters:
     def end(self, waiter: Waiter, *, granted: bool, stopped: bool) -> None:
         """Unregister a waiter. Unless it has won, clean up its key in the background.
 
-        Args:
-            stopped: this member has ended the call because it stops.
+        `stopped` means that the call ended because this member is shutting down.
         """
         key_state = waiter.key_state
         key_state.calls -= 1
@@ -155,19 +154,19 @@ class Waiters:
         Raises:
             EtcdError: LEASE_NOT_FOUND for an unknown lease, and any error of a transaction.
         """
-        found: kv_pb2.KeyValue | None = None
+        current: kv_pb2.KeyValue | None = None
         while True:
-            response = await self._write(waiter, found.mod_revision if found else 0, value)
+            response = await self._write(waiter, current.mod_revision if current else 0, value)
             if response.succeeded:
                 break
-            found = next(iter(response.responses[0].response_range.kvs), None)
+            current = next(iter(response.responses[0].response_range.kvs), None)
             if (
-                found
-                and found.mod_revision == waiter.key_state.written
-                and value in (None, found.value)
+                current
+                and current.mod_revision == waiter.key_state.written
+                and value in (None, current.value)
             ):
                 break  # written by another call of this member, which is still active
-        waiter.revision = found.create_revision if found else response.header.revision
+        waiter.revision = current.create_revision if current else response.header.revision
         waiter.header = length_delimited(b"\n", response.header.SerializeToString())
 
     async def confirm(self, waiter: Waiter) -> bool:
@@ -176,11 +175,11 @@ class Waiters:
         Returns:
             False if the key had to be written, or could not be: check again whether it exists.
         """
-        written = modified(self._core.store, waiter.key)
-        if written == waiter.key_state.written:
+        mod_revision = modified(self._core.store, waiter.key)
+        if mod_revision == waiter.key_state.written:
             return True
         try:
-            await self._write(waiter, written, None)
+            await self._write(waiter, mod_revision, None)
         except EtcdError as error:
             if not is_transient(error):
                 raise
@@ -258,11 +257,11 @@ class Waiters:
             revision = created(store, waiter.key)
             if 0 < created(store, older) < revision:
                 return True
-            # Anything may happen during the search, so all of the above is checked once more.
-            found = await self._core.reader.search(None, partial(find, revision))
-            if found is None:
+            # The store may change during the search, so the loop checks everything again.
+            predecessor = await self._core.reader.search(None, partial(find, revision))
+            if predecessor is None:
                 break
-            older = found
+            older = predecessor
         return False
 
     async def _propose_with_retry(self, kind: Kind, body: bytes) -> None:

@@ -16,7 +16,7 @@ from kvstore.server.scheduling.scheduler import Scheduler
 
 
 class _Selector(selectors.DefaultSelector):
-    """An iteration lasts from one wait for input to the next."""
+    """Times the loop's iterations, each from one wait for input to the next."""
 
     def __init__(self) -> None:
         super().__init__()

@@ -93,8 +93,8 @@ def message(parts: tuple[bytes, ...], size: int, id_field: bytes) -> Message:
 def merged(messages: Sequence[Message], events: Sequence[int]) -> list[Message]:
     """Join the messages of each watch_id into as few as the limits above allow.
 
-    A joined message has the header of its last part. No event passes a message without events, such
-    as progress, or a fragment.
+    A joined message has the header of its last part. Events are never moved ahead of a fragment, or
+    of a message without events, such as a progress notification.
 
     Args:
         events: the number of events in each message.
@@ -102,23 +102,23 @@ def merged(messages: Sequence[Message], events: Sequence[int]) -> list[Message]:
     if len(set(map(_id_field, messages))) == len(messages):
         return list(messages)
     out: list[Message] = []
-    growing: dict[bytes, tuple[int, int, int]] = {}
+    open_messages: dict[bytes, tuple[int, int, int]] = {}
     """watch_id -> (position in `out`, bytes of events, their number)."""
-    for each, count in zip(messages, events, strict=True):
-        if not count or each[-2] is FRAGMENT:
-            growing.clear()
-            out.append(each)
+    for current, count in zip(messages, events, strict=True):
+        if not count or current[-2] is FRAGMENT:
+            open_messages.clear()
+            out.append(current)
             continue
-        header, id_field = each[1], each[-1]
-        size = int.from_bytes(each[0]) - len(header) - len(id_field)
-        at, before, joined = growing.get(id_field, (0, MERGED_BYTES, 0))
-        if before + size > MERGED_BYTES or joined + count > MERGED_EVENTS:
-            growing[id_field] = len(out), size, count
-            out.append(each)
+        header, id_field = current[1], current[-1]
+        size = int.from_bytes(current[0]) - len(header) - len(id_field)
+        position, prior_bytes, prior_count = open_messages.get(id_field, (0, MERGED_BYTES, 0))
+        if prior_bytes + size > MERGED_BYTES or prior_count + count > MERGED_EVENTS:
+            open_messages[id_field] = len(out), size, count
+            out.append(current)
         else:
-            growing[id_field] = at, before + size, joined + count
-            parts = header, *out[at][2:-1], *each[2:-1]
-            out[at] = message(parts, len(header) + before + size, id_field)
+            open_messages[id_field] = position, prior_bytes + size, prior_count + count
+            parts = header, *out[position][2:-1], *current[2:-1]
+            out[position] = message(parts, len(header) + prior_bytes + size, id_field)
     return out
 
 

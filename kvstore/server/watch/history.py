@@ -109,7 +109,6 @@ class Response:
 
 
 def cohort_key(w: Watcher) -> CohortKey:
-    """Return the values that determine a watcher's history."""
     return w.key, w.end, w.next_revision, w.drop, w.prev_kv
 
 
@@ -166,8 +165,7 @@ def has_few_keys(store: Store, watcher: Watcher) -> bool:
 def read_keys(store: Store, cohort: Cohort) -> int:
     """Read the history of a cohort's keys from its next revision on, within the limits above.
 
-    Returns:
-        The last revision up to which the history is complete.
+    Returns the last revision up to which the history is complete.
     """
     index, compacted = store.index, store.compact_revision
     keys = index.keys(cohort.key, cohort.end)
@@ -187,12 +185,12 @@ def read_keys(store: Store, cohort: Cohort) -> int:
         else:
             stored = store.value_at(main, sub)
         size += len(stored)
-        before = b""
+        prev_value = b""
         if cohort.prev_kv and main > compacted:
             previous = index.records[key].previous(main, sub)
-            before = store.value_at(*previous) if previous[0] else b""
-            size += len(before)
-        cohort.add(main, encoding.event(kind, stored, before or None))
+            prev_value = store.value_at(*previous) if previous[0] else b""
+            size += len(prev_value)
+        cohort.add(main, encoding.event(kind, stored, prev_value or None))
     return store.revision
 
 
@@ -223,16 +221,16 @@ def read_slice(
     index: WatchIndex[Cohort] = WatchIndex()
     for cohort in cohorts:
         index.add(cohort)
-    end, work, encoded = stop - 1, Slice(store.slice_keys), 0
+    end, budget, encoded_bytes = stop - 1, Slice(store.slice_keys), 0
     with store.pinned(start - 1):
         for revision, event in store.history(start, stop, CATCH_UP_REVISIONS, CATCH_UP_BYTES):
-            if revision != end and encoded >= CATCH_UP_BYTES:
+            if revision != end and encoded_bytes >= CATCH_UP_BYTES:
                 break  # the store's own byte limit ignores previous values
             end = revision
             matching = [cohort for group in index.groups(event[1]) for cohort in group]
             size = add_event(store, end, event, matching) if matching else 0
-            encoded += size
-            if work.fills(1 + len(matching), size):
+            encoded_bytes += size
+            if budget.fills(1 + len(matching), size):
                 yield
     return [cohort for cohort in cohorts if cohort.next_revision <= end], end
 
@@ -249,15 +247,15 @@ def add_event(store: Store, revision: int, event: Event, cohorts: Iterable[Cohor
 
 
 def _cohorts(watchers: Iterable[Watcher]) -> list[Cohort]:
-    """Group watchers by need. Those beyond `CATCH_UP_COHORTS` wait for a later slice."""
+    """Group watchers by `cohort_key`. Those beyond `CATCH_UP_COHORTS` wait for a later slice."""
     cohorts: dict[CohortKey, Cohort] = {}
     for w in watchers:
-        need = cohort_key(w)
-        cohort = cohorts.get(need)
+        key = cohort_key(w)
+        cohort = cohorts.get(key)
         if cohort is None:
             if len(cohorts) >= CATCH_UP_COHORTS:
                 continue
-            cohort = cohorts[need] = Cohort(*need)
+            cohort = cohorts[key] = Cohort(*key)
         cohort.members.append(w)
     return list(cohorts.values())
 
@@ -266,9 +264,9 @@ def live_cohorts(watchers: Iterable[Watcher], first: int) -> list[Cohort]:
     """Group the synced watchers of one interval by start revision, filters and prev_kv."""
     cohorts: dict[tuple[int, int, bool], Cohort] = {}
     for w in watchers:
-        need = w.next_revision if w.next_revision > first else first, w.drop, w.prev_kv
-        cohort = cohorts.get(need)
+        key = w.next_revision if w.next_revision > first else first, w.drop, w.prev_kv
+        cohort = cohorts.get(key)
         if cohort is None:
-            cohort = cohorts[need] = Cohort(w.key, w.end, *need, encoding.MERGED_BYTES)
+            cohort = cohorts[key] = Cohort(w.key, w.end, *key, encoding.MERGED_BYTES)
         cohort.members.append(w)
     return list(cohorts.values())

@@ -225,11 +225,7 @@ class WatchIndex(Generic[T]):
             other.group[item] = None
 
     def remove(self, item: T) -> None:
-        """Remove an item.
-
-        Raises:
-            KeyError: the index does not contain it.
-        """
+        """Remove an item. Raises KeyError if it is not in the index."""
         key, end = item.key, item.end
         if end == key + b"\x00":
             del self._exact[key][item]
@@ -254,22 +250,22 @@ class WatchIndex(Generic[T]):
 
         The groups belong to the index: do not add or remove items while iterating over them.
         """
-        found = []
+        groups = []
         if group := self._exact.get(key):
-            found.append(group)
+            groups.append(group)
         key_length = len(key)
         prefix = self._prefix
         for length in self._lengths:
             if length > key_length:
                 break
             if group := prefix.get(key[:length]):
-                found.append(group)
+                groups.append(group)
         tree = self._tree
         if tree is not None and tree.start <= key < tree.end:
-            tree.collect(key, found)
+            tree.collect(key, groups)
         if self._everything:
-            found.append(self._everything)
-        return found
+            groups.append(self._everything)
+        return groups
 
     def _add_range(self, start: bytes, end: bytes | None) -> _Range[T]:
         new: _Range[T] = _Range(start, end)

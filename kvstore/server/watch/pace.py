@@ -30,7 +30,7 @@ class Pacer:
         later: Callable[[float, Callable[[], None]], object],
         resume: Callable[[], None],
     ) -> None:
-        """`later` calls a function after some seconds. `resume` triggers another `fan_out`."""
+        """``later(seconds, callback)`` sets a timer. `resume` triggers another `fan_out`."""
         self._hub = hub
         self._now = now
         self._later = later

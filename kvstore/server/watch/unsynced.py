@@ -66,7 +66,7 @@ class UnsyncedWatchers:
         del watcher.waits_in[watcher]
 
     def unblock(self, stream: WatchStream) -> None:
-        """Continue with the watchers of a stream that was full."""
+        """Resume the watchers of a stream that is no longer full."""
         for watcher in list(stream.blocked):
             self._wait_in(self._next, watcher)
         self._hub.on_behind()
@@ -122,22 +122,22 @@ class UnsyncedWatchers:
         once.
         """
         store = self._store
-        read: dict[CohortKey, tuple[list[Response], int] | None] = {}
+        histories: dict[CohortKey, tuple[list[Response], int] | None] = {}
         events = 0
         for watcher in list(islice(self._next, CATCH_UP_WATCHERS)):
             if self._reclassify(watcher):
                 continue
-            need = cohort_key(watcher)
-            if need not in read:
+            key = cohort_key(watcher)
+            if key not in histories:
                 if events >= CATCH_UP_EVENTS:
                     return
-                read[need] = None
+                histories[key] = None
                 if has_few_keys(store, watcher):
-                    cohort = Cohort(*need)
+                    cohort = Cohort(*key)
                     end = read_keys(store, cohort)
                     events += sum(response.events for response in cohort.responses)
-                    read[need] = cohort.responses, end + 1
-            history = read[need]
+                    histories[key] = cohort.responses, end + 1
+            history = histories[key]
             if history is None:
                 self._wait_in(self._sweeping, watcher)
                 continue
@@ -160,13 +160,13 @@ class UnsyncedWatchers:
         )
         cohorts, end = yield from read_slice(self._store, start, ready)
         self._cursor = end + 1
-        work = Slice(self._store.slice_keys)
+        budget = Slice(self._store.slice_keys)
         for cohort in cohorts:
             for watcher in cohort.members:
                 if watcher in self._sweeping:  # else it was cancelled between two steps
                     self._feed(watcher, cohort.responses, end + 1)
                     self._reclassify(watcher)
-                if work.fills(1):
+                if budget.fills(1):
                     yield
 
     def _feed(self, watcher: Watcher, responses: Sequence[Response], stop: int) -> None:

@@ -41,13 +41,12 @@ def compare(
 ) -> Difference | None:
     """Compare two values (None: missing). Return None if neither is a Kubernetes object.
 
-    Args:
-        text: show the objects' strings.
+    With `text` false, the objects' strings are hidden.
     """
     before, after = (decode(key, value or b"", secrets=secrets) for value in (old, new))
     if not text:
         before, after = (each and each.without_text() for each in (before, after))
-    if (known := after or before) is None:
+    if (latest := after or before) is None:
         return None
     hidden = any(stored and stored.hidden for stored in (before, after))
     if before and after and before.fields and after.fields:
@@ -57,12 +56,12 @@ def compare(
             lines = [_line(change) for change in changes] or [Line("note", "no field has changed")]
         except RecursionError:
             changes, lines = [], [Line("note", "nested too deeply to be compared")]
-        return Difference(known.title, lines, _writer(before, after, changes), hidden)
+        return Difference(latest.title, lines, _writer(before, after, changes), hidden)
     texts = [s.text() if s else as_text(v or b"") for s, v in ((before, old), (after, new))]
     texts = [text.removesuffix("\n") for text in texts]
-    lines = [Line("note", known.title)] if texts[0] == texts[1] else list(line_diff(*texts))
+    lines = [Line("note", latest.title)] if texts[0] == texts[1] else list(line_diff(*texts))
     writer = _only_manager(after.managers) if after and old is None else ""
-    return Difference(known.title, lines, writer, hidden)
+    return Difference(latest.title, lines, writer, hidden)
 
 
 def _is_bookkeeping(change: FieldChange) -> bool:
@@ -80,7 +79,8 @@ def _line(change: FieldChange) -> Line:
 def _writer(before: Stored, after: Stored, changes: Sequence[FieldChange]) -> str:
     """Return the manager whose entry is new, or else the one that owns the changed fields.
 
-    An entry's time has whole seconds, and one for a subresource such as scale has no time at all.
+    The fallback is needed because an entry's time has only whole seconds, and an entry for a
+    subresource such as scale has no time at all.
     """
 
     def identity(entry: dict[str, Any]) -> list[object]:
@@ -94,7 +94,7 @@ def _writer(before: Stored, after: Stored, changes: Sequence[FieldChange]) -> st
 
 def _owns(fields: Any, change: FieldChange) -> bool:
     for step in change.path:
-        if isinstance(step, int) or fields == {}:  # a list's items have keys here, not positions
+        if isinstance(step, int) or fields == {}:  # managedFields has no list indexes
             break
         fields = fields.get(f"f:{step}") if isinstance(fields, dict) else None
     return fields is not None

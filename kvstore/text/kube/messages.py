@@ -56,7 +56,7 @@ def first_field(data: bytes, number: int) -> Any:
 
 
 def to_json(message: str, data: bytes) -> Any:
-    """Decode a message of the table. Raises DecodeError, ValueError or OverflowError."""
+    """Decode a message that `schema` knows. Raises DecodeError, ValueError or OverflowError."""
     fields = fields_of(message)
     parsed = _parse(fields, data)
     result: dict[str, Any] = {}
@@ -144,14 +144,14 @@ def _unknown(parsed: Any, depth: int) -> dict[str, Any]:
 
 
 def _numbered(fields: Any, depth: int) -> dict[str, Any]:
-    found: dict[str, list[Any]] = {}
+    by_tag: dict[str, list[Any]] = {}
     for field in fields:
-        found.setdefault(str(field.field_number), []).append(_guess(field.data, depth))
-    return {number: values if values[1:] else values[0] for number, values in found.items()}
+        by_tag.setdefault(str(field.field_number), []).append(_guess(field.data, depth))
+    return {number: values if values[1:] else values[0] for number, values in by_tag.items()}
 
 
 def _guess(data: Any, depth: int) -> Any:
-    """Return a number, text, a message, or else hex."""
+    """Decode a field of unknown type as a number, text, a message, or else hex."""
     if isinstance(data, int):
         return data - 2**64 if data >= 2**63 else data
     if not isinstance(data, bytes):  # a group, which Kubernetes does not use

@@ -16,11 +16,11 @@ MAGIC: Final = b"k8s\0"
 HIDDEN: Final = "(hidden)"
 _ENCRYPTED: Final = re.compile(rb"k8s:enc:([\w-]+):v\d+:([!-9;-~]*):")
 _SECRETS: Final = (b"/registry/secrets/", b"/kubernetes.io/secrets/")
-"""The usual prefixes. Whatever is under them is taken for a Secret."""
+"""The usual key prefixes of Secrets. Any value under them is treated as a Secret."""
 _PUBLIC: Final = ("apiVersion", "kind", "metadata", "type", "immutable")
 _HEX_ROW: Final = 16
 FIXED_WORDS: Final = ("", "True", "False", "Unknown")
-"""The only strings that are not free text: the empty one, and the states of a condition."""
+"""The strings that `Stored.without_text` keeps: the empty one, and the states of a condition."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -77,8 +77,8 @@ def _without_text(value: Any) -> Any:
 
 def decode(key: bytes, value: bytes, *, secrets: bool = False) -> Stored | None:
     """Decode a Kubernetes object; None for other values. `secrets` shows the data of Secrets."""
-    if found := _ENCRYPTED.match(value):
-        provider, name = found[1].decode(), found[2].decode()
+    if match := _ENCRYPTED.match(value):
+        provider, name = match[1].decode(), match[2].decode()
         return Stored(f'encrypted by kube-apiserver, with the {provider} key "{name}"')
     is_secret = b"/secrets/" in key
     if value.startswith(MAGIC):
@@ -113,10 +113,10 @@ def _from_protobuf(data: bytes) -> dict[str, Any]:
     from kvstore.text.kube import messages, schema  # most stores have no such values
 
     api_version, kind, body = messages.envelope(data)
-    known = schema.has_message(name := f"{api_version}.{kind}")
-    fields = messages.to_json(name, body) if known else messages.by_numbers(body)
+    has_schema = schema.has_message(name := f"{api_version}.{kind}")
+    fields = messages.to_json(name, body) if has_schema else messages.by_numbers(body)
     if not isinstance(fields, dict) or not isinstance(fields.get("metadata", {}), dict):
-        fields = messages.by_numbers(body)  # the name of a message that is not a kind
+        fields = messages.by_numbers(body)  # `kind` named a message that is no API object
     return {**fields, "apiVersion": api_version, "kind": kind}
 
 

@@ -36,7 +36,7 @@ def has_message(name: str) -> bool:
 
 @cache
 def fields_of(message: str) -> tuple[Field, ...]:
-    """Return the fields of a message, with the full names of the messages among their types."""
+    """Return the fields of a message. Types that are messages get their fully qualified names."""
     package = message.rpartition(".")[0]
     return tuple(
         Field(int(number), name, shape, own if has_message(own := f"{package}.{of}") else of, mark)
