@@ -149,8 +149,8 @@ def _etcd_variables(request: pytest.FixtureRequest) -> None:
     # Another plugin or the project may have a fixture of the same name.
     definitions = getattr(getattr(request.node, "_fixtureinfo", None), "name2fixturedefs", {})
     for name in ("etcd", "etcd_cluster", "shared_etcd", "shared_etcd_cluster", "control_plane"):
-        for used in definitions.get(name, ())[-1:]:
-            if used.func.__module__ == __name__ or name in used.argnames:
+        for fixture in definitions.get(name, ())[-1:]:
+            if fixture.func.__module__ == __name__ or name in fixture.argnames:
                 if why := needs_posix(f"the fixture {name}"):
                     pytest.fail(why, pytrace=False)
                 return _export(request, None)
@@ -229,10 +229,10 @@ def _options(request: pytest.FixtureRequest, size: int) -> dict[str, Any]:
     marker = request.node.get_closest_marker("etcd")
     if marker is None:
         return {"size": size}
-    known = f"it takes {', '.join(OPTIONS)}"
+    hint = f"it takes {', '.join(OPTIONS)}"
     if marker.args:
-        raise pytest.UsageError(f"@pytest.mark.etcd: {marker.args[0]!r} has no name; {known}")
+        raise pytest.UsageError(f"@pytest.mark.etcd: {marker.args[0]!r} has no name; {hint}")
     for name in marker.kwargs:
         if name not in OPTIONS:
-            raise pytest.UsageError(f"@pytest.mark.etcd: there is no option {name!r}; {known}")
+            raise pytest.UsageError(f"@pytest.mark.etcd: there is no option {name!r}; {hint}")
     return {"size": size} | {k: v for k, v in marker.kwargs.items() if k != "environment"}

@@ -14,7 +14,6 @@ from kvstore.testing.access.rpc_errors import ignoring, needs_login, retry
 from kvstore.testing.access.security import ROOT, User, enable_auth
 
 CALL_S: Final = 5.0
-"""Default timeout of one call, seconds."""
 Metadata = tuple[tuple[str, str], ...]
 Send = Callable[[int, str, Any, float, Metadata], Any]
 """Makes one call. Takes a member's number, an RPC name, a request, a timeout and metadata."""
@@ -34,7 +33,7 @@ class _Cluster(Protocol):
 
 
 class Admin:
-    """Shares one token among all members, because a member without a quorum cannot issue one."""
+    """Calls members as root. All share one token, as a member without quorum cannot issue one."""
 
     def __init__(self, cluster: _Cluster, users: Mapping[str, User], send: Send) -> None:
         self.users = users

@@ -53,7 +53,6 @@ class Folder:
     path: Path
 
     def files(self, name: str) -> tuple[Path, Path]:
-        """Return the paths of a certificate and its key."""
         return self.path / f"{name}.crt", self.path / f"{name}.key"
 
     def server_flags(self) -> list[str]:
@@ -95,12 +94,10 @@ class Folder:
 
 @dataclass(frozen=True, slots=True)
 class Entry:
-    """A certificate of the folder."""
-
     name: str
     """The base name of its two files."""
     owner: str
-    """The hosts or the user that it is for."""
+    """The hosts or the user that the certificate identifies."""
     pair: Pair
     new: bool
 
@@ -125,19 +122,19 @@ def make_certificates(
         CertsError: an existing certificate is unusable, or a file cannot be read or written.
     """
     try:
-        authority, new = _authority(folder, now)
-        entries = [Entry(AUTHORITY, "signs the others", authority.pair, new)]
+        authority, is_new = _authority(folder, now)
+        entries = [Entry(AUTHORITY, "signs the others", authority.pair, is_new)]
         wanted = [(name, name, tuple(hosts)) for name in (SERVER, PEER)]
         wanted += [(f"client-{user}", user, ()) for user in users]
         for name, common_name, names in wanted:
             pair = None if force else _existing(folder, name)
             if pair is not None:
                 _check_kept(folder, name, pair, authority, names, now)
-            made = pair or authority.issue(
+            final_pair = pair or authority.issue(
                 common_name, names, PEER_USAGE if names else CLIENT_USAGE, now, years
             )
-            owner = ", ".join(hosts_of(made.certificate)) or f"user {common_name}"
-            entries.append(Entry(name, owner, made, pair is None))
+            owner = ", ".join(hosts_of(final_pair.certificate)) or f"user {common_name}"
+            entries.append(Entry(name, owner, final_pair, pair is None))
         make_private_directory(folder.path)
         for entry in entries:
             if entry.new:

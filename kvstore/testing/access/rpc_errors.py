@@ -56,7 +56,6 @@ def retry(step: Callable[[], bool | None], timeout_s: float, what: str) -> None:
 
 @contextlib.contextmanager
 def ignoring(status: errors.Status) -> Iterator[None]:
-    """Suppress one of etcd's errors."""
     try:
         yield
     except grpc.RpcError as error:

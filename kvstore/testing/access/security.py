@@ -34,7 +34,7 @@ class User:
 
 
 def parse_users(users: Mapping[str, str | User]) -> dict[str, User]:
-    """Return the option ``users`` of `Cluster`, with root added. Raises ValueError."""
+    """Validate `Cluster`'s ``users`` option, and return it with root added. Raises ValueError."""
     if not isinstance(users, Mapping):
         raise ValueError(f"users: expected a dict of names and passwords, not {users!r}")
     parsed = {ROOT: User(ROOT)} if users else {}

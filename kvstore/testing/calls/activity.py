@@ -21,11 +21,11 @@ from kvstore.testing.recording.key_history import key_shape, lock_of
 from kvstore.testing.recording.run import Change
 
 RELATED_S: Final = 2.0
-"""Two writes of a caller count as one piece of work only if they are at most this far apart."""
+"""The longest gap between two writes of a caller that still count as consecutive."""
 MAX_REMEMBERED: Final = 10_000
 """Limit on the remembered lease TTLs, and on the remembered breakpoint locations."""
 IN_FLIGHT_S: Final = 0.02
-"""Time in which requests of a killed process may still arrive."""
+"""How long after a process is killed its requests may still arrive."""
 MAX_START_S: Final = 15.0
 """Cap on the time for which a restarted process is spared from the next kill."""
 
@@ -34,7 +34,7 @@ Shape = tuple[str, frozenset[bytes]]
 
 
 class Need(StrEnum):
-    """The activity that a program needs, so that a fault can hit it."""
+    """What a program must have or do before a fault can hit it."""
 
     NOTHING = ""
     COPY = "a running copy"
@@ -109,7 +109,6 @@ class Breakpoint:
         self._forward = False
 
     def release(self, *, forward: bool) -> None:
-        """Forward the held write, or drop it."""
         self._forward = forward
         self._released.set()
 
@@ -145,7 +144,6 @@ class Activity:
         self._recovered_at: dict[str, float] = {}
 
     def on_request(self, caller: str, member: str, method: str) -> None:
-        """Note a request."""
         self.shown.update(_NEEDS_BY_METHOD.get(method, ()))
         self.member = member
         if (killed_at := self._killed_at.get(caller)) is not None:
@@ -155,7 +153,6 @@ class Activity:
                 del self._killed_at[caller]
 
     def on_release(self) -> None:
-        """Note that a caller gives up a leased key."""
         self.shown.add(Need.RELEASE)
 
     def on_kill(self, caller: str) -> None:
@@ -163,7 +160,7 @@ class Activity:
         self._killed_at[caller] = time.monotonic()
 
     def has_recovered(self, caller: str) -> bool:
-        """Return whether a killed caller has since worked for as long as it took to come back."""
+        """Return whether a killed caller has been back for as long as its restart took."""
         waiting = caller in self._killed_at
         return not waiting and time.monotonic() >= self._recovered_at.get(caller, 0.0)
 
@@ -176,7 +173,7 @@ class Activity:
     def stops_write(
         self, caller: str, method: str, keys: dict[bytes, int], targets: tuple[bytes, ...] = ()
     ) -> Breakpoint | None:
-        """Like `stops`, for the keys that a request writes, each with its lease."""
+        """Like `stops`, but take a mapping from each written key to its lease."""
         leased = self.newest_leased_key(caller) if self._is_work(keys) else None
         shape, at = self._last_write.get(caller, (None, 0.0))
         previous = shape if time.monotonic() < at + RELATED_S else None
@@ -312,10 +309,10 @@ def _written_keys(request: Any, response: Any) -> Iterator[tuple[bytes, int]]:
         case "DeleteRangeRequest":
             yield request.key, 0
         case "TxnRequest":
-            taken = (request.success, request.failure)
+            branches = (request.success, request.failure)
             if response is not None:
-                taken = (request.success, ()) if response.succeeded else ((), request.failure)
-            for operation in (*taken[0], *taken[1]):
+                branches = (request.success, ()) if response.succeeded else ((), request.failure)
+            for operation in (*branches[0], *branches[1]):
                 if kind := operation.WhichOneof("request"):
                     yield from _written_keys(getattr(operation, kind), None)
 

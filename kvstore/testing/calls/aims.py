@@ -9,7 +9,7 @@ from typing import Final
 from kvstore.testing.calls.activity import Breakpoint, Write
 
 MAX_LEASE_S: Final = 15
-"""The longest lease TTL that a fault will outlast."""
+"""The longest lease TTL for which a fault waits until the lease expires."""
 
 
 def before_a_write(on_hit: Callable[[Write], bool], *, skip: int = 0) -> Breakpoint:
@@ -25,5 +25,5 @@ def between_writes(on_hit: Callable[[Write], bool], *, skip: int = 0) -> Breakpo
 
 
 def _skipping(skip: int, location: Callable[[Write], object]) -> Callable[[Write], object]:
-    seen = itertools.count()
-    return lambda write: found if (found := location(write)) and next(seen) >= skip else None
+    counter = itertools.count()
+    return lambda write: found if (found := location(write)) and next(counter) >= skip else None

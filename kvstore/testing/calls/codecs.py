@@ -24,11 +24,11 @@ from kvstore.testing.calls.streams import End, Head, Part
 OK: Final = Status(Code.OK, "")
 _PREFIX_BYTES: Final = 5
 _JSON_BYTES: Final = 64 * 1024 * 1024
-"""Longer requests are forwarded unread."""
+"""The longest JSON request that is parsed. Longer ones are forwarded unread."""
 
 
 class Codec(ABC):
-    """The format of one call."""
+    """Encodes and decodes the messages of one call."""
 
     def __init__(self, rpc: Rpc) -> None:
         self.rpc = rpc
@@ -45,11 +45,11 @@ class Codec(ABC):
 
     @abstractmethod
     def response(self, framed: bytes) -> Any:
-        """Return a response's message, or None if it is not one."""
+        """Decode a framed response. Return None if it cannot be decoded."""
 
     @abstractmethod
     def frame(self, response: Any) -> bytes:
-        """Return a message as a response in a stream."""
+        """Encode a message, with the framing of a streamed response."""
 
     @abstractmethod
     def status(self, head: Head, body: bytes, end: End) -> Status:

@@ -16,7 +16,7 @@ from kvstore.testing.calls.streams import Socket, StartCall
 
 Accepted = tuple[asyncio.StreamReader, asyncio.StreamWriter]
 FIRST_BYTES: Final = 4
-"""This many bytes distinguish HTTP/2 from HTTP/1.1."""
+"""How many bytes must be read to tell HTTP/2 from HTTP/1.1."""
 _TLS_HANDSHAKE: Final = b"\x16"
 
 
@@ -53,7 +53,6 @@ class Connections:
                 writer.transport.abort()
 
     def reset(self) -> None:
-        """Reset all connections."""
         for client in self._clients:
             reset(client)
 
@@ -104,7 +103,6 @@ async def relay(
 
 
 def reset(client: asyncio.StreamWriter) -> None:
-    """Break a connection."""
     if not client.is_closing():
         reset_on_close(client.get_extra_info("socket"))
     client.transport.abort()

@@ -14,7 +14,7 @@ from kvstore.testing.recording.run import Change
 
 
 class Control(Interceptor[Shared]):
-    """The part of etcd's proxy that does not depend on sockets. Any thread may call it."""
+    """The fault proxy's controls, independent of sockets. Any thread may call its methods."""
 
     def __init__(self) -> None:
         super().__init__(Shared())
@@ -52,7 +52,7 @@ class Control(Interceptor[Shared]):
         return self._call(lambda: sum(ended))
 
     def cut(self, prefix: bytes, delay_s: float, again: int) -> tuple[WatchCut, Callable[[], None]]:
-        """Begin to end the watch streams on a prefix; also return the function that stops it."""
+        """Start cutting watch streams on a prefix; return the fault and a function to stop it."""
         cut = self._call(partial(WatchCut, self._shared, prefix, delay_s, again))
         return cut, partial(self._call_if_open, cut.stop)
 

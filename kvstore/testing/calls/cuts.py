@@ -1,4 +1,4 @@
-"""Ends watch streams as a stopping member does, and optionally their replacements."""
+"""Ends watch streams as a stopping member does, and optionally those that clients reopen."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Cuts one caller off from its servers. As with TCP, what was sent arrives afterwards."""
+"""Cuts one caller off from its servers. As with TCP, data is delayed rather than lost."""
 
 from __future__ import annotations
 
@@ -33,7 +33,6 @@ class Gate:
         return bool(self._closed_by)
 
     async def wait_open(self) -> None:
-        """Wait until the gate is open."""
         await self._open.wait()
 
     def around(self, socket: Socket) -> Socket:

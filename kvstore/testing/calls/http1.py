@@ -89,7 +89,7 @@ class _Side(Stream):
         fields = [
             field for field in _regular_headers(head) if field[0].lower() not in _NOT_FORWARDED
         ]
-        if not head.get(b"host"):  # HTTP/1.0 needs none
+        if not head.get(b"host"):  # optional in HTTP/1.0, but required in HTTP/1.1
             fields.append((b"host", b"127.0.0.1"))
         return h11.Request(method=head.get(b":method"), target=head.get(b":path"), headers=fields)
 
@@ -119,23 +119,23 @@ async def relay(client: Socket, member: Socket, start: StartCall, first: bytes) 
     downstream.other = upstream
     downstream.http.receive_data(first)
     readers = [asyncio.create_task(downstream.read()), asyncio.create_task(upstream.read())]
-    work: asyncio.Task[Part | None] = asyncio.create_task(downstream.receive())
+    step: asyncio.Task[Part | None] = asyncio.create_task(downstream.receive())
     try:
         while True:
-            await asyncio.wait([work, *readers], return_when=asyncio.FIRST_COMPLETED)
-            if not work.done() or not isinstance(head := work.result(), Head):
+            await asyncio.wait([step, *readers], return_when=asyncio.FIRST_COMPLETED)
+            if not step.done() or not isinstance(head := step.result(), Head):
                 return None
             if head.get(b"upgrade").lower() == b"websocket":
                 await _stop(readers)
                 return await _tunnel(downstream, upstream, head)
-            work = asyncio.create_task(_exchange(downstream, upstream, head, start))
+            step = asyncio.create_task(_exchange(downstream, upstream, head, start))
             # Continue if the member closes, since its response may not be forwarded yet.
-            await asyncio.wait([work, readers[0]], return_when=asyncio.FIRST_COMPLETED)
-            if not (work.done() and downstream.next_exchange() and upstream.next_exchange()):
+            await asyncio.wait([step, readers[0]], return_when=asyncio.FIRST_COMPLETED)
+            if not (step.done() and downstream.next_exchange() and upstream.next_exchange()):
                 return None
-            work = asyncio.create_task(downstream.receive())
+            step = asyncio.create_task(downstream.receive())
     finally:
-        await _stop([work, *readers])
+        await _stop([step, *readers])
 
 
 async def _exchange(downstream: _Side, upstream: _Side, head: Head, start: StartCall) -> None:

@@ -246,7 +246,7 @@ class _Relay:
             other.write(frames.frame(kind, flags, 0, payload))
 
     def _caused_ping(self) -> bool:
-        """Return whether a client pings because of the proxy, so that the member would object.
+        """Return whether the proxy provoked a client's PING, which the member would reject.
 
         gRPC servers allow pings only after their own data, or now and then during a call.
         """
@@ -295,7 +295,7 @@ class _Relay:
             if client.sent_all:  # otherwise the whole connection is ending
                 client.cancel()
             del self._calls[number], self._client.streams[number], self._member.streams[number]
-            call.close()  # a task that is cancelled at once never starts its coroutine
+            call.close()  # in case the task was cancelled before it started
 
         call = self._start(head, client, member)
         self._calls[number] = asyncio.create_task(call)

@@ -55,7 +55,7 @@ class Interceptor(ABC, Generic[S_co]):
             self._call_if_open(partial(activity.forget, caller))
 
     def stop_at(self, point: Breakpoint, *, forward: bool) -> Callable[[], None]:
-        """Set a breakpoint; return the function that ends it, and forwards or drops its write."""
+        """Set a breakpoint; return a function that removes it and releases its held write."""
         activity = self._shared.activity
         assert activity is not None
 
@@ -68,7 +68,7 @@ class Interceptor(ABC, Generic[S_co]):
         return partial(self._call_if_open, remove)
 
     def add(self, rule: Rule) -> Callable[[], None]:
-        """Put a rule in force; return the function that ends it."""
+        """Activate a rule; return a function that removes it."""
 
         def remove() -> None:
             self._shared.rules.remove(rule)

@@ -12,7 +12,7 @@ from kvstore.testing.net.owners import Address
 
 _ROOT: Final = 0
 _READ_ATTEMPTS: Final = 5
-"""The kernel's table is read in pieces, and a line may be missed while others come and go."""
+"""How many times to read the kernel's socket table. One read can miss a line as sockets change."""
 
 
 class OwnUser:
@@ -20,7 +20,7 @@ class OwnUser:
 
     Attributes:
         scheme: the URL scheme for this user's clients. With "http", they need no TLS either.
-        recognisable: whether the system tells whose socket has dialed. If not, everybody counts
+        recognisable: whether the system tells who owns a client socket. If not, everybody counts
             as this user, because clients without a certificate have to work there too.
     """
 
@@ -39,9 +39,9 @@ class OwnUser:
 
 def _is_ours(client: Address, port: Address) -> bool:
     for _ in range(_READ_ATTEMPTS):
-        for found in procfs.tcp_sockets(client[1]):
-            if (found.local, found.remote) == (client, port):
-                return found.user in (os.geteuid(), _ROOT) or any(
-                    procfs.holds(pid, found) for pid in procfs.descendants(os.getpid())
+        for sock in procfs.tcp_sockets(client[1]):
+            if (sock.local, sock.remote) == (client, port):
+                return sock.user in (os.geteuid(), _ROOT) or any(
+                    procfs.holds(pid, sock) for pid in procfs.descendants(os.getpid())
                 )
     return False

@@ -79,7 +79,7 @@ class CallProxy(Control):
             self.thread.call(partial(self._listen, port, member, PROGRAM, host))
 
     def endpoints(self, caller: str) -> list[str]:
-        """Open another port for each member, whose calls are recorded under a name."""
+        """Open a private port to each member for `caller`, and return the endpoints."""
         ports = [self.thread.call(partial(self._listen, 0, m, caller)) for m in self._members]
         self._shared.own_endpoints[caller] = {
             b"127.0.0.1:%d" % listed: b"127.0.0.1:%d" % own
@@ -94,11 +94,11 @@ class CallProxy(Control):
         self._spared[caller] = Shared(recorder=shared.recorder, own_endpoints=shared.own_endpoints)
 
     def disconnect(self, caller: str) -> Callable[[], None]:
-        """Hold back all that a caller sends and gets; return the function that delivers it."""
+        """Hold back a caller's traffic in both directions; return a function that resumes it."""
         return partial(self._call_if_open, self._call(lambda: self._gates[caller].close()))
 
     def refresh(self) -> None:
-        """Notice now, instead of within milliseconds, which members listen."""
+        """Check immediately which members are listening, without waiting for the next poll."""
         self.thread.call(self._refresh)
 
     def reset(self) -> None:
@@ -106,7 +106,6 @@ class CallProxy(Control):
         self.thread.call(self._connections.reset)
 
     def close(self) -> None:
-        """Close all ports and connections, and end the thread."""
         for listener in self._listeners:
             self.thread.call(listener.close)
         self.reset()

@@ -21,11 +21,11 @@ def names(method: str, request: Any) -> tuple[str, ...]:
     """Return the names by which a fault selects a request. The last is the most specific."""
     if method not in ("Range", STREAMED, "Txn"):
         return (method,)
-    own = (method, "Range") if method == STREAMED else (method,)  # the request is the same
+    methods = (method, "Range") if method == STREAMED else (method,)  # both send a RangeRequest
     actions = actions_of(summaries.of_request(request))
     if not actions <= READS:
-        return own
-    return (*own, READ, COUNT) if actions == {Action.COUNT} else (*own, READ)
+        return methods
+    return (*methods, READ, COUNT) if actions == {Action.COUNT} else (*methods, READ)
 
 
 class StreamedResponse:
@@ -40,7 +40,7 @@ class StreamedResponse:
         self.revision = 0
 
     def add(self, part: Any) -> None:
-        """Take the RangeResponse in the next part."""
+        """Add the next RangeResponse of the stream to the result."""
         read = self._read
         self._keys += len(part.kvs)
         self._count = part.count or self._count

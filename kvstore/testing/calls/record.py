@@ -14,12 +14,10 @@ from kvstore.testing.recording.recorder import Recorder
 GAVE_UP: Final = Status(Code.CANCELLED, "the client stopped waiting")
 _READ_ENOUGH: Final = Status(Code.OK, "the client closed the stream")
 _SAME_HIT_NS: Final = 50_000_000
-"""Hits of one fault on a stream that are closer together count as one."""
+"""The interval within which repeated hits of one fault on a stream are recorded as one."""
 
 
 class Record:
-    """A call that is being recorded."""
-
     def __init__(self, recorder: Recorder, caller: str, member: str, method: str) -> None:
         now = recorder.now()
         self.call = Call(now, now, method, member=member, code=OPEN)
@@ -29,7 +27,6 @@ class Record:
         recorder.call(caller, self.call)
 
     def hit(self, fault: str) -> None:
-        """Note that a fault acts on the call now."""
         call, now = self.call, self._recorder.now()
         if call.fault != fault or call.hits[-1].time < now - _SAME_HIT_NS:
             call.hits += (Hit(now, fault),)
@@ -86,7 +83,6 @@ class Record:
                 self.end(watch, Ending.CANCELLED if refused else Ending.CLOSED)
 
     def watch(self, create: Any) -> Watch:
-        """Add a watch that the client asks for."""
         watch = Watch(
             Span(create.key, create.range_end),
             self._recorder.now(),
@@ -99,12 +95,12 @@ class Record:
         return watch
 
     def end(self, watch: Watch, ending: Ending) -> None:
-        """End a watch, unless it has ended."""
+        """Record the end of a watch, unless it has already ended."""
         if watch.ending is Ending.OPEN:
             watch.end, watch.ending = self._recorder.now(), ending
 
     def finish(self, status: Status) -> None:
-        """End the call and its watches, unless it has ended."""
+        """Record the end of the call and its watches, unless it has already ended."""
         if self._streamed is not None and status is GAVE_UP and self.call.heard:
             status = _READ_ENOUGH
         # A member also ends a call when the client's own deadline has passed.
@@ -112,7 +108,7 @@ class Record:
         self.finish_with(status.code.name, status.message, given_up=given_up)
 
     def finish_with(self, code: str, message: str = "", *, given_up: bool = False) -> None:
-        """Like `finish`, for any code."""
+        """Like `finish`, but take the status code as text, so that it can be an HTTP status."""
         call = self.call
         if call.code == OPEN:
             for watch in call.watches:
@@ -122,7 +118,7 @@ class Record:
 
 
 def _appended(items: Any, item: object) -> Any:
-    """Append to a list, or replace the empty tuple that most calls share."""
+    """Append to `items` and return it. The default empty tuple is replaced by a new list."""
     grown = items or []
     grown.append(item)
     return grown

@@ -46,7 +46,7 @@ class Refusal(Rule):
 
     @property
     def is_overcome(self) -> bool:
-        """Whether each refused step has worked since, and no further one has followed."""
+        """Whether every refused step has been retried and let through, and no new one began."""
         return not self._awaiting_retry and time.monotonic() > self._last_progress + NEXT_STEP_S
 
     def selects(self, caller: str, names: Sequence[str], ranges: Collection[Range]) -> bool:

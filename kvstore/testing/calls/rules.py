@@ -97,7 +97,7 @@ def key_ranges(request: Any) -> Iterator[Range]:
                 yield from key_ranges(nested)
         elif field.name == "key":
             yield value, getattr(request, "range_end", b"")
-        elif field.name == "name" and isinstance(value, bytes):  # of a lock or an election
+        elif field.name == "name" and isinstance(value, bytes):  # a lock or an election
             yield value + b"/", prefix_end(value + b"/")
 
 
@@ -171,7 +171,7 @@ class Rule:
         return hit
 
     def next_error(self, *, unless: str = "") -> str:
-        """Return the error for a call that it has selected. `unless` is left out of a mix."""
+        """Return the error for a selected call. `unless` is never drawn from `mixed`."""
         choices = [error for error in self.mixed if error != unless]
         return self._random.choice(choices) if choices else self.error
 

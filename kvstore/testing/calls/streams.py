@@ -54,7 +54,6 @@ Part = Head | bytes | End | Reset
 
 
 def is_last(part: Part) -> bool:
-    """Return whether nothing follows a part."""
     return part.last if isinstance(part, Head) else not isinstance(part, bytes)
 
 
@@ -101,4 +100,4 @@ class Stream(ABC):
 
 
 StartCall = Callable[[Head, Stream, Stream], Coroutine[Any, Any, None]]
-"""Starts a call from its headers and two streams. It must set the member's `request` at once."""
+"""Starts a call from its headers and two streams. It must set the member's `request` eagerly."""

@@ -47,7 +47,7 @@ def of_request(request: Any) -> Operation | Txn | None:
 
 
 def complete(summary: Operation | Txn, response: Any) -> bool:
-    """Add a response's results to its request. Return whether the call made a revision."""
+    """Copy a response's results into `summary`. Return whether the call created a revision."""
     kind = response.DESCRIPTOR.name
     if isinstance(summary, Txn):
         summary.succeeded = response.succeeded
@@ -64,7 +64,6 @@ def complete(summary: Operation | Txn, response: Any) -> bool:
 
 
 def pairs(kvs: Sequence[Any]) -> tuple[Pair, ...]:
-    """Return the first keys of a response."""
     first = kvs[:MAX_PAIRS]
     return tuple(Pair(kv.key, value_words(kv.key, kv.value), kv.mod_revision) for kv in first)
 
@@ -84,6 +83,6 @@ def _compare(compare: Any) -> Compare:
     value = getattr(compare, field)
     if field == "value":
         value = value_words(compare.key, value)
-    shown = f"{value:x}" if field == "lease" else str(value)
+    text = f"{value:x}" if field == "lease" else str(value)
     target = field.removesuffix("_revision")
-    return Compare(Span(compare.key, compare.range_end), target, operator, shown)
+    return Compare(Span(compare.key, compare.range_end), target, operator, text)

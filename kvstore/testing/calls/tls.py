@@ -18,8 +18,6 @@ from kvstore.tls.certificates import CLIENT_USAGE
 
 
 class Contexts:
-    """A cache of TLS contexts. Its methods raise OSError."""
-
     def __init__(self, certificates: Certificates, *, optional: bool = False) -> None:
         """With `optional`, the handshake also succeeds for a client without a certificate."""
         self._verify_mode = ssl.CERT_OPTIONAL if optional else ssl.CERT_REQUIRED
@@ -28,7 +26,7 @@ class Contexts:
         self._dialing: dict[tuple[str | None, str | None], ssl.SSLContext] = {}
 
     def for_accepting(self, member: str) -> ssl.SSLContext:
-        """Return the context that answers in place of a member."""
+        """Return the server context with which the proxy poses as a member."""
         if member not in self._accepting:
             context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
             context.load_cert_chain(*self._certificates.member_files(member))
@@ -40,7 +38,7 @@ class Contexts:
         return self._accepting[member]
 
     def for_dialing(self, session: Any) -> ssl.SSLContext:
-        """Return the context that dials in place of the client of a TLS session."""
+        """Return the client context with which the proxy poses as the client of `session`."""
         return self._dial_as(_common_name(session.getpeercert()), session.selected_alpn_protocol())
 
     def for_dialing_unnamed(self, *, http2: bool) -> ssl.SSLContext:

@@ -7,7 +7,7 @@ from typing import Final
 from kvstore.testing.calls.streams import Head
 
 MAX_TOKENS: Final = 100_000
-"""Tokens that the proxy remembers. etcdctl logs in for every command."""
+"""How many tokens the proxy remembers. It needs a limit, as etcdctl logs in for every command."""
 _HEADERS: Final = (
     b"token",
     b"authorization",
@@ -18,22 +18,20 @@ _NEVER_ISSUED: Final = b"expired.1"
 
 
 class Tokens:
-    """The tokens that have passed the proxy."""
-
     def __init__(self) -> None:
         self._expired: dict[bytes, bool] = {}
 
     def issued(self, token: bytes) -> None:
-        """Note a valid token. A JWT can equal an expired one of the same second."""
+        """Mark a token as valid, even if it had expired: JWTs issued in one second can be equal."""
         self._expired[token] = False
         if len(self._expired) > MAX_TOKENS:
             del self._expired[next(iter(self._expired))]
 
     def expire(self) -> int:
         """Expire all tokens, and return how many had not expired before."""
-        fresh = sum(not expired for expired in self._expired.values())
+        valid_count = sum(not expired for expired in self._expired.values())
         self._expired = dict.fromkeys(self._expired, True)
-        return fresh
+        return valid_count
 
     def replace_expired(self, head: Head) -> Head | None:
         """Return a request's head with an invalid token if its own has expired, else None."""

@@ -19,7 +19,7 @@ from kvstore.testing.calls.rules import Range
 from kvstore.testing.recording import calls as recorded
 
 HELD_BYTES: Final = 16 * 1024 * 1024
-"""Above this, the proxy stops reading a stream, which silences all its watches."""
+"""The limit on held-back bytes. Above it the proxy stops reading, silencing the whole stream."""
 _ALL_WATCHES: Final = -1
 
 
@@ -33,7 +33,7 @@ class Response(NamedTuple):
 
 @dataclass(slots=True, eq=False)
 class Watch:
-    """One watch.
+    """The proxy's state for one watch.
 
     Attributes:
         start_revision: the requested start revision; 0 for "from now".
@@ -52,7 +52,7 @@ class Watch:
 
 
 class WatchStream:
-    """Decides which responses the client gets now.
+    """Forwards, holds back or drops the responses of one Watch stream.
 
     Args:
         wake: called when a fault has made responses ready, with the fault's name on a new hit.
@@ -81,10 +81,10 @@ class WatchStream:
             keys = (create.key, create.range_end)
             self._creating.append(Watch(self, keys, record, create.start_revision))
         elif request.HasField("cancel_request"):
-            number = request.cancel_request.watch_id
+            watch_id = request.cancel_request.watch_id
             # The member may have ended a silenced watch already.
-            silent = (each for each in self._silent if each.created.watch_id == number)
-            if (watch := self._open.get(number) or next(silent, None)) is not None:
+            silent = (each for each in self._silent if each.created.watch_id == watch_id)
+            if (watch := self._open.get(watch_id) or next(silent, None)) is not None:
                 if self._record and watch.record:
                     self._record.end(watch.record, recorded.Ending.CLOSED)
                 self._release(watch)
@@ -135,7 +135,6 @@ class WatchStream:
         self._wake(name)
 
     def resume(self, watch: Watch, fault: object) -> None:
-        """Undo `silence`."""
         watch.silenced_by.discard(fault)
         if not watch.silenced_by and watch in self._silent:
             self._release(watch)

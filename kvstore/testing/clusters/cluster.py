@@ -78,7 +78,7 @@ class Cluster:
 
     _new_layout: Callable[..., Layout] = Layout
     _disposable = False
-    """Whether nobody needs the data after a power cut, so that the members need not sync it."""
+    """Whether the data is temporary, so that members may skip fsync."""
     _sets_no_proxy = True
 
     def __init__(
@@ -212,7 +212,7 @@ class Cluster:
             *member.place.inside,
             *program,
             *self._layout.flags(member, [self.members[i] for i in self.numbers]),
-            *(["--bcrypt-cost=4"] if self._admin.users else []),  # the cheapest logins
+            *(["--bcrypt-cost=4"] if self._admin.users else []),  # the minimum, for speed
             *(["--unsafe-no-fsync"] if skips_syncs else []),
             *self.flags,
         ]

@@ -134,12 +134,12 @@ def kill_together(members: Sequence[Member]) -> None:
 
 
 def start_again(cluster: Cluster, numbers: Sequence[int]) -> None:
-    """Start members. Wait until they serve, or only listen if other faults may prevent that."""
+    """Start members, and wait until they serve. Under other faults, wait only until they listen."""
     if not numbers:
         return
     cluster.start(*numbers, wait=False)
-    on_links = cluster._link_faults.any() or (cluster.links is not None and cluster.links.cuts())
-    if not on_links and all(cluster.members[i].active for i in cluster.numbers):
+    link_faults = cluster._link_faults.any() or (cluster.links is not None and cluster.links.cuts())
+    if not link_faults and all(cluster.members[i].active for i in cluster.numbers):
         cluster.wait_ready(*numbers)
         return
     for number in numbers:
@@ -148,7 +148,7 @@ def start_again(cluster: Cluster, numbers: Sequence[int]) -> None:
 
 
 def require_silence(cluster: Cluster, number: int, after: str) -> None:
-    """Raise FaultMissed if a signal reached only the wrapper of a server."""
+    """Raise FaultMissed if a member still answers after a signal, which only its wrapper got."""
     member = cluster.members[number]
     if (member.program or cluster.program) == PROGRAM:
         return

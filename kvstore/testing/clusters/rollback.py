@@ -92,14 +92,14 @@ def _swap(members: Sequence[Member], restored: Path, backup: Path) -> None:
 
 
 def _restore(
-    cluster: Cluster, number: int, snapshot: Path, directory: Path, more: Sequence[str]
+    cluster: Cluster, number: int, snapshot: Path, directory: Path, extra_flags: Sequence[str]
 ) -> None:
     member, peers = cluster.members[number], [cluster.members[i] for i in cluster.numbers]
     flags = argparse.ArgumentParser(add_help=False, allow_abbrev=False)
     flags.add_argument("--initial-cluster-token", dest="token", default="etcd-cluster")
     command = [
         *_restore_tool(member, member.program or cluster.program),
-        *("snapshot", "restore", str(snapshot), *more),
+        *("snapshot", "restore", str(snapshot), *extra_flags),
         f"--name={member.name}",
         f"--data-dir={directory / member.name}",
         f"--initial-advertise-peer-urls={member.peer_url}",
@@ -108,7 +108,7 @@ def _restore(
         f"--initial-cluster-token={flags.parse_known_args(cluster.command(number))[0].token}",
     ]
     try:
-        done = subprocess.run(
+        result = subprocess.run(
             command,
             env=child_environment(),
             capture_output=True,
@@ -118,8 +118,8 @@ def _restore(
         )
     except subprocess.TimeoutExpired:
         raise NotInTime(f"not within {_RESTORE_S:g} s: {snapshot} is restored") from None
-    if done.returncode:
-        reason = done.stderr.strip().rpartition("Error: ")[2][-500:]
+    if result.returncode:
+        reason = result.stderr.strip().rpartition("Error: ")[2][-500:]
         raise ValueError(f"snapshot: cannot restore {snapshot}, so nothing changed: {reason}")
 
 

@@ -16,7 +16,7 @@ Target = int | str
 """A member's number or name, "leader" or "follower"."""
 
 HIT_S: Final = 10.0
-"""Default wait for the first hit, seconds."""
+"""The default timeout of `Injection.wait`."""
 
 
 class FaultMissed(AssertionError):
@@ -105,7 +105,7 @@ class Injection:
 
     def __exit__(self, kind: type[BaseException] | None, *_: object) -> None:
         try:
-            if kind is None and self.unit == "byte":  # a short block may end before a heartbeat
+            if kind is None and self.unit == "byte":  # let a heartbeat cross the link first
                 self.wait()
         finally:
             self.heal()
@@ -164,11 +164,10 @@ class Injections:
         return injection
 
     def active(self) -> list[Injection]:
-        """Return the faults in force, oldest first."""
         return [injection for injection in self._unhealed.copy() if injection.active]
 
     def heal(self, chosen: Callable[[Injection], bool]) -> None:
-        """Heal some faults. An error does not keep the others from healing."""
+        """Heal the faults that `chosen` selects, continuing past errors."""
         with ExitStack() as stack:
             for injection in filter(chosen, self._unhealed.copy()):
                 stack.callback(injection.heal)

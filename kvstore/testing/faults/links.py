@@ -89,7 +89,6 @@ class LinkFaults:
         self._lock = threading.Lock()
 
     def any(self) -> bool:
-        """Return whether any link fault is in force."""
         return bool(self._changes)
 
     def add(

@@ -29,8 +29,8 @@ def expire_lease(self: Backend, *leases: int, prefix: str | bytes = "") -> Injec
 
     Raises FaultMissed if no lease matches, or if there is no leader.
     """
-    if wrong := [lease for lease in leases if not isinstance(lease, int)]:
-        raise ValueError(f"leases: {wrong[0]!r} is not an id; use prefix= to select by key")
+    if invalid := [lease for lease in leases if not isinstance(lease, int)]:
+        raise ValueError(f"leases: {invalid[0]!r} is not an id; use prefix= to select by key")
     call = partial(self._admin.call, require_leader(self))
     chosen = {lease.ID for lease in call("Lease/LeaseLeases", rpc_pb2.LeaseLeasesRequest()).leases}
     if unknown := set(leases) - chosen:
@@ -80,12 +80,12 @@ def nospace(self: Backend) -> Injection:
         if sum(fault.name == "nospace" for fault in self.faults) == 1:  # the last one disarms all
             retry(disarm, START_S, "the NOSPACE alarm is disarmed")
 
-    raised: list[Any] = []
+    alarms: list[Any] = []
     register = partial(
-        self._injections.add, "nospace", [], unit="alarm", hits=lambda: len(raised), undo=undo
+        self._injections.add, "nospace", [], unit="alarm", hits=lambda: len(alarms), undo=undo
     )
     try:
-        raised += alarm(leader, "ACTIVATE")
+        alarms += alarm(leader, "ACTIVATE")
     except grpc.RpcError as error:
         if error.code() in (grpc.StatusCode.DEADLINE_EXCEEDED, grpc.StatusCode.UNAVAILABLE):
             register()  # the alarm may be raised all the same

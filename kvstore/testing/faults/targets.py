@@ -13,7 +13,7 @@ if TYPE_CHECKING:
 
 
 ELECTION_S: Final = 15.0
-"""Longest wait for a leader, seconds."""
+"""How long a fault waits for a leader to be elected."""
 
 
 def resolve(self: Backend, *targets: Target) -> list[int]:
@@ -33,14 +33,14 @@ def resolve(self: Backend, *targets: Target) -> list[int]:
         elif target == "leader":
             numbers.append(leader())
         elif target == "follower":
-            taken = [leader(), *named, *numbers]
-            free = [number for number in followers(self) if number not in taken]
-            if not free:
+            excluded = [leader(), *named, *numbers]
+            candidates = [number for number in followers(self) if number not in excluded]
+            if not candidates:
                 raise FaultMissed("no follower is left that runs and reaches the leader")
-            numbers.append(free[0])
+            numbers.append(candidates[0])
         else:
-            known = ", ".join(by_name)
-            raise ValueError(f"there is no member {target!r}: use {known}, leader or follower")
+            names = ", ".join(by_name)
+            raise ValueError(f"there is no member {target!r}: use {names}, leader or follower")
     return numbers
 
 
@@ -61,7 +61,6 @@ def followers(self: Backend) -> list[int]:
 
 
 def require_members(self: Backend, *numbers: int) -> None:
-    """Raise ValueError for a number that no member has."""
     for number in numbers:
         if number not in range(len(self.members)):
             last = len(self.members) - 1

@@ -17,7 +17,7 @@ KINDS: Final = {
 }
 """In definition order. Reordering the kinds changes which faults a seed draws."""
 CATALOGUE: Final = {name: kind.method for name, kind in KINDS.items() if kind.method}
-"""The methods of `Cluster`. ``kvstore fault`` and the reference read their signatures."""
+"""`Cluster`'s fault methods by name. ``kvstore fault`` and the reference read their signatures."""
 
 
 def defaults(mix: Mix) -> tuple[str, ...]:
@@ -26,7 +26,7 @@ def defaults(mix: Mix) -> tuple[str, ...]:
 
 
 def known(names: Iterable[str]) -> list[str]:
-    """Return names of kinds from a list, or from text with commas. Raises ValueError."""
+    """Validate and return fault names, from a list or comma-separated text. Raises ValueError."""
     listed = names.replace(",", " ").split() if isinstance(names, str) else list(names)
     listed = [name.replace("_", "-") for name in listed]
     for name in listed:

@@ -22,10 +22,10 @@ RATE: Final = 0.5
 LINK_DELAY_S: Final = 0.1
 ATTEMPTS: Final = 10
 RETRY_S: Final = 0.1
-"""Clients may be reconnecting, so a fault retries until it finds something to hit."""
+"""The pause between attempts of a fault that found nothing to hit: clients may be reconnecting."""
 ELECTION_S: Final = 5.0
 RECONNECT_S: Final = 3.0
-"""Longest wait for a client to watch again."""
+"""How long to wait for a client to reopen its watch."""
 _EVERY_MIX: Final = Mix.PROGRAM | Mix.SIMULATION | Mix.KUBERNETES
 _on_calls = partial(kind, Reach.CALLS, requires=Requires.PROXY)
 
@@ -182,8 +182,8 @@ def compact_watch(scene: Scene) -> Script:
 def cut_watch(scene: Scene) -> Script:
     """Let all open watches fall behind, end their streams, and the next just after `created`."""
     delay_s = scene.random.randint(7, 15) / 10
-    cutting = partial(calls.cut_watch, scene.cluster, delay_s=delay_s, again=1)
-    injection = yield from retrying(cutting)
+    inject = partial(calls.cut_watch, scene.cluster, delay_s=delay_s, again=1)
+    injection = yield from retrying(inject)
     scene.on_incident(lambda: injection.hits)
     yield injection
     yield Wait(delay_s + RECONNECT_S, lambda: not injection.active)

@@ -15,7 +15,7 @@ NAME: Final = "fail-write"
 FAILING_SHARE: Final = 0.5
 """How long a write fails, as a share of a fault's usual time. A queued reconcile must fail too."""
 MAX_NAMES: Final = 4
-"""Distinct names to fail per verb and resource. Unique names would starve later writes."""
+"""How many object names to fail per verb and resource, so that other writes get their turn."""
 
 
 class FailingWrites(WriteRule):

@@ -29,7 +29,7 @@ LEASE_MARGIN_S: Final = 1.0
 
 
 class Wait(NamedTuple):
-    """Wait for some time, or less if a condition comes true."""
+    """Tells a script's driver to wait for `seconds`, or until `until()` is true."""
 
     seconds: float
     until: Callable[[], object] = never

@@ -25,18 +25,18 @@ if TYPE_CHECKING:
     from kvstore.testing.kube.control_plane import ControlPlane
 
 MAX_LEASE_S: Final = 60
-"""The longest Lease duration that a fault will outlast."""
+"""The longest Lease duration for which a fault waits until the Lease expires."""
 TAKEOVER_S: Final = 5.0
-"""Longest time after a Lease's end until another copy has noticed, and has taken it."""
+"""How long to allow, after a Lease expires, for another copy to acquire it."""
 RENEWAL_S: Final = 10.0
 """Longest wait for a Lease to be renewed."""
 BEHIND_S: Final = 2.0
 """Extra time for silent watches that have not missed an event yet."""
 IDLE_S: Final = 4.0
-"""A kill does not wait for a write of a program that has not written for this long."""
+"""How long a program must go without writing before kill-copy stops waiting for a write."""
 AWAIT_WRITE: Final = 4
 MAX_FAILING: Final = 30
-"""As multiples of a fault's usual time: how long fail-write waits for a new write, and may last."""
+"""Limits for fail-write, in units of `usual_s`: the wait for a new write, and its total time."""
 _on_requests = partial(kind, Reach.CALLS, requires=Requires.PROXY, mixes=Mix.KUBERNETES)
 
 
@@ -59,7 +59,7 @@ def _leader(scene: Scene) -> tuple[str, list[LeasedKey]]:
 
 
 def _outage(scene: Scene, inject: Callable[[str], Injection]) -> Script:
-    """Inject just after a renewal, since an earlier fault may have made the leader step down."""
+    """Cut off the leader just after it renews: an earlier fault may have made it step down."""
     began = time.monotonic()
 
     def leads() -> bool:

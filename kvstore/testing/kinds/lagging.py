@@ -24,7 +24,7 @@ if TYPE_CHECKING:
 
 NAME: Final = "silence-watch"
 MAX_RESOURCES: Final = 4
-"""Also the fault's length, in multiples of the usual time, however few resources it silences."""
+"""How many resources to silence at most. The fault always lasts this many times `usual_s`."""
 
 
 def order(watched: Iterable[str], written: Collection[str], seed: int) -> list[str]:

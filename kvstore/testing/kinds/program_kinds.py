@@ -108,12 +108,11 @@ def pause_holder(scene: Scene) -> Script:
 
 
 def _proxy(scene: Scene) -> Interceptor[Interception]:
-    """Return the proxy that the program's writes pass through."""
     return (scene.plane and scene.plane._proxy) or calls.proxy(scene.cluster)
 
 
 def freeze_holder(scene: Scene, expiry_s: Callable[[int], float]) -> Script:
-    """The script of pause-holder. `expiry_s` returns the longest wait for the end of a TTL."""
+    """Run pause-holder. `expiry_s` maps a lease's TTL to how long to wait for its expiry."""
     activity, paused = scene.activity, list[tuple[Injection, LeasedKey]]()
 
     def pause(leased: LeasedKey | None, remark: str = "") -> bool:
@@ -141,7 +140,7 @@ def freeze_holder(scene: Scene, expiry_s: Callable[[int], float]) -> Script:
         yield Wait(HOLDER_AIM_S if activity.works_as_holder else AIM_S, lambda: paused)
         if point.hit is None:
             release()
-        # A lock may protect something outside the cluster.
+        # Pause a holder even if it does not write: its lock may guard an external resource.
         without_a_write = (pause(c, ", but not at a write") for c in activity.exclusive_first())
         if not paused and not any(without_a_write):
             raise FaultMissed("no process that runs holds a leased key")

@@ -34,7 +34,10 @@ def _with_failing_recovery(
     # Go's client repeats a read after the other temporary errors, so its caller would see none.
     error: str = "too-many-requests",
 ) -> Kind:
-    """Args: recovery_method: shows that recovery has begun; "" if the incident's calls do."""
+    """Derive a kind from `incident` that also refuses the program's recovery calls.
+
+    Recovery begins with the first call of `recovery_method`, or with the incident if that is "".
+    """
 
     def script(scene: Scene) -> Script:
         refusal = Refusal(refused, error)
@@ -42,7 +45,7 @@ def _with_failing_recovery(
         def on_incident(has_happened: Callable[[], object]) -> None:
             refusal.has_begun = has_happened
 
-        scene.on_incident, allow = on_incident, calls.proxy(scene.cluster).add(refusal)
+        scene.on_incident, remove_rule = on_incident, calls.proxy(scene.cluster).add(refusal)
         try:
             yield from _run_and_heal(incident.script(scene))
             if refusal.has_begun():
@@ -56,7 +59,7 @@ def _with_failing_recovery(
                 )
                 yield Wait(RECOVERY_S, lambda: refusal.is_overcome)
         finally:
-            allow()
+            remove_rule()
 
     return replace(
         incident,

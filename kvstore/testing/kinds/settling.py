@@ -28,7 +28,7 @@ class Settling:
         self._overlap_until = 0.0
 
     def note_thaw(self) -> None:
-        """Expect a leader that was frozen and replaced to work on, for up to one Lease."""
+        """Note that a replaced leader was resumed. It may keep working for one Lease duration."""
         self._overlap_until = time.monotonic() + self._activity.ttl_s
 
     def note_watches(self) -> None:
@@ -50,17 +50,17 @@ class Settling:
             if not (leaders := {leased.caller for leased in leased_keys if leased.renewed > since}):
                 return "a copy to hold the Lease"
             # A former leader need not watch, but its successor must.
-            of_leaders = {subject for caller, subject in stable if caller in leaders}
-            lacks_watch = any(subject not in of_leaders for _, subject in expected)
+            leader_watches = {subject for caller, subject in stable if caller in leaders}
+            lacks_watch = any(subject not in leader_watches for _, subject in expected)
         else:
             lacks_watch = any(caller in running for caller, _ in expected - stable)
         return "the program to watch again" if lacks_watch else ""
 
     def _open(self, for_s: float) -> set[tuple[str, _WatchTarget]]:
-        found, latest = set(), time.monotonic() - for_s
+        watches, cutoff = set(), time.monotonic() - for_s
         for watch in self._proxy.watches():
-            if watch.opened <= latest:
+            if watch.opened <= cutoff:
                 query = watch.request.query
                 selectors = query.get("labelSelector", ""), query.get("fieldSelector", "")
-                found.add((watch.connection.caller, (watch.request.span.key, *selectors)))
-        return found
+                watches.add((watch.connection.caller, (watch.request.span.key, *selectors)))
+        return watches

@@ -27,7 +27,7 @@ class Step(NamedTuple):
 
 
 def spell(steps: Iterable[Step]) -> str:
-    """Return steps as a replay takes them: "fail@3,kill@7" or "none"."""
+    """Format steps for a replay command: "fail@3,kill@7" or "none"."""
     return ",".join(f"{name}{'@' * bool(name)}{n}" for n, name in sorted(steps)) or "none"
 
 
@@ -35,9 +35,9 @@ def parse(text: str) -> tuple[Step, ...]:
     """Return the steps in `spell`'s form, in order. Raises ValueError."""
     steps = {}
     for word in () if text == "none" else text.split(","):
-        if not (found := _STEP.fullmatch(word.strip())) or not 0 < int(found[2]) <= MAX_STEP:
+        if not (match := _STEP.fullmatch(word.strip())) or not 0 < int(match[2]) <= MAX_STEP:
             raise ValueError(f"expected steps such as fail@3,kill@7 or none, not {word!r}")
-        steps[int(found[2])] = found[1] or ""
+        steps[int(match[2])] = match[1] or ""
     return tuple(Step(*each) for each in sorted(steps.items()))
 
 
@@ -67,6 +67,6 @@ def shrink(
         if candidate is None:
             break
         tried.add(candidate)
-        if (again := attempt(candidate)) is not None:
-            failed = again
+        if (failure := attempt(candidate)) is not None:
+            failed = failure
     return failed

@@ -1,4 +1,4 @@
-"""A process that runs beside kube-apiserver."""
+"""Runs one control plane program, or a copy of the program under test, as a subprocess."""
 
 from __future__ import annotations
 

@@ -40,7 +40,7 @@ DIRECT_VARIABLE: Final = "KVSTORE_DIRECT_KUBECONFIG"
 START_S: Final = 180.0
 KUBECTL_S: Final = 120.0
 _POLL_S: Final = 0.3
-"""Each poll is a TLS handshake, which takes CPU time from the starting kube-apiserver."""
+"""The readiness poll interval. It is long, as each TLS handshake slows kube-apiserver's start."""
 
 
 def store_flags(endpoints: Sequence[str], tls: Tls | None) -> list[str]:
@@ -111,8 +111,8 @@ class ControlPlane:
             self.url = f"https://{HOST}:{self._proxy.port(PROGRAM)}"
             self.environment[DIRECT_VARIABLE] = str(self.direct_kubeconfig)
         credentials.write_kubeconfig(self.kubeconfig, self.url)
-        found = {name: find(name) for name in (CONTROLLER_MANAGER, SCHEDULER) if controllers}
-        commands = {name: [path, *self._flags(name)] for name, path in found.items() if path}
+        paths = {name: find(name) for name in (CONTROLLER_MANAGER, SCHEDULER) if controllers}
+        commands = {name: [path, *self._flags(name)] for name, path in paths.items() if path}
         self._has_accounts = CONTROLLER_MANAGER in commands
         store = store_flags(etcd.endpoints, etcd.tls) if _store is None else _store
         self._egress_proxy: egress.EgressProxy | None = None
@@ -151,7 +151,7 @@ class ControlPlane:
                 "--service-cluster-ip-range=10.96.0.0/16",
                 "--endpoint-reconciler-type=none",  # no pod could reach a loopback address
                 "--allow-privileged",
-                # Nothing else would create the account that a pod needs.
+                # Without the controller manager, nothing creates pods' service accounts.
                 *["--disable-admission-plugins=ServiceAccount"] * (not self._has_accounts),
             ]
         # With leader election, these programs would end whenever a fault outlasts their lease.
@@ -214,9 +214,9 @@ class ControlPlane:
 
     def _lacking(self) -> list[str]:
         """Return a sentence on the effect of each missing component."""
-        without = {CONTROLLER_MANAGER: "a Deployment gets no pods at all"}
-        without |= {SCHEDULER: "a pod needs a nodeName"} if self._nodes else {}
-        return [f"Without {k}, {what}." for k, what in without.items() if k not in self._components]
+        effects = {CONTROLLER_MANAGER: "a Deployment gets no pods at all"}
+        effects |= {SCHEDULER: "a pod needs a nodeName"} if self._nodes else {}
+        return [f"Without {k}, {what}." for k, what in effects.items() if k not in self._components]
 
     def apply(self, *paths: str | os.PathLike[str]) -> None:
         """Install the objects in files or folders, and wait until their new kinds are served.

@@ -67,7 +67,7 @@ class Credentials:
         ]
 
     def write_kubeconfig(self, path: Path, url: str) -> None:
-        """Write a file that names no other file, so that it can be copied."""
+        """Write a self-contained kubeconfig, so that it can be copied elsewhere."""
         authority = base64.b64encode(self.authority.read_bytes()).decode()
         server = {"server": url, "certificate-authority-data": authority}
         config = {

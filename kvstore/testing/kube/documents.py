@@ -29,7 +29,7 @@ _LONE_SURROGATE: Final = re.compile("[\ud800-\udfff]")
 
 
 class NotYamlError(ValueError):
-    """Its message never quotes the file, which may hold a Secret. `line` is 0 if unknown."""
+    """Invalid YAML at `line` (0 if unknown). It never quotes the file, which may hold a Secret."""
 
     def __init__(self, line: int, message: str) -> None:
         super().__init__(message)
@@ -77,8 +77,8 @@ def _json_values(text: str) -> Iterator[str]:
     """Re-encode each JSON value as valid YAML, which allows no tabs or surrogate pairs."""
     while text := text.lstrip():
         value, end = json.JSONDecoder().raw_decode(text)
-        spelled = _LONE_SURROGATE.sub("\ufffd", json.dumps(value, ensure_ascii=False))
-        yield _SPECIAL_IN_YAML.sub(lambda found: f"\\u{ord(found[0]):04x}", spelled)
+        encoded = _LONE_SURROGATE.sub("\ufffd", json.dumps(value, ensure_ascii=False))
+        yield _SPECIAL_IN_YAML.sub(lambda found: f"\\u{ord(found[0]):04x}", encoded)
         text = text[end:]
 
 
@@ -136,7 +136,7 @@ class _Dumper(yaml.BaseDumper):
 
 
 def write(node: yaml.Node) -> str:
-    """Return a document that means what the node meant in its file."""
+    """Serialize a node as a YAML document that kubectl reads as it would read the original."""
     return str(yaml.serialize(node, Dumper=_Dumper, explicit_start=True, width=sys.maxsize))
 
 

@@ -63,7 +63,7 @@ class EgressProxy:
         self.flags = [f"{FLAG}={config}", "--kubelet-preferred-address-types=InternalIP,ExternalIP"]
 
     def open(self) -> None:
-        """Listen, unless it does already, and write the selector's configuration."""
+        """Start listening and write the egress selector's configuration, unless already open."""
         if self._is_open:
             return
         context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
@@ -81,14 +81,14 @@ class EgressProxy:
         self._is_open = True
 
     def _write_config(self, port: int) -> None:
-        own = self._credentials.egress
-        files = {"caBundle": own.cacert, "clientCert": own.cert, "clientKey": own.key}
+        tls = self._credentials.egress
+        files = {"caBundle": tls.cacert, "clientCert": tls.cert, "clientKey": tls.key}
         transport = {"tcp": {"url": f"https://{HOST}:{port}", "tlsConfig": files}}
         connection = {"proxyProtocol": "HTTPConnect", "transport": transport}
         config = {
             "apiVersion": "apiserver.k8s.io/v1beta1",
             "kind": "EgressSelectorConfiguration",
-            # The third kind, "etcd", has only the addresses that we give it.
+            # "etcd" egress needs no proxy, since we choose those addresses ourselves.
             "egressSelections": [
                 {"name": name, "connection": connection} for name in ("cluster", "controlplane")
             ],
@@ -102,8 +102,8 @@ class EgressProxy:
 
 async def _serve(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
     """Answer one CONNECT. kube-apiserver quotes the status line in the request's error."""
-    broken = (OSError, EOFError, ValueError, IndexError, asyncio.LimitOverrunError)
-    with contextlib.suppress(*broken), contextlib.ExitStack() as stack:
+    errors = (OSError, EOFError, ValueError, IndexError, asyncio.LimitOverrunError)
+    with contextlib.suppress(*errors), contextlib.ExitStack() as stack:
         stack.callback(writer.transport.abort)
         target = urlsplit("//" + (await reader.readuntil(b"\r\n\r\n")).decode().split()[1])
         status = f"403 {_REFUSAL}"
@@ -132,7 +132,7 @@ async def _copy(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> N
 
 
 def _own_addresses(host: str) -> list[str]:
-    """Return the addresses to try for a host; none unless it is this machine."""
+    """Return the IP addresses of `host` if it is this machine, and otherwise []."""
     if host.removesuffix(".").rpartition(".")[2] == "localhost":
         return ["::1", HOST]
     try:

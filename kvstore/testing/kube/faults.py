@@ -152,7 +152,7 @@ def compact_watch(self: ControlPlane, *, resource: str = "", copy: Copy = "") ->
     revision = _revision(self)
 
     def has_begun(watch: OpenWatch) -> bool:
-        # To refuse a future revision, the proxy would have to refuse all present ones too.
+        # Skip watches from a future revision: refusing one would refuse current revisions too.
         return selects(watch) and watch.request.resumes_at <= revision
 
     return _on_watches(self, "compact-watch", words, proxy(self).compact(has_begun))
@@ -161,8 +161,8 @@ def compact_watch(self: ControlPlane, *, resource: str = "", copy: Copy = "") ->
 def _revision(plane: ControlPlane) -> float:
     """Return the store's revision, or infinity if kube-apiserver cannot tell."""
     with contextlib.suppress(ApiError):
-        listed = plane._api.request("GET", "/api/v1/namespaces?limit=1")
-        return int(listed["metadata"]["resourceVersion"])
+        response = plane._api.request("GET", "/api/v1/namespaces?limit=1")
+        return int(response["metadata"]["resourceVersion"])
     return math.inf
 
 
@@ -234,23 +234,23 @@ def _at_a_write(
     forward: bool,
 ) -> Injection:
     _processes(plane, copy)
-    name, hit, targets = _name(plane, copy), list[Component](), list[str]()
+    name, victims, targets = _name(plane, copy), list[Component](), list[str]()
 
     def on_hit(write: Write) -> bool:
         if name in ("", write.caller) and (process := plane._copies.get(write.caller)):
             process.signal(number)
             targets.append(process.name)
-            hit.append(process)
-        return bool(hit)
+            victims.append(process)
+        return bool(victims)
 
     def heal() -> None:
         release()
-        for process in hit:
+        for process in victims:
             undo(process)
 
     release = proxy(plane).stop_at(point := aim(on_hit), forward=forward)
     injection = plane.etcd._injections.add(
-        point.name, [], unit="write", hits=hit.__len__, undo=heal
+        point.name, [], unit="write", hits=victims.__len__, undo=heal
     )
     injection.targets = targets
     return injection

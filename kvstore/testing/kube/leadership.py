@@ -40,11 +40,11 @@ def has_lost_lease(calls: Sequence[Call], outages: Sequence[Period], now: int, b
     for call in calls:
         if call.key in leases:
             by_lease[call.key].append(call)
-    return any(_is_lost(own, outages, now, before) for own in by_lease.values())
+    return any(_is_lost(lease_calls, outages, now, before) for lease_calls in by_lease.values())
 
 
 def _is_lost(calls: list[Call], outages: Sequence[Period], now: int, before: int) -> bool:
-    """Return whether the calls on one Lease excuse an exit."""
+    """Return whether the calls on one Lease show that the process exited because it lost it."""
     term = _Term.of(calls, outages, now)
     if term.renewal.start > before or term.was_released():
         return False
@@ -133,12 +133,12 @@ class _Term:
         if not signs and not self.outages:
             # Only its own timer can stop it, and must do so before another copy can take over.
             return self.expiry
-        known = max([self.expiry, *signs])
+        aware_at = max([self.expiry, *signs])
         for start, end in self.outages:
-            if start <= known + self.duration:  # it was cut off or frozen before it had to exit
-                known = max(known, end)
+            if start <= aware_at + self.duration:  # it was cut off or frozen before it had to exit
+                aware_at = max(aware_at, end)
         # It may then try until its RenewDeadline, which client-go keeps below the duration.
-        return known + self.duration
+        return aware_at + self.duration
 
 
 def _came_too_late(renewals: Sequence[Call], duration: int, now: int) -> bool:

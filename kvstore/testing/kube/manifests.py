@@ -59,7 +59,7 @@ class Manifest:
 
     @property
     def place(self) -> tuple[str, str, str]:
-        """The arguments of `collection`."""
+        """The apiVersion, kind and namespace, as `collection` takes them."""
         return self.api_version, self.kind, self.namespace
 
     def __str__(self) -> str:
@@ -82,12 +82,12 @@ def read(path: str | os.PathLike[str]) -> list[Manifest]:
                     raise ValueError(
                         f"{path} is a folder for kustomize{hint}. {_kustomize_advice(path)}"
                     )
-        found = [manifest for file in files for manifest in _read(file)]
+        manifests = [manifest for file in files for manifest in _read(file)]
     except OSError as error:
         raise ValueError(f"{error.filename or path}: {error.strerror}") from None
-    if not found:
+    if not manifests:
         raise ValueError(f"{path} has no Kubernetes objects{hint}")
-    return found
+    return manifests
 
 
 def _has_objects(file: Path) -> bool:
@@ -107,7 +107,7 @@ def _needs_kustomize(kustomization: Path) -> bool:
 
 
 def _kustomize_advice(folder: Path) -> str:
-    """Say how to turn a folder for kustomize into objects."""
+    """Return advice on building a kustomize folder into plain manifests."""
     kubectl = KUBECTL if shutil.which(KUBECTL) else find(KUBECTL) or KUBECTL
     command = shlex.join([kubectl, "kustomize", str(folder)])
     return f"Build its objects, and apply that file instead: {command} > kustomized.yaml"
@@ -231,7 +231,7 @@ def _is_served(api: Api, resources: dict[str, list[Object]], spec: Object) -> bo
     return all(
         any(each["resource"] == plural for each in resources.get(name, ()))
         and api.can_get(f"/apis/{name}")
-        # Any other version may need a webhook that converts it.
+        # List only the storage version, since others may need a conversion webhook.
         and (not version["storage"] or api.can_get(f"/apis/{name}/{plural}?resourceVersion=0"))
         for name, version in versions.items()
     )

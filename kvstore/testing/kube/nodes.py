@@ -1,6 +1,6 @@
 """Simulated nodes. Their pods report what a kubelet would, but no container runs.
 
-    python -m kvstore.testing.kube.nodes PORT AUTHORITY COUNT    (the token is in a variable)
+    python -m kvstore.testing.kube.nodes PORT AUTHORITY COUNT    (token: $KVSTORE_NODES_TOKEN)
 
 One process stands for all their kubelets. It keeps no state but the objects in the cluster.
 """
@@ -43,10 +43,10 @@ _AS_KUBELET: Final = "?fieldManager=kubelet"
 _APPLY_QUERY: Final = f"{_AS_KUBELET}&force=true"
 _NOT_READY: Final = "node.kubernetes.io/not-ready"
 _POD_NETWORK: Final = ipaddress.IPv4Network("198.18.0.0/16")
-"""It is reserved for tests (RFC 2544). A Service's endpoints cannot be loopback addresses."""
+"""Pod addresses, from RFC 2544's test range, since a Service's endpoints cannot be loopback."""
 _NODE_NETWORK: Final = ipaddress.IPv4Network("127.243.0.0/16")
 _NO_PORT: Final = 1
-"""With the usual port, ``kubectl logs`` could reach a real kubelet on this machine."""
+"""A dummy kubelet port. With the usual one, ``kubectl logs`` could reach a real local kubelet."""
 
 
 def names(count: int) -> list[str]:
@@ -108,7 +108,7 @@ def _heartbeat(api: Api, name: str) -> None:
 
 
 class Kubelets:
-    """Reports on the pods of all simulated nodes."""
+    """Plays the kubelet of every simulated node: sends heartbeats and updates pod status."""
 
     def __init__(self, api: Api, count: int) -> None:
         self._api, self._nodes = api, names(count)
@@ -119,7 +119,7 @@ class Kubelets:
     def beat_forever(self) -> None:
         while True:
             for name in self._nodes:
-                with _logging_errors(), _ignoring_stale():  # a node that was deleted stays so
+                with _logging_errors(), _ignoring_stale():  # do not recreate a deleted node
                     _heartbeat(self._api, name)
             time.sleep(HEARTBEAT_S)
 
@@ -130,8 +130,8 @@ class Kubelets:
 
     def _follow(self) -> None:
         """List the pods, and watch them until an error."""
-        listed = self._api.request("GET", "/api/v1/pods")
-        version, pods = listed["metadata"]["resourceVersion"], listed["items"]
+        pod_list = self._api.request("GET", "/api/v1/pods")
+        version, pods = pod_list["metadata"]["resourceVersion"], pod_list["items"]
         self._addresses = {p["metadata"]["uid"]: p["status"].get("podIP", "") for p in pods}
         for pod in pods:
             self._sync(pod)
@@ -152,15 +152,15 @@ class Kubelets:
         metadata, phase = pod["metadata"], pod["status"].get("phase")
         if pod["spec"].get("nodeName") not in self._nodes:
             return
-        of_job = any(owner["kind"] == "Job" for owner in metadata.get("ownerReferences", ()))
+        is_job_pod = any(owner["kind"] == "Job" for owner in metadata.get("ownerReferences", ()))
         deleted, status = "deletionTimestamp" in metadata, None
         if phase in ("Succeeded", "Failed"):
             if deleted and metadata.get("deletionGracePeriodSeconds"):
                 options = {"gracePeriodSeconds": 0, "preconditions": {"uid": metadata["uid"]}}
                 with _ignoring_stale():
                     self._api.request("DELETE", _path(pod), options)
-        elif deleted or (of_job and phase == "Running"):
-            status = _terminated_status(pod, succeeded=not (deleted and of_job))
+        elif deleted or (is_job_pod and phase == "Running"):
+            status = _terminated_status(pod, succeeded=not (deleted and is_job_pod))
         elif phase != "Running" or _conditions(pod).get("Ready") != _gates_are_open(pod):
             status = _running_status(pod, self._address_of(pod))
         if status is not None:
@@ -182,14 +182,14 @@ def _path(pod: Object) -> str:
 
 
 def _running_status(pod: Object, address: str) -> Object:
-    spec, since = pod["spec"], pod["status"].get("startTime") or _now()
-    running = {"running": {"startedAt": since}}
-    done = {"terminated": {"exitCode": 0, "reason": "Completed", "finishedAt": since}}
+    spec, start_time = pod["spec"], pod["status"].get("startTime") or _now()
+    running = {"running": {"startedAt": start_time}}
+    done = {"terminated": {"exitCode": 0, "reason": "Completed", "finishedAt": start_time}}
     passed = ("PodScheduled", "PodReadyToStartContainers", "Initialized", "ContainersReady")
     conditions = [_condition(kind, True) for kind in passed if not _conditions(pod).get(kind)]
     return {
         "phase": "Running",
-        "startTime": since,
+        "startTime": start_time,
         "hostIP": _address(spec["nodeName"]),
         "podIP": address,
         "conditions": [*conditions, _condition("Ready", _gates_are_open(pod))],
@@ -268,7 +268,6 @@ def _logging_errors() -> Iterator[None]:
 
 
 def main(arguments: Sequence[str]) -> None:
-    """Run until killed."""
     port, authority, count = arguments
     kubelets = Kubelets(Api(int(port), Path(authority), os.environ[TOKEN_VARIABLE]), int(count))
     threading.Thread(target=kubelets.beat_forever, daemon=True).start()

@@ -34,9 +34,9 @@ _TUNING_FLAGS: Final = frozenset(
         "TXN_MODE_WRITE_WITH_SHARED_BUFFER",
     )
 )
-"""The flags whose variables a member inherits. None names a file, address, peer or identity."""
+"""Flags whose ETCD_* variables a member inherits. None names a file, address, peer or identity."""
 _NEEDED_TO_START: Final = ("ETCD_UNSUPPORTED_ARCH", "ETCD_BIN", "KVSTORE_BIN")
-"""Variables that are not flags. Wrapper scripts find their server through the last two."""
+"""Other variables that a member inherits. Wrapper scripts find their server through *_BIN."""
 _SETTING_PREFIXES: Final = (
     *("ETCD_", "ETCDCTL_", "ETCDUTL_", "KVSTORE_"),
     *("KUBERNETES_", "KUBECONFIG", "NOTIFY_SOCKET"),
@@ -52,13 +52,13 @@ _CONFLICTING: Final = {
     # Many controllers prefer the cluster of the pod that they run in.
     "KUBECONFIG": ("KUBERNETES_SERVICE_HOST", "KUBERNETES_SERVICE_PORT", "KUBERNETES_MASTER"),
 }
-"""For a variable that selects a cluster, the variables that select another cluster or user."""
+"""For each variable that we set, the inherited ones to drop: they name another cluster or user."""
 
 
 def child_environment(
     given: Mapping[str, str] | None = None, *, under_test: bool = False
 ) -> dict[str, str]:
-    """Return `given`, and the variables of this process that a child may inherit.
+    """Return a child's environment: `given`, plus the variables that it may safely inherit.
 
     Servers and tools inherit only the settings in an allowlist, so a new flag cannot leak in.
 
@@ -76,5 +76,5 @@ def child_environment(
 
 
 def _is_harmless(name: str) -> bool:
-    tunes = name.removeprefix("ETCD_").removeprefix("EXPERIMENTAL_") in _TUNING_FLAGS
-    return tunes or name in _NEEDED_TO_START or not name.startswith(_SETTING_PREFIXES)
+    is_tuning = name.removeprefix("ETCD_").removeprefix("EXPERIMENTAL_") in _TUNING_FLAGS
+    return is_tuning or name in _NEEDED_TO_START or not name.startswith(_SETTING_PREFIXES)

@@ -1,4 +1,4 @@
-"""Keeps the proxy in a developer's environment from getting the calls to our clusters.
+"""Keeps calls to test clusters away from an HTTP proxy set in the developer's environment.
 
 Go's clients exempt loopback by themselves. curl, urllib, requests and gRPC's other libraries send
 loopback traffic to the proxy, unless ``no_proxy`` lists the host.
@@ -16,7 +16,7 @@ _HOSTS: Final = ("127.0.0.1", "localhost")
 
 
 def exemptions(environment: Mapping[str, str]) -> dict[str, str]:
-    """Return the variables to change so that clients dial this machine directly."""
+    """Return the no_proxy environment variables to set, so that loopback bypasses any proxy."""
     # On macOS, a lone no_proxy would make Python ignore the proxy in the system's settings.
     if not any(value for name, value in environment.items() if name.lower() in PROXIES):
         return {}
@@ -58,13 +58,13 @@ class _OwnExemptions:
         with self._lock:
             self._clusters.discard(id(cluster))
             while self._changes and not self._clusters:
-                name, (before, ours) = self._changes.popitem()
+                name, (original, ours) = self._changes.popitem()
                 if os.environ.get(name) != ours:  # the program has changed it since
                     continue
-                if before is None:
+                if original is None:
                     del os.environ[name]
                 else:
-                    os.environ[name] = before
+                    os.environ[name] = original
 
 
 OWN_EXEMPTIONS: Final = _OwnExemptions()

@@ -24,7 +24,7 @@ from kvstore.system.posix import fcntl
 from kvstore.testing.launch.watchdog import WATCHDOG
 
 _PLACEHOLDER: Final = ("/bin/sh", "-c", "read _")
-"""Creates the group, so that the watchdog knows of it before the command starts."""
+"""A dummy group leader, so that the watchdog learns the group's id before the command starts."""
 _POLL_S: Final = 0.005
 
 
@@ -93,7 +93,7 @@ class ProcessGroup(subprocess.Popen[bytes]):
 
     def _signal_group(self, number: int) -> None:
         for group in self._groups:
-            # MacOS: EPERM for zombies.
+            # macOS raises EPERM if the group has only zombies.
             with contextlib.suppress(ProcessLookupError, PermissionError):
                 os.killpg(group, number)
 

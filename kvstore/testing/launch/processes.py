@@ -28,11 +28,11 @@ from kvstore.testing.launch.process_group import ProcessGroup
 T = TypeVar("T")
 
 PROGRAM: Final = (sys.executable, "-P", "-m", "kvstore", "server")
-"""With -P, a ``raft.py`` in the working directory does not hide our package."""
+"""The default server command. -P keeps a ``raft.py`` in the working directory from hiding ours."""
 START_S: Final = 30.0
-"""Longest wait until a member serves, seconds."""
+"""How long to wait for a member to start serving."""
 STOP_S: Final = 20.0
-"""Longest wait until a process ends after it was told to, seconds."""
+"""How long to wait for a process to exit after a signal."""
 DETACHED_ADVICE: Final = (
     "its wrapper runs the server outside its process group. Start the server with exec, not as a"
     " daemon or in docker"
@@ -40,7 +40,7 @@ DETACHED_ADVICE: Final = (
 POLL_S: Final = 0.02
 LOG_TAIL_LINES: Final = 25
 _PORTS: Final = range(12000, 32000)
-"""Below the ephemeral range, so that nothing takes a member's port while it restarts."""
+"""Ports for members. They are below the ephemeral range, so none is taken during a restart."""
 PORTS_OF_A_PROCESS: Final = 400
 
 

@@ -41,7 +41,6 @@ class _Watchdog:
             self._send()
 
     def discard(self, target: int | str) -> None:
-        """Undo `add`."""
         with self._lock:
             if target in self._targets:
                 self._targets.remove(target)

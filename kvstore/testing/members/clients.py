@@ -33,11 +33,9 @@ class Clients:
         return client
 
     def close(self) -> None:
-        """Close all clients that were opened so far."""
         self._open.close()
 
     def urls(self, numbers: Sequence[int]) -> list[str]:
-        """Return the client URLs of members."""
         return [f"{self._scheme}://{self._cluster.members[i].endpoint}" for i in numbers]
 
     def _arguments(self, numbers: Sequence[int], options: Mapping[str, Any]) -> dict[str, Any]:

@@ -15,7 +15,7 @@ from kvstore.testing.net.listener import Probe
 from kvstore.testing.net.namespaces import Namespaces
 
 _PEER_TLS: Final = ("--peer-cert-file", "--peer-auto-tls")
-"""Flags that let members listen for each other with TLS."""
+"""Flags that enable TLS on a member's peer port."""
 
 
 class _SecureMember(Member):
@@ -115,8 +115,8 @@ class Layout:
 
     def _private_ports(self, count: int) -> list[int]:
         """Return free ports that are not among the public ones."""
-        found = free_ports(count + len(self._client_ports))
-        return [port for port in found if port not in self._client_ports][:count]
+        ports = free_ports(count + len(self._client_ports))
+        return [port for port in ports if port not in self._client_ports][:count]
 
     def _place(self, number: int) -> Place:
         if isinstance(self.links, Namespaces):
@@ -131,14 +131,14 @@ class Layout:
         if links is None and self.calls is None:
             client = dialed or client
         # Calls pass through the proxy for calls, then through the link, then reach the member.
-        port, listens = client, Probe(("127.0.0.1", client))
+        port, probe = client, Probe(("127.0.0.1", client))
         if links is not None:
             address = ("127.0.0.1", dialed if self.calls is None else 0)
             port = links.listen(address, ("127.0.0.1", port), number, dialer=CLIENTS)
         if self.calls is not None:
 
             def accepts() -> bool:
-                return listens() or (links is not None and links.isolated(number, CLIENTS))
+                return probe() or (links is not None and links.isolated(number, CLIENTS))
 
             port = self.calls.listen(dialed, self._name(number), ("127.0.0.1", port), accepts)
         return Place("127.0.0.1", client, peer, advertised, port)

@@ -19,7 +19,7 @@ from kvstore.testing.launch.processes import NotInTime
 from kvstore.testing.members.view import ClusterView
 
 CHANGE_S: Final = 60.0
-"""Longest wait for one membership change, seconds."""
+"""How long to wait for one membership change."""
 
 
 def add(cluster: ClusterView, number: int, learner: bool, timeout_s: float) -> None:
@@ -85,9 +85,9 @@ def unlist(cluster: ClusterView, number: int, timeout_s: float) -> None:
     member = cluster.members[number]
 
     def removed() -> bool:
-        found = id_of(cluster, number)
-        if found is not None:
-            request = rpc_pb2.MemberRemoveRequest(ID=found)
+        member_id = id_of(cluster, number)
+        if member_id is not None:
+            request = rpc_pb2.MemberRemoveRequest(ID=member_id)
             _call_other_member(cluster, number, "MemberRemove", request)
         return True
 

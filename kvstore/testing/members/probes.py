@@ -24,7 +24,7 @@ from kvstore.testing.launch.processes import POLL_S, MemberEnded, NotInTime, wai
 from kvstore.testing.members.view import ClusterView
 
 PROBE_TIMEOUT_S: Final = 1.0
-"""Timeout of one probe, seconds; waits repeat it until their own deadline."""
+"""The timeout of one probe. Callers repeat the probe until their own deadline."""
 _CONFIRM_S: Final = 10.0
 """Timeout of the read that confirms a leader, which may have slow links."""
 _SAMPLE_S: Final = 0.5
@@ -59,16 +59,16 @@ def wait_until_serving(cluster: ClusterView, number: int, timeout_s: float) -> N
     Raises NotInTime, MemberEnded.
     """
     member = cluster.members[number]
-    began = sampled = time.monotonic()
+    began = sampled_at = time.monotonic()
     counted_s = 0.0
     while not serves(cluster, number):
         time.sleep(POLL_S)
         now = time.monotonic()
-        if now - sampled < min(_SAMPLE_S, timeout_s):
+        if now - sampled_at < min(_SAMPLE_S, timeout_s):
             continue
         assert member.process is not None
         weight = _BUSY_WEIGHT if procfs.is_busy(member.process.pid) else 1.0
-        counted_s, sampled = counted_s + weight * (now - sampled), now
+        counted_s, sampled_at = counted_s + weight * (now - sampled_at), now
         if counted_s >= timeout_s:
             raise NotInTime(f"{member.name} did not serve within {now - began:.0f} s")
 

@@ -26,12 +26,12 @@ class Greeting:
 
     def feed(self, chunk: bytes) -> tuple[str, ...]:
         """Take the dialer's next bytes; return its peer URLs if these bytes complete them."""
-        seen = self._seen + chunk
+        data = self._seen + chunk
         try:
-            taken = take_handshake(seen)
+            handshake = take_handshake(data)
         except CodecError:
-            header = _ETCD_HEADER.search(seen)
-            self._seen = b"" if header else seen[-_HEADER_BYTES:]
+            header = _ETCD_HEADER.search(data)
+            self._seen = b"" if header else data[-_HEADER_BYTES:]
             return tuple(header[1].decode(errors="replace").split(",")) if header else ()
-        self._seen = b"" if taken else seen
-        return taken[0].urls if taken else ()
+        self._seen = b"" if handshake else data
+        return handshake[0].urls if handshake else ()

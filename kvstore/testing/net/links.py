@@ -36,14 +36,14 @@ from kvstore.testing.net.peer_flags import PeerFlags
 __all__ = ["CLIENTS", "OUTSIDE", "Link", "Links"]
 
 _Chunks = asyncio.Queue[tuple[float, bytes, "Link"]]
-"""Bytes in flight, each chunk with its due time and link. An empty chunk ends the stream."""
+"""A queue of (delivery time, chunk, link) for bytes in flight. An empty chunk means EOF."""
 
 CHUNK_BYTES: Final = 64 * 1024
 QUEUE_BYTES: Final = 1024 * 1024
-"""Bytes that may wait in one direction of a connection before its sender must wait."""
+"""The buffer size for each direction of a connection. A full buffer blocks the sender."""
 _QUEUE_CHUNKS: Final = QUEUE_BYTES // CHUNK_BYTES
 STALL_S: Final = 0.25
-"""Stall caused by a lost chunk, seconds: about TCP's shortest retransmission timeout."""
+"""How long a lost chunk stalls its link: about TCP's minimum retransmission timeout."""
 
 CLIENTS: Final = -2
 """Stands for all clients, in place of a member's number at one end of a link."""
@@ -72,7 +72,6 @@ class Link:
     _open: asyncio.Event = field(default_factory=asyncio.Event, repr=False)
 
     def heal(self) -> None:
-        """Remove all faults from the link."""
         self.cut = False
         self.delay_s = self.jitter_s = self.loss = self.bytes_per_s = 0.0
 
@@ -123,10 +122,10 @@ class Links:
             protocol = asyncio.StreamReaderProtocol(asyncio.StreamReader(CHUNK_BYTES), serve)
             self._spawn(self._loop.connect_accepted_socket(lambda: protocol, sock))
 
-        listens = Probe(target)
+        probe = Probe(target)
         if dialer is None:
-            self._peers[member] = listens
-        listener = Listener(address, lambda: listens() or self.isolated(member, dialer), accepted)
+            self._peers[member] = probe
+        listener = Listener(address, lambda: probe() or self.isolated(member, dialer), accepted)
         self._listeners.setdefault(member, []).append(listener)
         return listener.address[1]
 
@@ -138,7 +137,7 @@ class Links:
         return all((i, member) in cuts or (member, i) in cuts for i in dialers)
 
     def refresh(self) -> None:
-        """Make the proxies notice now, instead of within milliseconds, which members listen."""
+        """Check immediately which members are listening, without waiting for the next poll."""
         self.change((), Link.heal)
 
     def _refresh(self, *members: int) -> None:
@@ -155,7 +154,6 @@ class Links:
         self._dialers.owners.pids[member] = pid
 
     def close(self) -> None:
-        """Close all proxies and end the thread."""
         self._thread.call(self._close)
         self._thread.close()
 
@@ -226,7 +224,6 @@ class Links:
         return [c for c in self._connections if member in (c.dialer, c.member)]
 
     def cuts(self) -> set[tuple[int, int]]:
-        """Return the directed links that are cut."""
         return {pair for pair, link in self._links.copy().items() if link.cut}
 
     def held(self) -> Mapping[tuple[int, int], int]:
@@ -282,7 +279,7 @@ class Links:
     async def _receive(
         self,
         reader: asyncio.StreamReader,
-        waiting: _Chunks,
+        queue: _Chunks,
         connection: Connection,
         first: bytes,
         *,
@@ -291,7 +288,7 @@ class Links:
         """Queue the bytes of one direction until the sender ends the stream."""
         loop = asyncio.get_running_loop()
         link = self._direction(connection, forward=forward)
-        unknown = connection.dialer == OUTSIDE
+        dialer_unknown = connection.dialer == OUTSIDE
         while True:
             try:
                 chunk = first or await _read(reader, connection)
@@ -299,22 +296,22 @@ class Links:
                 if connection.answered or not forward:
                     await link._wait_open()
                 raise
-            if unknown:
+            if dialer_unknown:
                 if forward and not first:
                     self._dialers.recognise(connection, chunk)
                 link = self._direction(connection, forward=forward)
             first = b""
             if forward and not chunk and self._dialers.gave_up(connection):
-                # Otherwise the redials during a long partition would use up all descriptors.
+                # Close it now, or redials during a long partition would use up all descriptors.
                 raise ConnectionAbortedError
             due = loop.time() + link.delay_s + link.jitter_s * self._random.random()
-            await waiting.put((due, chunk, link))
+            await queue.put((due, chunk, link))
             if not chunk:
                 return
 
     async def _send(
         self,
-        waiting: _Chunks,
+        queue: _Chunks,
         writer: asyncio.StreamWriter,
         connection: Connection,
         *,
@@ -322,13 +319,13 @@ class Links:
     ) -> None:
         loop = asyncio.get_running_loop()
         while True:
-            due, chunk, link = await waiting.get()
+            due, chunk, link = await queue.get()
             if link.loss and self._random.random() < link.loss:
                 due = max(due, loop.time() + STALL_S)
-            wait = due - loop.time()
-            if wait > 0:
+            wait_s = due - loop.time()
+            if wait_s > 0:
                 link.held += len(chunk)
-                await asyncio.sleep(wait)
+                await asyncio.sleep(wait_s)
             if link.cut:
                 link.held += len(chunk)
                 await link._wait_open()
@@ -343,7 +340,7 @@ class Links:
                     if connection.tls is None:
                         writer.write_eof()
                     else:  # asyncio's TLS cannot close one direction
-                        if not writer.is_closing():  # it cannot abort after a second close
+                        if not writer.is_closing():  # closing twice would break abort()
                             writer.close()
                         await writer.wait_closed()
                 return

@@ -29,7 +29,7 @@ class Probe:
     def __init__(self, address: Address) -> None:
         self._address = address
         self.listening = False
-        """The latest result."""
+        """The result of the latest probe."""
 
     def __call__(self) -> bool:
         # Servers count and log connections, so a running one is probed with bind(). A starting one
@@ -89,7 +89,6 @@ class Listener:
                 self._reserve()
 
     def close(self) -> None:
-        """Give up the port."""
         self._closed = True
         if self._timer is not None:
             self._timer.cancel()

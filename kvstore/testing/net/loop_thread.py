@@ -11,7 +11,7 @@ T = TypeVar("T")
 
 
 class LoopThread:
-    """Starts at once, and runs until `close`."""
+    """A thread that runs an event loop from construction until `close`."""
 
     def __init__(self, name: str) -> None:
         self.loop = asyncio.new_event_loop()
@@ -43,7 +43,6 @@ class LoopThread:
             task.result()  # the loop logs an error now, not at some later garbage collection
 
     def close(self) -> None:
-        """Cancel all tasks and end the thread."""
         self.run(_cancel_others())
         self.loop.call_soon_threadsafe(self.loop.stop)
         self._thread.join()

@@ -41,7 +41,7 @@ BURST_BYTES: Final = 128 * 1024
 RESET_S: Final = 2.0
 """Seconds to wait for a connection's next packet, which triggers the reset."""
 CLIENT_RETRIES: Final = 6
-"""Makes a client's connection break after 25 s without a response (RFC 1122: R2). The default is a
+"""Clients' tcp_retries2: a connection breaks after 25 s of silence (RFC 1122: R2). The default is a
 quarter of an hour with pauses of two minutes, which is longer than a run waits after a fault is
 healed. Members keep the default."""
 
@@ -78,11 +78,11 @@ _FEATURE_PROBES: Final = {
 
 
 class NamespaceError(RuntimeError):
-    """A step failed; the text has the command and its error."""
+    """Setting up or changing the network failed. The message has the command and its error."""
 
 
 def missing() -> str:
-    """Return why such a network is impossible here and how to get it; "" if it is possible."""
+    """Return what this machine lacks for network namespaces, with advice, or "" if nothing."""
     if why := needs_linux("a network namespace"):
         return why
     if os.geteuid() != 0:
@@ -126,7 +126,7 @@ class Namespaces:
         self._pids: dict[int, int] = {}
         self._lock = threading.Lock()
         Path("/proc/sys/net/ipv4/tcp_retries2").write_text(str(CLIENT_RETRIES))
-        # Set the bridge's address, because otherwise it changes as members are added.
+        # Set the bridge's MAC address, because otherwise it changes as members are added.
         _ip("link set lo up", f"link add {_BRIDGE} address 02:00:00:00:00:fe type bridge")
         try:
             _ip(f"address add {_BRIDGE_HOST}/24 dev {_BRIDGE}", f"link set {_BRIDGE} up")
@@ -198,7 +198,6 @@ class Namespaces:
         self.change(list(self._links), Link.heal)
 
     def cuts(self) -> set[tuple[int, int]]:
-        """Return the directed links that are cut."""
         with self._lock:
             return {pair for pair, link in self._links.items() if link.cut}
 
@@ -206,8 +205,8 @@ class Namespaces:
         """Return the bytes of packets that each directed link has dropped so far."""
         listed = json.loads(_run("nft", "--json", "list", "counters"))["nftables"]
         dropped = {c["counter"]["name"]: c["counter"]["bytes"] for c in listed if "counter" in c}
-        known = {pair: dropped.get(_counter(pair), 0) for pair in self._pairs()}
-        return {pair: count for pair, count in known.items() if count}
+        dropped_by_link = {pair: dropped.get(_counter(pair), 0) for pair in self._pairs()}
+        return {pair: count for pair, count in dropped_by_link.items() if count}
 
     def lacks(self, ability: Ability) -> str:
         """Return why packets cannot be delayed here."""
@@ -237,8 +236,8 @@ class Namespaces:
         """
         chosen = set(self._connections_of(member))
         if dialer is not None:
-            listens = (CLIENT_PORT, PEER_PORT)
-            chosen = {c for c in chosen if c.other == dialer and c.port in listens}
+            server_ports = (CLIENT_PORT, PEER_PORT)
+            chosen = {c for c in chosen if c.other == dialer and c.port in server_ports}
         inside = self._nsenter_prefix(member)
         _nft(_RESET_CHAINS + "".join(map(_reset_rules, chosen)), inside=inside)
 
@@ -319,7 +318,6 @@ def _packets_of(c: _Connection) -> str:
 
 
 def _drop_rules(pair: tuple[int, int], link: Link) -> Iterator[str]:
-    """Yield the rules for a directed link's faults."""
     from_, to = pair
     if from_ == CLIENTS:
         where = f"output oifname m{to}"
@@ -364,8 +362,8 @@ def _nft(text: str, inside: tuple[str, ...] = ()) -> None:
 
 
 def _run(*command: str, text: str = "") -> str:
-    done = subprocess.run(command, input=text, capture_output=True, text=True, check=False)
-    if done.returncode:
-        message = done.stderr.strip().partition("\n")[0] or str(done.returncode)
+    result = subprocess.run(command, input=text, capture_output=True, text=True, check=False)
+    if result.returncode:
+        message = result.stderr.strip().partition("\n")[0] or str(result.returncode)
         raise NamespaceError(f"{' '.join(command)}: {message}")
-    return done.stdout
+    return result.stdout

@@ -15,12 +15,12 @@ from kvstore.system import procfs
 Address = tuple[str, int]
 
 OUTSIDE: Final = -1
-"""The other end is not a member but a client or some other program."""
+"""A pseudo member number for a dialer that is not a member, such as a client."""
 SEARCH_S: Final = 1.0
 MIN_TRIES: Final = 3
 PAUSE_S: Final = 0.02
-"""A connection whose owner is not found counts as coming from outside, and no partition cuts it. So
-the search is repeated for a while: a member dials again only when a connection breaks."""
+"""Retry limits for finding a socket's owner. A miss is costly: the connection counts as `OUTSIDE`,
+so no partition cuts it, and a member redials only when a connection breaks."""
 
 
 class Owners:
@@ -30,9 +30,9 @@ class Owners:
         self.available = procfs.lists_sockets()
         """Whether this system exposes its socket tables."""
         self.pids: dict[int, int] = {}
-        """Member -> its current process."""
+        """The current pid of each member, by member number."""
         self.readings = 0
-        """How often the tables were read."""
+        """How many times the kernel's socket tables have been read."""
         self._reading: asyncio.Task[dict[Address, int]] | None = None
         self._next: asyncio.Task[dict[Address, int]] | None = None
         """The read that follows the current read, and so sees newer connections."""
@@ -40,7 +40,7 @@ class Owners:
     async def find(self, address: Address) -> int:
         """Return the member that has a socket with this local IPv4 address, or OUTSIDE.
 
-        The kernel's table is read in pieces, and a line may be missed while others come and go: the
+        The kernel's table is read in pieces, and a line may be missed as sockets change, so the
         search is repeated.
         """
         if not self.available:
@@ -51,15 +51,15 @@ class Owners:
             tries += 1
             if self._next is None:
                 self._next = asyncio.create_task(self._read(self._reading))
-            found = await asyncio.shield(self._next)
-            if address in found:
-                return found[address]
+            owners = await asyncio.shield(self._next)
+            if address in owners:
+                return owners[address]
             await asyncio.sleep(PAUSE_S)
         return OUTSIDE
 
-    async def _read(self, before: asyncio.Task[dict[Address, int]] | None) -> dict[Address, int]:
-        if before is not None:
-            await asyncio.wait((before,))
+    async def _read(self, previous: asyncio.Task[dict[Address, int]] | None) -> dict[Address, int]:
+        if previous is not None:
+            await asyncio.wait((previous,))
         self._reading, self._next = self._next, None
         self.readings += 1
         return await asyncio.to_thread(members_of_sockets, dict(self.pids))

@@ -24,9 +24,9 @@ class PeerFlags:
                 flags[name] = value if equals else following
         self.urls = frozenset(flags.get("initial-advertise-peer-urls", "").split(",")) - {""}
         self.secure = flags.get("listen-peer-urls", "").startswith("https:")
-        automatic = Path(flags.get("data-dir", ""), "fixtures", "peer")  # --peer-auto-tls
-        self._cert = flags.get("peer-cert-file") or automatic / "cert.pem"
-        self._key = flags.get("peer-key-file") or automatic / "key.pem"
+        auto_tls_dir = Path(flags.get("data-dir", ""), "fixtures", "peer")  # --peer-auto-tls
+        self._cert = flags.get("peer-cert-file") or auto_tls_dir / "cert.pem"
+        self._key = flags.get("peer-key-file") or auto_tls_dir / "key.pem"
         self._client_cert = flags.get("peer-client-cert-file") or self._cert
         self._client_key = flags.get("peer-client-key-file") or self._key
         self._authorities = flags.get("peer-trusted-ca-file")

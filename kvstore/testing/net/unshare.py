@@ -65,7 +65,7 @@ def _wait_for_child(child: int) -> NoReturn:
 
 def new_network() -> int:
     """Return a descriptor of a new network namespace, which exists as long as anybody uses it."""
-    with ThreadPoolExecutor(1) as thread:  # a network namespace belongs to a thread
+    with ThreadPoolExecutor(1) as thread:  # unshare() moves only the calling thread
         return thread.submit(_new_network).result()
 
 

@@ -1,6 +1,6 @@
 """One call, as its client saw it. Times are nanoseconds since the run began.
 
-Keys are whole. Values are shortened, and of a long response only the first keys are kept. No field
+Keys are kept in full. Values are shortened, and a long response keeps only its first keys. No field
 can hold a password or a token.
 
 A request to kube-apiserver is a call too. Its spans are those of the keys under which
@@ -134,8 +134,6 @@ def actions_of(request: Operation | Txn | None) -> set[Action]:
 
 
 class Ending(StrEnum):
-    """How a watch has ended."""
-
     OPEN = auto()
     CLOSED = auto()
     """The client has closed the watch."""
@@ -229,7 +227,7 @@ class Call:
 
     @property
     def fault(self) -> str:
-        """The name of the last fault that has hit it, if any."""
+        """The name of the last fault that hit the call, or ""."""
         return self.hits[-1].fault if self.hits else ""
 
     @property
@@ -252,7 +250,7 @@ class Call:
 
     @property
     def finds_no_lease(self) -> bool:
-        """Whether the server has said that its lease has ended."""
+        """Whether the server rejected the call with "lease not found"."""
         return "lease not found" in self.message and self.rejected
 
     @property

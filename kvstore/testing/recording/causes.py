@@ -1,4 +1,4 @@
-"""Finds the faults that touched a process. Which of them made it fail, only shrinking can tell."""
+"""Finds the faults that affected a process. Only shrinking can tell which one made it fail."""
 
 from __future__ import annotations
 
@@ -15,11 +15,11 @@ from kvstore.testing.recording.records import NS_PER_S, Fault
 from kvstore.testing.recording.run import APISERVER, Process, Reach, Recording
 
 SLOW_NS: Final = NS_PER_S // 10
-"""A call that takes longer while the members have a fault was held up by it."""
+"""The duration above which a call counts as delayed by a concurrent fault on the members."""
 AFTERMATH_NS: Final = NS_PER_S
 """Time after a fault in which a failed call is still attributed to it."""
 MAX_TIMES: Final = 3
-"""A message lists up to this many faults of one kind, and only counts them if there are more."""
+"""How many faults of one kind a message lists. If there are more, it gives only their number."""
 _LATE_NS: Final = 3 * NS_PER_S
 """Longest time that a hit or a reconnection may take to show on a busy machine."""
 _ROUNDING_NS: Final = 1000
@@ -32,7 +32,7 @@ _WITHOUT_HITS: Final = (Reach.MEMBERS, Reach.ALARM, Reach.DATA, Reach.WATCHES, R
 """These faults can fail a call without the proxy recording a `Hit`."""
 _SHOW_ALARMS: Final = ("Alarm", "Status")
 _PARTS: Final = {"fail-reload": "compact-watch+fail"}
-"""A `Hit` names one part of a combined fault. Other combined faults have their parts as name."""
+"""The parts of combined faults whose names are not of the form "a+b". A `Hit` names one part."""
 
 
 class Causes:
@@ -44,13 +44,13 @@ class Causes:
         self._has_refusals = recording.has_refusals
         self._by_name: dict[str, list[Fault]] = defaultdict(list)
         for fault in self._faults:
-            for mark in {fault.name, *_PARTS.get(fault.name, fault.name).split("+")}:
-                self._by_name[mark].append(fault)
+            for hit_name in {fault.name, *_PARTS.get(fault.name, fault.name).split("+")}:
+                self._by_name[hit_name].append(fault)
 
     def touching(self, processes: Iterable[Process], until: int) -> list[Fault]:
         """Return the faults that affected any of the processes up to a moment, oldest first."""
-        felt = {id(fault) for process in processes for fault in self._felt(process, until)}
-        return [fault for fault in self._faults if id(fault) in felt and fault.start <= until]
+        fault_ids = {id(fault) for process in processes for fault in self._felt(process, until)}
+        return [fault for fault in self._faults if id(fault) in fault_ids and fault.start <= until]
 
     def _felt(self, process: Process, until: int) -> Iterable[Fault | None]:
         """Yield the faults that hit a process's calls, then the faults that its symptoms show."""
@@ -60,10 +60,10 @@ class Causes:
         yield from (f for f in self._faults if symptoms.show(f, self._reach[f.name]))
 
     def _of_hit(self, hit: Hit) -> Fault | None:
-        """Return the last fault of that name. A client notices an expired token however late."""
+        """Return the fault behind a hit, even a long-past one: tokens are found expired late."""
         named = self._by_name.get(hit.fault, [])
-        begun = bisect_right(named, hit.time + _ROUNDING_NS, key=_start)
-        last = named[max(0, begun - MAX_TIMES) : begun][::-1]  # in a simulation, they overlap
+        index = bisect_right(named, hit.time + _ROUNDING_NS, key=_start)
+        last = named[max(0, index - MAX_TIMES) : index][::-1]  # simulated faults can overlap
         return next((fault for fault in last if fault.end >= hit.time), last[0] if last else None)
 
     def of_call(self, call: Call, time: int) -> Fault | None:
@@ -71,14 +71,14 @@ class Causes:
         if hit := _last_hit(call, time):
             return self._of_hit(hit)
         since = time if call.method in WAITING else call.start
-        near = [
+        candidates = [
             fault
             for fault in self._before(time)
             if self._reach[fault.name] in _WITHOUT_HITS and fault.end + AFTERMATH_NS >= since
         ]
-        if not near and call.hits and time - _LATE_NS < call.hits[-1].time <= time:
+        if not candidates and call.hits and time - _LATE_NS < call.hits[-1].time <= time:
             return self._of_hit(call.hits[-1])
-        return max(near, key=lambda fault: call.member in fault.targets, default=None)
+        return max(candidates, key=lambda fault: call.member in fault.targets, default=None)
 
     def of_expiry(self, process: Process, time: int) -> Fault | None:
         """Return the fault that explains why a lease of a process ended at a moment."""
@@ -94,8 +94,8 @@ class Causes:
 
     def _before(self, time: int) -> Sequence[Fault]:
         """Return the last faults that began before a moment, newest first."""
-        begun = bisect_right(self._faults, time, key=_start)
-        return self._faults[max(0, begun - 20) : begun][::-1]
+        index = bisect_right(self._faults, time, key=_start)
+        return self._faults[max(0, index - 20) : index][::-1]
 
 
 class _Symptoms:
@@ -160,17 +160,15 @@ class Periods:
 
     @classmethod
     def of(cls, calls: Iterable[Call]) -> Periods:
-        """Return the periods in which calls were open."""
         return cls((call.start, call.end) for call in calls)
 
     def overlaps(self, start: int, end: int) -> bool:
-        """Return whether any period overlaps the given interval."""
-        begun = bisect_right(self._starts, end)
-        return begun > 0 and self._latest_ends[begun - 1] >= start
+        index = bisect_right(self._starts, end)
+        return index > 0 and self._latest_ends[index - 1] >= start
 
 
 class _Outages:
-    """A client that cannot connect makes no call. It moves to another member, or falls silent."""
+    """Infers failed connects, which record no call, from a client's failover or silence."""
 
     def __init__(self, calls: Sequence[Call]) -> None:
         moves: dict[str, list[tuple[int, int]]] = defaultdict(list)
@@ -183,13 +181,13 @@ class _Outages:
         self._silences = [(start, end) for start, end in gaps if end - start > long_ns]
 
     def show(self, fault: Fault) -> bool:
-        """Return whether the client left a fault's target, or was silent just while it lasted."""
+        """Return whether the client left the fault's target, or was silent for its duration."""
         moves = (self._moves[member] for member in fault.targets if member in self._moves)
-        begun = bisect_right(self._silences, (fault.end, fault.end))
+        index = bisect_right(self._silences, (fault.end, fault.end))
         return any(each.overlaps(fault.start, fault.end) for each in moves) or any(
             start >= fault.start - AFTERMATH_NS
             and fault.end - SLOW_NS <= end <= fault.end + _LATE_NS
-            for start, end in self._silences[max(0, begun - 1) : begun]
+            for start, end in self._silences[max(0, index - 1) : index]
         )
 
 
@@ -215,7 +213,7 @@ def _disturbance(call: Call) -> tuple[int, int] | None:
 
 
 def is_outage(fault: Fault, reach: Reach, copy: str) -> bool:
-    """Return whether a fault can keep a copy from renewing a Lease, with no request to show it."""
+    """Return whether a fault can block a copy's Lease renewals without leaving a failed request."""
     if reach is Reach.DATA:
         return True  # kube-apiserver is down during the restore
     named = copy in fault.targets or APISERVER in fault.targets
@@ -228,7 +226,7 @@ def name(fault: Fault) -> str:
 
 
 def listed(faults: Sequence[Fault]) -> str:
-    """Return faults in words. Every kind is named, and a frequent one is counted."""
+    """Describe faults for a message. A frequent kind is summarized by its count."""
     kinds: dict[str, list[Fault]] = defaultdict(list)
     for fault in faults:
         kinds[fault.name].append(fault)

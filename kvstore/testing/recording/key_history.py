@@ -1,7 +1,7 @@
 """Joins the store's events with a program's calls: who wrote each key, and who held each lock.
 
 The events say what happened, and the revision in a call's response says who did it. A leased key
-that goes without such a call went with its lease.
+that no call deleted was deleted when its lease ended.
 """
 
 from __future__ import annotations
@@ -65,7 +65,7 @@ class Version:
 
 
 class Handover(NamedTuple):
-    """A lock has another holder from this revision on, or None."""
+    """A change of a lock's holder at a revision. `holder` is None if the lock became free."""
 
     revision: int
     holder: LeaseBinding | None
@@ -124,21 +124,21 @@ class KeyHistory:
 
     def _on_revision(self, changes: list[Change]) -> None:
         first, expired = changes[0], False
-        named = self._writers.get(first.revision)
-        lease = 0 if named else self._ended_lease(changes)
-        senders = [Sent(*named)] if named else self._senders.of(changes, lease)
+        known_writer = self._writers.get(first.revision)
+        lease = 0 if known_writer else self._ended_lease(changes)
+        senders = [Sent(*known_writer)] if known_writer else self._senders.of(changes, lease)
         if senders:
             self._attribute(senders, changes, may_be_expiry=bool(lease))
         in_flight = [each for each in senders if _is_on_keys(each.call)]
         is_certain = not lease and len({each.who for each in in_flight}) == 1
-        writer, call = named or (in_flight[-1] if is_certain else ("", None))
+        writer, call = known_writer or (in_flight[-1] if is_certain else ("", None))
         writer, binding = writer or self._owners.get(first.lease, ""), self.bindings.get(first.key)
-        words = writer or UNKNOWN
+        writer_text = writer or UNKNOWN
         if not writer and binding and first.value is None and not in_flight:
-            words, expired = self._end_lease(binding, changes)
+            writer_text, expired = self._end_lease(binding, changes)
         locks: dict[bytes, None] = {}
         for change in changes:
-            version = Version(change, words, call, None, expired)
+            version = Version(change, writer_text, call, None, expired)
             self.versions[change.key].append(version)
             self.in_order.append(version)
             if change.lease or change.key in self.bindings:
@@ -160,8 +160,8 @@ class KeyHistory:
         if call.revision and not is_unanswered(call):
             return
         # After a rollback, other calls make the same revisions again.
-        is_its_own = call.start <= changes[0].time and self._senders.attribute(call)
-        if not is_its_own or not is_unanswered(call):
+        is_cause = call.start <= changes[0].time and self._senders.attribute(call)
+        if not is_cause or not is_unanswered(call):
             return
         replaced = (own[-1] for each in changes if (own := self.versions.get(each.key)))
         newer = (each.change for each in replaced if each.call and each.call.start >= call.end)
@@ -174,15 +174,15 @@ class KeyHistory:
             may_be_expiry=may_be_expiry and not has_lost_success(call),
             overwritten=next(newer, None),
         )
-        # A client that stops waiting for a lock expects to have been in its queue.
+        # Skip a cancelled wait for a lock: its client expects that its key was written.
         if call.failed or write.late_ns:
             self.unanswered.append(write)
 
     def _end_lease(self, binding: LeaseBinding, changes: list[Change]) -> tuple[str, bool]:
-        """Return the cause in words, and whether it was an expiry."""
+        """Return a description of why a lease ended, and whether it expired."""
         first = changes[0]
-        revoker, since = self._revokes.get(binding.lease, ("", first.time + 1))
-        if since <= first.time:
+        revoker, revoked_at = self._revokes.get(binding.lease, ("", first.time + 1))
+        if revoked_at <= first.time:
             return f"{revoker}, by revoking lease {binding.lease:x}", False
         more = f" and {len(changes) - 1:,} more" if changes[1:] else ""
         text = f"its lease {binding.lease:x} has expired, which deletes {quoted(first.key)}{more}"
@@ -223,8 +223,8 @@ class KeyHistory:
     def holder(self, lock: bytes, revision: int) -> LeaseBinding | None:
         """Return the binding that held a lock at a revision."""
         handovers = self.handovers.get(lock, [])
-        passed = bisect_right(handovers, revision, key=lambda each: each.revision)
-        return handovers[passed - 1].holder if passed else None
+        index = bisect_right(handovers, revision, key=lambda each: each.revision)
+        return handovers[index - 1].holder if index else None
 
 
 def _is_on_keys(call: Call) -> bool:
@@ -233,7 +233,7 @@ def _is_on_keys(call: Call) -> bool:
 
 
 def lock_of(key: bytes, lease: int) -> bytes:
-    """Return the name of a lock or election: clients append the lease, in hex or in decimal."""
+    """Return a key's lock or election name, by removing a lease id suffix in hex or decimal."""
     name, _, last = key.rpartition(b"/")
     return name if last.lstrip(b"0") in (b"%x" % lease, b"%d" % lease) else key
 

@@ -18,7 +18,7 @@ ANY_COPY: Final = "any copy"
 
 
 class Recorder:
-    """Collects a recording. The proxy's thread calls `call` and `grow`, and another `change`.
+    """Collects a recording. The proxy's thread calls `call` and `grow`; another calls `change`.
 
     Attributes:
         now: returns the nanoseconds since the run began.
@@ -33,19 +33,18 @@ class Recorder:
         self._limit, self._capacity, self._whole_from = limit, limit, 0
 
     def call(self, caller: str, call: Call) -> None:
-        """Add a call that begins. It is completed in place."""
+        """Add a call as it begins. The proxy fills in the same object later."""
         self.counts[caller] += 1
         self._calls[caller].append(call)
         self.grow()
 
     def grow(self) -> None:
-        """Count a watch or a renewal that a call has gained."""
+        """Count one more call, watch or renewal against the limit."""
         self._capacity -= 1
         if self._capacity < 0:
             self._drop_oldest()
 
     def change(self, change: Change) -> None:
-        """Add an event of the store."""
         self._changes.append(change)
 
     @property
@@ -55,10 +54,10 @@ class Recorder:
 
     def _drop_oldest(self) -> None:
         """Drop the oldest quarter of the entries, except calls and watches that are still open."""
-        everything = [call for calls in self._calls.values() for call in calls]
-        times = [call.start for call in everything]
-        times += (watch.start for call in everything for watch in call.watches)
-        times += (renewal.time for call in everything for renewal in call.renewals)
+        all_calls = [call for calls in self._calls.values() for call in calls]
+        times = [call.start for call in all_calls]
+        times += (watch.start for call in all_calls for watch in call.watches)
+        times += (renewal.time for call in all_calls for renewal in call.renewals)
         self._whole_from = since = max(self._whole_from, sorted(times)[len(times) // 4] + 1)
         size = 0
         for calls in self._calls.values():
@@ -93,14 +92,14 @@ class Recorder:
         healing: int | None,
     ) -> Recording:
         """Return the run so far. Each process gets the calls that are listed under its name."""
-        left = dict(calls)
-        known = [replace(each, calls=left.pop(each.name, ())) for each in processes]
-        # A copy may find the shared ports in another way than by the member list.
-        known += [Process(ANY_COPY, rest, role=Role.SHARED) for rest in left.values()]
+        unassigned = dict(calls)
+        callers = [replace(each, calls=unassigned.pop(each.name, ())) for each in processes]
+        # The remaining calls came through the advertised ports, so their copy is unknown.
+        callers += [Process(ANY_COPY, rest, role=Role.SHARED) for rest in unassigned.values()]
         changes = list(self._changes)
         first_change = changes[0].time + 1 if len(changes) == self._limit else 0
         return Recording(
-            processes=known,
+            processes=callers,
             changes=changes,
             faults=faults,
             reach={fault.name: reach(fault.name) for fault in faults},

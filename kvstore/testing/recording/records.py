@@ -85,4 +85,4 @@ def aim(injected: Fault) -> str:
 
 
 Explain = Callable[[str], str]
-"""Returns what a kind of fault does."""
+"""Maps the name of a fault to a description of what it does."""

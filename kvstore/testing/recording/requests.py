@@ -26,7 +26,7 @@ _BUILT_IN: Final = re.compile(
     r"|events|flowcontrol\.apiserver|networking|node|rbac\.authorization|resource|scheduling"
     r"|storage)\.k8s\.io"
 )
-"""The groups that are not part of their objects' keys."""
+"""The API groups whose names are left out of their objects' etcd keys."""
 _STORED_AS: Final = {
     "endpoints": "services/endpoints",
     "ingresses": "ingress",
@@ -65,8 +65,8 @@ class Request:
     @property
     def is_write(self) -> bool:
         """Whether the request is meant to change what is stored."""
-        asks = self.resource.endswith("reviews") or self.subresource == "token"
-        return self.verb in WRITE_VERBS and not (asks or self.is_dry_run or self.is_streamed)
+        is_query = self.resource.endswith("reviews") or self.subresource == "token"
+        return self.verb in WRITE_VERBS and not (is_query or self.is_dry_run or self.is_streamed)
 
     @property
     def is_work(self) -> bool:
@@ -75,17 +75,17 @@ class Request:
 
     @property
     def full_resource(self) -> str:
-        """Its resource and group as kubectl shows them: "pods" or "deployments.apps"."""
+        """The resource and group as kubectl shows them: "pods" or "deployments.apps"."""
         return f"{self.resource}.{self.group}".rstrip(".")
 
     @property
     def target(self) -> bytes:
-        """Its resource in any group: "pods/" or "pods/status/"."""
+        """The resource without its API group: "pods/" or "pods/status/"."""
         return target(self.resource, None, self.subresource)
 
     @property
     def targets(self) -> tuple[bytes, bytes]:
-        """The names by which a fault selects it: in any group, and in its own."""
+        """The names by which a fault selects the request: without and with its API group."""
         return self.target, target(self.resource, self.group, self.subresource)
 
     def shape(self, name: str) -> bytes:
@@ -125,8 +125,8 @@ def parse(method: str, url: str) -> Request:
     parts = unquote(path).strip("/").split("/")
     root = {"api": 2, "apis": 3}.get(parts[0], len(parts))
     group, words = parts[1] if root == 3 and parts[1:] else "", parts[root:]
-    watches = words[:1] == ["watch"]  # an old form
-    words = words[watches:]
+    is_watch_path = words[:1] == ["watch"]  # the deprecated /watch/ path prefix
+    words = words[is_watch_path:]
     if not words or method not in _VERBS:
         return Request("/" + "/".join(parts[:3]))
     namespace = ""
@@ -134,7 +134,7 @@ def parse(method: str, url: str) -> Request:
         namespace, words = words[1], words[2:]
     resource, name, subresource = [*words, "", ""][:3]
     verb = _VERBS[method][bool(name)]
-    if watches or (verb == "list" and _is_set(query, "watch")):
+    if is_watch_path or (verb == "list" and _is_set(query, "watch")):
         verb = "watch"
     shown = "/" + "/".join(parts[: len(parts) - len(words[3:])])
     is_dry_run = "dryRun" in query
@@ -143,8 +143,8 @@ def parse(method: str, url: str) -> Request:
 
 def target(resource: str, group: str | None, subresource: str) -> bytes:
     """Return "pods/", "pods/status/" or "jobs.batch/". A group of None stands for any."""
-    named = resource if group is None else f"{resource}.{group}"
-    return "".join(f"{part}/" for part in (named, subresource) if part).encode()
+    qualified = resource if group is None else f"{resource}.{group}"
+    return "".join(f"{part}/" for part in (qualified, subresource) if part).encode()
 
 
 def _is_set(query: dict[str, str], parameter: str) -> bool:

@@ -46,7 +46,7 @@ class Line:
 
 @dataclass(frozen=True, slots=True)
 class Exit:
-    """The end of a process. ``text`` continues its name: "exited with code 1"."""
+    """The end of a process. Reports print `text` after the process name: "exited with code 1"."""
 
     time: int
     text: str
@@ -54,15 +54,13 @@ class Exit:
 
 
 class Role(StrEnum):
-    """The role of a process in the run."""
-
     PROGRAM = auto()
     CHECK = auto()
-    """This process judges the program, so its calls prove nothing about faults."""
+    """The process that checks the program. Its calls do not show that a fault hit the program."""
     LOAD = auto()
     """The load gives the program work. No fault is aimed at it, and nothing judges its calls."""
     SHARED = auto()
-    """This stands for the copies of the program that cannot be told apart."""
+    """A placeholder for calls that cannot be attributed to one copy of the program."""
     SERVER = auto()
     """kube-apiserver, which calls the cluster for the program. Nothing judges its calls."""
 
@@ -79,7 +77,7 @@ class Process:
 
 
 class Reach(StrEnum):
-    """How a kind of fault gets to a process."""
+    """How a kind of fault affects a process."""
 
     CALLS = auto()
     """The proxy records a `Hit` on each affected call."""

@@ -16,7 +16,7 @@ from kvstore.testing.recording.calls import OK, OPEN, Action, Call, Operation
 from kvstore.testing.recording.run import Change, Process
 
 IN_FLIGHT_NS: Final = 10_000_000_000
-"""A call that ended longer ago is taken for the cause of a revision only if nothing else can be."""
+"""How long after its end a call is a likely cause of a revision. Older calls are a last resort."""
 _MAX_IN_FLIGHT: Final = 100
 """How many of the latest calls on a key are considered for one revision."""
 _MAX_WITNESSES: Final = 1000
@@ -94,24 +94,24 @@ class Senders:
         }
         senders = sorted(begun, key=lambda each: (each.call.start, each.who, each.call.end))
         recent = [each for each in senders if first.time <= each.call.end + IN_FLIGHT_NS]
-        # A lease needs no call to end, but any other event does, however old that call is.
+        # Lease expiry can explain deleted leased keys. Any other event needs a call, however old.
         return recent if lease else recent or senders
 
     def attribute(self, call: Call) -> bool:
-        """Note that a call has made a revision. Return False if it had made one before."""
+        """Mark a call as the cause of a revision. Return False if it was already marked."""
         is_first = call not in self._attributed
         self._attributed.add(call)
         return is_first
 
     def first_seen(self, call: Call, change: Change) -> int:
-        """Return when a call's event first showed, in the store's events or in any response.
+        """Return the earliest time at which a watch event or a response showed `change` applied.
 
         The watch that records a real cluster can lag, which must not make a write look late.
         """
         if has_lost_success(call):
             return min(change.time, call.end)
-        since = bisect_left(self._responses, call.start, key=_end)
-        later = self._responses[since : since + _MAX_WITNESSES]
+        first_index = bisect_left(self._responses, call.start, key=_end)
+        later = self._responses[first_index : first_index + _MAX_WITNESSES]
         witnesses = (each.end for each in later if each.read_at >= change.revision)
         return min(change.time, next(witnesses, change.time))
 
@@ -127,7 +127,7 @@ def is_unanswered(call: Call) -> bool:
 
 
 def has_lost_success(call: Call) -> bool:
-    """Return whether the member had answered an unanswered call, so that it was surely applied."""
+    """Return whether the member applied a call, but a fault dropped the response."""
     return bool(call.revision) or call.fault == "lose-answer"
 
 

@@ -22,7 +22,7 @@ MAX_LOCKS: Final = 4
 MAX_HOLDERS: Final = 8
 """The most lanes that are drawn for one lock."""
 FINEST: Final = 1 / 250
-"""Tenures of one process that are closer than this share of the run are drawn as one bar."""
+"""The timeline's resolution, as a fraction of the run. Closer tenures of a process share a bar."""
 STYLES: Final = {Level.ERROR: "wrong", Level.WARNING: "unknown"}
 
 
@@ -50,7 +50,7 @@ def locks(tenures: Mapping[bytes, Sequence[Tenure]], axis: Timeline) -> Iterator
 
 
 def _bars(tenures: Sequence[Tenure], axis: Timeline) -> dict[str, list[list[Tenure]]]:
-    """Return the tenures in each bar of each holder."""
+    """Group each holder's tenures into the bars to be drawn."""
     bars: dict[str, list[list[Tenure]]] = defaultdict(list)
 
     def is_brief(start: int, end: int) -> bool:
@@ -68,8 +68,8 @@ def _bars(tenures: Sequence[Tenure], axis: Timeline) -> dict[str, list[list[Tenu
 
 def _bar(turns: Sequence[Tenure], axis: Timeline) -> str:
     who, start, end = turns[0].who, turns[0].start, turns[-1].end
-    style, often = ("turns", f" {len(turns):,} times") if turns[1:] else ("holder", "")
-    title = f"{who} held it{often} from {start / NS_PER_S:.3f} to {end / NS_PER_S:.3f} s"
+    style, times = ("turns", f" {len(turns):,} times") if turns[1:] else ("holder", "")
+    title = f"{who} held it{times} from {start / NS_PER_S:.3f} to {end / NS_PER_S:.3f} s"
     return axis.bar(style, start, end, title, who)
 
 
@@ -79,7 +79,7 @@ def writes(
     """Yield a lane for each caller of the listed writes, and one lane of dots for the others.
 
     Args:
-        listed: the anchor of its row in the log -> a write.
+        listed: the writes, by the HTML anchor of their log rows.
     """
     if not listed:
         return
@@ -91,8 +91,8 @@ def writes(
         else:
             title = describe(write.call, write=write)
             marks[write.who].append(axis.mark("lost", write.time, title, anchor))
-    key = {"lost": "applied before its call ended", "late": "applied afterwards"}
-    yield caption("Writes without an answer", key)
+    legend = {"lost": "applied before its call ended", "late": "applied afterwards"}
+    yield caption("Writes without an answer", legend)
     yield from (lane(text(who, 40), "".join(marks[who])) for who in sorted(marks))
     calls = {write.call for write in listed.values()}
     if others := [(axis.share(each.time), 9) for each in unanswered if each.call not in calls]:

@@ -1,4 +1,4 @@
-"""The table of a controller's writes by faults, for the terminal and the report."""
+"""The table of results for each write of a controller under each fault, as text and as HTML."""
 
 from __future__ import annotations
 
@@ -12,8 +12,6 @@ from kvstore.text.words import printable
 
 
 class Result(StrEnum):
-    """The result of one fault on one write."""
-
     PASSED = "passed"
     FAILED = "FAILED"
     NOT_REACHED = "not reached"
@@ -25,7 +23,7 @@ _IMPOSSIBLE: Final = "-"
 
 @dataclass(frozen=True, slots=True)
 class Coverage:
-    """`stages` has heading -> write -> fault -> result, without faults that cannot hit a write."""
+    """Results as `stages[heading][write][fault]`. A fault that cannot hit a write has no entry."""
 
     faults: Sequence[str]
     stages: Mapping[str, Mapping[str, Mapping[str, Result]]]
@@ -37,7 +35,6 @@ class Coverage:
 
 
 def lines(coverage: Coverage) -> list[str]:
-    """Return the table as text."""
     rows = [["", *coverage.faults]]
     for heading, writes in coverage.stages.items():
         rows.append([printable(heading), *[""] * len(coverage.faults)])
@@ -49,7 +46,7 @@ def lines(coverage: Coverage) -> list[str]:
 
 
 def render(coverage: Coverage) -> str:
-    """Return the table as markup."""
+    """Return the table as HTML."""
 
     def badge(result: Result | None) -> str:
         return f'<span class="badge {_STYLES[result]}">{result}</span>' if result else _IMPOSSIBLE

@@ -69,16 +69,16 @@ def _value(version: Version) -> str:
 
 
 def _object(earlier: Version | None, version: Version, shows_values: bool) -> str:
-    """Return the changed fields of a Kubernetes object as markup, or the whole of a new one."""
+    """Return the changed fields of a Kubernetes object as HTML, or the whole of a new one."""
     change, old = version.change, earlier and earlier.change.stored
-    found = change.stored and compare(change.key, old or None, change.stored, text=shows_values)
-    if not found:
+    diff = change.stored and compare(change.key, old or None, change.stored, text=shows_values)
+    if not diff:
         return ""
-    by = text(f" by {found.writer}") * bool(found.writer)
+    by = text(f" by {diff.writer}") * bool(diff.writer)
     if not old and (stored := decode(change.key, change.stored)):
         stored = stored if shows_values else stored.without_text()
         return f"{by}<pre>{text(stored.text(change.revision), MAX_OBJECT)}</pre>"
     lines = "\n".join(
-        line if mark in ("~", "note") else f"{mark} {line}" for mark, line in found.lines
+        line if mark in ("~", "note") else f"{mark} {line}" for mark, line in diff.lines
     )
     return f"{by}<pre>{text(lines, MAX_OBJECT)}</pre>"

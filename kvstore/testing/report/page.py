@@ -15,19 +15,19 @@ from kvstore.testing.recording.records import Explain, Fault, Validity, aim
 from kvstore.text.words import duration, printable
 
 MAX_TEXT: Final = 2000
-"""Characters shown of any one text, except commands to copy."""
+"""The length at which text is truncated. Shell commands are always shown in full."""
 _POLICY: Final = "default-src 'none'; style-src 'unsafe-inline'"
 
 
 def text(value: str | bytes, limit: int | None = MAX_TEXT) -> str:
-    """Return any text as markup that is safe in an element or a quoted attribute."""
+    """Escape text for use in an HTML element or a quoted attribute."""
     return escape(printable(value, limit))
 
 
 def document(
     title: str, validity: Validity, sentence: str, markup: Iterable[str], *, caveat: str = ""
 ) -> str:
-    """Return a page that begins with its verdict. With a caveat, it does not look like a pass."""
+    """Return an HTML page headed by its verdict. A caveat gives the verdict a warning colour."""
     verdict = validity.capitalize() + ", with findings" * bool(caveat)
     colour, below = ("caveat", f"\n{text(caveat)}") if caveat else (validity, "")
     style = files("kvstore.testing.report").joinpath("style.css").read_text(encoding="utf-8")
@@ -66,12 +66,12 @@ def table(columns: Mapping[str, str], markup: Iterable[Sequence[str]]) -> str:
 
 
 def command(line: str) -> str:
-    """Return a shell command that one click selects."""
+    """Return HTML for a shell command, styled so that one click selects all of it."""
     return f'<pre class="command">{text(line, None)}</pre>'
 
 
 def facts(values: Mapping[str, str]) -> str:
-    """Return a list of names and values, or "" without any."""
+    """Return an HTML definition list, or "" if `values` is empty."""
     rows = "".join(f"<dt>{text(name)}</dt><dd>{text(value)}</dd>" for name, value in values.items())
     return f"<dl>{rows}</dl>" if rows else ""
 

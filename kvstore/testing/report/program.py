@@ -75,13 +75,13 @@ def render(run: ProgramRun) -> str:
 
 
 def _caveat(run: ProgramRun) -> str:
-    """Return what the checks have found in a run that is valid all the same."""
+    """Return a summary of the findings if the run is valid despite them, or else ""."""
     if run.validity is not Validity.VALID or not run.found:
         return ""
     names = {level: [f.check for f in run.found if f.first.level is level] for level in Level}
     parts = (f"{count(len(own), level)} ({', '.join(own)})" for level, own in names.items() if own)
-    fails = f" With {run.strict_option}, an error fails the run." * bool(names[Level.ERROR])
-    return f"The checks found {' and '.join(parts)}.{fails}"
+    strict_hint = f" With {run.strict_option}, an error fails the run." * bool(names[Level.ERROR])
+    return f"The checks found {' and '.join(parts)}.{strict_hint}"
 
 
 def _unanswered(
@@ -188,12 +188,12 @@ def _lanes(process: Process, axis: Timeline) -> Iterator[str]:
             ends[style_of(call)].append((right, y))
         else:
             calls[style_of(call)][interval(call.start)] += 1
-    name, most = (
+    name, peak = (
         f"<b>{text(process.name, 40)}</b>",
         max(map(sum, zip(*calls.values(), strict=True))),
     )
-    if most:
-        plot = svg.columns(calls, most, CALLS_HEIGHT, least=8)
+    if peak:
+        plot = svg.columns(calls, peak, CALLS_HEIGHT, least=8)
         yield lane(f"{name} calls", svg.drawing("calls", CALLS_HEIGHT, plot))
         name = ""
     if streams:

@@ -31,7 +31,7 @@ MAX_FOLDED_ROWS: Final = 3000
 FEW_ROWS: Final = 40
 """A kind of entry with at most this many rows is shown in full."""
 ROWS_PER_PHASE: Final = 4
-"""Rows of a more frequent kind between two starts or ends of faults."""
+"""Rows shown per phase for a kind above `FEW_ROWS`. Each start or end of a fault begins a phase."""
 _T = TypeVar("_T")
 
 
@@ -63,18 +63,18 @@ _BEFORE_FAILURE: Final = {
     Kind.STDOUT: 5,
     Kind.STDERR: 16,  # a traceback should fit
 }
-"""How many of a process's last entries of each kind lead up to its failure."""
+"""How many entries of each kind from the failed process are shown before its failure."""
 _OTHERS_BEFORE_FAILURE: Final = {Kind.PHASE: 3, Kind.HIT: 2, Kind.LATE: 2, Kind.FINDING: 2}
 """The same for the cluster and the other processes, whose faults can be the cause too."""
 _NEAR_FAILURE: Final = 5
 """How many entries of any process are shown just before the failure."""
 _RECENT_NS: Final = 2 * NS_PER_S
-"""Output and failed calls this long before a process's last ones belong to earlier faults."""
+"""How far back the excerpt shows output and failed calls. Older ones belong to earlier faults."""
 
 
 @dataclass(slots=True)
 class Entry:
-    """One row of the log. A call counts at its end, when the program got the response.
+    """One row of the log. A call is listed at its end time, when the program got the response.
 
     Attributes:
         write: the call's effect, if it got no response. A late write gets a second row.
@@ -149,11 +149,11 @@ class Log:
         return f'<div class="log">{"".join(rows)}</div>'
 
     def anchor(self, write: UnansweredWrite) -> str:
-        """Return the id of the last row of one of `writes`."""
+        """Return the HTML id of a cited write's last row."""
         return f"entry-{max(n for n, call in self._cited.items() if call is write.call)}"
 
     def whole(self) -> str:
-        """Return the log as markup, or "" if it is empty."""
+        """Return the log as HTML, or "" if it is empty."""
         phase = 0
         groups: dict[Kind, dict[int, list[int]]] = defaultdict(lambda: defaultdict(list))
         for number, entry in enumerate(self.entries):
@@ -179,7 +179,7 @@ class Log:
         return f'<div class="log">{"".join(rows)}</div>' if rows else ""
 
     def before_failure(self) -> str:
-        """Return what led up to the first failure as markup; "" if `whole` says no more."""
+        """Return HTML for the lead-up to the first failure, or "" if that is the whole log."""
         if len(self._lead_up) == len(self.entries):
             return ""
         rows = [
@@ -191,7 +191,7 @@ class Log:
         return excerpt and f'<div class="log">{excerpt}</div>{gaps}'
 
     def outline(self, most: int) -> set[int]:
-        """Return the numbers of few entries, for a terminal.
+        """Return the indexes of the entries for a short summary in the terminal.
 
         They are the faults, what they hit, the last steps, and all findings and cited calls.
         """
@@ -208,21 +208,21 @@ class Log:
         return shown
 
     def _leading_to(self, failure: int) -> set[int]:
-        """Return the numbers of the failure and of the entries that may explain it."""
+        """Return the indexes of the failure and of the entries that may explain it."""
         who = self.entries[failure].who
         shown = set(range(max(0, failure - _NEAR_FAILURE), failure + 1))
         own, others = Counter(_BEFORE_FAILURE), Counter(_OTHERS_BEFORE_FAILURE)
         latest = 0
         for number in reversed(range(failure)):
             entry = self.entries[number]
-            left = own if entry.who == who else others
+            quota = own if entry.who == who else others
             if entry.kind in (Kind.STDOUT, Kind.STDERR, Kind.FAILED) and entry.who == who:
                 latest = latest or entry.time
                 if entry.time < latest - _RECENT_NS:
                     continue
-            if entry.style != "missed" and left[entry.kind] > 0:
+            if entry.style != "missed" and quota[entry.kind] > 0:
                 shown.add(number)
-                left[entry.kind] -= 1
+                quota[entry.kind] -= 1
         return shown
 
 
@@ -313,8 +313,8 @@ def _entry(entry: Entry, anchor: str = "") -> str:
     markup = text(entry.words, None if isinstance(entry.what, Call) else MAX_LINE)
     if isinstance(entry.what, Line):
         markup = f"<code>{markup}</code>"
-    named = f'id="{anchor}" ' if anchor else ""
-    return f'<div {named}class="row {entry.style}">{_cells(entry.time, entry.who, markup)}</div>'
+    id_attr = f'id="{anchor}" ' if anchor else ""
+    return f'<div {id_attr}class="row {entry.style}">{_cells(entry.time, entry.who, markup)}</div>'
 
 
 def _cells(time: int | None, who: str, markup: str) -> str:

@@ -14,7 +14,7 @@ from kvstore.testing.report.coverage import Coverage
 
 @dataclass(frozen=True, slots=True)
 class Shrunk:
-    """The fewest faults that still failed, in `failures` of `runs`, and their command."""
+    """The smallest set of faults that still fails (in `failures` of `runs`), and its command."""
 
     faults: Sequence[str]
     failures: int
@@ -55,9 +55,9 @@ class ProgramRun:
 
 
 def by_anchor(found: Sequence[Found]) -> dict[str, Found]:
-    """Give each finding its id in the report. A sweep can have several of one check."""
-    seen, anchored = Counter[str](), {}
+    """Map a unique HTML id to each finding. A sweep can have several findings of one check."""
+    counts, anchored = Counter[str](), {}
     for each in found:
-        seen[each.check] += 1
-        anchored[each.check + f"-{seen[each.check]}" * (seen[each.check] > 1)] = each
+        counts[each.check] += 1
+        anchored[each.check + f"-{counts[each.check]}" * (counts[each.check] > 1)] = each
     return anchored

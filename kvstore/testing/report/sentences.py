@@ -14,7 +14,7 @@ from kvstore.text.words import count, duration, keys_words, printable, quoted
 MAX_LINE: Final = 400
 MAX_KEY: Final = 100
 MAX_ITEMS: Final = 4
-"""Compares, operations or keys that are spelled out in one list."""
+"""How many compares, operations or keys a list shows before "and N more"."""
 
 
 def describe(call: Call, *, opened: bool = False, write: UnansweredWrite | None = None) -> str:
@@ -26,7 +26,7 @@ def describe(call: Call, *, opened: bool = False, write: UnansweredWrite | None 
         return f"{request} opens"
     made = f"revision {call.revision}" if call.revision else ""
     answered = call.code in (OK, OPEN) or bool(call.watches)
-    # A client closes the stream of a watch that has broken.
+    # If a watch broke, the client's cancelling is only a consequence, so omit that message.
     message = "" if call.given_up and any(each.broken for each in call.watches) else call.message
     details = [printable(message, 200), printable(response_text(call), MAX_LINE) * answered]
     if write is not None:
@@ -35,23 +35,22 @@ def describe(call: Call, *, opened: bool = False, write: UnansweredWrite | None 
     else:
         details.append(made if call.code == OK or not made else f"but applied as {made}")
     response = ": ".join(filter(None, [call.code, ", ".join(filter(None, details))]))
-    faults = ", ".join(dict.fromkeys(hit.fault for hit in call.hits))
-    hit = f", hit by {faults}" if faults else ""
-    return f"{request} → {response}{hit} ({duration(max(0, call.end - call.start))})"
+    faults = ", ".join(dict.fromkeys(hit_note.fault for hit_note in call.hits))
+    hit_note = f", hit by {faults}" if faults else ""
+    return f"{request} → {response}{hit_note} ({duration(max(0, call.end - call.start))})"
 
 
 def late(write: UnansweredWrite) -> str:
     """Return what a write did after its call had ended, as one line of text."""
     what = _listed(map(changed, write.changes), len(write.changes))
-    ended = "its caller gave up" if write.call.given_up else "its call had failed"
-    when = f"applied {duration(write.late_ns)} after {ended}, at revision {write.revision}"
+    ending = "its caller gave up" if write.call.given_up else "its call had failed"
+    when = f"applied {duration(write.late_ns)} after {ending}, at revision {write.revision}"
     newer = write.overwritten
-    over = f", over the newer write of revision {newer.revision}" if newer else ""
-    return f"{what}: {when}{over}{_doubt(write)}"
+    overwrite_note = f", over the newer write of revision {newer.revision}" if newer else ""
+    return f"{what}: {when}{overwrite_note}{_doubt(write)}"
 
 
 def changed(change: Change) -> str:
-    """Return what an event does to its key."""
     key = quoted(change.key)
     return f"deletes {key}" if change.value is None else f"writes {key} = {change.value}"
 
@@ -87,8 +86,8 @@ def response_text(call: Call) -> str:
     if call.method == "LeaseTimeToLive" and call.ttl is not None:
         return f"{call.ttl} s left" if call.ttl >= 0 else "it has ended"
     if call.renewals:
-        ended = ", and the lease had ended" * (call.renewals[-1].ttl == 0)
-        return count(len(call.renewals), "renewal") + ended
+        ending = ", and the lease had ended" * (call.renewals[-1].ttl == 0)
+        return count(len(call.renewals), "renewal") + ending
     results = [*map(_result, call.operations()), *map(_sent, call.watches)]
     return _listed(filter(None, results), sum(map(bool, results)))
 

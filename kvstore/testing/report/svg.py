@@ -15,7 +15,7 @@ WIDTH: Final = 1000
 
 
 def drawing(label: str, height: int, *paths: str) -> str:
-    """Return a drawing of these paths. Screen readers get the label."""
+    """Return an SVG element with these paths. `label` is for screen readers."""
     return (
         f'<svg viewBox="0 0 {WIDTH} {height}" height="{height}" preserveAspectRatio="none"'
         f' role="img" aria-label="{text(label)}">{"".join(paths)}</svg>'
@@ -23,7 +23,7 @@ def drawing(label: str, height: int, *paths: str) -> str:
 
 
 def columns(counts: Mapping[str, Sequence[int]], most: int, height: int, least: float) -> str:
-    """Stack the counts of equal intervals, the first style at the bottom.
+    """Draw a stacked bar chart with one column per interval, the first style at the bottom.
 
     Args:
         counts: style -> count in each interval.
@@ -32,20 +32,19 @@ def columns(counts: Mapping[str, Sequence[int]], most: int, height: int, least: 
     """
     steps: dict[str, list[str]] = {style: [] for style in counts}
     stacks = list(zip(*counts.values(), strict=True))
-    wide = WIDTH / len(stacks)
+    width = WIDTH / len(stacks)
     for number, stack in enumerate(stacks):
-        highs = [max(least, height * n / most) if n else 0.0 for n in stack]
-        scale, y = height / max(height, sum(highs)), float(height)
-        for style, high in zip(counts, highs, strict=True):
+        heights = [max(least, height * n / most) if n else 0.0 for n in stack]
+        scale, y = height / max(height, sum(heights)), float(height)
+        for style, high in zip(counts, heights, strict=True):
             if high:
                 top = y - high * scale
-                steps[style].append(f"M{number * wide:g} {y:.1f}V{top:.1f}h{wide:g}V{y:.1f}z")
+                steps[style].append(f"M{number * width:g} {y:.1f}V{top:.1f}h{width:g}V{y:.1f}z")
                 y = top
     return "".join(_path(style, own) for style, own in steps.items())
 
 
 def dots(style: str, points: Iterable[tuple[float, float]]) -> str:
-    """Draw a dot at each (x, y)."""
     return _path(f"dots {style}", (f"M{x * WIDTH:.0f} {y:.0f}h.01" for x, y in points))
 
 
@@ -56,5 +55,5 @@ def lines(style: str, spans: Iterable[tuple[float, float, float]]) -> str:
 
 
 def _path(style: str, steps: Iterable[str]) -> str:
-    drawn = "".join(dict.fromkeys(steps))
-    return f'<path class="{style}" d="{drawn}"/>' if drawn else ""
+    path_data = "".join(dict.fromkeys(steps))
+    return f'<path class="{style}" d="{path_data}"/>' if path_data else ""

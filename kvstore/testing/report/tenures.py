@@ -14,7 +14,7 @@ from kvstore.testing.recording.run import Recording, Role
 
 
 class Tenure(NamedTuple):
-    """The time for which the store had one holder of a lock, whatever that process believed."""
+    """A period in which a process held a lock according to the store, whatever it believed."""
 
     who: str
     start: int
@@ -51,17 +51,17 @@ def _of_leases(run: Recording) -> dict[bytes, list[Tenure]]:
 
 def _of_lease(writes: list[tuple[str, Call]], seen: dict[int, int], end: int) -> Iterator[Tenure]:
     """Each renewal holds a Lease until the next write, or until its duration has passed."""
-    # A fault can delay the response to a write, and the recording's watch can lag.
+    # Date each write by its response or its watch event, whichever came first: either can lag.
     dated = [(min(c.end, seen.get(c.revision, c.end)), who, c) for who, c in writes]
     dated.sort(key=lambda each: each[0])
-    following = [*(time for time, _, _ in dated[1:]), end]
-    held: Tenure | None = None
-    for (start, who, call), replaced in zip(dated, following, strict=True):
+    next_times = [*(time for time, _, _ in dated[1:]), end]
+    tenure: Tenure | None = None
+    for (start, who, call), next_time in zip(dated, next_times, strict=True):
         if call.holder and call.ttl:
-            renews = held is not None and (held.who, held.end) == (who, start)
-            if held is not None and not renews:
-                yield held
-            since = held.start if held is not None and renews else start
-            held = Tenure(who, since, min(replaced, start + call.ttl * NS_PER_S))
-    if held is not None:
-        yield held
+            renews = tenure is not None and (tenure.who, tenure.end) == (who, start)
+            if tenure is not None and not renews:
+                yield tenure
+            since = tenure.start if tenure is not None and renews else start
+            tenure = Tenure(who, since, min(next_time, start + call.ttl * NS_PER_S))
+    if tenure is not None:
+        yield tenure

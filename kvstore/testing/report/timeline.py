@@ -30,12 +30,12 @@ class Timeline:
 
     def bar(self, style: str, start: float, end: float, title: str, label: str = "") -> str:
         """Return a bar with a tooltip. It shows its label only if that fits."""
-        inside = f"<span>{text(label, 60)}</span>" if label else ""
+        label_html = f"<span>{text(label, 60)}</span>" if label else ""
         position = self._position(start, end)
-        return f'<div class="bar {style}" {position} title="{text(title, 400)}">{inside}</div>'
+        return f'<div class="bar {style}" {position} title="{text(title, 400)}">{label_html}</div>'
 
     def mark(self, style: str, time: float, title: str, anchor: str) -> str:
-        """Return a mark at one moment, with a tooltip, that leads to an element of the page."""
+        """Return a marker at `time`, which has a tooltip and links to `anchor`."""
         tip = text(title, 400)
         link = f'href="#{text(anchor)}" title="{tip}" aria-label="{tip}"'
         return f'<a class="mark {style}" style="left:{self.share(time):.2%}" {link}></a>'
@@ -51,7 +51,7 @@ class Timeline:
         wrong: int | None = None,
         findings: Iterable[tuple[str, int]] = (),
     ) -> str:
-        """Return the faults, the leader and then `lanes`.
+        """Return the timeline as HTML: the faults, the leader, and then `lanes`.
 
         Args:
             healing: when the faults were over, if the run got that far.
@@ -100,8 +100,8 @@ class Timeline:
             bar = self.bar(style, fault.start, fault.end, title, " ".join(fault.targets))
             bars.setdefault(fault.name, []).append(bar)
         missed = not all(fault.effect for fault in faults)
-        key = {"fault": "hit", "missed": "hit nothing"} if missed else {}
-        return [caption("Faults", key), *(lane(text(n), "".join(b)) for n, b in bars.items())]
+        legend = {"fault": "hit", "missed": "hit nothing"} if missed else {}
+        return [caption("Faults", legend), *(lane(text(n), "".join(b)) for n, b in bars.items())]
 
     def _leaders(self, samples: Sequence[Sample]) -> list[str]:
         bars: dict[str, list[str]] = {}
@@ -121,11 +121,11 @@ def lane(name_markup: str, markup: str) -> str:
 
 
 def caption(title: str, key: Mapping[str, str]) -> str:
-    """Return a heading for the lanes below it. `key`: style -> meaning."""
+    """Return a heading for the lanes below it. `key` is the legend: CSS class -> meaning."""
     entries = "".join(f'<span><i class="{style}"></i>{text(key[style])}</span>' for style in key)
     return f'<div class="caption"><b>{text(title)}</b>{entries}</div>'
 
 
 def scale(marks: Mapping[str, float]) -> str:
-    """Return the labels of a vertical axis, as the name of a lane. `marks`: label -> pixels."""
+    """Return vertical axis labels for a lane's name cell. `marks` maps labels to pixel offsets."""
     return "".join(f'<span class="scale" style="top:{marks[m]:.0f}px">{m}</span>' for m in marks)

@@ -18,14 +18,14 @@ def choose(
         on_suspect = any(change.key in suspects for change in write.changes)
         return on_suspect, write.overwritten is not None, write.late_ns > 0
 
-    # Among equals the earliest come first, since they begin the harm.
+    # The sort is stable, so ties go to the earliest writes, which are the likeliest root cause.
     ranked = sorted(writes, key=rank, reverse=True)
     return ranked[:most], ranked[most:]
 
 
 def left_out(writes: Sequence[UnansweredWrite]) -> str:
     """Return a sentence that counts the writes that were not chosen."""
-    late = sum(write.late_ns > 0 for write in writes)
-    of_them = f", {late:,} of them after the call had ended" * bool(late)
+    late_count = sum(write.late_ns > 0 for write in writes)
+    late_note = f", {late_count:,} of them after the call had ended" * bool(late_count)
     more = count(len(writes), "more write was", "more writes were")
-    return f"{more} applied without an answer{of_them}."
+    return f"{more} applied without an answer{late_note}."

@@ -69,8 +69,8 @@ class Simulation:
             raise TypeError("spawn: pass the function and its arguments, so that it can restart")
         if inspect.isgeneratorfunction(function) or inspect.isasyncgenfunction(function):
             raise TypeError("spawn: calling a generator runs nothing; pass a function that loops")
-        taken = [*self._world.processes, *(member.name for member in self._cluster.members)]
-        if name in (*taken, "leader", "follower"):
+        used_names = [*self._world.processes, *(member.name for member in self._cluster.members)]
+        if name in (*used_names, "leader", "follower"):
             raise ValueError(f"spawn: the name {name!r} is taken")
         if not is_async(function):
             fibers.require_greenlet()

@@ -30,7 +30,6 @@ _DEADLINE: Final = Status(Code.DEADLINE_EXCEEDED, "Deadline Exceeded")
 
 
 def rpc_error(status: Status) -> grpc.aio.AioRpcError:
-    """Return the exception that grpcio raises for a status."""
     no_metadata = grpc.aio.Metadata()
     return grpc.aio.AioRpcError(
         _CODES[status.code], no_metadata, no_metadata, status.message, status.message

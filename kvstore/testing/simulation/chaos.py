@@ -36,7 +36,7 @@ MIN_FAULT_S: Final = 0.5
 """Minimum time for a fault near the end of chaos. Only faults that outlast a lease get more."""
 POLL_S: Final = 0.2
 IMMEDIATE_START_SHARE: Final = 0.25
-"""Share of the runs whose first step comes at once, for work that is done only at the start."""
+"""The fraction of runs whose first fault starts immediately, to hit a program's start-up code."""
 ALL_KINDS_SHARE: Final = 0.25
 """Share of the seeds that use all default kinds. Other seeds use a random half (swarm testing)."""
 RECOVERY_WEIGHTS: Final = {"lose-answer": 5, "kill-copy": 1, "fail": 1, "": 2}
@@ -87,25 +87,25 @@ class Chaos:
             raise ValueError("chaos: every kind of fault is left out")
         self.seconds += seconds
         test, ends, end = running(), [], time.monotonic() + seconds
-        at = self._gaps.uniform(0.0, min(GAP_S, seconds)) * (
+        start_s = self._gaps.uniform(0.0, min(GAP_S, seconds)) * (
             self._gaps.random() >= IMMEDIATE_START_SHARE
         )
         period = _Period(names, frozenset() if named else self._disabled, end)
-        while at < seconds:
+        while start_s < seconds:
             number, self._steps = self._steps + 1, self._steps + 2
             ends.append(test.create_future())
             done = partial(test.deliver, partial(succeed, ends[-1], None))
             # A loop of its own, so that a step that waits does not hold up the others.
             loop = self._world.new_loop("chaos", may_block=True, pid=number)
-            loop.call_later(at, self._begin, number, period, done)
-            at += self._gaps.expovariate(1 / GAP_S)
+            loop.call_later(start_s, self._begin, number, period, done)
+            start_s += self._gaps.expovariate(1 / GAP_S)
         await asyncio.sleep(seconds)
         await asyncio.gather(*ends)
         self._cluster.wait_ready()
         self.healed = self._world.now_ns
 
     def unfelt(self) -> frozenset[str]:
-        """Return the named kinds for which the program has shown nothing to hit."""
+        """Return the requested fault kinds for which the program has had no suitable activity."""
         return frozenset(name for name in self.named if KINDS[name].lacking(self._world.activity))
 
     def _begin(self, number: int, period: _Period, done: Callable[[], None]) -> None:
@@ -139,8 +139,8 @@ class Chaos:
 
         def copies() -> list[Process]:
             spawned = (each for each in self._world.processes.values() if not each.is_test)
-            up = (each for each in spawned if each.running and not each.on_stack)
-            return [each for each in up if each.name in restarted or not restarted]
+            alive = (each for each in spawned if each.running and not each.on_stack)
+            return [each for each in alive if each.name in restarted or not restarted]
 
         self.begun.append(Step(number, drawn))
         scene = Scene(
@@ -176,7 +176,7 @@ async def _inject(kind: Kind, scene: Scene, end: float) -> Injection | None:
                 await _wait(
                     yielded if injection else yielded._replace(seconds=min(yielded.seconds, left_s))
                 )
-    while injection is not None:  # disarming an alarm needs a majority
+    while injection is not None:  # retry, since disarming an alarm needs a majority
         with contextlib.suppress(NotInTime):
             injection.heal()
             break

@@ -17,7 +17,7 @@ from typing import Any
 
 @dataclass(frozen=True, slots=True)
 class Measured:
-    """The lines that a child has run, by file. With `has_arcs`, they come in pairs."""
+    """The lines that a child ran, by file. With `has_arcs`, they are (from, to) line pairs."""
 
     executed: dict[str, list[int] | list[tuple[int, int]]]
     has_arcs: bool
@@ -30,21 +30,21 @@ def measuring(inherited: Any, report: Callable[[Measured], None]) -> Iterator[No
     if inherited is None:
         yield
         return
-    own = type(inherited)(data_file=None, config_file=False)
-    own.config = copy.deepcopy(inherited.config)
-    own.start()
+    coverage = type(inherited)(data_file=None, config_file=False)
+    coverage.config = copy.deepcopy(inherited.config)
+    coverage.start()
     try:
         yield
     finally:
-        own.stop()
-    data = _data_of(own)
+        coverage.stop()
+    data = _data_of(coverage)
     read, files = data.arcs if data.has_arcs() else data.lines, data.measured_files()
     plugins = {file: data.file_tracer(file) for file in files}
     report(Measured({file: read(file) for file in files}, data.has_arcs(), plugins))
 
 
 def add(measured: Measured) -> None:
-    """In the parent, count what a child has run."""
+    """Merge a child's coverage data into the parent's."""
     if (coverage := current()) is not None and measured.executed:
         data = _data_of(coverage)
         (data.add_arcs if measured.has_arcs else data.add_lines)(measured.executed)

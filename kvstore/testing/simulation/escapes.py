@@ -19,13 +19,13 @@ MAX_DEPTH: Final = 4
 
 
 def importing() -> bool:
-    """Return whether the calling code runs for an import, which happens in the first seed only."""
+    """Return whether a module is being imported, which happens only in the first seed."""
     frames = traceback.walk_stack(inspect.currentframe())
     return any(frame.f_code.co_name == "_find_and_load" for frame, _ in frames)
 
 
 def refuse(what: str, remedy: str) -> NoReturn:
-    """Fail the run, whether or not the program catches the exception."""
+    """Fail the run because `what` cannot be simulated, even if the program catches the error."""
     __tracebackhide__ = True
     loop = running()
     stack, loop_code = traceback.walk_stack(inspect.currentframe()), ProgramLoop._run_ready.__code__
@@ -43,7 +43,7 @@ def refuse_real_times(fixtures: Mapping[str, object]) -> None:
     clocks = (time.monotonic(), time.time())
     for name, fixture in fixtures.items():
         for path, number in _floats_in(name, fixture, MAX_DEPTH):
-            # A setting such as 12.5 has few digits, and a clock's reading has many.
+            # Tell timestamps from settings such as 12.5 by their many decimal places.
             if round(number, 3) != number and any(0 <= now - number < RECENT_S for now in clocks):
                 raise SimulationError(
                     f"{path} is a time of the real clock, which means nothing in virtual time;"

@@ -36,7 +36,7 @@ class SimulationError(AssertionError):
 
 
 class Escape(Exception):
-    """Raised at a call that would leave the simulation. Catching it does not save the run."""
+    """Raised at a call that would leave the simulation. The run fails even if it is caught."""
 
 
 class _Future(SimFuture):
@@ -93,7 +93,7 @@ class ProgramLoop(SimEventLoop):
 
     @property
     def owner(self) -> Any:
-        """The `Process` whose loop it is; None for the simulation's own loops."""
+        """The `Process` that owns this loop, or None for the simulation's own loops."""
         return self.incarnation.owner
 
     @owner.setter
@@ -125,7 +125,6 @@ class ProgramLoop(SimEventLoop):
         self._ready.clear()
 
     def unstall(self) -> None:
-        """Undo `stall`."""
         waiting, self._stalled = self._stalled or [], None
         self.call_soon(do_nothing)  # any callback wakes the loop
         self._ready.extendleft(reversed(waiting))
@@ -307,7 +306,7 @@ def current_greenlet() -> Any:
 
 def current() -> ProgramLoop | None:
     """Return the loop of the program whose code this thread is running, if any."""
-    # Like a real thread, a simulated one has no running loop that asyncio would know of.
+    # asyncio reports no running loop in a simulated thread, so fall back to its greenlet.
     loop = _get_running_loop() or getattr(current_greenlet(), "simulated_in", None)
     return loop if isinstance(loop, ProgramLoop) and loop.world.entered is loop else None
 

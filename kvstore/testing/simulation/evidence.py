@@ -23,15 +23,15 @@ def keys(outcome: Outcome, history: KeyHistory) -> list[bytes]:
     """Return the keys that the error names, and then those that were read."""
     message = str(outcome.error).encode(errors="backslashreplace")
     newest_first = dict.fromkeys(version.change.key for version in reversed(history.in_order))
-    read = outcome.broken[2] if outcome.broken else list(_last_reads(outcome))
-    single = {span.key for span in read if not span.end}
-    ranges = [span for span in read if span.end]
+    read_spans = outcome.broken[2] if outcome.broken else list(_last_reads(outcome))
+    single_keys = {span.key for span in read_spans if not span.end}
+    ranges = [span for span in read_spans if span.end]
 
     def is_read(key: bytes) -> bool:
-        return key in single or any(span.covers(key) for span in ranges)
+        return key in single_keys or any(span.covers(key) for span in ranges)
 
     chosen = [key for key in newest_first if is_read(key) or (len(key) > 3 and key in message)]
-    return sorted(chosen, key=lambda key: (key not in message, key not in single))
+    return sorted(chosen, key=lambda key: (key not in message, key not in single_keys))
 
 
 def writes(history: KeyHistory, relevant_keys: Sequence[bytes]) -> list[Version]:
@@ -65,11 +65,10 @@ def _last_reads(outcome: Outcome) -> Iterator[Span]:
 
 
 def writer(version: Version) -> str:
-    """Return the name for the timeline's column."""
+    """Return the writer's name for the timeline, or "store" if no known call wrote the version."""
     return version.writer if version.call else "store"
 
 
 def words(version: Version) -> str:
-    """Describe a key's change for a row of the timeline."""
     change, by = version.change, "" if version.call else f", by {version.writer}"
     return f"{changed(change)} at revision {change.revision}{by}"

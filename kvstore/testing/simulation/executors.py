@@ -218,7 +218,6 @@ def tracking_exit(kind: type[Exception]) -> Wrap:
 
 
 def patches() -> Patches:
-    """Yield the replacements in `concurrent.futures`, and the loop's methods that use it."""
     for kind in (ThreadPoolExecutor, ProcessPoolExecutor):
         yield patching.method(kind, "submit", inside(_submit, in_imports=False))
         yield patching.method(kind, "shutdown", inside(_shutdown, in_imports=False))

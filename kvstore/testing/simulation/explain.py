@@ -59,7 +59,7 @@ def explain(outcome: Outcome, name: str, notes: Sequence[str], *, shrunk_from: i
 
 
 def finding(outcome: Outcome, name: str, check: str, seeds: int) -> list[str]:
-    """Write the report of a seed that has passed, and return the text on one of its findings."""
+    """Write the report of a passing seed, and return terminal lines for the finding of `check`."""
     sentence = f"Seed {outcome.plan.seed} passes."
     report = _write(outcome, name, Validity.VALID, sentence, ())
     found = (each for each in outcome.verdict.found if each.check == check)
@@ -86,7 +86,7 @@ def _finding(found: Found, report: str) -> list[str]:
 def _write(
     outcome: Outcome, name: str, validity: Validity, sentence: str, notes: Sequence[str]
 ) -> str:
-    """Return the path of the report, or why there is none."""
+    """Write the HTML report. Return its path, or the reason why writing failed."""
     run = ProgramRun(
         recording=outcome.recording,
         validity=validity,

@@ -27,15 +27,15 @@ def pass_on_skips(outcome: Outcome) -> None:
 def smallest(test: Test, found: Outcome) -> tuple[Outcome, list[str]]:
     """Return the shrunk failure, with a note if it does not reproduce."""
     pass_on_skips(found)
-    again, shrunk = test.run(found.drawn), found
-    if _same_failure(found, again) and not isinstance(found.error, Escape | SimulationError):
+    rerun, shrunk = test.run(found.drawn), found
+    if _same_failure(found, rerun) and not isinstance(found.error, Escape | SimulationError):
         shrunk = shrink(found, test.run)
-        again = again if shrunk is found else test.run(shrunk.drawn)
-    if _same_failure(shrunk, again):
-        return again, []
-    how = "failed in another way" if again.error else "passed"
+        rerun = rerun if shrunk is found else test.run(shrunk.drawn)
+    if _same_failure(shrunk, rerun):
+        return rerun, []
+    how = "failed in another way" if rerun.error else "passed"
     note = f"This failure does not repeat: the same seed {how} the second time. "
-    return shrunk, [note + explain.NONDETERMINISM_ADVICE + explain.difference(shrunk, again)]
+    return shrunk, [note + explain.NONDETERMINISM_ADVICE + explain.difference(shrunk, rerun)]
 
 
 def _same_failure(one: Outcome, other: Outcome) -> bool:
@@ -43,12 +43,12 @@ def _same_failure(one: Outcome, other: Outcome) -> bool:
 
 
 def report(outcome: Outcome, name: str, notes: Sequence[str], *, shrunk_from: int = 0) -> NoReturn:
-    """Raise the program's own exception, from its first frame on, so that --pdb stops in it."""
+    """Re-raise the program's exception with a traceback that starts in its own code, for --pdb."""
     pass_on_skips(outcome)
     assert outcome.error is not None
     first = trace = outcome.error.__traceback__
     while trace is not None and not is_user_code(trace.tb_frame.f_code.co_filename):
         trace = trace.tb_next
     outcome.error.add_note(explain.explain(outcome, name, notes, shrunk_from=shrunk_from))
-    ours = isinstance(outcome.error, SimulationError | CheckFailed | Broken)
-    raise outcome.error.with_traceback(trace or (None if ours else first))
+    is_our_error = isinstance(outcome.error, SimulationError | CheckFailed | Broken)
+    raise outcome.error.with_traceback(trace or (None if is_our_error else first))

@@ -113,7 +113,6 @@ class SimulatedCluster:
         self._link_faults = LinkFaults(self)
 
     def records(self) -> list[Fault]:
-        """Return all faults so far."""
         return self._injections.records()
 
     @property
@@ -255,8 +254,8 @@ class SimulatedCluster:
 
     def disconnect(self, name: str) -> Injection:
         if not (processes := self._processes([name])):
-            known = ", ".join(self._world.processes)
-            raise ValueError(f"there is no process {name!r}, only {known}")
+            names = ", ".join(self._world.processes)
+            raise ValueError(f"there is no process {name!r}, only {names}")
         return self._register("cut-copy", processes, processes[0].cut())
 
 

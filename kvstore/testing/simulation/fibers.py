@@ -114,11 +114,11 @@ async def _drive(loop: ProgramLoop, thread: Thread, function: Callable[[], T]) -
     return finished
 
 
-def _resume(greenlet: Any, how: Callable[..., Any], *args: object) -> Any:
+def _resume(greenlet: Any, switch: Callable[..., Any], *args: object) -> Any:
     greenlet.parent, loop = current_greenlet(), asyncio._get_running_loop()
     asyncio._set_running_loop(None)
     try:
-        return how(*args)
+        return switch(*args)
     finally:
         asyncio._set_running_loop(loop)
 

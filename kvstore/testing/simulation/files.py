@@ -32,7 +32,7 @@ LOCK_POLL_S: Final = 0.01
 
 
 class _Descriptors(dict[int, tuple[Incarnation, os.stat_result]]):
-    """Each descriptor's owner. Descriptors are reused, so the file's identity is stored too."""
+    """Maps descriptors to their owner and file. The file's `stat` detects a reused descriptor."""
 
     def add(self, descriptor: int) -> None:
         (incarnation := running().incarnation).singleton(_Files)
@@ -80,13 +80,13 @@ class _Files:
 def _lose_buffer(file: Any) -> None:
     if file.writable():
         descriptor = file.fileno()
-        kept, null = os.dup(descriptor), os.open(os.devnull, os.O_RDWR)
+        saved_fd, null = os.dup(descriptor), os.open(os.devnull, os.O_RDWR)
         try:
             os.dup2(null, descriptor)
             file.flush()
         finally:
-            os.dup2(kept, descriptor, inheritable=False)
-            os.close(kept)
+            os.dup2(saved_fd, descriptor, inheritable=False)
+            os.close(saved_fd)
             os.close(null)
 
 
@@ -164,7 +164,7 @@ def _at_exit(original: Function, function: Function, /, *args: Any, **kwargs: An
 
 
 def patches() -> Patches:
-    """Yield the replacements that note what a process opens and locks."""
+    """Yield the patches that track which files a process opens and locks."""
     tracking = partial(inside, in_imports=False)
     yield patching.function(io.open, tracking(_open))
     yield patching.function(os.open, tracking(_open_raw))

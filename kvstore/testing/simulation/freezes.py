@@ -57,7 +57,7 @@ class Trap:
 
 
 traps: Final[list[Trap]] = []
-"""The current run's traps. Clock reads are frequent, so they first test whether this is empty."""
+"""The current run's traps. Hot paths such as clock reads skip `freeze_point` if it is empty."""
 
 
 def set_trap(trap: Trap) -> Callable[[], None]:

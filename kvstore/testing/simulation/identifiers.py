@@ -69,14 +69,13 @@ def _create(original: Function, *args: Any, **kwargs: Any) -> Any:
 
 
 def patches() -> Patches:
-    """Yield the replacements in `uuid` and `tempfile`."""
     node = inside(lambda _: _MULTICAST_BIT | zlib.crc32(running().name.encode()))
     yield patching.function(uuid.getnode, node)
     yield patching.function(uuid.uuid1, inside(_uuid1))
     for name in ("uuid6", "uuid7"):
         if hasattr(uuid, name):
             yield patching.function(getattr(uuid, name), inside(_with_own_state))
-    tempfile.gettempdir()  # the first call draws a name
+    tempfile.gettempdir()  # warm its cache: the first call uses up a random name
     yield patching.function(_tempfile._get_candidate_names, inside(_names, in_imports=False))
     for create in (_tempfile._mkstemp_inner, tempfile.mkdtemp):
         yield patching.function(create, inside(_create, in_imports=False))

@@ -76,13 +76,12 @@ class Incarnation:
 
     def singleton(self, kind: Callable[[Incarnation], T]) -> T:
         """Return this incarnation's only instance of a class, and make it if there is none."""
-        part: T | None = self._singletons.get(kind)
-        if part is None:
-            part = self._singletons[kind] = kind(self)
-        return part
+        instance: T | None = self._singletons.get(kind)
+        if instance is None:
+            instance = self._singletons[kind] = kind(self)
+        return instance
 
     def tasks(self) -> list[Any]:
-        """Return the tasks of all its loops that have not ended."""
         return [task for loop in self.loops for task in loop.tasks]
 
     def exit(self) -> None:

@@ -33,7 +33,7 @@ class Contents:
         self.keys: list[bytes] = []
 
     def apply(self, revision: int, events: Iterable[tuple[KeyValue, bool]]) -> None:
-        """Move on to a revision. Each event says whether it deletes its key."""
+        """Apply a revision's events, each a (key-value, is_deletion) pair."""
         self.revision = revision
         for pair, deleted in events:
             if deleted and self.pairs.pop(pair.key, None) is not None:
@@ -135,7 +135,6 @@ class Invariants:
             self._fail(error)
 
     def stop(self) -> None:
-        """Remove all conditions."""
         self._always.clear()
         self._sometimes.clear()
 

@@ -62,8 +62,8 @@ class _HeldLocks(dict[Any, list[Thread]]):
 def has_just_taken(loop: ProgramLoop) -> bool:
     """Return whether the loop's process holds a `Lock` that it acquired at this virtual instant."""
     held = loop.incarnation.singleton(_HeldLocks)
-    taken = held.taken if held.taken_at == loop.world.now else ()
-    return any(_holders.get(lock) is loop.incarnation for lock in taken)
+    just_acquired = held.taken if held.taken_at == loop.world.now else ()
+    return any(_holders.get(lock) is loop.incarnation for lock in just_acquired)
 
 
 async def woken(key: object, timeout_s: float = math.inf) -> None:
@@ -209,7 +209,6 @@ def forget_waiters() -> None:
 
 
 def patches() -> Patches:
-    """Yield the patches for `Lock`, `RLock` and `SimpleQueue`."""
     for kind, acquire, release in (
         (_LOCK, _acquire_lock, _release_lock),
         (_RLOCK, _acquire_rlock, _release_rlock),

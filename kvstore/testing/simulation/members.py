@@ -36,7 +36,7 @@ from raft import Message
 ENDPOINTS: Final = ("127.0.0.1:2379", "127.0.0.1:22379", "127.0.0.1:32379")
 SAMPLE_S: Final = 0.5
 HEARTBEAT_MS: Final = 200
-"""Twice the default, with the default election timeout. Idle ticks are much of a seed's cost."""
+"""Twice the default, since idle ticks are much of a seed's cost. Elections keep their timeout."""
 _PEERS: Final = {f"m{number}": (f"http://m{number}",) for number in range(len(ENDPOINTS))}
 _CONFIG: Final = RandomConfig(unhurried=True, real_sizes=True, users=True)
 _MESSAGE_BYTES: Final = 64
@@ -73,11 +73,11 @@ class Links(Network):
         return {pair for pair, link in self._links.items() if link.cut}
 
     def longest_s(self) -> float:
-        """Return a time after which every message that has been sent has arrived."""
+        """Return an upper bound on the latency of any message sent so far."""
         return 1.0 + self._longest_s
 
     def send(self, messages: Sequence[Message]) -> None:
-        """Deliver messages without encoding them, which a program could not notice."""
+        """Deliver messages without encoding them. The program under test cannot tell."""
         for message in messages:
             from_, to = message.from_, message.to
             if self._faulty and (pair := self._faulty.get((from_, to))):
@@ -113,7 +113,6 @@ class Member:
 
     @property
     def active(self) -> bool:
-        """Whether it runs and is not paused."""
         return self.node.up and not self.node.paused
 
 
@@ -207,7 +206,7 @@ class Members(Observer):
             self.samples.append(Sample(self._now(), {node.name: fields}))
 
     def published(self, node: Node, revision: int, events: list[Event]) -> None:
-        if revision > self._revision:  # the first member to apply it
+        if revision > self._revision:  # record a revision only the first time it is applied
             self._revision, now = revision, self._now()
             pairs = [(KeyValue.FromString(e[2]), e[0] != EventMessage.PUT) for e in events]
             for pair, deleted in pairs:

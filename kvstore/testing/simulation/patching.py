@@ -30,7 +30,7 @@ def enclose({cells}):
         return target(*args, **kwargs)
     return trampoline
 """
-"""The branch that never runs makes the cells free variables of the trampoline."""
+"""Source of a forwarding function. `if False` gives it the closure cells of the one it replaces."""
 
 
 def inside(virtual: Function, *, in_imports: bool = True) -> Wrap:

@@ -60,7 +60,7 @@ def pytest_configure(config: pytest.Config) -> None:
 
 @pytest.hookimpl(optionalhook=True)
 def pytest_configure_node(node: Any) -> None:
-    """All of xdist's workers begin at the same random seed."""
+    """Pass the first seed to an xdist worker, so that all workers share a random start."""
     node.workerinput[SECTION] = node.config.stash[_FIRST_SEED]
 
 
@@ -92,7 +92,7 @@ def pytest_runtest_call(item: pytest.Item) -> Generator[None, Any, None]:
 
 
 def _show(config: pytest.Config, text: str) -> None:
-    """Write after pytest's own progress, and move the cursor back."""
+    """Show progress after pytest's own, then move the cursor back so that it gets overwritten."""
     manager = config.pluginmanager
     terminal, capture = manager.get_plugin("terminalreporter"), manager.get_plugin("capturemanager")
     if terminal is None or capture is None or not terminal.isatty or os.getenv("TERM") == "dumb":

@@ -23,7 +23,7 @@ if TYPE_CHECKING:
 MAX_LINES: Final = 10_000
 LINE_CHARACTERS: Final = 4096
 START_S: Final = 0.005
-"""Longest time until a process has started."""
+"""The maximum random delay before a new process begins to run."""
 
 
 class Process:
@@ -101,7 +101,7 @@ class Process:
         def main() -> None:
             __tracebackhide__ = True
             try:
-                if asyncio.isfuture(result := self.function()):  # as asyncio.gather returns
+                if asyncio.isfuture(result := self.function()):  # such as asyncio.gather()'s
                     result = result.get_loop().run_until_complete(result)
             except BaseException as error:
                 ended.set_exception(error)
@@ -140,7 +140,7 @@ class Process:
         self.exits.sort(key=lambda end: end.time)
 
     def kill(self, how: str = "was killed") -> None:
-        """End the present incarnation at once. What it has sent still arrives."""
+        """Kill the current incarnation immediately. Requests already sent still arrive."""
         incarnation = self.loop.incarnation
         if self.pauses:
             incarnation.failures.paused_s += self._world.loop.now - self._paused_at
@@ -182,7 +182,7 @@ class Process:
         return resume
 
     def cut(self) -> Callable[[], None]:
-        """Hold back its traffic, as a partition does; return the function that reconnects it."""
+        """Hold back the process's traffic, like a partition; return a function that reconnects."""
         self._cuts += 1
 
         def reconnect() -> None:
@@ -199,12 +199,11 @@ class Process:
             deliver()
 
     def dial(self, target: str) -> Link:
-        """Return a new connection of the running incarnation."""
+        """Return a new connection from the running incarnation to the member at `target`."""
         node = self._world.members.at(target)
         return Link(self._world.proxy, running(), node, self._transmit, self._calls)
 
     def write(self, text: str, *, stderr: bool) -> None:
-        """Record output."""
         *lines, rest = (self._partial_lines[stderr] + text).split("\n")
         self._partial_lines[stderr] = rest[:LINE_CHARACTERS]
         now = self._world.now_ns

@@ -52,7 +52,7 @@ class Proxy(Control):
         self.loop.enter(undo)
 
     def refuse(self, connection: Connection, method: str) -> None:
-        """Record a call that did not get as far as the proxy."""
+        """Record a call whose connection was refused."""
         assert self._shared.recorder is not None
         record = Record(self._shared.recorder, connection.caller, connection.member, method)
         record.finish(Status(Code.UNAVAILABLE, "connection refused"))
@@ -60,7 +60,6 @@ class Proxy(Control):
     def start(
         self, link: Link, head: Head, client_side: Stream, member_side: Stream
     ) -> asyncio.Task[None]:
-        """Begin to forward a call."""
         return self.loop.create_task(
             Call(self._shared, link.connection, head, client_side, member_side).run()
         )
@@ -107,14 +106,13 @@ class Link:
         on_response: Callable[[bytes], None],
         on_end: Callable[[Status], None],
     ) -> Sender:
-        """Begin a call. With `wait`, it does not fail while the port is closed."""
+        """Begin a call. `wait` is gRPC's wait_for_ready: retry while the port is closed."""
         member_side = _MemberSide(self, path, min(timeout_s or 0.0, _MAX_TIMEOUT_S))
         fields = [(key.encode(), value.encode()) for key, value in tuple(metadata)]
         head = Head([(b":method", b"POST"), (b":path", path.encode()), _GRPC, *fields])
         return Sender(self, head, member_side, wait, on_response, on_end)
 
     def reset(self) -> None:
-        """Break the connection."""
         for call in [call for call, link in self.calls.items() if link is self]:
             call.to_client(partial(call.on_end, _SOCKET_CLOSED))
             call.abandon()
@@ -162,7 +160,6 @@ class Sender(Stream):
     # The client.
 
     def write(self, message: bytes, *, last: bool) -> None:
-        """Send a request."""
 
         def arrive() -> None:
             self.deliver(_framed(message))
@@ -172,7 +169,7 @@ class Sender(Stream):
         self._to_proxy(arrive)
 
     def finish(self) -> None:
-        """Send no more requests."""
+        """Half-close the stream: no more requests will follow."""
         self._to_proxy(partial(self.deliver, End()))
 
     def cancel(self) -> None:

@@ -23,7 +23,7 @@ _SHARED_TYPES: Final = (type, types.ModuleType, types.CodeType)
 
 
 def disarm(objects: Iterable[object], shared: object) -> None:
-    """Let objects, and all that they hold, be freed without their finalizers.
+    """Disable the finalizers of `objects` and of everything reachable from them.
 
     Args:
         shared: the root of the objects that outlive the process, such as its arguments.
@@ -32,8 +32,8 @@ def disarm(objects: Iterable[object], shared: object) -> None:
     _reachable([shared], seen)
     finalizable = [each for each in _reachable(objects, seen) if _has_finalizer(each)]
     if not all(type(each) is types.CoroutineType for each in finalizable):
-        of_this_run = set(map(id, gc.get_objects()))  # gc.freeze hides all older objects
-        finalizable = [each for each in finalizable if id(each) in of_this_run]
+        new_ids = set(map(id, gc.get_objects()))  # gc.freeze hides all older objects
+        finalizable = [each for each in finalizable if id(each) in new_ids]
     skip_finalizers(finalizable)
 
 
@@ -43,13 +43,13 @@ def end_greenlets(greenlets: list[Any], shared: object) -> None:
     codes = {id(frame.f_code): frame.f_code for frame in frames}
     # No variable refers to a `with` block's manager, so find the objects whose refcount drops.
     objects = gc.get_objects()
-    before = list(map(sys.getrefcount, objects))
+    refcounts = list(map(sys.getrefcount, objects))
     with without_handlers(codes.values()):
         for each in greenlets:
             each.parent = sys.modules["greenlet"].getcurrent()
-            with contextlib.suppress(RuntimeError):  # of a task that ends outside its loop
+            with contextlib.suppress(RuntimeError):  # raised by a task that ends outside its loop
                 each.throw()
-    released = list(map(operator.lt, map(sys.getrefcount, objects), before))
+    released = list(map(operator.lt, map(sys.getrefcount, objects), refcounts))
     disarm([*frames, *compress(objects, released)], shared)
 
 

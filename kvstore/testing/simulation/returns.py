@@ -1,4 +1,4 @@
-"""Tells a function that returns nothing from one that has computed None.
+"""Distinguishes a function with no return value from one that returns a computed None.
 
 Both give the caller the same object, so the call is profiled. A profile function sees where each
 function returns, and the bytecode says where the value at that instruction came from. Coverage and
@@ -74,15 +74,15 @@ def _profiled(
     function: Callable[..., T],
     *arguments: object,
 ) -> T:
-    before: Any = sys.getprofile()
+    old_profiler: Any = sys.getprofile()
     sys.setprofile(on_event)
     try:
         return function(*arguments)
     finally:
-        if before is None or callable(before):
-            sys.setprofile(before)
+        if old_profiler is None or callable(old_profiler):
+            sys.setprofile(old_profiler)
         else:
-            before.enable()  # cProfile, on Python 3.11
+            old_profiler.enable()  # cProfile, on Python 3.11
 
 
 def _call(function: Callable[[Any], object], argument: object) -> object:
@@ -98,7 +98,7 @@ def _is_procedure(function: object) -> bool:
 
 
 class _Origins:
-    """Finds out whether `_call` returns nothing."""
+    """A profile hook that tracks whether the None from `_call` means "no return value"."""
 
     def __init__(self) -> None:
         self.returned_nothing = False
@@ -119,8 +119,8 @@ class _Origins:
             self.returned_nothing = bool(is_nothing)
         elif is_nothing is not None and (caller := frame.f_back):
             # A finalizer can run at the same offset, and must not hide a computed None.
-            known = self._calls[caller]
-            known[caller.f_lasti] = is_nothing and known.get(caller.f_lasti, True)
+            caller_calls = self._calls[caller]
+            caller_calls[caller.f_lasti] = is_nothing and caller_calls.get(caller.f_lasti, True)
 
 
 @lru_cache(maxsize=1024)
@@ -139,13 +139,13 @@ def _returns_nothing(
         return None
     if any(is_empty and body.passes_on(body.index(call), end) for call, is_empty in calls):
         return True
-    if code.co_name == "<lambda>":  # `... else None` is its only way to return nothing
+    if code.co_name == "<lambda>":  # a lambda can only return nothing with `... else None`
         return body.chooses_none(end, {body.index(call) for call, _ in calls})
     return body.has_no_value(end)
 
 
 class _ValueLocations(NamedTuple):
-    """Where a value is: at these distances from the top of the stack, and in these variables."""
+    """The stack slots (counted from the top) and local variables that hold a tracked value."""
 
     slots: frozenset[int]
     variables: frozenset[str]
@@ -157,9 +157,9 @@ class _ValueLocations(NamedTuple):
             return self._replace(slots=frozenset(swapped.get(s, s) for s in self.slots))
         if "_FAST" in name:
             return self._after_access(name, operand)
-        growth = dis.stack_effect(instruction.opcode, instruction.arg, jump=jump)
+        effect = dis.stack_effect(instruction.opcode, instruction.arg, jump=jump)
         lowest = 0 if name.startswith(_NO_RESULT) else 1  # a result overwrites the top
-        return self._replace(slots=self._moved(growth, lowest))
+        return self._replace(slots=self._moved(effect, lowest))
 
     def _after_access(self, name: str, operand: str | tuple[str, str]) -> _ValueLocations:
         """Load, store or delete variables. From Python 3.13 on, one instruction can do two."""
@@ -175,20 +175,18 @@ class _ValueLocations(NamedTuple):
                 )
         return locations
 
-    def _moved(self, growth: int, lowest: int = 0) -> frozenset[int]:
-        return frozenset(slot + growth for slot in self.slots if slot + growth >= lowest)
+    def _moved(self, effect: int, lowest: int = 0) -> frozenset[int]:
+        return frozenset(slot + effect for slot in self.slots if slot + effect >= lowest)
 
 
 class _Body:
-    """The instructions of a function."""
-
     def __init__(self, code: CodeType) -> None:
         bytecode: Any = dis.Bytecode(code)
         self.instructions: list[dis.Instruction] = list(bytecode)
         self._handlers = bytecode.exception_entries
 
     def index(self, offset: int) -> int:
-        """Return which instruction has an offset, which may point into its inline cache."""
+        """Return the index of the instruction whose code or inline cache contains `offset`."""
         return bisect.bisect_right(self.instructions, offset, key=lambda each: each.offset) - 1
 
     def has_no_value(self, end: int) -> bool:
@@ -196,13 +194,14 @@ class _Body:
         source, *others = (self.instructions[index] for index in self._sources(end))
         if others or not _is_none(source):
             return False
-        # From Python 3.12 on, `return x if c else None` has two returns. One spans the statement.
+        # From Python 3.12 on, `return x if c else None` compiles to two returns. Its None counts as
+        # computed, and is recognized by lying within the other return's source range.
         return not any(
             other.opname == "RETURN_VALUE"
-            and not _is_none(before)
-            and before.opname != "POP_TOP"  # after leaving a `with`, a return spans all of it
+            and not _is_none(old_profiler)
+            and old_profiler.opname != "POP_TOP"  # after leaving a `with`, a return spans all of it
             and _is_inside(source, other)
-            for before, other in pairwise(self.instructions)
+            for old_profiler, other in pairwise(self.instructions)
         )
 
     def chooses_none(self, end: int, calls: set[int]) -> bool:
@@ -222,15 +221,15 @@ class _Body:
                 yield index - 1 if each.opname == "JUMP_FORWARD" else index
 
     def passes_on(self, call: int, end: int) -> bool:
-        """Return whether a return gets the result of a call, on every path between them."""
+        """Return whether every path from instruction `call` to `end` returns that call's result."""
         if not self.instructions[call].opname.startswith("CALL"):
             return False
         seen = {(call + 1, _ValueLocations(frozenset({0}), frozenset()))}
         pending = list(seen)
         while pending:
-            following = set(self._successors(*pending.pop())) - seen
-            seen |= following
-            pending += following
+            successors = set(self._successors(*pending.pop())) - seen
+            seen |= successors
+            pending += successors
         arrivals = [locations for index, locations in seen if index == end]
         return bool(arrivals) and all(0 in locations.slots for locations in arrivals)
 
@@ -256,5 +255,5 @@ def _is_inside(inner: dis.Instruction, outer: dis.Instruction) -> bool:
     line, _, column, _ = inner.positions or dis.Positions()
     first_line, last_line, first_column, end_column = outer.positions or dis.Positions()
     if None in (line, column, first_line, last_line, first_column, end_column):
-        return line == first_line  # python -X no_debug_ranges
+        return line == first_line  # no columns under python -X no_debug_ranges
     return (first_line, first_column) < (line, column) < (last_line, end_column)

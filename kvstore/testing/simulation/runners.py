@@ -118,7 +118,8 @@ def _all_tasks(original: Function, loop: Any = None) -> Any:
 
 
 def _get_running_loop() -> Any:
-    """Return the loop even in a sync main thread, unless the caller probes for one in a `try`."""
+    """Like asyncio's, but let a blocking main function get the loop. Inside a `try` it still
+    raises, since libraries use that error to detect blocking code."""
     if (loop := asyncio._get_running_loop()) is not None:
         return loop
     if fibers.in_fiber() and not fibers.this_thread(running()).number:
@@ -135,7 +136,6 @@ def _fail_gathering(original: Function, future: asyncio.Future[Any], error: Base
 
 
 def patches() -> Patches:
-    """Yield the replacements in asyncio."""
     events: Any = asyncio.events
     get_policy = getattr(events, "_get_event_loop_policy", None) or events.get_event_loop_policy
     yield patching.function(get_policy, inside(lambda _: _Policy(), in_imports=False))

@@ -72,7 +72,7 @@ def _read_clock(loop: ProgramLoop) -> float:
 
 
 def _clock(start_s: float) -> Wrap:
-    """Like `inside`, but with fewer calls: clocks are read ten thousand times in a run."""
+    """Patch a clock. This inlines `inside`, as clocks are read ten thousand times in a run."""
     return lambda real: (
         lambda: real() if (loop := current()) is None else start_s + _read_clock(loop)
     )
@@ -122,8 +122,8 @@ def _start_thread(_: Function, thread: threading.Thread) -> None:
 
 def _seed(original: Function, *args: Any, **kwargs: Any) -> None:
     """Supply a deterministic seed where `Random.seed` would use the system's entropy."""
-    receiver, given = args[0], args[1] if args[1:] else kwargs.get("a")
-    if given is None:
+    receiver, seed = args[0], args[1] if args[1:] else kwargs.get("a")
+    if seed is None:
         original(receiver, running().random_source.getrandbits(128))
     else:
         original(*args, **kwargs)
@@ -225,8 +225,8 @@ class Sandbox:
         for owner, name, wrap in (*_methods(), adopt):
             stack.enter_context(patching.method(owner, name, wrap))
         stack.enter_context(mock.patch.object(runtime.Threads, "__new__", _new_runtime))
-        for part in (threads, locks, executors, runners, files, identifiers):
-            for patch in part.patches():
+        for module in (threads, locks, executors, runners, files, identifiers):
+            for patch in module.patches():
                 stack.enter_context(patch)
 
     def _in_this_process(self, original: Function, connection: Connection) -> Any:
@@ -236,7 +236,7 @@ class Sandbox:
 
     @contextmanager
     def seeded(self, seed: int) -> Iterator[None]:
-        """Give a run the same state, whichever runs came before it."""
+        """Seed all random generators for one run, and clear the run's global state afterwards."""
         for name, generator in self._generators.items():
             generator.seed(f"{seed}/{name}")
         try:
@@ -249,7 +249,7 @@ class Sandbox:
 
 
 def _by_name(generators: list[random.Random]) -> dict[str, random.Random]:
-    """Key each generator by the global that holds it, which is stable in a replay, or by number."""
+    """Key each generator by its global variable's name (stable in a replay), or else by number."""
     names: dict[int, str] = {}
     for module_name, module in sorted(sys.modules.items()):
         for name, value in list(getattr(module, "__dict__", {}).items()):

@@ -33,7 +33,7 @@ __tracebackhide__ = True
 MAX_UNTOUCHED: Final = 10
 """The search fails after this many consecutive seeds in which no fault affects the program."""
 PROGRESS_DELAY_S: Final = 2.0
-"""A search shows its progress after this time."""
+"""How long a search runs before it starts to show its progress."""
 
 
 def simulate(
@@ -68,7 +68,7 @@ def simulate(
     for name, seconds in (("timeout_s", timeout_s), ("patience_s", patience_s)):
         if isinstance(seconds, str | None) or not 0 < seconds < math.inf:
             raise ValueError(f"{name}: expected a number above 0, not {seconds!r}")
-    parsed = parse_users(users or {})
+    parsed_users = parse_users(users or {})
     try:
         allowed = rules.known(allow)
     except ValueError as error:
@@ -83,20 +83,20 @@ def simulate(
 
         @functools.wraps(function)
         def test(*args: Any, **kwargs: Any) -> None:
-            given = signature.bind(*args, **kwargs).arguments
+            fixtures = signature.bind(*args, **kwargs).arguments
             call: Callable[..., Awaitable[object]] = function
-            refuse_real_times(given)
+            refuse_real_times(fixtures)
             with _sandboxed() as (sandbox, watchdog):
                 runs = Test(
-                    body=functools.partial(_call, call, given),
+                    body=functools.partial(_call, call, fixtures),
                     timeout_s=timeout_s,
-                    users=parsed,
+                    users=parsed_users,
                     strict=strict,
                     allowed=allowed,
                     patience_s=patience_s,
                     sandbox=sandbox,
                     watchdog=watchdog,
-                    caplog=given.get("caplog"),
+                    caplog=fixtures.get("caplog"),
                 )
                 search = _Search(runs, function.__name__)
                 if replay := os.environ.get(explain.REPLAY):
@@ -114,8 +114,8 @@ def _listed(seeds: int | list[int]) -> list[int]:
     return [seeds] if isinstance(seeds, int) else seeds
 
 
-def _call(function: Callable[..., Awaitable[object]], given: Mapping[str, Any], sim: Any) -> Any:
-    return function(**given, sim=sim)
+def _call(function: Callable[..., Awaitable[object]], fixtures: Mapping[str, Any], sim: Any) -> Any:
+    return function(**fixtures, sim=sim)
 
 
 @contextlib.contextmanager
@@ -143,7 +143,7 @@ class _Search:
         self._began = self._shown_at = time.monotonic()
 
     def run(self, seeds: int | list[int]) -> None:
-        """Try the failure that was saved, and then the seeds."""
+        """Replay the failure cached by the last pytest run, if any, and then try the seeds."""
         self._settings.searches += 1
         try:
             notes = self._try_saved()
@@ -169,7 +169,7 @@ class _Search:
         if isinstance(seeds, int):
             target = options.seeds or (math.inf if options.seconds else seeds)
             numbers: Iterator[int] = itertools.count(options.first_seed)
-        else:  # a list keeps its seeds, whatever pytest's options say
+        else:  # an explicit list of seeds overrides pytest's options
             target, numbers = math.inf, iter(seeds)
         end = self._began + (options.seconds or math.inf if isinstance(seeds, int) else math.inf)
         results = workers.results(

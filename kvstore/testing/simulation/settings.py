@@ -1,4 +1,4 @@
-"""How pytest wants a simulated test to be run. Every pytest run loads this small module."""
+"""The pytest options for `simulate`. Keep this module small: every pytest run imports it."""
 
 from __future__ import annotations
 
@@ -45,7 +45,6 @@ def current() -> Settings:
 
 @contextlib.contextmanager
 def using(settings: Settings) -> Iterator[Settings]:
-    """Make settings the current ones."""
     _in_use.append(settings)
     try:
         yield settings

@@ -26,7 +26,7 @@ def shrink(failed: Outcome, run: Callable[[Plan], Outcome]) -> Outcome:
 
 
 def _smaller(failed: Outcome) -> Iterator[Plan]:
-    begun, seed = failed.steps[::-1], failed.plan.seed  # the last ones are the likeliest causes
+    begun, seed = failed.steps[::-1], failed.plan.seed  # latest first: the likeliest causes
     for subset in _subsets(begun):
         yield Plan(seed, frozenset(subset), failed.plan.variant)
     for variant in range(1, MAX_RUNS) if len(begun) > FEW_STEPS else ():
@@ -35,7 +35,7 @@ def _smaller(failed: Outcome) -> Iterator[Plan]:
 
 
 def _subsets(begun: Sequence[Step]) -> Iterator[Sequence[Step]]:
-    """Yield single steps, then the steps without ever smaller chunks, then pairs."""
+    """Yield candidates: single steps, all but one chunk (halving its size), then pairs."""
     if len(begun) > 1:
         yield from combinations(begun[:12], 1)
     size = len(begun)

@@ -17,7 +17,7 @@ from kvstore.testing.simulation.trial import Outcome
 from kvstore.text.words import count, printable, quoted
 
 _ROUTINE_METHODS: Final = ("Check", "Status", "MemberList", "Authenticate")
-"""Calls that clients make by themselves."""
+"""Calls that client libraries make automatically, which do not count as the program's work."""
 _FAULT_CODES: Final = ("UNAVAILABLE", "DEADLINE_EXCEEDED", "CANCELLED")
 
 
@@ -73,13 +73,13 @@ class Work:
     def _count_locks(self, history: KeyHistory) -> set[bytes]:
         """Count the lock acquisitions, and return the keys of all locks."""
         keys = {v.change.key for v in history.in_order if _is_lock(history, v.change)}
-        plain = sorted(key for key in history.versions if key not in keys)
+        plain_keys = sorted(key for key in history.versions if key not in keys)
         for lock, handovers in history.handovers.items():
             holders = [each.holder for each in handovers if each.holder and each.holder.key in keys]
             if holders:
                 self.queued.add(lock)
                 # Clients wait for every older key under a lock's name, with a lease or without.
-                others = [history.versions[key] for key in _with_prefix(plain, lock + b"/")]
+                others = [history.versions[key] for key in _with_prefix(plain_keys, lock + b"/")]
                 lasting = [v[0].change.revision for v in others if v[-1].change.value is not None]
                 blocked_from = min(lasting, default=float("inf"))
                 self.locks += sum(holder.since.revision < blocked_from for holder in holders)

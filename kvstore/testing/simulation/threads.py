@@ -69,9 +69,9 @@ def _begin(thread: Thread, local: Any) -> None:
         referents = gc.get_referents(
             local
         )  # its type, then the arguments, then its own dictionaries
-        at = max(index for index, each in enumerate(referents) if type(each) is tuple)
-        keywords = [each for each in referents[at + 1 :][:1] if _are_keywords(each)]
-        type(local).__init__(local, *referents[at], **(keywords[0] if keywords else {}))
+        args_index = max(index for index, each in enumerate(referents) if type(each) is tuple)
+        keywords = [each for each in referents[args_index + 1 :][:1] if _are_keywords(each)]
+        type(local).__init__(local, *referents[args_index], **(keywords[0] if keywords else {}))
 
 
 def _are_keywords(value: Any) -> bool:
@@ -112,7 +112,6 @@ def _delete(original: Function, local: Any, name: str) -> None:
 
 
 def patches() -> Patches:
-    """Yield the replacements in `threading`."""
     for identify in (_thread.get_ident, _thread.get_native_id):
         yield patching.function(identify, _patch_thread_id)
     yield patching.function(threading.current_thread, inside(_current_thread))

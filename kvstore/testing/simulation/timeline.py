@@ -99,7 +99,7 @@ def _rows(log: Log, versions: Sequence[Version], cited: set[Call]) -> list[_Row]
 
 
 def _gap(entries: Sequence[Entry]) -> str:
-    """Count the entries that are left out. Writes count apart, since they change the store."""
+    """Summarize omitted entries by kind. Writes are counted separately: they change the store."""
     nouns = Counter(_noun(entry) for entry in entries)
     return f"({', '.join(count(number, noun) for noun, number in nouns.items())} left out)"
 

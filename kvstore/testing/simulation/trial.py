@@ -66,16 +66,16 @@ class Plan:
     variant: int = 0
 
     def __str__(self) -> str:
-        spelled = "all" if self.steps is None else steps.spell(self.steps)
-        return f"{self.seed}{f'.{self.variant}' if self.variant else ''}:{spelled}"
+        steps_text = "all" if self.steps is None else steps.spell(self.steps)
+        return f"{self.seed}{f'.{self.variant}' if self.variant else ''}:{steps_text}"
 
     @staticmethod
     def parse(text: str) -> tuple[Plan, str]:
         """Return the plan in "SEED[:STEPS[:DIGEST]]", and the digest. Raises ValueError."""
-        if not (found := _PLAN.fullmatch(text.strip())):
+        if not (match := _PLAN.fullmatch(text.strip())):
             raise ValueError(f"expected a seed, or what a failed test has printed, not {text!r}")
-        seed, variant, spelled, digest = found.groups("")
-        chosen = None if spelled in ("", "all") else frozenset(steps.parse(spelled))
+        seed, variant, steps_text, digest = match.groups("")
+        chosen = None if steps_text in ("", "all") else frozenset(steps.parse(steps_text))
         if chosen:
             chosen = frozenset(Step(number, "".join(known(name))) for number, name in chosen)
         return Plan(int(seed), chosen, int(variant or 0)), digest
@@ -103,7 +103,7 @@ class Outcome:
 
     @property
     def drawn(self) -> Plan:
-        """The plan that names the faults, so that it means the same in a later release."""
+        """The plan with each fault named, so that a later release replays the same faults."""
         return Plan(self.plan.seed, frozenset(self.steps), self.plan.variant)
 
     @property
@@ -147,7 +147,6 @@ class Test:
         return replace(outcome, verdict=verdict)
 
     def judge(self, recording: Recording, control: Recording | None = None) -> Verdict:
-        """Apply the checks to a recording."""
         return judge(
             recording,
             strict=self.strict,
@@ -171,10 +170,10 @@ class Test:
 
     @contextlib.contextmanager
     def _variables(self) -> Iterator[None]:
-        given = {"ETCDCTL_ENDPOINTS": ",".join(ENDPOINTS)}
+        env = {"ETCDCTL_ENDPOINTS": ",".join(ENDPOINTS)}
         if self.users:
-            given["ETCDCTL_USER"] = f"{ROOT}:{self.users[ROOT].password}"
-        with mock.patch.dict(os.environ, child_environment(given, under_test=True), clear=True):
+            env["ETCDCTL_USER"] = f"{ROOT}:{self.users[ROOT].password}"
+        with mock.patch.dict(os.environ, child_environment(env, under_test=True), clear=True):
             yield
 
 
@@ -212,7 +211,7 @@ class _Trial:
         except BaseException as raised:
             if raised is not loop.failure:
                 raise
-        # Once a test that is not strict has passed, its processes run on only for the checks.
+        # After a non-strict test has passed, ignore errors: processes run only for the checks.
         error = None if self._passed and not self._test.strict else loop.failure
         if error is not None:
             (world.culprit or test).blame(error)
@@ -246,7 +245,7 @@ class _Trial:
             await test.body(WithoutFaults(world, self._cluster, self._chaos, test.users))
         except (asyncio.CancelledError, GeneratorExit, KeyboardInterrupt):
             raise
-        except BaseException:  # It may assert a fault's effect, and pytest.fail is no Exception.
+        except BaseException:  # the test may fail without faults; pytest.fail is no Exception
             pass
         world.invariants.stop()
         self._returned.append(Exit(world.now_ns, "returned"))

@@ -15,7 +15,7 @@ from kvstore.client import errors
 from kvstore.testing.world.loop import Loop
 
 GRACE_S: Final = 1.0
-"""A process that is killed this soon after a task has failed may have been about to await it."""
+"""How long a process has to await a failed task. If it is killed sooner, the error is ignored."""
 FAULT_GRACE_S: Final = 30.0
 """`GRACE_S` for an error that faults cause, since faults also delay the process's other awaits."""
 FAULT_ERRORS: Final = (
@@ -56,8 +56,8 @@ class Failures:
         return _FailureTime(self._world.now, self._world.now - self.paused_s)
 
     def _all(self) -> list[tuple[BaseException | None, _FailureTime]]:
-        kept = [(f._exception, at) for f, at in self._futures.items() if f._log_traceback]
-        return [*kept, *self._jobs.values()]
+        unretrieved = [(f._exception, at) for f, at in self._futures.items() if f._log_traceback]
+        return [*unretrieved, *self._jobs.values()]
 
     def age_s(self, error: BaseException) -> float:
         """Return how long ago an unretrieved exception was raised; 0 for any other."""
@@ -74,7 +74,7 @@ class Failures:
             self._jobs[future] = error, self._now()
 
     def mark_retrieved(self, future: object) -> None:
-        """Forget a future of `add_job`."""
+        """Forget a future recorded by `add_job`, since its exception has been retrieved."""
         self._jobs.pop(future, None)
 
     def unretrieved_error(self, *, killed: bool = False) -> BaseException | None:

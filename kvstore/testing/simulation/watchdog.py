@@ -16,7 +16,7 @@ from kvstore.testing.simulation.frames import is_user_code, suspended, user_line
 from kvstore.testing.simulation.world import World
 
 BUSY_S: Final = 10
-"""Real seconds for which a program may keep virtual time from passing."""
+"""How many real seconds a program may run without waiting before it counts as stuck."""
 _SIGNAL: Final = signal.SIGURG
 _RUN_READY: Final = ProgramLoop._run_ready.__code__
 _DEBUGGERS: Final = ("bdb", "pydevd", "_pydevd_bundle")
@@ -43,7 +43,7 @@ class Watchdog:
         if threading.current_thread() is not threading.main_thread():
             yield
             return
-        before = signal.signal(_SIGNAL, self._interrupt)
+        old_handler = signal.signal(_SIGNAL, self._interrupt)
         thread = threading.Thread(target=self._watch, name="kvstore.simulate", daemon=True)
         thread.start()
         try:
@@ -51,14 +51,14 @@ class Watchdog:
         finally:
             self._ended.set()
             thread.join()
-            signal.signal(_SIGNAL, before)
+            signal.signal(_SIGNAL, old_handler)
 
     def _watch(self) -> None:
-        last, idle = None, 0  # counting waits ignores the time in which the machine was suspended
+        last, stuck_polls = None, 0  # count polls, not time, in case the machine is suspended
         while not self._ended.wait(BUSY_S / 10):
-            now = self._position()
-            last, idle = now, idle + 1 if now and now == last else 0
-            if idle >= 10:
+            position = self._position()
+            last, stuck_polls = position, stuck_polls + 1 if position and position == last else 0
+            if stuck_polls >= 10:
                 signal.pthread_kill(threading.main_thread().ident or 0, _SIGNAL)
 
     def _position(self) -> object:
@@ -92,5 +92,5 @@ def stacks(world: World) -> str:
 
 
 def _formatted(frames: list[FrameType]) -> str:
-    own = [frame for frame in frames if is_user_code(frame.f_code.co_filename)]
-    return "".join(traceback.StackSummary.extract((f, f.f_lineno) for f in own).format())
+    user_frames = [frame for frame in frames if is_user_code(frame.f_code.co_filename)]
+    return "".join(traceback.StackSummary.extract((f, f.f_lineno) for f in user_frames).format())

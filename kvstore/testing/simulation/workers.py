@@ -23,7 +23,7 @@ from kvstore.testing.simulation.tally import Result
 from kvstore.testing.simulation.trial import Plan, Test
 
 FINISH_S: Final = 30.0
-"""Time for a process to finish a seed that is no longer needed, and so to remove its files."""
+"""How long to let a worker finish a seed that is no longer needed, so that it cleans up."""
 
 
 @dataclass(slots=True)
@@ -46,20 +46,20 @@ def results(
         return
     children: dict[Connection, BaseProcess] = {}
     busy: dict[Connection, _Job] = {}
-    started: deque[_Job] = deque()
+    jobs: deque[_Job] = deque()
     try:
         while True:
-            while len(busy) < processes and len(started) < needed():
+            while len(busy) < processes and len(jobs) < needed():
                 if (seed := next(seeds, None)) is None:
                     break
                 idle = (each for each in children if each not in busy)
                 worker = next(idle, None) or _fork(test, children)
                 worker.send(seed)
-                started.append(busy.setdefault(worker, _Job(seed)))
-            if not started:
+                jobs.append(busy.setdefault(worker, _Job(seed)))
+            if not jobs:
                 return
-            if (result := started[0].result) is not None:
-                job = started.popleft()
+            if (result := jobs[0].result) is not None:
+                job = jobs.popleft()
                 if isinstance(result, str):
                     raise SimulationError(
                         f"the process for seed {job.seed} could not run it: {result}"
@@ -70,7 +70,7 @@ def results(
             for worker in [each for each in busy if each in ready]:
                 job = busy.pop(worker)
                 job.result = _receive(worker)
-                if isinstance(job.result, str):  # the search will end there
+                if isinstance(job.result, str):  # a worker failed, so start no more seeds
                     seeds = iter(())
     finally:
         _end(children)

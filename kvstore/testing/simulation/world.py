@@ -1,4 +1,4 @@
-"""Everything that one run consists of, and what it has recorded."""
+"""The members, proxy, processes and recorder of one simulated run."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ from kvstore.testing.simulation.relay import Proxy
 from kvstore.testing.world.loop import Loop
 
 FIRST_PID: Final = 5_000_000
-"""Above any real pid, so that a client created at import time treats each process as a fork."""
+"""The first simulated pid. It exceeds real pids, so a client made at import time sees a fork."""
 
 
 class World:
@@ -40,7 +40,6 @@ class World:
         self.members.on_revision = self.invariants.evaluate
 
     def start(self) -> None:
-        """Start the members, and wait until they serve."""
         self.members.start()
         self._began = self.loop.now
 

@@ -60,7 +60,6 @@ class SimHandle:
         return self.is_cancelled
 
     def when(self) -> float:
-        """Return the time at which a timer is due."""
         return self.time
 
     def run(self) -> None:
@@ -124,7 +123,7 @@ class SimThread(Executor):
         return bool(self._jobs)
 
     def submit(self, fn: Callable[..., T], /, *args: Any, **kwargs: Any) -> Future[T]:
-        """Run all queued jobs and then `fn`, at once, for a caller that blocks on the result."""
+        """Synchronously run all queued jobs and then `fn`, for a caller that blocks on it."""
         self.interrupted = bool(self._jobs)
         while self._jobs:
             self._run_first()
@@ -378,7 +377,6 @@ class SimEventLoop(asyncio.AbstractEventLoop):
         self.enter(do_nothing)
 
     def open_tasks(self) -> int:
-        """Return the number of tasks that have not ended."""
         return sum(not task.done() for task in self._tasks)
 
     def unretrieved_error(self) -> BaseException | None:

@@ -30,7 +30,7 @@ class Segment:
 
 
 class DiskFailed(Exception):
-    """A write or sync failed: the member must end (it never tries again)."""
+    """A write or fsync failed. The member must exit, and never retries."""
 
 
 class Disk:
@@ -39,7 +39,7 @@ class Disk:
     def __init__(self, start: LogState) -> None:
         """Make a log that begins with `start`, as `Wal.create` does."""
         self.write_s = 0.002
-        """Mean time of a group's write."""
+        """The mean duration of one group commit."""
         self.stuck_until = 0.0
         """All writes stall until this time."""
         self.may_finish = True
@@ -67,7 +67,7 @@ class Disk:
             del self._segments[0]
 
     def recover(self) -> Recovered:
-        """Read the log back, as at a start."""
+        """Read the log back, as a starting member does."""
         start = self._segments[0].start
         log = Replay(state=replace(start), base_index=start.last_index, base_term=start.last_term)
         for segment in self._segments:
@@ -88,7 +88,7 @@ class Disk:
         """Release any files at the end of the run."""
 
     def holds(self, index: int, term: EntryTerm | int, *, any_tag: bool = False) -> bool:
-        """With `any_tag`, `term` is a plain term, and the nonce in the entry's term is ignored."""
+        """Return whether an entry is durable. `any_tag` ignores the nonce in the entry's term."""
         offset = index - self._log.base_index - 1
         entries = self._log.entries
         if not 0 <= offset < len(entries):
@@ -126,7 +126,7 @@ class DiskWriter:
         self._disk.release(index)
 
     def close(self) -> None:
-        """Flush all queued batches at once, as in a clean shutdown."""
+        """Flush all queued batches synchronously, as in a clean shutdown."""
         if self._writing or self._queue:
             self._writing += self._queue
             self._queue = []

@@ -75,11 +75,11 @@ class FileBackend(LmdbBackend):
         self.free_bytes = sys.maxsize
         """Free space on the simulated disk, as in `MemoryBackend`."""
         self._cached_size: tuple[object, int, int] = None, 0, 0
-        """Environment and transaction of the last commit that `size_in_use` saw, and its size."""
+        """The cache of `size_in_use`: LMDB environment, transaction id and size."""
 
     @classmethod
     def create(cls, folder: Path, content: MemoryBackend) -> FileBackend:
-        """Make the file, with the content of another backend."""
+        """Create an LMDB backend in `folder`, and copy `content` into it."""
         folder.mkdir(parents=True)
         backend = cls(folder)
         for table in TABLES:
@@ -106,12 +106,12 @@ class FileBackend(LmdbBackend):
         return self.size_in_use()
 
     def size_in_use(self) -> int:
-        newest: int = self._env.info()["last_txnid"]
+        last_txn: int = self._env.info()["last_txnid"]
         env, transaction, size = self._cached_size
-        if env is not self._env or transaction != newest:
+        if env is not self._env or transaction != last_txn:
             with closing(self.last_commit()) as commit:
                 size = commit.size()
-            self._cached_size = self._env, newest, size
+            self._cached_size = self._env, last_txn, size
         return size
 
     def last_commit(self) -> FileCommit:

@@ -34,7 +34,7 @@ if TYPE_CHECKING:
     from kvstore.testing.world.node import Node
 
 WINDOWS: Final = (100, 5_000, 65_535, 1 << 20)
-"""The per-stream flow-control windows from which each connection draws."""
+"""Initial stream window sizes for flow control. Each connection picks one at random."""
 CONNECTION_WINDOW: Final = 1 << 24
 
 
@@ -129,7 +129,6 @@ class Socket(asyncio.Transport):
         self._aio.deliver(self.read)
 
     def read(self) -> None:
-        """Pass the queued bytes to the protocol."""
         while self._incoming and self._is_reading and self._protocol and not self._closing:
             data = self._incoming.popleft()
             if data:
@@ -220,7 +219,7 @@ class Connection:
         self.h2.increment_flow_control_window(CONNECTION_WINDOW)
 
     def begin(self, call: ClientCall, fields: Sequence[tuple[str, str]]) -> int:
-        """Open a stream for a call; return its number."""
+        """Open a stream for a call; return its id."""
         stream_id = self.h2.get_next_available_stream_id()
         self._calls[stream_id] = call
         self.h2.send_headers(stream_id, fields)
@@ -254,7 +253,7 @@ class Connection:
     def forget(self, stream_id: int) -> None:
         """Drop a call, and reset its stream."""
         if self._calls.pop(stream_id, None) is not None:
-            with contextlib.suppress(h2.exceptions.ProtocolError):  # it has ended meanwhile
+            with contextlib.suppress(h2.exceptions.ProtocolError):  # the stream has ended
                 self.h2.reset_stream(stream_id, ErrorCodes.CANCEL)
             self.flush()
 
@@ -372,13 +371,12 @@ class ClientCall(ResponseReader):
         self._stream_id = connection.begin(self, fields)
 
     def send(self, message: bytes, *, last: bool = False) -> None:
-        """Send a request message."""
         self._requests.append((framed([message]), last))
         self.push()
         self._connection.flush()
 
     def push(self) -> None:
-        """Send as much as the member's windows allow."""
+        """Send as much queued request data as flow control allows."""
         h2 = self._connection.h2
         while self._requests and not (self.ended or self._has_status):
             data, last = self._requests[0]
@@ -420,7 +418,6 @@ class ClientCall(ResponseReader):
             self._on_consumed(size)  # or a message larger than the window would stall
 
     def on_headers(self, fields: Mapping[bytes, bytes]) -> None:
-        """Handle the response's headers or trailers."""
         code = fields.get(b"grpc-status")
         if code is not None:
             self._has_status = True

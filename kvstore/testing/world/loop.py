@@ -17,9 +17,9 @@ from heapq import heapify, heappop, heappush
 from random import Random
 
 RECENT_EVENTS = 60
-"""Last lines of the trace that a failure shows."""
+"""How many of the trace's last lines a failure shows."""
 DIGESTED_EVENTS = 1000
-"""Lines of the trace that are added to its digest at once."""
+"""How many trace lines are hashed in one batch."""
 
 
 class Violation(AssertionError):
@@ -48,7 +48,7 @@ class Loop:
         self.after_event: Callable[[], None] = self.touched.clear
         """Called after each event in which a process ran. It must clear `touched`."""
         self.on_event: Callable[[str], None] | None = None
-        """Gets each line of the trace."""
+        """Called with each line of the trace."""
         self._queue: list[tuple[float, int, Process | None, int, str, Callable[[], None]]] = []
         self._at_once: deque[tuple[Process, int, str, Callable[[], None]]] = deque()
         self._sequence = 0
@@ -170,7 +170,6 @@ class Loop:
             self.failure = error
 
     def trace(self, line: str) -> None:
-        """Add a line to the trace."""
         line = f"{self.now:.6f} {line}"
         lines = self._undigested
         lines.append(line)
@@ -180,7 +179,6 @@ class Loop:
             self.on_event(line)
 
     def recent(self) -> list[str]:
-        """The last lines of the trace, `RECENT_EVENTS` at most."""
         return (self._digested_last + self._undigested)[-RECENT_EVENTS:]
 
     def trace_hash(self) -> str:

@@ -15,12 +15,10 @@ if TYPE_CHECKING:
     from kvstore.testing.world.node import Node
 
 MIN_PAUSE_S: Final = 0.0005
-"""Shorter work is accumulated, and pauses the process only once it reaches this time."""
+"""The shortest pause of a process. Shorter work accumulates until it adds up to this."""
 
 
 class Machine:
-    """The processor and the memory that one member has."""
-
     def __init__(self, node: Node) -> None:
         self._node = node
         self._config = node.around
@@ -39,7 +37,7 @@ class Machine:
             self._unbilled_s = 0.0
 
     def copy_s(self) -> float:
-        """Return the time that copying the whole backend takes, seconds."""
+        """Return the seconds that it takes to copy the whole backend."""
         if self._config.copied_bytes_per_s == math.inf:
             return 0.0
         backend = self._node.backend
@@ -47,7 +45,7 @@ class Machine:
         return sum(len(key) + len(value) for key, value in pairs) / self._config.copied_bytes_per_s
 
     def thread_s(self) -> float:
-        """Return the mean time of the next work on the backend's thread: a commit or a copy."""
+        """Return the mean duration of the backend thread's next job, a commit or a copy."""
         written_s = self._node.backend.uncommitted_bytes / self._config.handled_bytes_per_s
         copying = self._node.parts.defragmenter.running
         return self._node.commit_s + written_s + (self.copy_s() if copying else 0.0)
@@ -65,6 +63,6 @@ class Machine:
         return node.backend.uncommitted_bytes + messages + events + responses
 
     def held_bytes(self) -> int:
-        """Return the size of the log's entries in memory, and of what is buffered."""
+        """Return the size of the in-memory Raft log plus `buffered_bytes`."""
         log = self._node.member.raft.log
         return log.bytes_after(log.snapshot_index) + self.buffered_bytes()

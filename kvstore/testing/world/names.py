@@ -20,7 +20,7 @@ from kvstore.system import files
 
 
 class Names:
-    """The durable names of one directory, which may not exist yet."""
+    """Tracks which entries of a directory are durable. The directory need not exist yet."""
 
     def __init__(self, folder: Path, random: Random) -> None:
         self._folder = folder

@@ -22,7 +22,7 @@ from raft import Message, MessageKind
 HELD_GAP_S = 0.0005
 """Mean gap between messages that were held back, when they flow again."""
 _LABELS = {kind: kind.name for kind in MessageKind}
-"""Cached for the trace, because `Enum.name` is six times as slow."""
+"""Message kind names for the trace. A lookup is six times as fast as `Enum.name`."""
 OnResponse = Callable[[bytes | Status | None], None]
 """Gets the response to a call; None when the connection was lost."""
 
@@ -57,7 +57,7 @@ class Network:
         self.late = 0.0
         """Probability that a message arrives much later than its successors."""
         self.delay_s = 0.002
-        """Mean delay."""
+        """The mean random delay of a message, on top of its link's base latency."""
         self.streams: Streams | None = None
         """The simulated TCP connections, or None if each message is delivered independently."""
         self._loop = loop
@@ -70,11 +70,10 @@ class Network:
         """For each link on hold, the deliveries that are overdue."""
 
     def cut(self, from_: int, to: int) -> None:
-        """Cut one direction."""
+        """Block messages from `from_` to `to`, but not in the other direction."""
         self._cut.add((from_, to))
 
     def mend(self, from_: int, to: int) -> None:
-        """Undo `cut`."""
         self._cut.discard((from_, to))
 
     def hold(self, from_: int, to: int, seconds: float) -> None:
@@ -109,7 +108,7 @@ class Network:
         return (from_, to) not in self._held and not self.is_cut(from_, to)
 
     def distance(self, from_: int, to: int) -> float:
-        """Return the base latency of a link, seconds."""
+        """Return the base latency of a link in seconds."""
         link = (from_, to)
         if link not in self._distances:
             self._distances[link] = self._random.uniform(0.0, self._distance_s)
@@ -176,7 +175,7 @@ class Network:
         if (from_, to) in self._held:
             self._held[from_, to].append(partial(self._arrive, from_, to, receiver, frame))
         elif not self.is_cut(from_, to) and not self._refused(from_, to):
-            for _, body in self._reader.feed(frame):  # a whole frame: none is left over
+            for _, body in self._reader.feed(frame):  # a complete frame, so no bytes remain
                 receiver.receive(decode_message(body))
 
     def call(
@@ -217,7 +216,7 @@ class Network:
     def send_snapshot(
         self, message: Message, content: Chunks, report: Callable[[bool], None]
     ) -> None:
-        """Send a snapshot on a connection of its own and report how that went."""
+        """Send a snapshot on its own connection, and call `report` with whether it arrived."""
         random = self._loop.random
         from_, to = message.from_, message.to
         if to not in self.endpoints:

@@ -63,7 +63,7 @@ T = TypeVar("T")
 
 ELECTION_TICKS = 10
 COMPACT_BATCH = 20
-"""Revisions removed in one step: small, so that a crash finds compactions half done."""
+"""Revisions removed per compaction step. It is small, so that crashes interrupt compactions."""
 COMPACT_PAUSE_S = 0.1
 ELECTION_S = TICK_S * ELECTION_TICKS
 REQUEST_TIMEOUT_S = 2.0
@@ -85,32 +85,32 @@ class Observer:
     """Hooks through which the checks observe a member; see `jepsen.sim.checks`."""
 
     def submitted(self, node: Node, batch: Batch) -> None:
-        """The member hands a batch to its log."""
+        """Called when the member submits a batch to its WAL."""
 
     def published(self, node: Node, revision: int, events: list[Event]) -> None:
-        """A revision became readable."""
+        """Called when a revision becomes readable."""
 
     def applied(self, node: Node) -> None:
-        """A batch of entries was applied, or a snapshot installed."""
+        """Called after a batch of entries is applied, or a snapshot is installed."""
 
     def gone(self, node: Node, peer: int) -> None:
-        """The member has concluded that a peer's process has ended."""
+        """Called when the member concludes that a peer's process has ended."""
 
     def stalled(self, node: Node) -> None:
-        """The member stalls partway through applying an entry or sending its watch events."""
+        """Called when the member stalls while applying an entry or sending its watch events."""
 
     def started(self, node: Node) -> None:
-        """The member's process has started."""
+        """Called when the member's process has started."""
 
     def changed_users(self, node: Node, body: bytes, index: int) -> None:
-        """An entry has changed users or roles, or has logged somebody in."""
+        """Called when an entry has changed users or roles, or logged a user in."""
 
     def credentials(self, client: str) -> Mapping[str, str]:
         """Return the gRPC metadata that authenticates a client."""
         return {}
 
     def heard(self, client: str, shown: Mapping[str, str], text: str) -> None:
-        """A client's call with the credentials `shown` has ended with this status message."""
+        """Called when a client's call ends, with its credentials and its status message."""
 
     def count(self, what: str) -> None:
         """Count a notable event for the run's statistics."""
@@ -214,7 +214,7 @@ class Node:
         self.around = around
         self.machine = Machine(self)
         self.writing = 0
-        """Index of the entry whose events are published."""
+        """The log index of the entry whose watch events are being published."""
         self.process = Process()
         self.up = False
         self.gone = False
@@ -397,11 +397,10 @@ class Node:
         self.crash()
 
     def enter(self, work: Callable[[], T]) -> T:
-        """Call `work` in the member's event loop."""
         return self.aio.enter(work)
 
     def propose(self, kind: Kind, body: bytes, done: Callable[[Result], None]) -> None:
-        """Propose a request of the server's own, which needs no user. Raises EtcdError."""
+        """Propose a request as the server itself rather than as a user. Raises EtcdError."""
         if self.parts.core.callers.on:
             kind, body = Kind.AS_USER, encode_as(SERVER, kind, body)
         self.member.propose(kind, body, done)
@@ -475,7 +474,6 @@ class Node:
             self.process.paused_until = max(self.process.paused_until, until)
 
     def resume(self) -> None:
-        """Resume the process, as SIGCONT does."""
         self.loop.resume(self.process)
 
     # The `Endpoint` interface.
@@ -491,7 +489,7 @@ class Node:
     def receive_snapshot(
         self, message: Message, content: Chunks, report: Callable[[bool], None]
     ) -> None:
-        """Store the snapshot and tell Raft; report whether it got here."""
+        """Store a peer's snapshot and pass it to Raft. `report` is told whether that worked."""
         if not self.up or self.paused:
             report(False)
             return
@@ -539,7 +537,6 @@ class Node:
         return self._handler.standing(peer) if self.up else None
 
     def told_removed(self, by: int) -> None:
-        """Handle a peer's notice that this member was removed."""
         if self.up:
             self.aio.deliver(partial(self._handler.told_removed, by))
 

@@ -31,9 +31,9 @@ if TYPE_CHECKING:
     from kvstore.testing.world.node import Node
 
 CHECKPOINT_INTERVAL_S = 0.5
-"""So short that most leases are checkpointed."""
+"""The interval between lease checkpoints. It is short, so that most leases get one."""
 WATCH_QUEUE = 4
-"""Responses that may wait on a stream: small, so that watchers fall behind."""
+"""How many responses a watch stream may queue. It is small, so that watchers fall behind."""
 
 
 class SimOutside:
@@ -89,7 +89,7 @@ class SimOutside:
         return self._node.thread
 
     def fatal(self, error: BaseException) -> None:
-        """End the process; that is a violation unless its disk has failed."""
+        """Exit the process after a disk failure. Any other fatal error fails the run."""
         if isinstance(error, DiskFailed):
             self._node.dies(error)
         else:
@@ -101,7 +101,6 @@ class SimOutside:
             self._node.aio.create_task(self._transport.dial_forever())
 
     def accept_peer(self) -> Incoming:
-        """Accept a connection that another member has dialed."""
         return Incoming(self._transport)
 
 
@@ -205,8 +204,8 @@ def _follow_users(node: Node, parts: Parts) -> None:
     on_thread = auth._on_thread
 
     def with_cached_check(work: partial[Any]) -> Awaitable[Any]:
-        known = partial(_is_correct, *work.args) if work.func is is_correct else work
-        return cast(Awaitable[Any], on_thread(known))
+        cached_work = partial(_is_correct, *work.args) if work.func is is_correct else work
+        return cast(Awaitable[Any], on_thread(cached_work))
 
     auth._on_thread = with_cached_check
 

@@ -28,10 +28,10 @@ if TYPE_CHECKING:
 T = TypeVar("T")
 
 ITERATION_S: Final = 0.0001
-"""Time until the scheduler's jobs run."""
+"""The virtual time between two iterations of the event loop."""
 ENTRY_STALL_SHARE: Final = 0.15
 FAN_OUT_STALL_SHARE: Final = 0.03
-"""Share of the gaps between two steps that become stalls, while faults are in force."""
+"""The probability of a stall between two steps, while faults are active."""
 STALL_S: Final = 0.02
 """Mean length of a stall."""
 EXTRA_STEPS: Final = 2 * (len(Work) + 1)
@@ -91,10 +91,10 @@ class Processor:
         self.spent_s += seconds
 
     def _spend(self, steps: float = 1.0) -> None:
-        """Spend the time of some steps. End the run if that is too much for one event."""
+        """Charge CPU time for `steps`, and fail the run if the event exceeds its budget."""
         self.spent_s += steps * self._step_s
         took_s, node = self.spent_s - self._event_began_s, self._node
-        # A member that stops finishes its entry at once.
+        # A stopping member is exempt, because it finishes its entry without yielding.
         if took_s > BUDGET_S + EXTRA_STEPS * self._longest_s and not node.stopping:
             text = f"{node.name} exceeds its budget: {took_s:.4f} s in steps of {self._longest_s} s"
             node.loop.fail(Violation(text))

@@ -42,17 +42,17 @@ class RandomConfig:
     handled_bytes_per_s: float = math.inf
     """How fast a member applies and commits writes, and answers reads."""
     copied_bytes_per_s: float = math.inf
-    """How fast a member copies its backend, and at least how fast it installs a snapshot."""
+    """How fast a member copies its backend. Installing a snapshot is at least as fast."""
     chunk_bytes: int = CHUNK_BYTES
     """Size of a snapshot chunk. Small chunks make the transfer take longer."""
     value_bytes: int = 0
     """Maximum size of a value in a burst of puts."""
     leases: int = 0
-    """Leases that one client keeps alive on one stream."""
+    """How many leases one client keeps alive on one stream."""
     memory_bytes: int = 0
     """A member's memory limit while faults are in force (see `OomKiller`); 0 for no limit."""
     burst: int = 0
-    """Most puts that one member gets at once; 0: there are no bursts."""
+    """The maximum number of puts in a burst to one member; 0 disables bursts."""
     own_flags: bool = False
     """Whether each member runs with different flags."""
     http2: bool = False
@@ -68,4 +68,4 @@ class RandomConfig:
         return self.tick_s / TICK_S
 
 
-Surroundings = RandomConfig  # its name in earlier releases, whose `Node` takes it as `around`
+Surroundings = RandomConfig  # the name in earlier releases, kept for compatibility

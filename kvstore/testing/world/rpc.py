@@ -26,19 +26,19 @@ if TYPE_CHECKING:
 DELAY_S = 0.001
 """Mean latency between a client and a member."""
 WINDOW = 4
-"""Responses that may be on the way or unread before the server must wait."""
+"""The flow-control window: how many responses may be in flight or unread."""
 SPLIT_PROBABILITY = 0.1
 """Probability that the next part of a request gets its own packet. Otherwise the server would never
 have to wait for a body after the headers."""
 LOST = "connection lost"
 REFUSED = "refused"
-"""The port is closed. No server has seen the call, so gRPC transparently retries it elsewhere."""
+"""The status message for a closed port. No server saw the call, so gRPC retries it elsewhere."""
 
 
 OK = Status(Code.OK, "")
 
 ResponseBatch = tuple[Sequence[bytes], Status | None, int]
-"""Messages, the status if they are the last, and their size."""
+"""Response messages, the final status (None if more follow), and the size in bytes."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -81,7 +81,6 @@ class ResponseReader:
         return True
 
     def arrived(self, packet: Sequence[ResponseBatch]) -> None:
-        """Handle the responses of one packet."""
         if self._on_arrival is None:
             for batch in packet:
                 self._read(batch)
@@ -103,7 +102,6 @@ class ResponseReader:
         """Return flow-control credit to the member."""
 
     def end(self, status: Status) -> None:
-        """End the call for its client."""
         if not self.ended:
             self.ended = True
             self._on_end(status)
@@ -159,13 +157,12 @@ class Exchange(ResponseReader):
     # The client.
 
     def send(self, message: bytes, *, last: bool = False) -> None:
-        """Send a request message."""
         self._send_to_member(lambda: self._on_request(message))
         if last:
             self.finish()
 
     def finish(self) -> None:
-        """Send no more requests."""
+        """Half-close the stream: no more requests will follow."""
         self._send_to_member(lambda: self._on_request(None))
 
     def cancel(self) -> None:
@@ -269,10 +266,10 @@ class Exchange(ResponseReader):
 
     def ready(self, most: int) -> list[bytes]:
         """Return up to `most` requests that have already arrived."""
-        found: list[bytes] = []
-        while len(found) < most and self._requests and self._requests[0] is not None:
-            found.append(self._requests.popleft() or b"")
-        return found
+        requests: list[bytes] = []
+        while len(requests) < most and self._requests and self._requests[0] is not None:
+            requests.append(self._requests.popleft() or b"")
+        return requests
 
     def _reset(self) -> None:
         for call in list(self.streams.values()):

@@ -31,7 +31,7 @@ if TYPE_CHECKING:
 P = TypeVar("P", bound=asyncio.Protocol)
 
 RETRANSMIT_S: Final = 0.2
-"""Time until lost bytes are sent again for the first time; it doubles with each attempt."""
+"""The initial retransmission timeout. It doubles with each attempt."""
 SHORT_READ_PROBABILITY: Final = 0.1
 """Probability that a read returns only part of the bytes that have arrived."""
 CALLS_BYTES: Final = 50_000
@@ -40,7 +40,7 @@ if the buffer is full, and pile up until the connection times out."""
 MAX_MOVE_S: Final = 3.0
 """Longest time from the first dial of a member's new URL until the member listens there."""
 _SOCKET: Final = SimpleNamespace(family=socket.AF_UNIX)
-"""A socket without options to set."""
+"""A fake socket. It claims to be a Unix socket, so that the transport sets no TCP options."""
 
 
 class End(asyncio.Transport):
@@ -71,7 +71,7 @@ class End(asyncio.Transport):
         """Bytes in `_sent`."""
         self._last_arrival = 0.0
         self._close_pending = False
-        """Whether the peer has yet to get the close, or `_error`, which follows the last byte."""
+        """Whether the close (or `_error`) must still be delivered, after the last byte."""
         self._error: Exception | None = None
         self._is_scheduled = False
         self._reading = True
@@ -109,14 +109,14 @@ class End(asyncio.Transport):
     def write(self, data: bytes) -> None:  # type: ignore[override]
         if self._closing or not data:
             return
-        around, now = self._streams.around, self._loop.now
+        config, now = self._streams.around, self._loop.now
         self._largest_write = max(self._largest_write, len(data))
         # After a leader change, pending proposals are forwarded at once, even into a full buffer.
-        forwarded = around.burst * (around.value_bytes + 100)
-        if self.waiting > around.buffer_bytes + forwarded + 2 * self._largest_write + CALLS_BYTES:
+        burst_bytes = config.burst * (config.value_bytes + 100)
+        if self.waiting > config.buffer_bytes + burst_bytes + 2 * self._largest_write + CALLS_BYTES:
             raise Violation(f"{self.waiting} bytes wait on a connection: {self._label}")
         arrival = now + self._streams.latency(self.node.id, self._peer.id)
-        self._last_arrival = max(self._last_arrival, arrival) + len(data) / around.bytes_per_s
+        self._last_arrival = max(self._last_arrival, arrival) + len(data) / config.bytes_per_s
         self._sent.append((self._last_arrival, bytes(data)))
         self.waiting += len(data)
         self.schedule_delivery()
@@ -179,12 +179,12 @@ class End(asyncio.Transport):
         self._is_scheduled = False
         if self.other.lost:
             return
-        passes = self._network.passes(self.node.id, self._peer.id)
-        if passes and self._network.passes(self._peer.id, self.node.id):
+        link_is_up = self._network.passes(self.node.id, self._peer.id)
+        if link_is_up and self._network.passes(self._peer.id, self.node.id):
             self._unacknowledged_since, self._retransmit_s = None, RETRANSMIT_S
         elif self._time_out_if_due():
             return
-        if not passes:
+        if not link_is_up:
             self._schedule(self._retransmit_s)
             self._retransmit_s *= 2
             return
@@ -221,12 +221,11 @@ class End(asyncio.Transport):
         return data
 
     def read(self, data: bytes) -> None:
-        """Pass received bytes to the protocol."""
         if not self._closing and self.protocol is not None:
             self.protocol.data_received(data)
 
     def on_peer_closed(self, error: Exception | None) -> None:
-        """The other end has closed the connection, or its process has died."""
+        """Handle the peer's close, or with `error`, its reset."""
         if error is not None:
             self.lose(error)
         elif not self._closing and (self.protocol is None or not self.protocol.eof_received()):
@@ -245,7 +244,7 @@ class Streams:
         self._ends: list[End] = []
 
     def latency(self, from_: int, to: int) -> float:
-        """Draw the time that bytes take from one member to another, seconds."""
+        """Return a random one-way latency between two members, in seconds."""
         random, network = self._loop.random, self._network
         lost = random.random() < network.drop
         return (
@@ -259,11 +258,11 @@ class Streams:
     ) -> tuple[asyncio.Transport, P]:
         """Dial a member. Raises NobodyListens if its process has ended or does not listen at this
         URL yet; waits for ever where a link is cut."""
-        dialed: asyncio.Future[End] = node.aio.create_future()
+        dial_result: asyncio.Future[End] = node.aio.create_future()
         self._send_if_connected(
-            node.id, peer, f"{node.name} dials", lambda: self._arrive(node, peer, url, dialed)
+            node.id, peer, f"{node.name} dials", lambda: self._arrive(node, peer, url, dial_result)
         )
-        end = await dialed
+        end = await dial_result
         if end.lost:
             raise ConnectionResetError("lost at once")
         end.protocol = protocol = factory()
@@ -283,7 +282,7 @@ class Streams:
             self._listens_from[url] = self._loop.now + self._loop.random.uniform(0.0, MAX_MOVE_S)
         return self._loop.now >= self._listens_from[url]
 
-    def _arrive(self, node: Node, peer: int, url: str, dialed: asyncio.Future[End]) -> None:
+    def _arrive(self, node: Node, peer: int, url: str, dial_result: asyncio.Future[End]) -> None:
         """Accept or refuse a connection, as the kernel does even while the process is paused."""
         receiver = cast("Node", self._network.endpoints[peer])
         end: End | None = None
@@ -294,15 +293,15 @@ class Streams:
             receiver.aio.deliver(partial(protocol.connection_made, end.other))
 
         def finish_dial() -> None:
-            if dialed.done():  # the dialer has given up
+            if dial_result.done():  # the dialer has given up
                 if end is not None:
                     end.abort()
             elif end is None:
-                dialed.set_exception(NobodyListens("nobody listens"))
+                dial_result.set_exception(NobodyListens("nobody listens"))
             elif end.lost:
-                dialed.set_exception(ConnectionResetError("lost at once"))
+                dial_result.set_exception(ConnectionResetError("lost at once"))
             else:
-                dialed.set_result(end)
+                dial_result.set_result(end)
 
         aio = node.aio
         self._send_if_connected(
@@ -332,7 +331,7 @@ class Streams:
             end.node.aio.deliver(partial(end.break_off, notice_delay_s))
 
     def waiting_bytes(self, node: Node) -> int:
-        """Return how much of what a member has written waits in its buffers."""
+        """Return the total size of a member's send buffers."""
         return sum(end.waiting for end in self._ends if end.node is node)
 
     def died(self, node: Node) -> None:

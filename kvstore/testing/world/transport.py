@@ -53,7 +53,7 @@ class SimTransport(PeerTransport):
         self._node = node
         self._peers: tuple[int, ...] = ()
         self._accepted: dict[int, int] = {}
-        """Member id -> its `Process.incarnation` at the last handshake, if that succeeded."""
+        """For each accepted peer's id, its process incarnation at the time of the handshake."""
         self._redial: SimHandle | None = None
 
     async def listen(self, urls: Sequence[str]) -> None:
@@ -94,7 +94,7 @@ class SimTransport(PeerTransport):
             if standing is Standing.REMOVED:
                 self.handler.told_removed(peer)
             if standing in (Standing.MEMBER, Standing.STRANGER):
-                # Count a probe, or another process could take over the silent peer's id.
+                # Count the dial as traffic, or another process could take over a silent peer's id.
                 stats.received[peer] += 1
                 if peer not in stats.connected:
                     stats.connect(peer, node.loop.now)
@@ -128,7 +128,7 @@ class SimTransport(PeerTransport):
         assert ours is not None and theirs is not None
         for end, peer in ends:
             if end._accepted.get(peer.id) != peer.process.incarnation:
-                end.hang_up(peer.id)  # a connection ends with its process
+                end.hang_up(peer.id)  # the peer's restart ended the connection
         objection = ours.meet(other.id, theirs.introduce(node.id), listed=True)
         refusal = other.enter(partial(theirs.meet, node.id, ours.introduce(other.id), listed=False))
         for end, peer in ends:
@@ -178,18 +178,18 @@ class SimTransport(PeerTransport):
     ) -> Callable[[], None]:
         if not self._may_send(peer):
             raise ConnectionError(f"no connection to member {peer:x}")
-        waiting, aio = [done], self._node.aio
+        callbacks, aio = [done], self._node.aio
 
         def on_response(result: bytes | Status | None) -> None:
             reply = EtcdError(result) if isinstance(result, Status) else result
-            if waiting:
-                waiting.pop()(ConnectionError("lost") if reply is None else reply)
+            if callbacks:
+                callbacks.pop()(ConnectionError("lost") if reply is None else reply)
 
         def arrived(result: bytes | Status | None) -> None:
             aio.deliver(partial(self.gather, partial(on_response, result)))
 
         self._node.network.call(self._node.id, peer, method, payload, arrived)
-        return waiting.clear
+        return callbacks.clear
 
     async def send_snapshot(self, message: Message, source: Source) -> bool:
         """Read the whole snapshot, send it as one message, and return whether it arrived."""

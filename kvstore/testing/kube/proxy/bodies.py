@@ -75,7 +75,7 @@ def _of_protobuf(body: bytes) -> Facts:
 
 
 def asks_for_dry_run(options: bytes) -> bool | None:
-    """Return whether DeleteOptions have dryRun, or None if there are none that can be read."""
+    """Return whether DeleteOptions set dryRun, or None if they are missing or unreadable."""
     with contextlib.suppress(*_UNREADABLE):
         if options.startswith(MAGIC):
             return bool(first_field(envelope(options[len(MAGIC) :])[2], _DRY_RUN_FIELD))
@@ -110,7 +110,7 @@ class Event(NamedTuple):
 
 
 class Events:
-    """Splits the body of a watch.
+    """Splits the response body of a watch into events.
 
     Attributes:
         readable: whether the format is known. If not, each received chunk counts as an event.
@@ -123,7 +123,7 @@ class Events:
         self.unsplit = bytearray()
 
     def split(self, data: bytes) -> list[Event]:
-        """Return the events that some bytes complete."""
+        """Buffer `data`, and return the events that are now complete."""
         if not self.readable:
             return [Event(data)] if data else []
         searched, events = len(self.unsplit), []

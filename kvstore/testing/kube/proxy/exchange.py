@@ -56,8 +56,6 @@ class Shared(Interception):
 
 
 class Exchange:
-    """One request in flight through the proxy."""
-
     def __init__(
         self, shared: Shared, connection: Connection, head: Head, client: Stream, server: Stream
     ) -> None:
@@ -69,11 +67,10 @@ class Exchange:
         self._attempt: Attempt | None = None
         self._was_held = self._may_conflict = False
         fields = [each for each in head.fields if each[0].lower() != b"accept-encoding"]
-        # Headers go out as soon as a later stream opens, so they must not complete a write alone.
+        # Omit END_STREAM on a write: a later stream flushes these headers before faults can act.
         server.request = Head(fields, last=head.last and not self._request.is_write)
 
     async def run(self) -> None:
-        """Forward the request, and then the response."""
         request, shared = self._request, self._shared
         method = request.verb or request.path
         self._record = record = Record(
@@ -85,7 +82,7 @@ class Exchange:
         shared.activity.on_request(self._caller, self._connection.member, method)
         self._connection.records[record] = None
         try:
-            with contextlib.suppress(OSError):  # the relay notices it too, and ends the connection
+            with contextlib.suppress(OSError):  # the relay sees it too and closes the connection
                 await self._forward()
         finally:
             del self._connection.records[record]
@@ -123,9 +120,9 @@ class Exchange:
         return await self._forward_response()
 
     def _read_delete_options(self, body: bytes) -> None:
-        """kube-apiserver ignores the options in the URL of a delete that has a body."""
-        deletes = self._request.verb in ("delete", "deletecollection")
-        if deletes and (is_dry_run := bodies.asks_for_dry_run(body)) is not None:
+        """Take dryRun from a delete's body, which overrides its URL in kube-apiserver."""
+        is_delete = self._request.verb in ("delete", "deletecollection")
+        if is_delete and (is_dry_run := bodies.asks_for_dry_run(body)) is not None:
             self._request = replace(self._request, is_dry_run=is_dry_run)
 
     def _record_name(self, name: str) -> None:
@@ -253,7 +250,7 @@ class Exchange:
                     shared.deleted.add(request.prefix)
 
     def _allow_watch_from(self, revision: int) -> None:
-        """Note the revision of a list, or of the bookmark that ends a streamed list."""
+        """Let the caller watch from `revision` again, now that it has relisted at that revision."""
         oldest = self._shared.oldest
         if (key := (self._caller, self._request.prefix)) in oldest:
             oldest[key] = min(oldest[key], revision)
@@ -306,7 +303,7 @@ def break_off(connection: Connection, fault: str) -> None:
 
 
 async def _read(stream: Stream, limit: int | None) -> tuple[bytes, Part]:
-    """Return a body and its last part, which is empty bytes if the limit has come first."""
+    """Read a body, and return it with its final part, or with b"" if it exceeds `limit`."""
     body = bytearray()
     while isinstance(part := await stream.receive(), bytes):
         body += part

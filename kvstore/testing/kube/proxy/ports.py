@@ -47,7 +47,7 @@ class RequestProxy(Interceptor[Shared]):
     ) -> None:
         """Args:
         serving: kube-apiserver's certificate and key, with which the proxy answers in its place.
-        thread: the thread of etcd's proxy, if any, so that both can use one recorder.
+        thread: the thread of the fault proxy, if any, so that both can use one recorder.
         """
         raise_open_files(OPEN_MAX)  # each connection takes two descriptors
         began = time.monotonic_ns()
@@ -73,11 +73,9 @@ class RequestProxy(Interceptor[Shared]):
 
     @property
     def callers(self) -> list[str]:
-        """The names of the callers that have a port."""
         return list(self._ports)
 
     def watches(self) -> list[OpenWatch]:
-        """Return the open watches."""
         return self._for_each_watch(lambda _: True, lambda _: None)
 
     def written(self) -> set[str]:
@@ -89,16 +87,16 @@ class RequestProxy(Interceptor[Shared]):
         return self._call(self._shared.deleted.copy)
 
     def lists(self, resource: str) -> int:
-        """Return how often a resource has been listed."""
+        """Return how many times a resource has been listed."""
         return self._shared.lists[resource]
 
     def add_write_rule(self, rule: WriteRule) -> Callable[[], None]:
-        """Put a rule in force; return the function that ends it."""
+        """Activate a write rule; return a function that removes it."""
         self._call(partial(self._shared.write_rules.append, rule))
         return partial(self._call_if_open, partial(self._shared.write_rules.remove, rule))
 
     def port(self, caller: str) -> int:
-        """Return the port whose requests are recorded under a name. It opens at the first call."""
+        """Return a caller's own proxy port, opening it on first use."""
         return self._call(partial(self._listen, caller))
 
     def open(self) -> None:
@@ -110,7 +108,7 @@ class RequestProxy(Interceptor[Shared]):
             self.port(caller)
 
     def refresh(self) -> None:
-        """Notice now, instead of within milliseconds, whether kube-apiserver listens."""
+        """Check immediately whether kube-apiserver listens, without waiting for the next poll."""
         self._call_if_open(self._refresh)
 
     def hang(self, caller: str) -> tuple[Callable[[], int], Callable[[], None]]:
@@ -170,7 +168,6 @@ class RequestProxy(Interceptor[Shared]):
         return self._shared.recorder.calls() if closed else self.recorded(Recorder.calls)
 
     def close(self) -> None:
-        """Close all ports and connections."""
         listeners, self._listeners = self._listeners, {}
         for listener in listeners.values():
             self._call_if_open(listener.close)

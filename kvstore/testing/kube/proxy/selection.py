@@ -37,7 +37,7 @@ def prefix_for(text: str, served: Mapping[str, Sequence[Object]]) -> bytes:
 
 
 def _group(text: str, known: Sequence[str]) -> str:
-    """As in kubectl, a version may come first, and "networking" will do for networking.k8s.io."""
+    """Resolve an API group as kubectl does: allow a leading version, or a prefix ("networking")."""
     if text in known:
         return text
     if (group := _VERSION.sub("", text)) in known:

@@ -20,7 +20,7 @@ from kvstore.testing.recording.calls import OK, Ending, Watch
 from kvstore.testing.recording.requests import Request
 
 CUT: Final = "CUT"
-"""The code of a watch that has ended without an error, but before its client wanted."""
+"""The recorded status of a watch that ended cleanly, but earlier than its client asked for."""
 GONE: Final = "410 Gone"
 
 
@@ -60,7 +60,7 @@ class OpenWatch:
 
     @property
     def sent(self) -> int:
-        """The revision up to which its client is up to date."""
+        """The revision up to which the client has been sent all events."""
         return self._watch.last
 
     @property
@@ -138,5 +138,5 @@ class OpenWatch:
 
 
 def status_words(status: int) -> str:
-    """Return "409 Conflict". kube-apiserver's own message can quote a Secret's values."""
+    """Return text such as "409 Conflict". kube-apiserver's own message could leak a Secret."""
     return f"{status} {next((s.phrase for s in HTTPStatus if s == status), '')}".rstrip()

@@ -30,9 +30,9 @@ class WriteRule:
     """Decides which writes fail. The proxy calls these methods in its event loop."""
 
     def refuses(self, attempt: Attempt) -> str:
-        """Return the fault that answers with 500 in place of kube-apiserver, or ""."""
+        """Return a fault's name to fail the write with 500, or "" to forward it."""
         return ""
 
     def loses(self, attempt: Attempt, response: bytes) -> bool:
-        """Return whether a write that has succeeded is answered with 504."""
+        """Return whether to replace a successful write's response with 504."""
         return False
