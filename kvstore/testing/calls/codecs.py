@@ -182,7 +182,6 @@ class _Json(Codec):
 
 
 def http_status(head: Head) -> Status:
-    """Return the outcome of a plain HTTP request."""
     status = head.get(b":status").decode(errors="replace")
     return OK if status < "400" else Status(Code.UNKNOWN, f"HTTP {status}")
 

@@ -3,6 +3,6 @@
 Chaos and the simulation both call `verdict.judge`. It applies each check in `rules` to an indexed
 `run`, and `control` compares lost or left-over watches and keys with a run without faults.
 
-A check judges each incident by what follows it within the patience. What a later fault makes the
-process do is no excuse. Checks use sorted indexes, because a run can have 500,000 calls.
+A process must recover from each incident within a time limit, the *patience*. A recovery that only
+a later fault triggers does not count. Checks use sorted indexes, as a run can have 500,000 calls.
 """

@@ -17,10 +17,10 @@ from kvstore.testing.recording.records import NS_PER_S, Fault
 from kvstore.testing.recording.run import Role
 
 PROBES: Final = ("Check", "Status", "MemberList")
-"""Client libraries send these by themselves, also after the program's own work has died."""
+"""Methods that client libraries call automatically, even after the program has stopped working."""
 _FINISHED: Final = "exited with code 0"
 _MIN_RETRIES: Final = 3
-"""This many failures in a row count as retries of one call."""
+"""How many consecutive failures count as retries of one call."""
 
 
 class Absence(NamedTuple):
@@ -71,8 +71,8 @@ def _silences(run: Run) -> Iterator[tuple[int, int]]:
     """Yield the periods in which no copy had a call open. The last ends with NEVER."""
     copies = (p for p in run.recording.processes if p.role in (Role.PROGRAM, Role.SHARED))
     calls = [call for copy in copies for call in copy.calls]
-    own = [call for call in calls if not _is_probe(call)] or calls
-    periods = sorted(period for call in own for period in _busy(call)) or [(0, 0)]
+    work_calls = [call for call in calls if not _is_probe(call)] or calls
+    periods = sorted(period for call in work_calls for period in _busy(call)) or [(0, 0)]
     ends = accumulate((end for _, end in periods), max)
     yield from zip(ends, [*(start for start, _ in periods[1:]), NEVER], strict=True)
 
@@ -120,11 +120,11 @@ def _open_setback(run: Run, copy: Incarnation, *, is_service: bool) -> _Setback 
 
 
 def _setbacks(run: Run, copy: Incarnation, tries: list[Call]) -> Iterator[_Setback]:
-    worked = Times(call.start for call in tries if call.answered)
+    successes = Times(call.start for call in tries if call.answered)
     for call in tries:
         if call.failed:
             fault = run.causes.of_call(call, call.end)
-            yield _Setback(call.end, "call", worked.after(call.end), fault)
+            yield _Setback(call.end, "call", successes.after(call.end), fault)
     reads = (read.call.start for read in copy.reads)
     resumed = Times([*reads, *(watch.start for watch, _ in copy.watches if watch.first)])
     for watch, stream in copy.watches:

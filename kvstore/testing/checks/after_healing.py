@@ -1,4 +1,4 @@
-"""How long a run goes on after healing, so that the last incidents can be judged."""
+"""Decides how long a run continues after healing, so that the last incidents can be judged."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ _SETTLE_S: Final = 0.1
 _POLL_S: Final = 2.5
 _MARGIN_S: Final = 0.01
 _SETBACKS_S: Final = 15.0
-"""Extra waiting time for setbacks, since each one restarts the patience."""
+"""How long to wait beyond the patience, since each failed call or outage extends the deadline."""
 
 
 def longest_wait_s(patience_s: float) -> float:
@@ -27,7 +27,10 @@ def waits(
     least_s: float,
     most_s: float,
 ) -> Iterator[float]:
-    """Yield delays until `least_s` after healing, then while incidents are open. Stop on error."""
+    """Yield sleep times until `least_s` after healing, then while incidents are open.
+
+    It stops early if a check finds an error.
+    """
     while (left_s := max(least_s, _SETTLE_S) - since_healing_s()) > 0:
         yield min(left_s, FAULT_FREE_S) + _MARGIN_S
         if left_s > FAULT_FREE_S and judge().errors:

@@ -24,7 +24,7 @@ def permanent_ns(run: Run) -> int:
 
 
 def confirm(run: Run, control: Run, finding: Finding) -> Finding | None:
-    """Return a suspicion as an error if the control run confirms it, or else as a warning."""
+    """Check a suspicion against the control run. Return an error, a warning, or None to drop it."""
     if (suspect := finding.suspect) is None:
         return finding
     held, usual = _comparable(run, control, suspect)
@@ -33,7 +33,7 @@ def confirm(run: Run, control: Run, finding: Finding) -> Finding | None:
     expected = _permanent(control, usual)
     actual = len(_distinct(held, max(now - REACTION_NS, (suspect.end + now) // 2), now))
     differs = actual < expected
-    if suspect.end >= now:  # it is left over, and not lost
+    if suspect.end >= now:  # the suspect was leaked rather than lost
         actual = sum(each.start <= now <= each.end for each in held)
         expected = expected and max(sum(b.start <= a.start < b.end for b in usual) for a in usual)
         differs = 0 < expected < actual
@@ -47,7 +47,7 @@ def confirm(run: Run, control: Run, finding: Finding) -> Finding | None:
 
 
 def _comparable(run: Run, control: Run, suspect: Holding) -> tuple[list[Holding], list[Holding]]:
-    """Return the holdings of both runs that match a suspect. Names can differ between runs."""
+    """Return each run's watches or keys that resemble `suspect`. Key names can vary by run."""
     held, usual = run.holdings[suspect.kind], control.holdings[suspect.kind]
     shared = {each.span for each in held} & {each.span for each in usual}
     nearby = {each.span for each in (*held, *usual) if each.folder == suspect.folder}
@@ -58,7 +58,7 @@ def _comparable(run: Run, control: Run, suspect: Holding) -> tuple[list[Holding]
 
 
 def _permanent(control: Run, holdings: Iterable[Holding]) -> int:
-    """Count the permanent holdings. A process may reopen a watch, so short gaps are ignored."""
+    """Count the watches or keys held until the end, ignoring the short gaps of a reopening."""
     merged: dict[tuple[Incarnation, Span], Holding] = {}
     for each in (each for each in holdings if each.last_used):
         last = merged.get((each.copy, each.span), each)
@@ -77,7 +77,7 @@ def _distinct(holdings: Iterable[Holding], start: int, end: int) -> set[tuple[st
 
 
 def _folders(run: Run, kind: str) -> Iterator[tuple[list[Holding], list[Holding], int]]:
-    """After healing, yield each folder's holdings, those at the first fault, and when to count."""
+    """For each key prefix, yield all holdings, those at the first fault, and the end time."""
     if run.recording.healing is None or not run.recording.faults or run.on_kubernetes:
         return
     by_folder, first_fault = defaultdict(list), run.recording.faults[0].start
@@ -89,11 +89,11 @@ def _folders(run: Run, kind: str) -> Iterator[tuple[list[Holding], list[Holding]
 
 
 def lost(run: Run, kind: str) -> Iterator[Finding]:
-    """Suspect each folder in which the copies hold less at the end than before the first fault."""
+    """Yield a suspicion for each prefix with fewer watches or keys than before the faults."""
     for held, before, end in _folders(run, kind):
-        left = _distinct(held, end - REACTION_NS, end)
-        gone = [h for h in held if h.last_used and (h.copy.process.name, h.span) not in left]
-        if gone and len(left) < len(_distinct(before, 0, end)):
+        remaining = _distinct(held, end - REACTION_NS, end)
+        gone = [h for h in held if h.last_used and (h.copy.process.name, h.span) not in remaining]
+        if gone and len(remaining) < len(_distinct(before, 0, end)):
             last = max(gone, key=lambda each: each.end)
             due = max(end, *(run.due(c, last.end) for c in run.latest.values() if c.end >= end))
             if not run.has_stepped_down(last, due):
@@ -102,7 +102,7 @@ def lost(run: Run, kind: str) -> Iterator[Finding]:
 
 
 def left_over(run: Run, kind: str) -> Iterator[Finding]:
-    """Suspect each folder in which the copies keep more in use than before the first fault."""
+    """Yield a suspicion for each prefix with more watches or keys in use than before the faults."""
     faults = Times(fault.start for fault in run.recording.faults)
     for held, before, end in _folders(run, kind):
         kept = [each for each in held if each.start <= end <= each.end]

@@ -13,7 +13,7 @@ from kvstore.text.words import count
 
 
 class Level(StrEnum):
-    """An error fails a strict run, and a warning never does."""
+    """A finding's severity. An error fails a strict run; a warning never does."""
 
     ERROR = auto()
     WARNING = auto()

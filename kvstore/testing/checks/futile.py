@@ -31,11 +31,11 @@ _OWN_MISTAKES: Final = ("400", "401", "403", "404", "405", "413", "415", "422")
 """The HTTP statuses that no fault causes."""
 _RACES: Final = ("404", "409")
 _REPEATS: Final = 3
-"""Fewer failures with a status in `_RACES` can be lost races with another writer."""
+"""How many 404 or 409 failures it takes to report a request. Fewer may just be lost races."""
 
 
 def never_wrote(recording: Recording) -> str:
-    """Return a clause if the program tried to write objects and never succeeded, or else ""."""
+    """Return a reason for the verdict if all of the program's writes failed, or else ""."""
     calls = _requests(recording)
     leases = terms.leases(calls)
     tries = [call for call in calls if writes.is_work(call, leases)]
@@ -56,7 +56,7 @@ def never_wrote(recording: Recording) -> str:
 
 
 def failing_kinds(recording: Recording) -> Iterator[str]:
-    """Yield a clause for each kind of request that always failed, and not because of a fault."""
+    """Yield a message for each kind of request that always failed, and not because of a fault."""
     by_kind: dict[str, list[Call]] = defaultdict(list)
     for call in _requests(recording):
         if call.method != "watch":  # a watch ends with an error even if it has worked

@@ -1,4 +1,4 @@
-"""For how long each leased key lasted, and from when it held its lock."""
+"""Finds each leased key's lifetime, and when it acquired its lock."""
 
 from __future__ import annotations
 
@@ -38,7 +38,7 @@ class LeasedKey:
 
     @property
     def was_put(self) -> bool:
-        """Whether a plain Put wrote it. A lock needs a compare, so that it has one holder."""
+        """Whether a plain Put wrote the key. An exclusive lock would need a Txn with a compare."""
         return self.call is not None and self.call.method == "Put"
 
     @property
@@ -52,7 +52,6 @@ class LeasedKey:
 
 
 def of(history: KeyHistory) -> list[LeasedKey]:
-    """Return all leased keys of a run, oldest first."""
     return sorted(_unsorted(history), key=lambda each: each.binding.since.revision)
 
 

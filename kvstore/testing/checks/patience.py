@@ -19,13 +19,13 @@ from kvstore.testing.recording.run import Reach, Recording
 
 PATIENCE_S: Final = 10.0
 KUBERNETES_PATIENCE_S: Final = 65.0
-"""After errors, client-go waits for up to a minute before it lists and watches again."""
+"""The patience on Kubernetes, where client-go backs off for up to a minute before it relists."""
 REACTION_NS: Final = 2 * NS_PER_S
 """Time that a process may take for its next step if it does not back off, on a busy machine."""
 _SLOW_NS: Final = NS_PER_S // 2
-"""The shortest delay that chaos injects. A call that takes less has held nothing up."""
+"""The duration from which a call counts as slow. It is the shortest delay that chaos injects."""
 _ON_LINKS: Final = ("partition", "cut", "slow", "etcd-")
-"""Under these faults every member takes connections, so each attempt is a recorded call."""
+"""Name prefixes of the faults that leave all ports open, so that every attempt is recorded."""
 
 
 class Setback(NamedTuple):
@@ -44,11 +44,11 @@ class Deadlines:
         self._untils = list(accumulate((each.until for each in ordered), max))
 
     def moved(self, deadline: int) -> int:
-        """Return the first moment from a deadline on that no setback covers."""
-        while (begun := bisect_right(self._starts, deadline)) and (
-            self._untils[begun - 1] > deadline
+        """Return the earliest time at or after `deadline` that is outside all setbacks."""
+        while (index := bisect_right(self._starts, deadline)) and (
+            self._untils[index - 1] > deadline
         ):
-            deadline = self._untils[begun - 1]
+            deadline = self._untils[index - 1]
         return deadline
 
 
@@ -59,13 +59,13 @@ def default_s(*, kubernetes: bool) -> float:
 def freezes(recording: Recording, name: str, grace: int) -> Iterator[Setback]:
     """Yield the faults that froze a process or cut it off, each extended by `grace`."""
     for fault in recording.faults:
-        on_it = recording.reach[fault.name] is Reach.PROCESSES and name in fault.targets
-        if on_it and fault.effect:
+        is_target = recording.reach[fault.name] is Reach.PROCESSES and name in fault.targets
+        if is_target and fault.effect:
             yield Setback(fault.start, fault.end + grace)
 
 
 def outages(recording: Recording, grace: int) -> Iterator[Setback]:
-    """Yield the faults during which a process may have tried in vain without a recorded call."""
+    """Yield a setback for each fault that can refuse connections without recording a call."""
     for fault in recording.faults:
         reach = recording.reach[fault.name]
         member_down = reach is Reach.MEMBERS and not fault.name.startswith(_ON_LINKS)
@@ -106,5 +106,5 @@ def _failures(calls: Sequence[Call], patience: int) -> Iterator[Call]:
 
 
 def _is_slow(call: Call) -> bool:
-    may_last = call.method in WAITING or call.method.startswith("/")
-    return call.end - call.start >= _SLOW_NS and not may_last
+    is_long_poll = call.method in WAITING or call.method.startswith("/")
+    return call.end - call.start >= _SLOW_NS and not is_long_poll

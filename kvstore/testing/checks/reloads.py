@@ -1,4 +1,4 @@
-"""Tells whether a process started afresh after it had lost a watch.
+"""Tells whether a process reloaded its state after it had lost a watch.
 
 Such a process needs none of the lost events, although it reads none of their keys. It may watch
 `version` and reload `data`, or drop a cache and read each key when it is next wanted. Either way,
@@ -20,7 +20,7 @@ from kvstore.testing.recording.calls import STREAMS, Action, Span, Watch
 from kvstore.testing.recording.records import NS_PER_S
 
 _TOLERANCE_NS: Final = NS_PER_S // 10
-"""Two times that are closer together than this are taken for the same."""
+"""The tolerance within which two times count as equal."""
 
 
 class Reload(Enum):
@@ -32,7 +32,7 @@ class Reload(Enum):
 
 
 class Reloads:
-    """The values that one process has read."""
+    """Indexes one process's reads, to detect reloads."""
 
     def __init__(self, run: Run, copy: Incarnation) -> None:
         self._run, self._copy = run, copy
@@ -49,7 +49,7 @@ class Reloads:
     def gave_revision(self, old: Watch, new: Watch) -> bool:
         """Return whether a call after a watch's loss may have supplied the new start revision.
 
-        A read can fetch a revision as a value, such as a checkpoint. A write has only its own.
+        A read may return any revision, as a stored checkpoint. A write returns only its own.
         """
         return any(
             not call.revision or call.revision <= new.start_revision <= call.revision + 1
@@ -59,11 +59,11 @@ class Reloads:
 
     def after(self, old: Watch, new: Watch, behind_since: int) -> Reload:
         """Look for a reload near a new watch. The old watch got no event after `behind_since`."""
-        at_once = self._run.undisturbed(self._copy, new.start + REACTION_NS)
+        prompt_until = self._run.undisturbed(self._copy, new.start + REACTION_NS)
         firsts: dict[Span, int] = {}
         for read in _between(self._repeats, old.end, self._run.due(self._copy, new.start)):
             # A cache refills slowly, but a read of another range counts only if it is prompt.
-            if read.call.start <= at_once or read.span.overlaps(old.span):
+            if read.call.start <= prompt_until or read.span.overlaps(old.span):
                 firsts.setdefault(read.span, read.call.start)
         again = {span: time for span, time in firsts.items() if self._was_read(span, 0, old.end)}
         if not all(self._is_polled(span, behind_since, old.end) for span in again):

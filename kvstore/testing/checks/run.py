@@ -22,7 +22,7 @@ from kvstore.testing.recording.run import Change, Process, Reach, Recording, Rol
 WATCHES: Final = "watches"
 KEYS: Final = "leased keys"
 _SLACK_NS: Final = NS_PER_S // 5
-"""A process that sleeps for exactly the patience needs a moment more to send its call."""
+"""A margin on the patience, so that a process that sleeps for exactly that long is not late."""
 _EVENT_LAG_NS: Final = 2 * NS_PER_S
 """Time that the store's last events may take to reach the recording."""
 
@@ -62,7 +62,7 @@ class Holding(NamedTuple):
 
 @dataclass(eq=False)
 class Incarnation:
-    """One copy of the program, from a start to the next exit or the end of the recording."""
+    """One run of a program's process, from its start to its exit or the end of the recording."""
 
     process: Process
     end: int
@@ -78,8 +78,8 @@ class Incarnation:
     @cached_property
     def watches(self) -> list[tuple[Watch, Call]]:
         """The process's watches, each with its stream, oldest first."""
-        all_ = [(watch, call) for call in self.calls for watch in call.watches]
-        return sorted(all_, key=lambda each: each[0].start)
+        pairs = [(watch, call) for call in self.calls for watch in call.watches]
+        return sorted(pairs, key=lambda each: each[0].start)
 
     @cached_property
     def renewals(self) -> dict[int, list[tuple[Renewal, Call]]]:
@@ -92,7 +92,7 @@ class Incarnation:
 
     @cached_property
     def grants(self) -> dict[int, Renewal]:
-        """The start of each lease, as if it were a first renewal."""
+        """Each lease's grant, represented as its first renewal."""
         granted = (call for call in self.calls if call.method == "LeaseGrant" and call.answered)
         return {call.lease: Renewal(call.end, call.lease, call.ttl) for call in granted}
 
@@ -104,7 +104,7 @@ class Incarnation:
         return Holding(WATCHES, watch.span, self, watch.start, watch.end, watch.end, stream)
 
     def key_holding(self, key: LeasedKey) -> Holding:
-        """Return a leased key. An expired one counts as held until the process could know."""
+        """Return a key's `Holding`. If it expired, it ends when the process could have noticed."""
         lease, end = key.binding.lease, key.end
         renewal = self.renewals[lease][-1][0] if lease in self.renewals else None
         if key.last and key.last.expired and (last := renewal or self.grants.get(lease)):
@@ -114,8 +114,8 @@ class Incarnation:
                 last.time + (last.ttl or 0) * NS_PER_S // 2,
             )
             end = max(end, next_renewal if notified == NEVER else notified)
-        used = renewal.time if renewal else 0
-        return Holding(KEYS, Span(key.binding.key), self, key.start, end, used, key.call)
+        last_used = renewal.time if renewal else 0
+        return Holding(KEYS, Span(key.binding.key), self, key.start, end, last_used, key.call)
 
     def notified_at(self, lease: int) -> int:
         """Return when the server first told the process that a lease had ended, or NEVER."""
@@ -179,7 +179,7 @@ class Run:
         return KeyHistory(self._processes, self._changes)
 
     def incarnation(self, name: str, time: int) -> Incarnation | None:
-        """Return the incarnation of a copy that was running at a given time."""
+        """Return the run (from start to exit) of the process `name` that covers `time`."""
         incarnations = self._incarnations.get(name, [])
         ended = bisect_left(incarnations, time, key=lambda copy: copy.end)
         return incarnations[ended] if ended < len(incarnations) else None
@@ -191,13 +191,13 @@ class Run:
         return NEVER if is_after_exit else self.undisturbed(copy, incident + self.patience)
 
     def undisturbed(self, copy: Incarnation, deadline: int) -> int:
-        """Move a deadline past all that may have kept a process from meeting it."""
+        """Extend a deadline past any pauses, outages and failed or slow calls of the process."""
         if copy not in self._deadlines:
-            # After these, a client may wait for its own timeout before the program backs off.
-            unseen = self.patience + patience.REACTION_NS
+            # After a pause or outage, a client may first wait for its timeout, and then back off.
+            grace = self.patience + patience.REACTION_NS
             setbacks = chain(
-                patience.freezes(self.recording, copy.process.name, unseen),
-                patience.outages(self.recording, unseen),
+                patience.freezes(self.recording, copy.process.name, grace),
+                patience.outages(self.recording, grace),
                 patience.bad_calls(copy.calls, self.patience),
             )
             self._deadlines[copy] = patience.Deadlines(setbacks)
@@ -223,7 +223,7 @@ class Run:
         return held
 
     def has_stepped_down(self, lost: Holding, due: int) -> bool:
-        """Return whether a holding went with a lock that its process has not taken again."""
+        """Return whether a watch or key ended together with a lock not reacquired by `due`."""
         copy, reaction = lost.copy, patience.REACTION_NS
         locks = [each for each in self.leased_keys[copy] if each.may_be_lock]
         terms = (each for each in locks if each.start < lost.start < each.end)
@@ -262,15 +262,15 @@ class Run:
 
     def has_all_events(self, start: int, end: int) -> bool:
         """Return whether no revision of a period is missing, as after a compaction."""
-        following = bisect_left(self._holes, start, key=lambda hole: hole[1])
-        return following == len(self._holes) or self._holes[following][0] > end
+        index = bisect_left(self._holes, start, key=lambda hole: hole[1])
+        return index == len(self._holes) or self._holes[index][0] > end
 
     @cached_property
     def _holes(self) -> list[tuple[int, int]]:
         changes, settled = self._changes, self.recording.end - _EVENT_LAG_NS
         holes = [(a.time, b.time) for a, b in pairwise(changes) if b.revision > a.revision + 1]
-        made = (c.revision for p in self._processes for c in p.calls if c.end < settled)
-        if changes and max(made, default=0) > changes[-1].revision:
+        revisions = (c.revision for p in self._processes for c in p.calls if c.end < settled)
+        if changes and max(revisions, default=0) > changes[-1].revision:
             holes.append((changes[-1].time, NEVER))
         return holes
 

@@ -15,16 +15,16 @@ _PARTS: Final = re.compile(r"\s*(!?)\s*([\w./-]+)\s*(?:(!=|==?|\bin\b|\bnotin\b)
 def matches(labels: str, fields: str, value: bytes) -> bool:
     if (stored := decode(b"", value)) is None or (whole := stored.fields) is None:
         return False
-    own = whole.get("metadata", {}).get("labels") or {}
-    return all(_holds(each, own.get) for each in _REQUIREMENTS.findall(labels)) and all(
+    object_labels = whole.get("metadata", {}).get("labels") or {}
+    return all(_holds(each, object_labels.get) for each in _REQUIREMENTS.findall(labels)) and all(
         _holds(each, lambda path: _field(whole, path)) for each in _REQUIREMENTS.findall(fields)
     )
 
 
 def _holds(requirement: str, look_up: Callable[[str], object]) -> bool:
-    if not (found := _PARTS.fullmatch(requirement)):
+    if not (match := _PARTS.fullmatch(requirement)):
         return False
-    absent, name, operator, rest = found.groups()
+    absent, name, operator, rest = match.groups()
     if not operator:
         return (look_up(name) is None) == bool(absent)
     values = [word.strip() for word in rest.strip().strip("()").split(",")]

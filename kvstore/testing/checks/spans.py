@@ -14,7 +14,7 @@ NEVER: Final = 1 << 62
 
 
 class Use(NamedTuple):
-    """A read or a watch that began at `start`, and holds up to `through`: a time or a revision."""
+    """A read or watch that began at `start`, and is current up to `through` (time or revision)."""
 
     span: Span
     through: int
@@ -56,8 +56,6 @@ class _Starts:
 
 
 class Times:
-    """A sorted set of times."""
-
     def __init__(self, times: Iterable[int]) -> None:
         self._times = [*sorted(times), NEVER]
 

@@ -33,7 +33,6 @@ class Term:
         return (self.renewal.ttl or 0) * NS_PER_S
 
     def is_in_force(self, time: int) -> bool:
-        """Return whether the holder still had an unexpired Lease at a given time."""
         has_ended = self.ending is not None and self.ending.start <= time
         return self.start <= time <= self.renewal.end + self.duration and not has_ended
 
@@ -82,5 +81,5 @@ def _on_one_lease(changes: list[tuple[Incarnation, Call]]) -> Iterator[Term]:
 
 
 def _is_voluntary_release(term: Term, release: Call) -> bool:
-    """With ReleaseOnCancel, client-go also releases a Lease that it has long failed to renew."""
+    """Tell a resignation from client-go's ReleaseOnCancel after a long failure to renew."""
     return release.start < term.renewal.start + term.duration // 2

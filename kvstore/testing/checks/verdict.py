@@ -100,7 +100,7 @@ def judge(
     for check in (check for name, check in CHECKS.items() if name not in allowed):
         try:
             results.append(_apply(check, run, control_run, strict=strict))
-        except Exception as error:  # a bug of ours must not cost the rest of the verdict
+        except Exception as error:  # keep the other checks' results if one crashes
             crashes.append(f"the check {check.name} has crashed with {error!r}")
     found = sorted((each.found for each in results if each.found), key=lambda f: f.first.level)
     errors = [each for each in found if strict and each.first.level is Level.ERROR]
@@ -113,8 +113,8 @@ def judge(
         reason = (never_wrote(recording) if run.on_kubernetes else "") or doubt
         validity = Validity.UNKNOWN if reason else Validity.VALID
     notes = _notes(run, still_open) if strict and validity is Validity.VALID else []
-    if guessed := [each.check for each in found if each.first.suspect]:
-        notes.append(f"No control run without faults has confirmed {' or '.join(guessed)}.")
+    if unproven := [each.check for each in found if each.first.suspect]:
+        notes.append(f"No control run without faults has confirmed {' or '.join(unproven)}.")
     return Verdict(
         validity=validity,
         run=run,
@@ -155,7 +155,7 @@ def _apply(check: Check, run: Run, control: Run | None, *, strict: bool) -> _Res
 
 
 def _may_become_certain(run: Run, copy: Incarnation, finding: Finding) -> bool:
-    """A finding that needs one more call stays open for one extra patience at most."""
+    """Return whether to keep waiting. A finding that needs another call gets one more patience."""
     return finding.certain_at < NEVER or copy.end < run.due(copy, finding.time) + run.patience
 
 
@@ -212,7 +212,7 @@ def _circumstances(
 
 
 def _ended_with_a_watch(run: Run) -> str:
-    """Return a clause if a controller exited for good as soon as a fault ended its watch."""
+    """Return a reason if a controller exited for good as soon as a fault ended its watch."""
     for copy in run.latest.values():
         if copy.watches and copy.end < (run.recording.healing or 0):
             watch, stream = copy.watches[-1]

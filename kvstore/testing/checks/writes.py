@@ -24,7 +24,7 @@ def kind(call: Call) -> str:
 
 
 def is_on_lease(call: Call, leases: Collection[bytes]) -> bool:
-    """Return whether a request is part of an election. Old clients use other kinds as Leases."""
+    """Return whether a request is part of an election. Older ones lock other objects."""
     return call.key in leases or _as_write(call.key).resource in _ELECTIONS
 
 

@@ -53,7 +53,6 @@ def require_leader(cluster: Backend) -> int:
 
 
 def followers(self: Backend) -> list[int]:
-    """See `Cluster.followers`."""
     leader = self.leader()
     cuts = self.links.cuts() if self.links is not None else set()
     peers = [i for i in self.numbers if i != leader and self.members[i].active]

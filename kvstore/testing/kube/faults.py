@@ -271,7 +271,6 @@ def rollback(self: ControlPlane, snapshot: Path) -> Injection:
 
 
 def proxy(plane: ControlPlane) -> RequestProxy:
-    """Return the proxy. Raises FaultUnavailable."""
     if plane._proxy is None:
         raise NoRequestFaults("request_faults")
     return plane._proxy

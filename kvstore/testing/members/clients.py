@@ -21,13 +21,11 @@ class Clients:
         self._open = contextlib.ExitStack()
 
     def open(self, numbers: Sequence[int], options: Mapping[str, Any]) -> Client:
-        """See `Cluster.client`."""
         client = Client(**self._arguments(numbers, options))
         self._open.callback(_disconnect, client._async)
         return client
 
     def open_async(self, numbers: Sequence[int], options: Mapping[str, Any]) -> AsyncClient:
-        """See `Cluster.async_client`."""
         client = AsyncClient(**self._arguments(numbers, options))
         self._open.callback(_disconnect, client)
         return client

@@ -209,7 +209,6 @@ class Namespaces:
         return {pair: count for pair, count in dropped_by_link.items() if count}
 
     def lacks(self, ability: Ability) -> str:
-        """Return why packets cannot be delayed here."""
         return "namespaces cannot delay packets without netem; --network=proxies can"
 
     def lose(self, member: int) -> int:

@@ -49,7 +49,6 @@ class Recorder:
 
     @property
     def revision(self) -> int:
-        """The revision of the store's latest event."""
         return self._changes[-1].revision if self._changes else 0
 
     def _drop_oldest(self) -> None:

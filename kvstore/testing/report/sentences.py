@@ -35,9 +35,9 @@ def describe(call: Call, *, opened: bool = False, write: UnansweredWrite | None 
     else:
         details.append(made if call.code == OK or not made else f"but applied as {made}")
     response = ": ".join(filter(None, [call.code, ", ".join(filter(None, details))]))
-    faults = ", ".join(dict.fromkeys(hit_note.fault for hit_note in call.hits))
-    hit_note = f", hit by {faults}" if faults else ""
-    return f"{request} → {response}{hit_note} ({duration(max(0, call.end - call.start))})"
+    faults = ", ".join(dict.fromkeys(hit.fault for hit in call.hits))
+    hit = f", hit by {faults}" if faults else ""
+    return f"{request} → {response}{hit} ({duration(max(0, call.end - call.start))})"
 
 
 def late(write: UnansweredWrite) -> str:

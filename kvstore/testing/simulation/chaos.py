@@ -76,7 +76,6 @@ class Chaos:
         }
 
     async def run(self, seconds: float, faults: Iterable[str], without: Iterable[str]) -> None:
-        """See `Simulation.chaos`."""
         try:
             named, left_out = known(faults), known(without)
         except ValueError as error:

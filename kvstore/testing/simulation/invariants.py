@@ -44,7 +44,6 @@ class Contents:
                 self.pairs[pair.key] = pair
 
     def restore(self, revision: int, events: Iterable[tuple[KeyValue, bool]]) -> None:
-        """Replace all keys with a snapshot's keys."""
         self.pairs, self.keys = {}, []
         self.apply(revision, events)
 
@@ -102,14 +101,12 @@ class Invariants:
         self._sometimes: dict[str, list[Callable[[View], object]]] = {}
 
     def always(self, check: Callable[[View], object]) -> None:
-        """See `Simulation.always`."""
         if not callable(check) or not _takes_a_view(check):
             raise TypeError(f"always: expected a function that takes the store, not {check!r}")
         self._always.append(check)
         self._run_check(check)
 
     def sometimes(self, name: str, condition: object) -> None:
-        """See `Simulation.sometimes`."""
         if not isinstance(name, str) or not name:
             raise TypeError(f"sometimes: expected a name and then a condition, not {name!r}")
         self.reached.setdefault(name, False)

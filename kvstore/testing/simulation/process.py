@@ -61,7 +61,6 @@ class Process:
         return self.result
 
     def start(self) -> None:
-        """Start a new incarnation."""
         self.loop = loop = self._world.new_loop(self.name, may_block=self.is_test)
         loop.owner = self
         self.running, self.finished, self.pauses = True, False, 0

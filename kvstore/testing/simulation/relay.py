@@ -52,7 +52,6 @@ class Proxy(Control):
         self.loop.enter(undo)
 
     def refuse(self, connection: Connection, method: str) -> None:
-        """Record a call whose connection was refused."""
         assert self._shared.recorder is not None
         record = Record(self._shared.recorder, connection.caller, connection.member, method)
         record.finish(Status(Code.UNAVAILABLE, "connection refused"))

@@ -198,10 +198,10 @@ class _Body:
         # computed, and is recognized by lying within the other return's source range.
         return not any(
             other.opname == "RETURN_VALUE"
-            and not _is_none(old_profiler)
-            and old_profiler.opname != "POP_TOP"  # after leaving a `with`, a return spans all of it
+            and not _is_none(previous)
+            and previous.opname != "POP_TOP"  # after leaving a `with`, a return spans all of it
             and _is_inside(source, other)
-            for old_profiler, other in pairwise(self.instructions)
+            for previous, other in pairwise(self.instructions)
         )
 
     def chooses_none(self, end: int, calls: set[int]) -> bool:

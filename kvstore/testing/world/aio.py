@@ -72,7 +72,6 @@ class SimHandle:
             self.loop.call_exception_handler({"exception": error})
 
     def fire(self) -> None:
-        """Run a due timer, unless it was cancelled."""
         if not self.is_cancelled:
             self.loop.enter(self.run)
 

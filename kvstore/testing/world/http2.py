@@ -251,7 +251,6 @@ class Connection:
         self.socket.receive(data)
 
     def forget(self, stream_id: int) -> None:
-        """Drop a call, and reset its stream."""
         if self._calls.pop(stream_id, None) is not None:
             with contextlib.suppress(h2.exceptions.ProtocolError):  # the stream has ended
                 self.h2.reset_stream(stream_id, ErrorCodes.CANCEL)

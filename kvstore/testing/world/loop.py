@@ -182,7 +182,6 @@ class Loop:
         return (self._digested_last + self._undigested)[-RECENT_EVENTS:]
 
     def trace_hash(self) -> str:
-        """The digest of everything that happened so far."""
         self._digest_lines()
         return self._digest.hexdigest()
 

@@ -303,7 +303,6 @@ class Node:
 
     @property
     def serves(self) -> bool:
-        """Whether the member accepts client requests."""
         return self.up and self.server.serving and self.retirement.serves(self.loop.now)
 
     @property
@@ -455,7 +454,6 @@ class Node:
         self.loop.after(0, f"{self.name} is gone", self.aio.close_tasks)
 
     def dies(self, error: DiskFailed) -> None:
-        """Exit the process, because its disk has failed."""
         self.observer.count(f"died: {error}")
         self.loop.after(0, f"{self.name} dies", self._die, self.process)
 
@@ -507,7 +505,6 @@ class Node:
         self._spawn(store_snapshot)
 
     def receive_call(self, method: int, payload: bytes, answer: OnResponse, peer: int = 0) -> None:
-        """Answer another member's call."""
         if not self.up:
             answer(None)
             return

@@ -43,7 +43,7 @@ CHECKS: Final = {
 
 
 def known(names: Iterable[str]) -> frozenset[str]:
-    """Return names of checks from a list, or from text with commas. Raises ValueError."""
+    """Validate and return check names, from a list or comma-separated text. Raises ValueError."""
     listed = names.replace(",", " ").split() if isinstance(names, str) else list(names)
     listed = [str(name).replace("_", "-") for name in listed]
     for name in listed:

@@ -42,10 +42,10 @@ def _in_copy(run: Run, copy: Incarnation) -> Iterator[Finding]:
             continue
         reads, earlier_end = lists[watch.span], watched_until[watch.span]
         watched_until[watch.span] = max(earlier_end, watch.end)
-        before = bisect_right(reads, watch.start, key=lambda read: read.call.end)
-        if not before or watch.end - watch.start < _LASTING_NS:
+        index = bisect_right(reads, watch.start, key=lambda read: read.call.end)
+        if not index or watch.end - watch.start < _LASTING_NS:
             continue
-        read, again = reads[before - 1], reads[before : before + 1]
+        read, again = reads[index - 1], reads[index : index + 1]
         related = max(earlier_end, watch.start - _RELATED_NS) < read.call.end
         continues = 0 < watch.start_revision <= read.revision + 1
         if related and not continues and not (again and again[0].call.end < watch.end):

@@ -59,8 +59,8 @@ def find(run: Run) -> Iterator[Finding]:
         for leased in own_keys:
             releases = (_Failure(c.end, c, True) for c in calls[leased].releases if _kept_key(c))
             failures = [*filter(None, [failed_waits.get(leased)]), *releases]
-            kept = (_judge(run, copy, leased, calls[leased], each) for each in failures)
-            if finding := next(filter(None, kept), None):
+            findings = (_judge(run, copy, leased, calls[leased], each) for each in failures)
+            if finding := next(filter(None, findings), None):
                 yield finding
     yield from control.left_over(run, KEYS)
 
@@ -121,8 +121,6 @@ def _kept_key(release: Call) -> bool:
 
 
 class _Index:
-    """Finds the calls of a process that concern each of its leased keys."""
-
     def __init__(self, copy: Incarnation, own_keys: list[LeasedKey]) -> None:
         self.calls: dict[LeasedKey, _Calls] = defaultdict(_Calls)
         self._of_key: dict[bytes, list[LeasedKey]] = defaultdict(list)
@@ -154,13 +152,13 @@ class _Index:
             calls.releases.append(call)
         elif operation.lease == leased.binding.lease:
             # A key that is named after the lease is the caller's own, so the caller reuses it.
-            has_it = key != leased.binding.lock or operation in call.operations()
-            (calls.uses if has_it and call.answered else calls.attempts).append(call)
+            holds_key = key != leased.binding.lock or operation in call.operations()
+            (calls.uses if holds_key and call.answered else calls.attempts).append(call)
 
     def _current(self, key: bytes, call: Call) -> LeasedKey | None:
         same_key = self._of_key.get(key, [])
-        begun = bisect_right(same_key, call.start, key=lambda each: each.start)
-        return same_key[begun - 1] if begun and call.start < same_key[begun - 1].end else None
+        index = bisect_right(same_key, call.start, key=lambda each: each.start)
+        return same_key[index - 1] if index and call.start < same_key[index - 1].end else None
 
 
 def _succeeded(call: Call) -> bool:
@@ -181,7 +179,7 @@ def _failed_waits(
 
 
 def _last_wait(copy: Incarnation, lock: bytes, waiter: LeasedKey, until: int) -> _Failure | None:
-    """Return the failure that ended a wait. Without one, the new key is another thread's."""
+    """Return the failure that ended a lock wait. None suggests that another thread queued anew."""
     low, high = (
         bisect_right(copy.watches, time, key=lambda each: each[0].start)
         for time in (waiter.call.start if waiter.call else waiter.start, until)

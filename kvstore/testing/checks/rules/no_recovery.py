@@ -23,9 +23,9 @@ from kvstore.text.words import count, duration, printable, quoted
 
 LEVEL: Final = Level.ERROR
 _RETRIES: Final = 3
-"""Fewer rejections can be separate pieces of work, each of which was rightly given up."""
+"""How many rejected calls make a finding. Fewer may be separate jobs, each rightly abandoned."""
 _HARMLESS: Final = ("Check", "Compact", "LeaseRevoke")
-"""A health check shows no work. The other two are rejected if their work is done already."""
+"""Methods to ignore: health checks, and calls that are rejected if their work is already done."""
 _CAUSED_BY_OTHERS: Final = ("already exists", "future revision")
 """Errors that another process can resolve, so that retrying is correct."""
 _SILENCE_FACTOR: Final = 1.5
@@ -48,18 +48,18 @@ def find(run: Run) -> Iterator[Finding]:
 def _without_success(calls: Sequence[Call]) -> Iterator[list[Call]]:
     """Yield each series of rejected calls between which nothing has worked."""
     series: list[Call] = []
-    worked: set[str] = set()
-    heard = 0
+    good_methods: set[str] = set()
+    last_heard = 0
     for call in calls:
         # A stream that is merely open proves nothing: Go's client keeps one after its last lease.
         works = call.heard if call.method in STREAMS else call.answered
-        if series and (works or heard > series[0].end):
+        if series and (works or last_heard > series[0].end):
             yield series
             series = []
         if works:
-            worked.add(call.method)
-            heard = max(heard, call.heard)
-        elif call.rejected and call.method in worked:  # otherwise no fault is to blame
+            good_methods.add(call.method)
+            last_heard = max(last_heard, call.heard)
+        elif call.rejected and call.method in good_methods:  # ignore methods that never worked
             series += [call] * (not any(words in call.message for words in _CAUSED_BY_OTHERS))
     if series:
         yield series
@@ -79,8 +79,8 @@ def _by_ended_lease(copy: Incarnation, calls: Sequence[Call]) -> Iterator[list[C
 
 def _still_rejected(run: Run, copy: Incarnation, series: list[Call]) -> Finding | None:
     first, due = series[0], run.due(copy, series[0].end)
-    late = (at for at in range(_RETRIES - 1, len(series)) if series[at].start >= due)
-    number = next(late, None)
+    late_indexes = (at for at in range(_RETRIES - 1, len(series)) if series[at].start >= due)
+    number = next(late_indexes, None)
     if number is None and not _keeps_retrying(series, copy.end):
         return None
     last = series[-1 if number is None else number]

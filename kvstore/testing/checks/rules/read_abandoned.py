@@ -52,10 +52,10 @@ def _in_copy(run: Run, copy: Incarnation, failed: dict[Span, list[Call]]) -> Ite
     for watch, stream, since in _fresh_watches(copy):
         calls = failed.get(watch.span, [])
         # A read belongs to a watch if it comes just before or just after it.
-        at = bisect_left(calls, max(since, watch.start - REACTION_NS), key=_end)
-        if at == len(calls) or calls[at].start > watch.start + REACTION_NS:
+        index = bisect_left(calls, max(since, watch.start - REACTION_NS), key=_end)
+        if index == len(calls) or calls[index].start > watch.start + REACTION_NS:
             continue
-        read, due = calls[at], run.due(copy, calls[at].end)
+        read, due = calls[index], run.due(copy, calls[index].end)
         has_values = reads.first(watch.span, max(since, watch.start - REACTION_NS)) <= due
         # However old a read is, a watch that goes on from its revision brings it up to date.
         continues = watch.start_revision and by_revision.first(watch.span, watch.first - 1) <= due

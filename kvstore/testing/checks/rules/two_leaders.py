@@ -47,7 +47,7 @@ class _Leaders:
         self._owners: dict[bytes, Term] = {}
         """The term in which a leader has last changed each object."""
         self._overdue: dict[Term, Call] = {}
-        """The last write after each takeover."""
+        """For each term, its former leader's last write in the grace period after the takeover."""
 
     def judge(self, work: Sequence[tuple[Incarnation, Call]]) -> Iterator[Finding]:
         for copy, call in work:
@@ -79,11 +79,11 @@ class _Leaders:
             self._owners[call.key] = term
 
     def _on_standby_write(self, copy: Incarnation, call: Call) -> Iterator[Finding]:
-        """Warn only if a standby changes the leader's object. Some work is for every copy."""
+        """Warn if a standby changes an object of the leader. Its other writes may be intended."""
         owner = self._owners.get(call.key)
         if owner is None or owner.copy.process is copy.process:
             return
-        is_set_up = call.start <= copy.calls[0].start + owner.duration  # as for a certificate
+        is_set_up = call.start <= copy.calls[0].start + owner.duration  # such as creating a cert
         if owner.is_in_force(call.start) and writes.made_a_change(call) and not is_set_up:
             yield _standby_write(copy, call, owner)
 

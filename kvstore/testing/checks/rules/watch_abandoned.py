@@ -33,9 +33,9 @@ from kvstore.text.words import duration, keys_words, quoted
 
 LEVEL: Final = Level.ERROR
 _PROBE_NS: Final = NS_PER_S // 2
-"""A count this shortly before a watch is a part of opening it."""
+"""How soon before a watch a count-only read is treated as part of opening that watch."""
 _ATTEMPTS: Final = 2
-"""This many requests for a compacted revision show that a process still wants the events."""
+"""How many retries from a compacted revision show that a process still wants the events."""
 
 
 def find(run: Run) -> Iterator[Finding]:
@@ -163,7 +163,7 @@ class _Watches:
 
 def _use(watch: Watch) -> Use:
     """Return a watch as a `Use` that lasts for as long as it can replace a lost watch."""
-    # Watches that end together must not excuse each other.
+    # Shorten an ended watch, so that watches that break together cannot replace each other.
     through = NEVER if watch.ending is Ending.OPEN else watch.end - REACTION_NS
     return Use(watch.span, max(watch.start, through), watch.start)
 
@@ -175,10 +175,10 @@ def _read_uses(run: Run, copy: Incarnation) -> Iterator[Use]:
     for read in copy.reads:
         # To learn the revision or to test a member, clients count one key, or get a made-up one.
         has_no_value = read.action is Action.COUNT or read.span.key not in run.history.versions
-        watched = starts.get(read.span, ())
-        later = bisect_right(watched, read.call.start)
-        precedes_watch = later < len(watched) and watched[later] < read.call.end + _PROBE_NS
-        is_polled = watched and not (precedes_watch and read.action is Action.COUNT)
+        opens = starts.get(read.span, ())
+        index = bisect_right(opens, read.call.start)
+        precedes_watch = index < len(opens) and opens[index] < read.call.end + _PROBE_NS
+        is_polled = opens and not (precedes_watch and read.action is Action.COUNT)
         is_probe = has_no_value and not read.span.end and not is_polled
         if not is_probe and not _only_guards_a_write(read):
             yield Use(read.span, read.call.start, read.call.start)
@@ -197,8 +197,8 @@ def _stale_retries(copy: Incarnation) -> Iterator[tuple[Watch, tuple[Watch, Call
         last, _ = notified.get(watch.span, (None, None))
         knew = last is not None and last.end <= watch.start
         compacted = max(last.start_revision, last.last + 1) if last and knew else 0
-        at_once = watch.end - watch.start < REACTION_NS and watch.last < watch.start_revision
-        if at_once and watch.broken and 0 < watch.start_revision <= compacted:
+        failed_fast = watch.end - watch.start < REACTION_NS and watch.last < watch.start_revision
+        if failed_fast and watch.broken and 0 < watch.start_revision <= compacted:
             yield watch, notified[watch.span]
         elif watch.ending is Ending.COMPACTED:
             notified[watch.span] = watch, stream

@@ -35,7 +35,7 @@ from kvstore.text.words import count, keys_words, quoted
 
 LEVEL: Final = Level.ERROR
 _BEFORE_FAILURE_NS: Final = NS_PER_S // 2
-"""A process that fails gets only this long to read again, since the gap may be why it failed."""
+"""The time to reread for a process that later fails. It is short, as the gap may be the cause."""
 
 
 def find(run: Run) -> Iterator[Finding]:
@@ -63,16 +63,16 @@ class _Series:
         self._lasts = list(accumulate((last for _, last in sent), max))
 
     def was_sent(self, change: Change) -> bool:
-        begun = bisect_right(self._firsts, change.revision)
+        index = bisect_right(self._firsts, change.revision)
         return (
-            begun > 0 and self._lasts[begun - 1] >= change.revision and wants(self.example, change)
+            index > 0 and self._lasts[index - 1] >= change.revision and wants(self.example, change)
         )
 
     def gaps(self) -> Iterator[_Gap]:
         for old, stream in self._watches:
-            earlier = bisect_left(self._watches, old.end, key=lambda each: each[0].start)
-            if old.broken and earlier < len(self._watches):
-                yield _Gap(old, stream, *self._watches[earlier])
+            next_index = bisect_left(self._watches, old.end, key=lambda each: each[0].start)
+            if old.broken and next_index < len(self._watches):
+                yield _Gap(old, stream, *self._watches[next_index])
 
 
 class _Reads(NamedTuple):
@@ -132,15 +132,15 @@ class _Watches:
 
     def gaps(self) -> Iterator[Finding]:
         for series in self._all:
-            judged = 0
+            judged_to = 0
             for gap in series.gaps():
                 due = self._due(gap)
                 # A process that then counts, or reads the first key, uses events only as hints.
                 if self._reads.peeks.first(gap.old.span, gap.new.start) <= due:
                     continue
-                skipped = self._run.events(gap.old, max(gap.old.last, judged), gap.new.first)
+                skipped = self._run.events(gap.old, max(gap.old.last, judged_to), gap.new.first)
                 lost = [each for each in skipped if self._is_lost(each, gap, due)]
-                judged = max(judged, gap.new.first - 1)
+                judged_to = max(judged_to, gap.new.first - 1)
                 if lost and (level := self._level(gap, lost[0], due)):
                     yield self._finding(level, gap, lost, due)
 
@@ -183,7 +183,7 @@ class _Watches:
         return any(each.first(old.span, 0) < old.end for each in sources)
 
     def _level(self, gap: _Gap, first_lost: Change, due: int) -> Level | None:
-        """Return None if the process has started afresh, and so needs none of the lost events."""
+        """Return the gap's severity, or None if the process reloaded and needs no lost event."""
         if gap.new.initial:
             return Level.WARNING
         if self._means_to_resume(gap):
@@ -191,7 +191,7 @@ class _Watches:
         reload = self._reloads.after(gap.old, gap.new, first_lost.time)
         if reload is Reload.SHOWN:
             return None
-        # A peek may only fetch the revision, or all that it needs, such as the head of a queue.
+        # A partial read may be all that the process needs (a queue's head), or just a revision.
         has_peeked = self._reads.peeks.first(gap.old.span, gap.old.end) <= due
         is_stale = reload is Reload.NONE and self._has_state(gap.old) and not has_peeked
         return Level.ERROR if is_stale else Level.WARNING

@@ -32,7 +32,7 @@ from kvstore.text.words import duration, quoted
 
 LEVEL: Final = Level.ERROR
 _GUARDED_WRITES: Final = 3
-"""A lock guards a key after this many writes by holders, or after one that was overwritten."""
+"""How many writes by holders show that a lock guards a key. One suffices if it was overwritten."""
 _MAX_LOCKS: Final = 8
 """A process's writes are matched with only this many of its most recent locks."""
 
@@ -44,11 +44,11 @@ class _Loss(NamedTuple):
 
 @dataclass(slots=True)
 class _Locks:
-    """One incarnation's locks, by their shapes: a program may take one lock for each job."""
+    """One incarnation's locks, keyed by `key_shape`, since a program may take one lock per job."""
 
     held: Counter[bytes] = field(default_factory=Counter)
     lost: dict[bytes, _Loss] = field(default_factory=dict)
-    """A loss stays here until the process holds a lock of that shape again."""
+    """The expired locks. Each stays until the process acquires a lock of the same shape."""
     written: set[tuple[bytes, bytes]] = field(default_factory=set)
     """The (key shape, lock shape) of each write that the process made as a holder."""
 
@@ -70,10 +70,10 @@ class _Writes:
         self._holders: dict[bytes, LeaseBinding | None] = {}
         self._locks: dict[Incarnation | None, _Locks] = defaultdict(_Locks)
         self._all: Counter[bytes] = Counter()
-        """Writes by the shapes of their keys."""
+        """The number of writes to each key shape."""
         self._inside: Counter[tuple[bytes, bytes]] = Counter()
         self._explained: Counter[tuple[bytes, bytes]] = Counter()
-        """Writes by a holder, or by a process that had lost the lock."""
+        """Per (key shape, lock shape), the number of writes by current or expired holders."""
         self._late: list[tuple[tuple[bytes, bytes], Incarnation, Version, _Loss]] = []
         self._late_releases: list[tuple[Incarnation, Version, _Loss]] = []
         self._known_at: dict[LeaseBinding, int] = {}
@@ -94,9 +94,9 @@ class _Writes:
             finding = _finding(self._run, copy, version, loss, 0)
             yield finding if _has_read(copy, version) else replace(finding, level=LEVEL)
         for pair, copy, version, loss in self._late:
-            always = self._explained[pair] == self._all[pair[0]]
-            enough = 1 if self._overwrites_successor(version, loss) else _GUARDED_WRITES
-            if always and self._inside[pair] >= enough:
+            always_locked = self._explained[pair] == self._all[pair[0]]
+            min_writes = 1 if self._overwrites_successor(version, loss) else _GUARDED_WRITES
+            if always_locked and self._inside[pair] >= min_writes:
                 may_be_harmless = self._may_be_harmless(pair, copy, version, loss)
                 known_for = 0 if may_be_harmless else self._known_for(copy, version, loss)
                 yield _finding(self._run, copy, version, loss, known_for)
@@ -107,10 +107,10 @@ class _Writes:
         run, sent = self._run, version.call.start
         if loss.binding not in self._known_at:
             self._known_at[loss.binding] = max(loss.version.change.time, _could_know(copy, loss))
-        known = self._known_at[loss.binding]
+        known_at = self._known_at[loss.binding]
         # A frozen process can read neither its clock nor its responses.
         freezes = Deadlines(patience.freezes(run.recording, copy.process.name, REACTION_NS))
-        return 0 if sent <= freezes.moved(known + REACTION_NS) else sent - known
+        return 0 if sent <= freezes.moved(known_at + REACTION_NS) else sent - known_at
 
     def _may_be_harmless(
         self, pair: tuple[bytes, bytes], copy: Incarnation, version: Version, loss: _Loss
@@ -138,17 +138,17 @@ class _Writes:
         return versions[0] is not version and all(v.writer == version.writer for v in versions)
 
     def _last_attempt(self, copy: Incarnation, lock: bytes, time: int) -> int:
-        """Return when a process had last asked for a shape of lock before a moment."""
+        """Return when a process last requested a lock of this shape before `time`, or 0."""
         own_keys = self._run.leased_keys[copy]
         earlier = reversed(range(bisect_left(own_keys, time, key=lambda each: each.start)))
         return next((own_keys[n].start for n in earlier if own_keys[n].shape == lock), 0)
 
     def _overwrites_successor(self, version: Version, loss: _Loss) -> bool:
         versions, late = self._run.history.versions[version.change.key], version.change.revision
-        at = bisect_left(versions, late, key=_revision)
+        index = bisect_left(versions, late, key=_revision)
         return any(
             each.writer != version.writer and each.change.revision > loss.version.change.revision
-            for each in versions[max(0, at - 1) : at]
+            for each in versions[max(0, index - 1) : index]
         )
 
     def _owner_of(self, binding: LeaseBinding) -> Incarnation | None:
@@ -159,8 +159,8 @@ class _Writes:
         while self._handovers and self._handovers[0][0] < revision:
             _, holder, lock = self._handovers.popleft()
             shape = self._shapes[lock]
-            if before := self._holders.get(lock):
-                self._locks[self._owner_of(before)].held -= Counter([shape])
+            if previous := self._holders.get(lock):
+                self._locks[self._owner_of(previous)].held -= Counter([shape])
             self._holders[lock] = holder
             if holder is not None:
                 locks = self._locks[self._owner_of(holder)]
