@@ -79,8 +79,8 @@ def main() -> int:
         return fuzz(words[1:])
     wants_help = words[:1] in (["help"], ["-h"], ["--help"])
     if words and not wants_help:
-        close = did_you_mean(meant(words[0], names))
-        sys.stderr.write(f"jepsen: unknown command {words[0]!r}{close}\n")
+        hint = did_you_mean(meant(words[0], names))
+        sys.stderr.write(f"jepsen: unknown command {words[0]!r}{hint}\n")
     sys.stderr.write(_USAGE)
     return 0 if wants_help else 2
 

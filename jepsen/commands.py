@@ -1,4 +1,4 @@
-"""End commands of this project that run as separate processes."""
+"""Stops a subprocess gracefully, and then kills its process group."""
 
 from __future__ import annotations
 

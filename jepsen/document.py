@@ -1,4 +1,4 @@
-"""The tables that commands write into `DOCUMENT`, each between two markers of its own."""
+"""Rewrites the generated tables in `DOCUMENT`, each between its pair of HTML comments."""
 
 from __future__ import annotations
 
@@ -24,5 +24,4 @@ def with_table(text: str, name: str, table: str) -> str:
 
 
 def write(name: str, table: str) -> None:
-    """Replace a table of `DOCUMENT`; see `with_table`."""
     DOCUMENT.write_text(with_table(DOCUMENT.read_text(), name, table))

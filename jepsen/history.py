@@ -69,7 +69,7 @@ _NAMES = {kind: name for name, kind in _KINDS.items()}
 
 
 class BadHistory(ValueError):
-    """A line is not a record. The text names the line."""
+    """A line of a history file cannot be parsed. The message quotes the line."""
 
 
 def encode(record: Record) -> str:

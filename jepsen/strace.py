@@ -1,4 +1,4 @@
-"""Change a process's syncs with strace, where no library can be preloaded."""
+"""Delays or fails a process's fsyncs with strace, for when LD_PRELOAD does not work."""
 
 from __future__ import annotations
 

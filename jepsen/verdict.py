@@ -55,9 +55,9 @@ class Verdict:
     @property
     def summary(self) -> str:
         """The note and the number of findings."""
-        counted = max(self.found, len(self.findings))
-        words = f"{counted} finding{'s' * (counted > 1)}" if counted else ""
-        if counted > len(self.findings):
+        total = max(self.found, len(self.findings))
+        words = f"{total} finding{'s' * (total > 1)}" if total else ""
+        if total > len(self.findings):
             words += f", the first {len(self.findings)} shown"
         return "; ".join(filter(None, (self.note, words)))
 
@@ -88,8 +88,8 @@ class Findings:
         """Return a verdict: INVALID if there are findings, else VALID."""
         validity = Validity.INVALID if self else Validity.VALID
         total = self._counts.total()
-        left = total if total > len(self._kept) else 0
-        return Verdict(checker, validity, checked, self._kept, note, left)
+        found = total if total > len(self._kept) else 0
+        return Verdict(checker, validity, checked, self._kept, note, found)
 
 
 def worst(verdicts: Iterable[Verdict]) -> Validity:

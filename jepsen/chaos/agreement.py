@@ -18,7 +18,8 @@ from kvstore.testing.recording.records import Validity
 
 ATTEMPTS: Final = 10
 CONFIRMATIONS: Final = 5
-"""A compaction or a change that is under way makes members differ for a moment."""
+"""How many comparisons must differ for a finding. A pending compaction or membership change makes
+members differ briefly."""
 PAUSE_S: Final = 0.5
 _KEY: Final = b"chaos/probe"
 
@@ -26,7 +27,7 @@ _State = dict[str, object]
 
 
 class Agreement:
-    """The comparisons of one run."""
+    """Compares the members' states, and accumulates one verdict for the whole run."""
 
     def __init__(self) -> None:
         self.verdict = Verdict("hashes", Validity.UNKNOWN)
@@ -51,7 +52,7 @@ class Agreement:
                     verdict.add([Finding("members differ", f"{when}, {_describe(states)}")])
                     return _outliers(states)
             await asyncio.sleep(PAUSE_S)
-        # A starved machine shows as elections or silence. Under one leader, requests must succeed.
+        # An overloaded machine causes elections or timeouts. A stable leader rules that out.
         if not differences and len(terms) == 1 and None not in terms:
             verdict.add([Finding("requests fail without a fault", problem)])
         self._conclude(Validity.UNKNOWN, problem)
@@ -59,12 +60,12 @@ class Agreement:
 
     def _conclude(self, validity: Validity, note: str = "") -> None:
         if not self.verdict.findings:
-            # The last comparison decides, but the note about an earlier impossible one stays.
+            # The last comparison sets the validity. Keep any note on an earlier one that failed.
             self.verdict.validity, self.verdict.note = validity, note or self.verdict.note
 
 
 async def _term(connection: Connection) -> int | None:
-    """Return the term in which a member answers a linearizable read promptly, if it does."""
+    """Return a member's term from a linearizable read, or None if the read fails."""
     try:
         return int((await connection.call("range", 1.0, key=_KEY)).header.raft_term)
     except Failed:
@@ -72,7 +73,7 @@ async def _term(connection: Connection) -> int | None:
 
 
 async def _states(connections: Sequence[Connection], timeout_s: float) -> dict[str, _State]:
-    # A member that has diverged may be at quite another revision than the majority.
+    # Compare at the median revision, since a diverged member's revision may be far off.
     revisions = await asyncio.gather(*(_write(each, timeout_s) for each in connections))
     revision = statistics.median_low(revisions)
     states = await asyncio.gather(*(_state(each, revision, timeout_s) for each in connections))
@@ -80,7 +81,7 @@ async def _states(connections: Sequence[Connection], timeout_s: float) -> dict[s
 
 
 async def _write(connection: Connection, timeout_s: float) -> int:
-    """Return a new revision. At a compaction's revision, hashes may rightly differ (MNT-23)."""
+    """Write and return a new revision, as hashes at a compacted one may differ (MNT-23)."""
     try:
         response = await connection.call("put", timeout_s, key=_KEY)
     except Failed as failure:
@@ -112,11 +113,11 @@ async def _state(connection: Connection, revision: int, timeout_s: float) -> _St
 
 
 def _outliers(states: Mapping[str, _State]) -> list[str]:
-    [(usual, _)] = Counter(map(str, states.values())).most_common(1)
-    return [name for name, state in states.items() if str(state) != usual]
+    [(majority_state, _)] = Counter(map(str, states.values())).most_common(1)
+    return [name for name, state in states.items() if str(state) != majority_state]
 
 
 def _describe(states: Mapping[str, _State]) -> str:
     first, *others = states.values()
-    what = next(name for name in first if any(other[name] != first[name] for other in others))
-    return f"the {what} is " + ", ".join(f"{state[what]} on {n}" for n, state in states.items())
+    field = next(name for name in first if any(other[name] != first[name] for other in others))
+    return f"the {field} is " + ", ".join(f"{state[field]} on {n}" for n, state in states.items())

@@ -16,7 +16,7 @@ _CRASH = re.compile(
     rb"|^(?:panic|fatal error): (.*)",  # printed by Go programs
     re.MULTILINE,
 )
-"""The group that matches has the cause."""
+"""Matches a crash in a member's log, and captures its cause."""
 
 
 def scan_logs(cluster: Cluster, done: Sequence[Done], ended: Sequence[Finding]) -> Verdict:
@@ -30,7 +30,7 @@ def scan_logs(cluster: Cluster, done: Sequence[Done], ended: Sequence[Finding]) 
     excused = [excuse for fault in done for excuse in fault.excused]
     for member in cluster.members:
         if not member.log_path.exists():
-            continue  # it could not be added, so it was never started
+            continue  # adding this member failed, so it never started
         log = bytearray(member.log_path.read_bytes())
         for path, start, end in excused:
             if path == member.log_path:

@@ -1,4 +1,4 @@
-"""A checked command line of ``kvstore chaos``, and how to print one that repeats it."""
+"""The validated command line of ``kvstore chaos``, and the command that repeats the run."""
 
 from __future__ import annotations
 
@@ -42,23 +42,22 @@ class Invocation:
     def repeat(self, **changes: object) -> str:
         """Return the shell command for another run with this seed. None removes an option."""
         changes = {"seed": self.options.seed, "out": None} | changes
-        replaced = argparse.ArgumentParser(add_help=False)  # knows every spelling of an option
+        parser = argparse.ArgumentParser(add_help=False)  # strips old options, however spelled
         added = []
         for name, value in changes.items():
             option = f"--{name.replace('_', '-')}"
-            replaced.add_argument(option, nargs="?")
+            parser.add_argument(option, nargs="?")
             added += [] if value is None else [f"{option}={value}"]
-        _, kept = replaced.parse_known_args(self.words)
+        _, kept = parser.parse_known_args(self.words)
         command = ["--", *self.command] if self.command else []
         return shlex.join(["kvstore", "chaos", *added, *kept, *command])
 
     def facts(self) -> dict[str, str]:
-        """Return the seed, the versions and the machine, for a report."""
         return facts(self.options.seed, self.options.size, self.server, self.options.flags)
 
 
 def facts(seed: int, size: int, server: Sequence[str], flags: Sequence[str]) -> dict[str, str]:
-    """Return what every report says about its run."""
+    """Return the seed, the versions and the machine's details, for a report."""
     return {
         "seed": str(seed),
         "members": f"{size} × {shlex.join(server)} {shlex.join(flags)}",

@@ -26,7 +26,7 @@ _PREFIXES = {
 
 
 def judge(records: Sequence[Record], workloads: Sequence[Workload]) -> list[Verdict]:
-    """Return all verdicts that a history allows."""
+    """Run every checker that needs only the history, and return the verdicts."""
     ops = [record for record in records if isinstance(record, Op)]
     verdicts = [worth(records, workloads), monotonic.check(ops)]
     if any(workload.name in durability.WORKLOADS for workload in workloads):
@@ -49,7 +49,7 @@ def worth(records: Sequence[Record], workloads: Sequence[Workload]) -> Verdict:
         [f"too few operations succeeded: {', '.join(idle)}"] * bool(idle)
         + [f"faults without any effect: {', '.join(missed)}"] * bool(missed)
     )
-    # A whole run is not worthless because one of many kinds occurred once and missed.
+    # Tolerate a miss if the kind was injected only once, or is known to miss on some machines.
     must_hit = {fault.name for fault in faults if injections[fault.name] > 1 and not fault.may_miss}
     too_many_missed = not must_hit.isdisjoint(missed) or len(missed) > MAX_MISSED_SHARE * len(
         injections
@@ -60,8 +60,8 @@ def worth(records: Sequence[Record], workloads: Sequence[Workload]) -> Verdict:
 
 def idle_workloads(ops: Sequence[Op], workloads: Sequence[Workload]) -> list[str]:
     """Return the names of the workloads in which too few operations succeeded."""
-    done = Counter(op.workload for op in ops if op.outcome is Outcome.OK)
-    return [workload.name for workload in workloads if done[workload.name] < workload.min_ops]
+    ok_counts = Counter(op.workload for op in ops if op.outcome is Outcome.OK)
+    return [workload.name for workload in workloads if ok_counts[workload.name] < workload.min_ops]
 
 
 def summary(

@@ -1,4 +1,4 @@
-"""The clients of a test of the server, and the members that they ask.
+"""Runs the workloads' clients, and picks the member for each operation.
 
 A client does not wait for a silent member. It leaves its call open there, because a late answer may
 be wrong, and goes on elsewhere under another number: a number has one operation at a time.
@@ -19,9 +19,9 @@ from kvstore.testing import Cluster
 from kvstore.testing.recording.records import Validity
 
 FINISH_S: Final = 1.0
-"""Time for the operations that are open at the end. The outcome of slower ones is unknown."""
+"""How long to wait for pending operations at the end. Slower ones get an unknown outcome."""
 SILENT_S: Final = 0.3
-"""A member is silent while it takes longer for a linearizable read."""
+"""Timeout of the probing read. A member that misses it is marked as silent."""
 POLL_S: Final = 0.1
 NUMBERS: Final = 3
 """How many client numbers each client owns, and so how many operations it may have open."""
@@ -59,7 +59,7 @@ class Load:
         """Start `clients` for each workload. A failed preparation makes the run unknown."""
         self.follow_members()
         for workload in self._workloads:
-            with self._noting_errors(workload):
+            with self._recording_errors(workload):
                 await workload.begin(self.connections)
         self._workloads = [each for each in self._workloads if each.name not in self._errors]
         total = clients * len(self._workloads)
@@ -83,7 +83,7 @@ class Load:
         return [Verdict("clients", Validity.UNKNOWN, note=note)] if note else []
 
     async def close(self) -> None:
-        """End everything. Open operations record how far they came."""
+        """Cancel all tasks and close the connections. Pending operations are still recorded."""
         await _cancel([*self._clients, *self._steps.values(), *self._probes])
         for workload in self._workloads:
             await workload.stop()
@@ -104,33 +104,33 @@ class Load:
         self, workload: Workload, numbers: range, random: Random, rate: float
     ) -> None:
         loop = asyncio.get_running_loop()
-        due = loop.time()
+        next_step_at = loop.time()
         while True:
-            free = [n for n in numbers if n not in self._steps or self._steps[n].done()]
+            free_ids = [n for n in numbers if n not in self._steps or self._steps[n].done()]
             choices = [each for each in self.connections if not each.silent]
-            # The last number is kept for the members that answer.
-            if len(free) > 1 and random.random() < ASKS_ANY_MEMBER:
+            # Reserve the last free client number for responsive members, to keep making progress.
+            if len(free_ids) > 1 and random.random() < ASKS_ANY_MEMBER:
                 choices = self.connections
-            if free and choices:
+            if free_ids and choices:
                 connection = random.choice(choices)
-                step = asyncio.create_task(self._step(workload, free[0], connection))
-                self._steps[free[0]] = step
+                step = asyncio.create_task(self._step(workload, free_ids[0], connection))
+                self._steps[free_ids[0]] = step
                 while not (step.done() or connection.silent):
                     await asyncio.wait([step], timeout=POLL_S)
-            due = max(due + random.expovariate(rate), loop.time() - POLL_S)
-            await asyncio.sleep(due - loop.time())
+            next_step_at = max(next_step_at + random.expovariate(rate), loop.time() - POLL_S)
+            await asyncio.sleep(next_step_at - loop.time())
 
     async def _step(self, workload: Workload, number: int, connection: Connection) -> None:
-        with self._noting_errors(workload):
+        with self._recording_errors(workload):
             await workload.step(number, connection)
 
     async def _end(self, workload: Workload) -> None:
-        with self._noting_errors(workload), contextlib.suppress(Failed):
+        with self._recording_errors(workload), contextlib.suppress(Failed):
             await workload.end(self.connections)
 
     @contextlib.contextmanager
-    def _noting_errors(self, workload: Workload) -> Iterator[None]:
-        """Record a client's exception, so that a broken response costs no other finding."""
+    def _recording_errors(self, workload: Workload) -> Iterator[None]:
+        """Record a client's exception instead of raising it, so that the other checks still run."""
         try:
             yield
         except Exception as error:

@@ -31,9 +31,9 @@ from kvstore.testing.recording import records
 from kvstore.testing.recording.records import Validity
 
 REPAIR_S: Final = 5.0
-"""After a finding, a member that takes longer to serve is replaced."""
+"""How long a repair waits for a member to serve before replacing it."""
 FIRST_HIT_S: Final = 4.0
-"""Extra time for a fault on calls that has hit none: some programs call rarely."""
+"""How much longer a fault on calls is held if it has hit no call yet. Some programs call rarely."""
 ENDED: Final = "a member ended by itself"
 NO_RECOVERY: Final = "no recovery"
 _FAULT_ERRORS: Final = (
@@ -66,7 +66,7 @@ def start_cluster(
         try:
             cluster = stack.enter_context(Cluster(size, directory, **(needed | options)))
             for kind in kinds:
-                kind.prepare(cluster, disks)  # before `stack`, as disks must outlive the members
+                kind.prepare(cluster, disks)  # `disks` closes last: it must outlive the members
             cluster.start()
         except (MemberEnded, NotInTime, NamespaceError, OSError) as error:
             raise NotStarted(str(error)) from error
@@ -105,7 +105,7 @@ class Nemesis:
         progress: Progress,
         on_change: Callable[[], None] = lambda: None,
     ) -> None:
-        """Args: on_change: called whenever a fault may have added or removed members."""
+        """`on_change` is called whenever a fault may have added or removed members."""
         self.done: list[Done] = []
         self.injected: list[records.Fault] = []
         self.current: records.Fault | None = None
@@ -153,12 +153,12 @@ class Nemesis:
                 tasks.append(asyncio.create_task(self._inject(fault, seconds, begun)))
                 await begun.wait()
                 self.injected[-1].may_miss |= len(faults) > 1  # another fault may take its target
-            worked = await asyncio.gather(*tasks)
+            succeeded = await asyncio.gather(*tasks)
         finally:
             for task in tasks:
                 task.cancel()
             await asyncio.gather(*tasks, return_exceptions=True)
-        if not all(worked):
+        if not all(succeeded):
             self._record_exits([n for f, *_ in faults if f.ends_members for n in f.hit])
             await asyncio.to_thread(self._heal)
         self._on_change()
@@ -203,7 +203,7 @@ class Nemesis:
         return True
 
     async def _await_service(self, after: str) -> None:
-        """Wait until the members serve. Record an outage now, as the next fault might mend it."""
+        """Wait until the members serve, or record an outage before the next fault can hide it."""
         try:
             await asyncio.to_thread(self._wait_ready)
         except (NotInTime, MemberEnded) as error:
@@ -230,7 +230,7 @@ class Nemesis:
                     await asyncio.sleep(POLL_S)
 
     async def recover(self) -> list[Verdict]:
-        """Heal everything, and return the verdict on whether the members always served again."""
+        """Heal the cluster. Return a verdict on whether it recovered after every fault."""
         self._record_exits()
         await asyncio.to_thread(self._heal)
         findings = list(self.outages)
@@ -279,14 +279,14 @@ class Nemesis:
             self.is_down = True
         why = str(error).partition("\n")[0]
         if isinstance(error, grpc.Call):
-            login = (
+            hint = (
                 "; give root the password 'root', or use --user"
                 if _lacks_root_password(error)
                 else ""
             )
-            why = f"{error.details()}{login}"
+            why = f"{error.details()}{hint}"
         self.errors[fault.name] = why
-        if not isinstance(error, NoLeader | FaultMissed):  # `judging.worth` weighs misses
+        if not isinstance(error, NoLeader | FaultMissed):  # `judging.worth` handles mere misses
             self.unfinished = self.unfinished or f"{fault.name} did not work: {why}"
         done.detail = f"{done.detail} did not work: {why}".strip()
         self._progress.say(f"           {fault.name}: {done.detail}")

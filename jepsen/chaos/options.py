@@ -1,4 +1,4 @@
-"""The options of a test of the server. A test of a program shares most of them."""
+"""Command-line options for testing the server. Most also apply to testing a program."""
 
 from __future__ import annotations
 
@@ -27,10 +27,10 @@ KUBERNETES_S: Final = 90
 SERVER_S: Final = 90
 FAULT_S: Final = 2.0
 SERVER_FAULT_S: Final = 1.2
-"""Long enough for an election under the flags of `tuning`."""
+"""Default mean fault length in a server test: enough for an election with the `tuning` flags."""
 MAX_RATE: Final = 50
 SUM_OF_RATES: Final = 160
-"""The workloads share one process, which this keeps below one core."""
+"""Sum of the per-client rates of all workloads. It keeps their one process below one core."""
 ONLY_FOR_SERVER: Final = ("workloads", "clients", "rate", "network", "every_fault", "until_failure")
 
 
@@ -135,8 +135,8 @@ def complete(parser: argparse.ArgumentParser, options: argparse.Namespace) -> No
 def choose_times(
     options: argparse.Namespace, best: Sequence[str], seconds: float, fault_s: float
 ) -> None:
-    """Set the default lengths of the run and of a fault, and the faults that must come."""
-    # One fault can take a whole lease, so a fixed time might not suffice for the best ones.
+    """Set the default run and fault durations, and the faults that the run must include."""
+    # A fault can last a whole lease TTL, so by default run until all of `best` were injected.
     open_ended = not options.seconds and not options.named_faults
     options.owed = [n for n in options.faults if options.every_fault or (open_ended and n in best)]
     options.has_seconds = bool(options.seconds)
@@ -155,9 +155,9 @@ def names_among(known: Iterable[str]) -> Callable[[str], tuple[str, ...]]:
             raise argparse.ArgumentTypeError("names none")
         for name in chosen:
             if name not in known:
-                close = did_you_mean(meant(name, known))
+                hint = did_you_mean(meant(name, known))
                 listed = "those in --list-faults" if known is ALL_FAULTS else ", ".join(known)
-                raise argparse.ArgumentTypeError(f"{name!r} is not one of {listed}{close}")
+                raise argparse.ArgumentTypeError(f"{name!r} is not one of {listed}{hint}")
         return chosen
 
     return parse

@@ -71,20 +71,20 @@ class Progress:
             self._draw()
 
     def say(self, line: str) -> None:
-        """Print a line that stays, above the status."""
+        """Print a permanent line above the status line."""
         with self._lock:
             self._write(f"{_ERASE if self._drawn else ''}{printable(line)}\n")
             self._drawn = ""
             self._draw()
 
     def _status(self) -> str:
-        spent = time.monotonic() - self._began
+        elapsed_s = time.monotonic() - self._began
         if self._seconds is None:
-            clock = f"{spent:.0f} s so far" if spent >= 1 else ""
-        elif spent < self._seconds:
-            clock = f"{math.ceil(self._seconds - spent)} s left"
+            clock = f"{elapsed_s:.0f} s so far" if elapsed_s >= 1 else ""
+        elif elapsed_s < self._seconds:
+            clock = f"{math.ceil(self._seconds - elapsed_s)} s left"
         else:
-            clock = f"{math.ceil(spent - self._seconds)} s over"
+            clock = f"{math.ceil(elapsed_s - self._seconds)} s over"
         return " ".join(" | ".join(filter(None, (self._phase, clock, self._fault))).split())
 
     def _tick(self) -> None:
@@ -114,7 +114,7 @@ class Progress:
     def _write(self, text: str) -> None:
         self._written = time.monotonic()
         encoding = self._stream.encoding or "utf-8"
-        with contextlib.suppress(OSError):  # a closed pipe or terminal must not lose the run
+        with contextlib.suppress(OSError):  # a closed pipe or terminal must not abort the run
             self._stream.write(text.encode(encoding, "backslashreplace").decode(encoding))
             self._stream.flush()
 

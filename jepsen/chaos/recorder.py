@@ -1,4 +1,4 @@
-"""Collects the records of a run and dates them with one clock."""
+"""Collects the records of a run, and timestamps them with a single clock."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ class Recorder:
     """The history of a running test."""
 
     def __init__(self, clock: Callable[[], int] = time.monotonic_ns) -> None:
-        """Args: clock: returns the time in nanoseconds."""
+        """`clock` returns the time in nanoseconds."""
         self.records: list[Record] = []
         self._clock = clock
         self._began = clock()
@@ -45,7 +45,6 @@ class Recorder:
         return fault
 
     def ops(self) -> list[Op]:
-        """Return all operations so far."""
         return [record for record in self.records if isinstance(record, Op)]
 
 

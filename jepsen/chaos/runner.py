@@ -39,11 +39,11 @@ from kvstore.testing.recording.records import Validity
 FAULT_FREE_S = 5.0
 """Longest time without faults at the start: some bugs need a store that was never compacted."""
 LONG_S = 10.0
-"""A long fault does not begin this close to the end of a run, if there are short ones."""
+"""Length of the final part of a run in which long faults are skipped, if there are short ones."""
 OVERLAP_S = 0.5
 """Longest time between the beginnings of two faults of a round."""
 EXTRA_S = 60.0
-"""How long a run goes on for workloads that have done too little."""
+"""Longest extension of a run while a workload has too few successful operations."""
 HISTORY = "history.jsonl"
 
 
@@ -175,11 +175,11 @@ class _Run:
         return [*verdicts, self.agreement.verdict]
 
     def _rounds(self, kinds: Sequence[type[Fault]], end: float) -> Iterator[schedule.Round]:
-        """Yield the seed's rounds until the time is up and the required faults have come."""
+        """Yield rounds of faults until the time is up and all required kinds were injected."""
         plan, clock = self.plan, asyncio.get_running_loop().time
         pending = {kind for kind in kinds if kind.name in plan.required}
         skips_long = bool(pending) and not all(kind.takes_long for kind in kinds)
-        # A longer fault could use up the time that a membership change beside it is allowed.
+        # Long faults never overlap, since they could make a concurrent membership change time out.
         overlap = plan.overlap and plan.fault_s <= LONG_S
         random = Random(f"{plan.seed}/schedule")
         for chosen in schedule.rounds(kinds, random, plan.required, overlap=overlap):
@@ -198,12 +198,12 @@ class _Run:
         await nemesis.inject_together(faults)
         serves = all_running(self.cluster) and not nemesis.is_down
         differing: list[str] = []
-        found = len(self.agreement.verdict.findings)
+        prior_findings = len(self.agreement.verdict.findings)
         if serves:
             self.load.allow_compactions(False)
             when = "after " + " with ".join(kind.name for kind in reversed(kinds))
             differing = await self.agreement.compare(self.load.connections, when)
-        if len(self.agreement.verdict.findings) > found and not differing:
+        if len(self.agreement.verdict.findings) > prior_findings and not differing:
             return False  # requests fail, and no single member is to blame
         self.load.allow_compactions(True)
         if (differing or not serves) and not await asyncio.to_thread(nemesis.repair, differing):

@@ -19,7 +19,7 @@ SAMPLE_S: Final = 0.5
 async def sample_forever(cluster: Cluster, recorder: Recorder) -> None:
     """Record a `Sample` of the voters every `SAMPLE_S` until cancelled. Bypasses client proxies."""
     loop = asyncio.get_running_loop()
-    # Not the default executor: members that do not answer would delay the faults, which run there.
+    # Use a separate pool: hanging status calls would delay the faults in the default executor.
     with ThreadPoolExecutor(len(cluster.members) + 1, "sample") as threads:
         while True:
             now = recorder.now()

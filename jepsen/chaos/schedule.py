@@ -1,4 +1,4 @@
-"""Draw which faults come when, in a test of the server.
+"""Draws the order and overlap of the faults in a test of the server.
 
 Faults come in rounds. The faults of a round overlap, and share no `Resource`. After each round the
 cluster must be whole again, so a correct server survives any schedule.
@@ -26,7 +26,7 @@ would rarely get an answer, and only answers can be wrong."""
 def rounds(
     kinds: Sequence[type[Fault]], random: Random, required: Collection[str], *, overlap: bool
 ) -> Iterator[Round]:
-    """Yield rounds for ever. Every kind comes in each pass, and the `required` ones come first."""
+    """Yield rounds forever. Each pass covers all kinds, starting with the `required` ones."""
     while kinds:
         waiting = sorted(random.sample(kinds, len(kinds)), key=lambda k: k.name not in required)
         while waiting:

@@ -43,7 +43,7 @@ def execute(invocation: Invocation) -> Validity:
         unshare.enter()
     if options.until_failure is None:
         return _run_once(invocation, options.seed, invocation.directory)
-    unknown = 0
+    unknown_runs = 0
     for number in itertools.count(1):
         seed = options.seed + number - 1
         directory = invocation.directory / f"seed-{seed}"
@@ -55,16 +55,16 @@ def execute(invocation: Invocation) -> Validity:
             return validity
         if validity is Validity.VALID:  # the members' data would fill the disk
             shutil.rmtree(directory / "members")
-        unknown += validity is Validity.UNKNOWN
-        print(f"\nNo failure in {count(number, 'run')} ({unknown} unknown).\n")
+        unknown_runs += validity is Validity.UNKNOWN
+        print(f"\nNo failure in {count(number, 'run')} ({unknown_runs} unknown).\n")
         if number == options.until_failure:
             break
-    return Validity.UNKNOWN if unknown else Validity.VALID
+    return Validity.UNKNOWN if unknown_runs else Validity.VALID
 
 
 def _run_once(invocation: Invocation, seed: int, directory: Path) -> Validity:
     options = invocation.options
-    tuned = tuning.flags(ask(invocation.server, "--help"), options.flags)
+    tuning_flags = tuning.flags(ask(invocation.server, "--help"), options.flags)
     plan = Plan(
         seed,
         workloads=options.workloads,
@@ -75,7 +75,7 @@ def _run_once(invocation: Invocation, seed: int, directory: Path) -> Validity:
         pause_s=options.pause_seconds,
         clients=options.clients,
         rate=options.rate,
-        flags=(*tuned, *options.flags),
+        flags=(*tuning_flags, *options.flags),
         network=options.network,
         directory=directory,
         program=invocation.server,
@@ -104,20 +104,20 @@ def _run_once(invocation: Invocation, seed: int, directory: Path) -> Validity:
 
 
 def _runnable(command: str) -> str:
-    """Name the program by its path if it is not on PATH, as after ``make chaos``."""
+    """Prefix ``python -m`` if ``kvstore`` is not on PATH, as under ``make chaos``."""
     if shutil.which("kvstore"):
         return command
     return f"{shlex.quote(sys.executable)} -m {command}"
 
 
 def mutant_outcome(verdicts: Sequence[Verdict], mutant: Mutant) -> str:
-    """Say whether a run exposed the mutant. Any invalid run did."""
+    """Describe whether the run caught the mutant. Any invalid verdict counts as a catch."""
     invalid = [verdict for verdict in verdicts if verdict.validity is Validity.INVALID]
     if not invalid:
         return "NOT found; jepsen/results/README.md says what finds it"
     found = f"found by {', '.join(dict.fromkeys(verdict.checker for verdict in invalid))}"
     kinds = {f"{v.checker}: {finding.kind}" for v in invalid for finding in v.findings}
-    # Other mutants list findings of the simulation or of power cuts, which chaos never reports.
+    # Only a chaos mutant's `caught_by` names findings that a chaos run can report.
     if isinstance(mutant.hunt, Chaos) and kinds.isdisjoint(mutant.caught_by):
         return f"{found}, but not by a usual finding such as '{mutant.caught_by[0]}'"
     return found
@@ -127,13 +127,13 @@ def page(result: Result, command: str) -> str:
     """Return the report of a run as HTML."""
     plan = result.plan
     rate = f"{plan.rate:g} operations per second each"
-    own = {"network": plan.network, "clients": f"{plan.clients} for each workload, {rate}"}
+    run_facts = {"network": plan.network, "clients": f"{plan.clients} for each workload, {rate}"}
     return html.render(
         result.records,
         result.verdicts,
         title=f"Chaos, seed {plan.seed}",
         command=command,
-        facts=facts(plan.seed, plan.size, plan.program, plan.flags) | own,
+        facts=facts(plan.seed, plan.size, plan.program, plan.flags) | run_facts,
         left_out=result.left_out,
     )
 

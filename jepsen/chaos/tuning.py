@@ -10,25 +10,25 @@ from typing import Final
 _GROUPS: Final[tuple[dict[str, object], ...]] = (
     {"heartbeat-interval": 50, "election-timeout": 500},
     {"snapshot-count": 100},
-    # A restarted member must catch up from the log: a snapshot would repair what a kill has broken.
+    # Keep enough log for a restarted member to catch up: a snapshot would hide crash damage.
     {"snapshot-catchup-entries": 1500},
     {"compaction-batch-limit": 100},
     {"watch-progress-notify-interval": "500ms"},
-    # The check refuses a change for five seconds after each fault.
+    # If enabled, this would refuse membership changes for five seconds after each fault.
     {"strict-reconfig-check": "false"},
 )
-"""The values of a group depend on each other, so a group is left out if the user sets one."""
+"""Groups of interdependent flags. A whole group is skipped if the user sets any flag in it."""
 _PREFIXES: Final = ("", "experimental-")
 
 
 def flags(help_text: str, given: Sequence[str]) -> tuple[str, ...]:
-    """Return the flags that the server's help lists, except those that the user has set."""
-    known = set(re.findall(r"--([\w-]+)", help_text))
+    """Return the tuning flags that the server supports and that the user has not set."""
+    supported = set(re.findall(r"--([\w-]+)", help_text))
     chosen: list[str] = []
     for group in _GROUPS:
         if all(setting(name, given) is None for name in group):
             for name, value in group.items():
-                chosen += [f"--{p}{name}={value}" for p in _PREFIXES if p + name in known][:1]
+                chosen += [f"--{p}{name}={value}" for p in _PREFIXES if p + name in supported][:1]
     return tuple(chosen)
 
 

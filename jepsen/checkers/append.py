@@ -39,7 +39,7 @@ APPEND, READ = "append", "r"
 WW, WR, RW, RT = "ww", "wr", "rw", "rt"
 
 _Edges = dict[int, dict[int, str]]
-"""From node -> to node -> kind. The first nodes are the operations, the rest moments."""
+"""Source node -> target node -> edge kind. Operations are numbered first, then points in time."""
 
 
 def check(ops: Iterable[Op]) -> Verdict:
@@ -70,12 +70,10 @@ class _Analysis:
                 self._check_transaction(number, op)
         self._find_orders()
         if self.findings:
-            return  # dependencies that are already wrong would only cause confusing cycles
+            return  # after these anomalies, the dependency graph would show misleading cycles
         edges = self._dependencies()
         self._add_real_time(edges)
         self._find_cycles(edges)
-
-    # Single reads.
 
     def _check_transaction(self, number: int, op: Op) -> None:
         own: dict[str, list[Any]] = defaultdict(list)
@@ -115,31 +113,29 @@ class _Analysis:
         self, op: Op, key: str, elements: list[Any], position: int, writer: Op
     ) -> None:
         """Check that all of a transaction's appends to a key appear together."""
-        together = [element for other, element in _appends(writer) if other == key]
-        at = together.index(elements[position])
+        appended = [element for other, element in _appends(writer) if other == key]
+        at = appended.index(elements[position])
         following = elements[position + 1 : position + 2]
-        if at + 1 < len(together) and following != [together[at + 1]] and writer is not op:
-            text = f"{key!r} as {elements} shows a part of {together}"
+        if at + 1 < len(appended) and following != [appended[at + 1]] and writer is not op:
+            text = f"{key!r} as {elements} shows a part of {appended}"
             self._report("intermediate read (G1b)", text, writer, op)
 
     def _find_orders(self) -> None:
         """Take the longest list of each key as its order. All others must be prefixes of it."""
         longest: dict[str, tuple[list[Any], Op]] = {}
-        reads = [(key, found, op) for op in self.ops for key, found in _reads(op)]
-        for key, found, op in reads:
-            if key not in longest or len(found) > len(longest[key][0]):
-                longest[key] = (found, op)
-        for key, found, op in reads:
-            whole, by = longest[key]
-            if whole[: len(found)] != found:
-                text = f"{key!r} is {found} for one and {whole} for another"
-                self._report("incompatible order", text, by, op)
-        self._orders = {key: whole for key, (whole, _) in longest.items()}
+        reads = [(key, elements, op) for op in self.ops for key, elements in _reads(op)]
+        for key, elements, op in reads:
+            if key not in longest or len(elements) > len(longest[key][0]):
+                longest[key] = (elements, op)
+        for key, elements, op in reads:
+            full_list, reader = longest[key]
+            if full_list[: len(elements)] != elements:
+                text = f"{key!r} is {elements} for one and {full_list} for another"
+                self._report("incompatible order", text, reader, op)
+        self._orders = {key: full_list for key, (full_list, _) in longest.items()}
 
     def _report(self, kind: str, text: str, *ops: Op) -> None:
         self.findings.append(Finding(kind, text, list(ops)))
-
-    # Dependencies.
 
     def _dependencies(self) -> _Edges:
         edges: _Edges = defaultdict(dict)
@@ -152,12 +148,12 @@ class _Analysis:
                 for after in unseen[key]:
                     _add(edges, writers[-1], after, WW)
         for number, op in enumerate(self.ops):
-            for key, found in _reads(op):
+            for key, elements in _reads(op):
                 order = self._orders[key]
-                if found:
-                    _add(edges, self._writer[key, found[-1]], number, WR)
-                if len(found) < len(order):
-                    _add(edges, number, self._writer[key, order[len(found)]], RW)
+                if elements:
+                    _add(edges, self._writer[key, elements[-1]], number, WR)
+                if len(elements) < len(order):
+                    _add(edges, number, self._writer[key, order[len(elements)]], RW)
                     continue
                 for after in unseen[key]:
                     _add(edges, number, after, RW)
@@ -202,11 +198,11 @@ class _Analysis:
         search = _Search(len(self.ops))
         reported: set[int] = set()
         for allowed in ({WW}, {WW, WR}, {WW, WR, RW}, {WW, WR, RW, RT}):
-            own = _restricted(edges, in_cycles, allowed)
-            for component in components(own):
+            subgraph = _restricted(edges, in_cycles, allowed)
+            for component in components(subgraph):
                 if len(component) == 1 or not reported.isdisjoint(component):
                     continue
-                cycle = search.smallest(own, component)
+                cycle = search.smallest(subgraph, component)
                 reported.update(cycle)
                 self._report_cycle(edges, cycle)
 
@@ -221,10 +217,10 @@ class _Analysis:
 def _anomaly(kinds: list[str]) -> str:
     """Return Adya's name for a cycle, with "-realtime" if only real time closes it."""
     suffix = "-realtime" if RT in kinds else ""
-    anti = kinds.count(RW)
-    if anti > 1:
+    rw_edges = kinds.count(RW)
+    if rw_edges > 1:
         return "G2" + suffix
-    if anti == 1:
+    if rw_edges == 1:
         return "G-single" + suffix
     return ("G1c" if WR in kinds else "G0") + suffix
 
@@ -243,16 +239,13 @@ def _reads(op: Op) -> Iterator[tuple[str, list[Any]]]:
     """Yield the lists read, without the transaction's own appends."""
     if op.outcome is not Outcome.OK:
         return
-    own: dict[str, int] = defaultdict(int)
+    own_appends: dict[str, int] = defaultdict(int)
     for f, key, found in op.result:
         if f == APPEND:
-            own[key] += 1
+            own_appends[key] += 1
         else:
             elements = found or []
-            yield key, elements[: len(elements) - own[key]]
-
-
-# -- graphs --------------------------------------------------------------------------------------
+            yield key, elements[: len(elements) - own_appends[key]]
 
 
 def components(edges: _Edges) -> list[list[int]]:
@@ -265,25 +258,25 @@ def components(edges: _Edges) -> list[list[int]]:
     for root in list(edges):
         if root in index:
             continue
-        work: list[tuple[int, Iterator[int]]] = [(root, iter(list(edges.get(root, ()))))]
+        dfs_stack: list[tuple[int, Iterator[int]]] = [(root, iter(list(edges.get(root, ()))))]
         index[root] = low[root] = len(index)
         stack.append(root)
         on_stack.add(root)
-        while work:
-            node, successors = work[-1]
+        while dfs_stack:
+            node, successors = dfs_stack[-1]
             for successor in successors:
                 if successor not in index:
                     index[successor] = low[successor] = len(index)
                     stack.append(successor)
                     on_stack.add(successor)
-                    work.append((successor, iter(list(edges.get(successor, ())))))
+                    dfs_stack.append((successor, iter(list(edges.get(successor, ())))))
                     break
                 if successor in on_stack:
                     low[node] = min(low[node], index[successor])
             else:
-                work.pop()
-                if work:
-                    low[work[-1][0]] = min(low[work[-1][0]], low[node])
+                dfs_stack.pop()
+                if dfs_stack:
+                    low[dfs_stack[-1][0]] = min(low[dfs_stack[-1][0]], low[node])
                 if low[node] == index[node]:
                     component = []
                     while True:
@@ -350,8 +343,8 @@ class _Search:
                         cycle.append(parent[cycle[-1]])
                     return cycle[::-1]
                 step = int(successor < self._operations)
-                reached = cost[node] + step
-                if reached <= most and reached < cost.get(successor, most + 1):
-                    cost[successor], parent[successor] = reached, node
+                new_cost = cost[node] + step
+                if new_cost <= most and new_cost < cost.get(successor, most + 1):
+                    cost[successor], parent[successor] = new_cost, node
                     (queue.append if step else queue.appendleft)(successor)
         return []

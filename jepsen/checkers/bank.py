@@ -51,9 +51,9 @@ def lost_transfers(ops: Sequence[Op]) -> Iterator[Finding]:
         between = done[
             bisect_right(revisions, before.revision) : bisect_right(revisions, read.revision)
         ]
-        left = Counter(read.result)
-        left.subtract(before.result)
-        left.subtract(_balance_changes(between))
+        unexplained = Counter(read.result)
+        unexplained.subtract(before.result)
+        unexplained.subtract(_balance_changes(between))
         possible = [
             n
             for n, op in enumerate(unknown)
@@ -62,14 +62,14 @@ def lost_transfers(ops: Sequence[Op]) -> Iterator[Finding]:
         if len(possible) > MAX_OPEN or len(choices) > MAX_CHOICES:
             raise TooManyChoices
         choices = {
-            used | set(some)
+            used | set(subset)
             for used in choices
-            for some in _subsets([n for n in possible if n not in used])
-            if _equal(left, _balance_changes([unknown[n] for n in some]))
+            for subset in _subsets([n for n in possible if n not in used])
+            if _equal(unexplained, _balance_changes([unknown[n] for n in subset]))
         }
         if not choices:
             text = f"from revision {before.revision} to {read.revision} balances changed by"
-            text += f" {_nonzero(left)} more than all transfers between"
+            text += f" {_nonzero(unexplained)} more than all transfers between"
             yield Finding("transfer lost or made up", text, [before, *between[:10], read])
             return
 

@@ -1,4 +1,4 @@
-"""The compactions that a run requested, and when. They explain events that a watch missed.
+"""Records when compactions were requested, since they can excuse missing watch events.
 
 A request counts from the moment at which it was sent, since it may apply at any later time.
 """
@@ -18,8 +18,6 @@ FOREVER: Final = 1 << 62
 
 
 class Compaction(NamedTuple):
-    """A request to compact."""
-
     revision: int
     time: int = 0
     exact: bool = True
@@ -27,7 +25,7 @@ class Compaction(NamedTuple):
 
 
 class Compactions:
-    """Answers what may have been compacted at a given time."""
+    """An index of compaction requests, which tells what may be compacted at a given time."""
 
     def __init__(self, requests: Iterable[Compaction]) -> None:
         ordered = sorted(requests, key=lambda request: request.time)
@@ -53,13 +51,13 @@ class Compactions:
 def compactions(records: Sequence[Record]) -> list[Compaction]:
     """Return the compactions that faults and ``compact`` operations have requested."""
     ops = [record for record in records if isinstance(record, Op)]
-    asked = (op for op in ops if op.f == "compact" and op.outcome is not Outcome.FAIL)
-    found = [Compaction(op.value, op.start) for op in asked]
+    requests = (op for op in ops if op.f == "compact" and op.outcome is not Outcome.FAIL)
+    found = [Compaction(op.value, op.start) for op in requests]
     faults = (r for r in records if isinstance(r, Fault) and "compact" in r.name + r.detail)
-    return found + [_of_fault(fault, ops) for fault in faults]
+    return found + [_fault_compaction(fault, ops) for fault in faults]
 
 
-def _of_fault(fault: Fault, ops: Iterable[Op]) -> Compaction:
+def _fault_compaction(fault: Fault, ops: Iterable[Op]) -> Compaction:
     """Return an upper bound for a fault's compactions, from its description if that has one."""
     revisions = [int(at) for at in re.findall(r"\bat (\d+)", fault.detail)]
     if revisions:

@@ -35,13 +35,13 @@ def check(ops: Iterable[Op]) -> Verdict:
         unread |= {
             f"{workload} on {op.member}" for op in reads if op.outcome is not Outcome.OK
         } or ({f"{workload} anywhere"} if not reads else set())
-        done = [op for op in reads if op.outcome is Outcome.OK]
-        checked += len(done)
+        ok_reads = [op for op in reads if op.outcome is Outcome.OK]
+        checked += len(ok_reads)
         writes = [op for op in own if op.client != FINAL_READER and op.outcome is Outcome.OK]
         if workload == "register":
-            findings += _check_registers(writes, done)
+            findings += _check_registers(writes, ok_reads)
         else:
-            findings += _check_elements(writes, done)
+            findings += _check_elements(writes, ok_reads)
     note = f"not looked at: {', '.join(sorted(unread))}" if unread else ""
     if findings:
         return findings.verdict(CHECKER, checked, note)
@@ -53,8 +53,8 @@ def _check_registers(writes: Sequence[Op], reads: Sequence[Op]) -> Iterator[Find
     last: dict[str, Op] = {}
     for op in writes:
         if op.f == "write" or (op.f == "cas" and op.result):
-            known = last.get(op.key)
-            if known is None or op.revision > known.revision:
+            newest = last.get(op.key)
+            if newest is None or op.revision > newest.revision:
                 last[op.key] = op
     for read in reads:
         write = last.get(read.key)

@@ -27,7 +27,7 @@ PROBE_S: Final = 0.2
 LATE_S: Final = 1.0
 """Time after the TTL within which the leader must propose the revocation."""
 STEADY_S: Final = 0.5
-"""A longer time between two acknowledged probes may hide a stall or a failed leader transfer."""
+"""Longest normal gap between acknowledged probes. More may hide a stall or a failed transfer."""
 LATE_PROBES: Final = 25
 """After a longer gap, the number of overdue probes that proves a lease late. It covers the
 extension after a stall and the retry of a lost revocation."""
@@ -54,7 +54,7 @@ def _check(abandon: Op, probes: Sequence[Op]) -> Finding | None:
     ttl, term = abandon.result
     scale = ttl / TTL_S
     steady, overdue_probes, previous = True, 0, abandon
-    in_term = Counter[int]()
+    probes_by_term = Counter[int]()
     for probe in probes:
         exists, probe_term = probe.result
         early_s = ttl - (probe.end - abandon.start) / NS_PER_S
@@ -65,9 +65,9 @@ def _check(abandon: Op, probes: Sequence[Op]) -> Finding | None:
         steady = steady and probe.end - previous.end <= STEADY_S * NS_PER_S
         overdue_probes += late_s > 0
         late = late_s > scale * LATE_S if steady else overdue_probes > scale * LATE_PROBES
-        in_term[probe_term] += 1
+        probes_by_term[probe_term] += 1
         if probe_term != term:
-            late = in_term[probe_term] > scale * TERM_PROBES
+            late = probes_by_term[probe_term] > scale * TERM_PROBES
         if exists and late:
             text = f"lease {probe.key} was not revoked {late_s:.3f} s after its time"
             return Finding("lease ended late", text, [abandon, probe])

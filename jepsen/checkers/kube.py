@@ -89,11 +89,11 @@ def guard_of(op: Op) -> int:
 
 def _as_write(op: Op) -> Op:
     """Convert a writer's operation to the form of workload ``watch``."""
-    done = op.result[0] if op.result else None
+    succeeded = op.result[0] if op.result else None
     if op.f == "delete":
-        return replace(op, f="delete", value=None, result=done)
+        return replace(op, f="delete", value=None, result=succeeded)
     value = op.value if op.f == "create" else op.value[1]
-    return replace(op, f="put", value=value, result=done)
+    return replace(op, f="put", value=value, result=succeeded)
 
 
 def _collect(
@@ -103,12 +103,12 @@ def _collect(
     reference = watch.collect(ops, findings)
     for op in lists:
         for key, value, revision, version, created in op.result:
-            shown = KnownWrite(PUT, value, op, (version, created))
-            reference.note(revision, key, shown, findings)
+            write = KnownWrite(PUT, value, op, (version, created))
+            reference.note(revision, key, write, findings)
     for op in refused:
         if op.result[1]:
-            shown = KnownWrite(PUT, op.result[2], op)
-            reference.note(op.result[1], op.key, shown, findings)
+            write = KnownWrite(PUT, op.result[2], op)
+            reference.note(op.result[1], op.key, write, findings)
     reference.sort()
     for key in list(reference.by_key):
         if _expires(key):
@@ -122,8 +122,8 @@ def _value_at(key: str, revision: int, reference: Reference) -> tuple[int, Any, 
     found = reference.before(key, revision + 1)
     if found is None:
         return 0, None, None
-    at, known = found
-    return (at, known.value, known.by) if known.kind == PUT else (0, None, known.by)
+    at, write = found
+    return (at, write.value, write.by) if write.kind == PUT else (0, None, write.by)
 
 
 def _may_be_gone(key: str, reference: Reference) -> bool:
@@ -133,9 +133,9 @@ def _may_be_gone(key: str, reference: Reference) -> bool:
 def _check_guard(op: Op, reference: Reference, findings: Findings) -> None:
     succeeded = bool(op.result[0])
     at = op.revision - 1 if succeeded else op.revision
-    modified, value, by = _value_at(op.key, at, reference)
+    modified, value, witness = _value_at(op.key, at, reference)
     reported = guard_of(op) if succeeded else op.result[1]
-    others = [op] if by is None else [by, op]
+    evidence = [op] if witness is None else [witness, op]
     unseen = reported > modified and any(
         kind == PUT for kind, _ in reference.open.get(op.key, ())
     )  # the guard may name a write of unknown outcome that no operation showed
@@ -146,10 +146,10 @@ def _check_guard(op: Op, reference: Reference, findings: Findings) -> None:
     ):
         what = "was let through by the guard" if succeeded else "was told"
         text = f"{op.key!r} at {at} has mod_revision {modified}, and {op.f} {what} {reported}"
-        findings.append(Finding("guard ignored" if succeeded else "stale read", text, others))
+        findings.append(Finding("guard ignored" if succeeded else "stale read", text, evidence))
     elif not succeeded and reported and op.result[2] != value:
         text = f"{op.key!r} at {at} is {value!r}, and {op.f} was told {op.result[2]!r}"
-        findings.append(Finding("stale read", text, others))
+        findings.append(Finding("stale read", text, evidence))
     if not succeeded and reported == guard_of(op):
         findings.append(Finding("guard ignored", f"{op.f} found {reported} and was refused", [op]))
 
@@ -177,7 +177,7 @@ def _compare(
     for key in {*objects, *reference.by_key}:
         if not key.startswith(op.key):
             continue
-        modified, value, by = _value_at(key, revision, reference)
+        modified, value, witness = _value_at(key, revision, reference)
         found = objects.get(key)
         if found == (modified, value) or (found is None and not modified):
             continue
@@ -186,7 +186,7 @@ def _compare(
         expected = f"{value!r} (written at {modified})" if modified else "absent"
         shown = f"{found[1]!r} (written at {found[0]})" if found else "absent"
         text = f"at revision {revision}, a {what} shows {key!r} as {shown}, but it was {expected}"
-        findings.append(Finding(f"wrong {what}", text, [op] if by is None else [by, op]))
+        findings.append(Finding(f"wrong {what}", text, [op] if witness is None else [witness, op]))
 
 
 def _check_caches(
@@ -196,11 +196,11 @@ def _check_caches(
     by_client: dict[int, list[Op]] = defaultdict(list)
     for op in sorted(ops, key=lambda op: op.start):
         by_client[op.client].append(op)
-    for own in by_client.values():
-        reached = _replay_cache(own, reference, findings)
+    for client_ops in by_client.values():
+        reached = _replay_cache(client_ops, reference, findings)
         if last is not None and reached < last.revision:
             text = f"it reached {reached}, and the last write is of {last.revision}"
-            findings.append(Finding("cache fell silent", text, [last, own[-1]]))
+            findings.append(Finding("cache fell silent", text, [last, client_ops[-1]]))
 
 
 def _replay_cache(ops: Sequence[Op], reference: Reference, findings: Findings) -> int:

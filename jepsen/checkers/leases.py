@@ -53,31 +53,31 @@ def check_leases(ops: Iterable[Op], workload: str = LEASE) -> Verdict:
 
 
 def _check_lease(ops: list[Op], findings: Findings) -> None:
-    revoked = min(
+    revoked_at = min(
         (op.start for op in ops if op.f == "revoke" and op.outcome is not Outcome.FAIL),
         default=None,
     )
-    holds = [
+    renewals = [
         op
         for op in ops
         if op.f in ("grant", "renew") and op.outcome is Outcome.OK and op.result > 0
     ]
-    holds.sort(key=lambda op: op.end)
-    longest = list(accumulate(holds, _longer))
+    renewals.sort(key=lambda op: op.end)
+    longest = list(accumulate(renewals, _longer))
     gone = [
         op
         for op in ops
         if op.outcome is Outcome.OK
         and ((op.f == "look" and op.result is False) or (op.f == "renew" and op.result == 0))
     ]
-    for seen in gone:
-        if revoked is not None and revoked <= seen.end:
+    for absence in gone:
+        if revoked_at is not None and revoked_at <= absence.end:
             continue
-        if known := bisect_left(holds, seen.start, key=lambda op: op.end):
-            hold = longest[known - 1]
-            if (early := (_promised_until(hold) - seen.end) / NS_PER_S) > 0:
-                text = f"lease {hold.key} was gone {early:.3f} s before its time"
-                findings.append(Finding("lease ended early", text, [hold, seen]))
+        if position := bisect_left(renewals, absence.start, key=lambda op: op.end):
+            hold = longest[position - 1]
+            if (early_s := (_promised_until(hold) - absence.end) / NS_PER_S) > 0:
+                text = f"lease {hold.key} was gone {early_s:.3f} s before its time"
+                findings.append(Finding("lease ended early", text, [hold, absence]))
     gone += [op for op in ops if op.f == "revoke" and op.outcome is Outcome.OK]
     first_gone = min(gone, key=lambda op: op.end, default=None)
     if first_gone is None:
@@ -112,13 +112,13 @@ def check_locks(ops: Iterable[Op]) -> Verdict:
         by_lock[op.key].append(op)
     writes = 0
     for name, lock in sorted(by_lock.items()):
-        let_through = sorted(
+        accepted = sorted(
             (op for op in lock if op.f == "guarded_write" and _succeeded(op)),
             key=lambda op: op.revision,
         )
-        writes += len(let_through)
+        writes += len(accepted)
         newest: Op | None = None
-        for op in let_through:
+        for op in accepted:
             if newest is not None and op.value < newest.value:
                 text = f"a write under key {op.value} of {name!r}, after one under {newest.value}"
                 findings.append(Finding("guard ignored", text, [newest, op]))

@@ -70,16 +70,16 @@ class _Call:
     end: int
     op: Op
     spare: bool = False
-    """Whether it leads to UNSEEN if it takes effect."""
+    """Whether the call has an unknown outcome and writes a value that nobody saw (UNSEEN)."""
 
     @property
     def is_read_only(self) -> bool:
-        """Whether it changes nothing: a read or a failed compare."""
+        """Whether the call is a read or a failed compare-and-set."""
         return self.f == READ or (self.f == CAS and self.end != FOREVER and self.result is False)
 
 
 class _Config(NamedTuple):
-    """The register's state, and the pending calls that took effect. `open` ones never end."""
+    """A register state, and the pending calls applied to it (`open`: of unknown outcome)."""
 
     state: Any
     closed: frozenset[int]
@@ -123,9 +123,6 @@ def check(
     return verdict
 
 
-# -- preparation ---------------------------------------------------------------------------------
-
-
 def _calls(ops: Sequence[Op], initial: Any) -> list[_Call]:
     """Return the operations that may have taken effect, by start. Failed ones certainly did not."""
     calls = []
@@ -148,7 +145,6 @@ def _value_read(op: Op) -> Any:
 
 
 def _freeze(value: Any) -> Any:
-    """Make a value hashable."""
     return tuple(map(_freeze, value)) if isinstance(value, list) else value
 
 
@@ -212,9 +208,6 @@ def _note_seen(call: _Call, seen: dict[Any, int]) -> None:
     seen[value] = min(seen.get(value, FOREVER), call.end)
 
 
-# -- search --------------------------------------------------------------------------------------
-
-
 @dataclass(slots=True)
 class _Pending:
     """The running calls, by number, grouped as the search treats them."""
@@ -272,8 +265,8 @@ class _Pending:
             for number in self.reading - closed
         ):
             return None
-        fitting = chain(self.spares.get(state, ()), self.spares.get(UNSEEN, ()))
-        return next((number for number in fitting if number not in open_), None)
+        candidates = chain(self.spares.get(state, ()), self.spares.get(UNSEEN, ()))
+        return next((number for number in candidates if number not in open_), None)
 
 
 class _Search:
@@ -289,7 +282,7 @@ class _Search:
             events.append((call.start, 0, number))
             if call.end != FOREVER:
                 events.append((call.end, 1, number))
-        events.sort()  # starts first: at the same moment either order is possible
+        events.sort()  # on a tie, starts come first, so the calls count as concurrent
         pending = _Pending(calls)
         configs = {_Config(initial, frozenset(), frozenset())}
         for _, is_end, number in events:
@@ -306,7 +299,7 @@ class _Search:
         """Let pending calls take effect in every possible order until ``wanted`` has."""
         visited: dict[tuple[Any, frozenset[int]], list[frozenset[int]]] = {}
         reached: set[_Config] = set()
-        # Fewest open calls first: such configurations make others redundant.
+        # Visit configurations with the fewest open calls first, since they subsume the others.
         by_open: dict[int, list[_Config]] = defaultdict(list)
         for config in configs:
             by_open[len(config.open)].append(config)
@@ -325,9 +318,9 @@ class _Search:
                 if wanted in config.closed:
                     reached.add(config._replace(closed=config.closed - {wanted}))
                     continue
-                for following in pending.successors(config):
-                    used = len(following.open)
-                    (stack if used == level else by_open[used]).append(following)
+                for successor in pending.successors(config):
+                    open_count = len(successor.open)
+                    (stack if open_count == level else by_open[open_count]).append(successor)
         return reached
 
 
@@ -346,17 +339,14 @@ def _step(call: _Call, state: Any) -> tuple[Any, bool]:
     return (new if matched else state), True
 
 
-# -- the counter-example -------------------------------------------------------------------------
-
-
 def _finding(key: str, ops: Sequence[Op], end: int, shrinker: _Shrinker) -> Finding:
-    """Report the few operations around the failure, none of which can be left out."""
+    """Return a finding with a minimal set of operations that is not linearizable."""
     example = [op for op in ops if op.start <= end]
     example = shrinker.shrink(example if shrinker.impossible(example) else list(ops))
-    wrong = shrinker.unexplained(example)
-    example.sort(key=lambda op: (op is wrong, op.start))
+    culprit = shrinker.unexplained(example)
+    example.sort(key=lambda op: (op is culprit, op.start))
     text = f"no order of the operations on {key!r} explains all their answers"
-    return Finding("not linearizable", text, example, cycle=wrong is None)
+    return Finding("not linearizable", text, example, cycle=culprit is None)
 
 
 class _Shrinker:
@@ -367,14 +357,14 @@ class _Shrinker:
         self._budget = budget
 
     def impossible(self, ops: Sequence[Op]) -> bool:
-        """Return whether no valid order exists for certain; False if the budget runs out."""
-        search = _Search(granted := min(SHRINK_BUDGET, self._budget))
+        """Return whether `ops` is provably not linearizable; False if the budget runs out."""
+        search = _Search(allowance := min(SHRINK_BUDGET, self._budget))
         try:
             return search.run(_calls(ops, self._initial), self._initial) is not None
         except _BudgetSpent:
             return False
         finally:
-            self._budget -= granted - max(search.left, 0)
+            self._budget -= allowance - max(search.left, 0)
 
     def unexplained(self, ops: Sequence[Op]) -> Op | None:
         """Return the first operation whose response no order explains, or None over budget."""
@@ -383,7 +373,7 @@ class _Shrinker:
             stuck = _Search(SHRINK_BUDGET).run(calls, self._initial)
         except _BudgetSpent:
             return None
-        # Blame the response that proved an unknown write, not the write. Both have the same end.
+        # A write of unknown outcome shares its end time with the call that saw it. Blame that call.
         ends = [] if stuck is None else [calls[stuck].end]
         return next((op for op in ops if op.outcome is Outcome.OK and op.end in ends), None)
 
@@ -406,7 +396,7 @@ class _Shrinker:
 
 
 def _removes_seen_write(gone: Iterable[Op], rest: Iterable[Op], initial: Any) -> bool:
-    """Return whether `rest` saw a value that only `gone` wrote, a false contradiction."""
+    """Return whether removing `gone` would leave `rest` reading a value that nobody wrote."""
     written = {_freeze(_written(op)) for op in gone if op.f != READ}
     seen = set()
     for op in rest:

@@ -115,7 +115,7 @@ class _Items:
 
 
 def _auth_status_is_fresh(ops: Sequence[Op]) -> Iterator[Finding]:
-    """The revision never goes back, and each change of a user or a role raises it (AUT-21)."""
+    """Check that the auth revision never drops, and rises with each auth change (AUT-21)."""
     floor, proof = 0, list[Op]()
     floor_at_start: dict[int, int] = {}
     for op, ended in _in_real_time([op for op in ops if op.f == "auth_status" or _sets_auth(op)]):

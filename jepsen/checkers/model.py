@@ -47,7 +47,7 @@ class Model:
         self._before = before
 
     def execute(self, request: Any) -> Any:
-        """Return the response, its headers left out."""
+        """Execute a request, and return the expected response without headers."""
         return _HANDLERS[type(request)](self, request)
 
     def chosen_requests(self, request: Any) -> Iterator[Any]:
@@ -70,61 +70,61 @@ class Model:
 
     def _holds(self, compare: Compare) -> bool:
         """Evaluate a compare. For a range, every key must pass (TXN-06)."""
-        found = self._find(compare.key, compare.range_end, self._before)
-        return all(self._passes(compare, seen) for seen in found or [KeyValue()])
+        kvs = self._find(compare.key, compare.range_end, self._before)
+        return all(self._passes(compare, kv) for kv in kvs or [KeyValue()])
 
-    def _passes(self, compare: Compare, seen: KeyValue) -> bool:
+    def _passes(self, compare: Compare, kv: KeyValue) -> bool:
         target = Compare.CompareTarget.Name(compare.target).lower()
         field = f"{target}_revision" if target in ("create", "mod") else target
-        if target == "value" and not seen.version:
+        if target == "value" and not kv.version:
             return False  # a missing key has no value to compare
-        return _RESULTS[compare.result](getattr(seen, field), getattr(compare, field))
+        return _RESULTS[compare.result](getattr(kv, field), getattr(compare, field))
 
     def _find(self, start: bytes, end: bytes, revision: int = 0) -> list[KeyValue]:
         """Return a range's live keys, ascending. Revision 0 includes this request's writes."""
         end = end or start + b"\0"
-        found = self._revisions.range_at(start, end, revision or self._before)
+        kvs = self._revisions.range_at(start, end, revision or self._before)
         if revision or not self.written:
-            return found
-        live: dict[bytes, KeyValue | None] = {kv.key: kv for kv in found}
+            return kvs
+        live: dict[bytes, KeyValue | None] = {kv.key: kv for kv in kvs}
         live |= {key: kv for key, kv in self.written.items() if start <= key < end}
         return [kv for _, kv in sorted(live.items()) if kv is not None]
 
     def _range(self, request: rpc_pb2.RangeRequest) -> rpc_pb2.RangeResponse:
-        found = self._find(request.key, request.range_end, request.revision)
-        count = len(found)
-        found = [kv for kv in found if _within_bounds(request, kv)]
+        kvs = self._find(request.key, request.range_end, request.revision)
+        count = len(kvs)
+        kvs = [kv for kv in kvs if _within_bounds(request, kv)]
         if request.sort_order or request.sort_target:
             field = _FIELDS[request.sort_target]
             descending = request.sort_order == rpc_pb2.RangeRequest.DESCEND
-            found.sort(key=lambda kv: getattr(kv, field), reverse=descending)
-        kept = [] if request.count_only else found[: request.limit or None]
+            kvs.sort(key=lambda kv: getattr(kv, field), reverse=descending)
+        page = [] if request.count_only else kvs[: request.limit or None]
         if request.keys_only:
-            kept = [_without_value(kv) for kv in kept]
-        more = not request.count_only and len(kept) < len(found)
-        return rpc_pb2.RangeResponse(kvs=kept, more=more, count=count)
+            page = [_without_value(kv) for kv in page]
+        more = not request.count_only and len(page) < len(kvs)
+        return rpc_pb2.RangeResponse(kvs=page, more=more, count=count)
 
     def _put(self, request: rpc_pb2.PutRequest) -> rpc_pb2.PutResponse:
         old = next(iter(self._find(request.key, b"")), None)
-        revision, kept = self._revision, old or KeyValue()
+        revision, base = self._revision, old or KeyValue()
         self.events.append((0, request.key))
         self.written[request.key] = KeyValue(
             key=request.key,
-            value=kept.value if request.ignore_value else request.value,
-            lease=kept.lease if request.ignore_lease else request.lease,
+            value=base.value if request.ignore_value else request.value,
+            lease=base.lease if request.ignore_lease else request.lease,
             mod_revision=revision,
-            create_revision=kept.create_revision or revision,
-            version=kept.version + 1,
+            create_revision=base.create_revision or revision,
+            version=base.version + 1,
         )
         return rpc_pb2.PutResponse(prev_kv=old if request.prev_kv else None)
 
     def _delete(self, request: rpc_pb2.DeleteRangeRequest) -> rpc_pb2.DeleteRangeResponse:
-        found = self._find(request.key, request.range_end)
-        for kv in found:
+        kvs = self._find(request.key, request.range_end)
+        for kv in kvs:
             self.events.append((1, kv.key))
             self.written[kv.key] = None
-        shown = found if request.prev_kv else []
-        return rpc_pb2.DeleteRangeResponse(deleted=len(found), prev_kvs=shown)
+        prev_kvs = kvs if request.prev_kv else []
+        return rpc_pb2.DeleteRangeResponse(deleted=len(kvs), prev_kvs=prev_kvs)
 
 
 _HANDLERS: dict[type, Any] = {
@@ -136,7 +136,7 @@ _HANDLERS: dict[type, Any] = {
 
 
 def _within_bounds(request: rpc_pb2.RangeRequest, kv: KeyValue) -> bool:
-    """Bounds are inclusive, and 0 is no bound (RNG-16)."""
+    """Return whether a key passes the inclusive revision filters; 0 disables one (RNG-16)."""
     bounds = (
         (request.min_mod_revision, kv.mod_revision, request.max_mod_revision),
         (request.min_create_revision, kv.create_revision, request.max_create_revision),

@@ -19,7 +19,6 @@ CHECKER: Final = "monotonic"
 
 
 def check(ops: Iterable[Op]) -> Verdict:
-    """Check all operations whose response had a revision."""
     checked_ops = sorted((op for op in ops if op.revision > 0), key=lambda op: op.start)
     findings = Findings()
     newest: dict[tuple[int, str], Op] = {}

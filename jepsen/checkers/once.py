@@ -42,21 +42,21 @@ def check(ops: Iterable[Op]) -> Verdict:
 
 def _check_key(key: str, puts: Sequence[Op], read: Op) -> Iterator[Finding]:
     version, revision = read.result.get(key, (0, 0))
-    done: list[Op] = []
-    others = 0
+    acked: list[Op] = []
+    pending = 0
     for op in puts:
         if op.outcome is Outcome.OK and op.end < read.start:
-            done.append(op)
+            acked.append(op)
         elif op.start < read.end:
-            others += 1
-    last = max(done, key=lambda op: op.revision, default=None)
-    shown = [read] if last is None else [last, read]
-    if version < len(done) or (last is not None and revision < last.revision):
-        text = f"{key!r} has version {version} of {revision}, after {len(done)} acknowledged puts"
-        yield Finding("lost write", text, shown)
-    elif version > len(done) + others:
-        text = f"{key!r} has version {version}, after {len(done)} puts and {others} open ones"
-        yield Finding("written twice", text, shown)
-    elif last is not None and not others and revision != last.revision:
+            pending += 1
+    last = max(acked, key=lambda op: op.revision, default=None)
+    evidence = [read] if last is None else [last, read]
+    if version < len(acked) or (last is not None and revision < last.revision):
+        text = f"{key!r} has version {version} of {revision}, after {len(acked)} acknowledged puts"
+        yield Finding("lost write", text, evidence)
+    elif version > len(acked) + pending:
+        text = f"{key!r} has version {version}, after {len(acked)} puts and {pending} open ones"
+        yield Finding("written twice", text, evidence)
+    elif last is not None and not pending and revision != last.revision:
         text = f"{key!r} was put last at {last.revision}, and is of {revision}"
-        yield Finding("older value came again", text, shown)
+        yield Finding("older value came again", text, evidence)

@@ -126,7 +126,7 @@ class _Listings:
             yield listings[position]
 
     def before(self, time: int) -> _Listing | None:
-        """Return the newest state that a client knew before this time."""
+        """Return the highest-revision listing that had completed before this time."""
         position = bisect_left(self._by_end, time, key=_END)
         return self._newest[position - 1] if position else None
 
@@ -148,19 +148,19 @@ def check_queue(workload: str, ops: Iterable[Op]) -> Verdict:
     responses = [response for op in checked_ops for response in _responses(op, listings)]
     findings, tolerated = Findings(), 0
     for response in responses:
-        findings += _not_early(response, listings)
-        findings += _not_stale(response, listings)
-        findings += _matches_its_key(response, listings)
-        lost = list(_reached_the_head(response, listings))
+        findings += _check_not_early(response, listings)
+        findings += _check_not_stale(response, listings)
+        findings += _check_holder_key(response, listings)
+        lost = list(_check_reached_head(response, listings))
         if response.op.f == "campaign" and not response.op.value[1]:
             tolerated += len(lost)
         else:
             findings += lost
-    findings += _revisions_rise(responses)
-    findings += _streams_keep_up(checked_ops)
+    findings += _check_revisions_rise(responses)
+    findings += _check_streams_keep_up(checked_ops)
     for op in checked_ops:
-        findings += _observed_in_order(op)
-        findings += _absence_is_true(op, listings)
+        findings += _check_observe_order(op)
+        findings += _check_absence(op, listings)
 
     compared = {response.op.f for response in responses if response.key in listings.created}
     needed = {"lock"} if workload == LOCK_SERVICE else {"campaign", "observe"}
@@ -176,7 +176,7 @@ def _responses(op: Op, listings: _Listings) -> Iterator[_Response]:
         return
     if op.f in ("lock", "proclaim"):
         yield _Response(op, op.key, listings.created.get(op.key, 0), op.end, op.revision)
-    elif op.f == "campaign":  # its header has the revision of the candidacy (CON-09)
+    elif op.f == "campaign":  # ignore its header revision, which predates the win (CON-09)
         yield _Response(op, op.key, op.result, op.end)
     elif op.f in ("leader", "observe"):
         for arrived, row in op.result if op.f == "observe" else [(op.end, op.result)]:
@@ -184,7 +184,7 @@ def _responses(op: Op, listings: _Listings) -> Iterator[_Response]:
             yield _Response(op, entry.key, entry.create_revision, arrived, op.revision, entry)
 
 
-def _not_early(response: _Response, listings: _Listings) -> Iterator[Finding]:
+def _check_not_early(response: _Response, listings: _Listings) -> Iterator[Finding]:
     """Check that no older key is queued at the response's revision, or after its arrival."""
     at_revision = next(listings.since(response.revision), None) if response.revision else None
     for listing in (at_revision, listings.after(response.arrived)):
@@ -194,7 +194,7 @@ def _not_early(response: _Response, listings: _Listings) -> Iterator[Finding]:
             return
 
 
-def _reached_the_head(response: _Response, listings: _Listings) -> Iterator[Finding]:
+def _check_reached_head(response: _Response, listings: _Listings) -> Iterator[Finding]:
     """Check that the holder did not leave the queue while an older key was still ahead."""
     if not response.create_revision:
         return
@@ -208,20 +208,20 @@ def _reached_the_head(response: _Response, listings: _Listings) -> Iterator[Find
             return
 
 
-def _not_stale(response: _Response, listings: _Listings) -> Iterator[Finding]:
+def _check_not_stale(response: _Response, listings: _Listings) -> Iterator[Finding]:
     """Check that the holder was neither deleted nor rewritten before the call began."""
-    known = listings.before(response.op.start)
-    if known is None or not 0 < response.create_revision <= known.revision:
+    prior = listings.before(response.op.start)
+    if prior is None or not 0 < response.create_revision <= prior.revision:
         return
-    listed = known.entries.get(response.key)
+    listed = prior.entries.get(response.key)
     if listed is None:
-        yield response.finding(STALE_HOLDER, "it was gone before the call began", known.op)
+        yield response.finding(STALE_HOLDER, "it was gone before the call began", prior.op)
     elif response.entry and response.entry.mod_revision < listed.mod_revision:
         text = f"its value was {listed.value!r} before the call began, not {response.entry.value!r}"
-        yield response.finding(STALE_HOLDER, text, known.op)
+        yield response.finding(STALE_HOLDER, text, prior.op)
 
 
-def _matches_its_key(response: _Response, listings: _Listings) -> Iterator[Finding]:
+def _check_holder_key(response: _Response, listings: _Listings) -> Iterator[Finding]:
     """Check that the holder exists at the response's revision, as the response describes it."""
     listing = next(listings.since(response.revision or response.create_revision), None)
     if listing is None:
@@ -237,8 +237,8 @@ def _matches_its_key(response: _Response, listings: _Listings) -> Iterator[Findi
         yield response.finding(WRONG_HOLDER, text, listing.op)
 
 
-def _revisions_rise(responses: Sequence[_Response]) -> Iterator[Finding]:
-    """Each holder of a lock gets a higher revision than the one before it (CON-06)."""
+def _check_revisions_rise(responses: Sequence[_Response]) -> Iterator[Finding]:
+    """Check that each lock holder gets a higher revision than the previous one (CON-06)."""
     grants = [
         response for response in responses if response.op.f == "lock" and response.create_revision
     ]
@@ -248,8 +248,8 @@ def _revisions_rise(responses: Sequence[_Response]) -> Iterator[Finding]:
             yield later.finding(NOT_RISING, text, earlier.op)
 
 
-def _observed_in_order(op: Op) -> Iterator[Finding]:
-    """A stream may skip a leader or a value, but never repeats one or goes back (CON-13)."""
+def _check_observe_order(op: Op) -> Iterator[Finding]:
+    """Check that Observe never repeats or goes back. It may skip leaders and values (CON-13)."""
     if op.f != "observe":
         return
     for earlier, later in pairwise(Entry(*row) for _, row in op.result):
@@ -258,13 +258,13 @@ def _observed_in_order(op: Op) -> Iterator[Finding]:
             yield Finding(OUT_OF_ORDER, text, [op])
 
 
-def _streams_keep_up(ops: Sequence[Op]) -> Iterator[Finding]:
+def _check_streams_keep_up(ops: Sequence[Op]) -> Iterator[Finding]:
     """Check that an open stream reports a long-lasting leader, or a later one (CON-13)."""
-    named: dict[tuple[str, Entry], list[Op]] = defaultdict(list)
+    reads_by_leader: dict[tuple[str, Entry], list[Op]] = defaultdict(list)
     for op in sorted(ops, key=attrgetter("start")):
         if op.f == "leader" and op.result:
-            named[op.member, Entry(*op.result)].append(op)
-    lasting = [(key, reads) for key, reads in named.items() if len(reads) >= SILENT_READS]
+            reads_by_leader[op.member, Entry(*op.result)].append(op)
+    lasting = [(key, reads) for key, reads in reads_by_leader.items() if len(reads) >= SILENT_READS]
     streams = [op for op in ops if op.f == "observe" and op.outcome is Outcome.OK]
     for stream in (op for op in streams if op.end - op.start >= SILENT_S * NS_PER_S):
         reported = max((_ORDER(Entry(*row)) for _, row in stream.result), default=(0, 0))
@@ -277,8 +277,8 @@ def _streams_keep_up(ops: Sequence[Op]) -> Iterator[Finding]:
                 yield Finding(FELL_SILENT, text, [reads[0], reads[-1], stream])
 
 
-def _absence_is_true(op: Op, listings: _Listings) -> Iterator[Finding]:
-    """A key that was released or reported lost is gone, and "no leader" means an empty queue."""
+def _check_absence(op: Op, listings: _Listings) -> Iterator[Finding]:
+    """Check that released or lost keys are gone, and that "no leader" means an empty queue."""
     earlier, later = listings.before(op.start), listings.after(op.end)
     if later is None:
         return

@@ -67,7 +67,7 @@ def _from_json(value: Any) -> Any:
 
 
 class Prefix:
-    """The keys and leases of one prefix, as its operations so far must have left them.
+    """The expected keys and leases under one prefix, given its operations so far.
 
     Attributes:
         known: false after a finding, a write with an unknown outcome, or half of `TTL_S`.
@@ -87,11 +87,9 @@ class Prefix:
 
     @property
     def live(self) -> dict[bytes, KeyValue]:
-        """The keys that exist now."""
         return self._states[-1]
 
     def range_at(self, start: bytes, end: bytes, revision: int) -> list[KeyValue]:
-        """Return the live keys of [start, end) at a revision, ascending."""
         state = self._states[bisect_right(self.changes, revision, lo=1) - 1]
         return [kv for key, kv in state.items() if start <= key < end]
 
@@ -101,14 +99,14 @@ class Prefix:
             self.known = False
             return None
         if op.outcome is Outcome.INFO:
-            # Nobody uses a lease whose grant was not acknowledged.
+            # Reads leave the state known. So does a grant: an unacknowledged lease is never used.
             self.known = op.f in ("range", "stream", "grant")
             return None
         request = KINDS[op.f](**_from_json(op.value))
-        taken = [*Model(self, self.revision, 0).chosen_requests(request)]
-        due = [error for each in taken for error in self._refusals(each)]
+        executed = [*Model(self, self.revision, 0).chosen_requests(request)]
+        due = [error for each in executed for error in self._refusals(each)]
         if op.outcome is Outcome.FAIL:
-            if op.f == "stream" or any(getattr(each, "revision", 0) for each in taken):
+            if op.f == "stream" or any(getattr(each, "revision", 0) for each in executed):
                 due.append(COMPACTED.message)  # a compaction can also overtake a stream (RST-06)
             error = op.error.partition(": ")[2]
             if error in _REFUSALS and error not in due:
@@ -137,8 +135,8 @@ class Prefix:
             self._known_until = min(self._known_until, op.start + request.TTL * NS_PER_S / 2)
             return None
         revision, response = op.result
-        local = op.value.get("serializable", False)
-        model = Model(self, revision if local else self.revision, revision)
+        serializable = op.value.get("serializable", False)
+        model = Model(self, revision if serializable else self.revision, revision)
         if op.f == "revoke":
             self.leases.remove(request.ID)
             self.revoked.append(request.ID)
@@ -146,12 +144,12 @@ class Prefix:
             expected = {}
         else:
             expected = to_json(model.execute(request))
-        if not local and revision < self.revision + bool(model.written):
+        if not serializable and revision < self.revision + bool(model.written):
             text = f"was answered at revision {revision}, after an answer at {self.revision}"
             return self._finding("stale answer", op, text)
         if response != expected:
             return self._finding("wrong answer", op, _difference(response, expected, "response"))
-        if not local:
+        if not serializable:
             self.revision = revision
         if model.written:
             state = sorted({**self.live, **model.written}.items())
@@ -185,15 +183,15 @@ def check_requests(ops: Iterable[Op]) -> Verdict:
     for op in checked_ops:
         if prefixes[op.key].known and (finding := prefixes[op.key].take(op)):
             findings.append(finding)
-    findings += _below_compactions(ordered)
+    findings += _check_compacted_reads(ordered)
     if not findings and all(op.outcome is not Outcome.OK for op in checked_ops):
         return Verdict(REQUESTS, Validity.UNKNOWN, note="no request succeeded")
     return findings.verdict(REQUESTS, len(checked_ops))
 
 
-def _below_compactions(ops: Sequence[Op]) -> Iterator[Finding]:
-    """Once a revision is known to be compacted, no read at or below it is answered (RNG-10)."""
-    proofs: list[tuple[int, int, int]] = []  # end, a compacted revision, index
+def _check_compacted_reads(ops: Sequence[Op]) -> Iterator[Finding]:
+    """Check that no read succeeds at a revision that is known to be compacted (RNG-10)."""
+    proofs: list[tuple[int, int, int]] = []  # a heap of (end time, compacted revision, op index)
     compacted = witness = 0
     for index, op in enumerate(ops):
         while proofs and proofs[0][0] < op.start:

@@ -42,17 +42,16 @@ class _Key:
 
 
 def check(ops: Iterable[Op], *, initial: Any = None) -> Verdict:
-    """Check all registers together. See the module's docstring for the rules."""
     checked_ops = [op for op in ops if op.workload == "register"]
-    done = [op for op in checked_ops if op.outcome is Outcome.OK]
+    ok_ops = [op for op in checked_ops if op.outcome is Outcome.OK]
     findings = Findings()
     keys = _collect(checked_ops, findings)
-    for op in done:
+    for op in ok_ops:
         if op.f == "read":
             _check_read(op, keys[op.key], initial, findings)
         elif op.f == "cas":
             _check_cas(op, keys[op.key], initial, findings)
-    findings += real_time(done, _writes)
+    findings += real_time(ok_ops, _writes)
     return findings.verdict(CHECKER, len(checked_ops))
 
 
@@ -91,11 +90,11 @@ def _collect(ops: Iterable[Op], findings: Findings) -> dict[str, _Key]:
 
 
 def _add_seen(key: _Key, value: Any, revision: int, op: Op, findings: Findings) -> None:
-    known, shown_by = key.values.setdefault(revision, (value, op))
+    known, witness = key.values.setdefault(revision, (value, op))
     if known != value:
         text = f"{op.key!r} at revision {revision} is {known!r} for one and {value!r} for another"
-        findings.append(Finding("two values at one revision", text, [shown_by, op]))
-    elif shown_by is op and value not in key.open_values:
+        findings.append(Finding("two values at one revision", text, [witness, op]))
+    elif witness is op and value not in key.open_values:
         text = f"{value!r}, read from {op.key!r}, was written by nobody"
         findings.append(Finding("value out of nowhere", text, [op]))
 
@@ -116,20 +115,20 @@ def _check_read(op: Op, key: _Key, initial: Any, findings: Findings) -> None:
         text = f"a read at revision {op.revision} shows a write of the later revision {written}"
         findings.append(Finding("read from the future", text, [op]))
         return
-    expected, newest, by = _value_at(key, op.revision, initial)
+    expected, newest, witness = _value_at(key, op.revision, initial)
     if newest == written and value == expected:
         return
     text = (
         f"a read of {op.key!r} at revision {op.revision} shows {value!r} (written at {written}),"
         f" although {expected!r} was written at {newest}"
     )
-    findings.append(Finding("stale read", text, [op] if by is None else [by, op]))
+    findings.append(Finding("stale read", text, [op] if witness is None else [witness, op]))
 
 
 def _check_cas(op: Op, key: _Key, initial: Any, findings: Findings) -> None:
     wanted, applied = op.value[0], op.result is not False
     at = op.revision - 1 if applied else op.revision
-    found, written, by = _value_at(key, at, initial)
+    found, written, witness = _value_at(key, at, initial)
     if (found == wanted) == applied:
         return
     # An unseen write of unknown outcome may have come between, and explain the result.
@@ -140,11 +139,11 @@ def _check_cas(op: Op, key: _Key, initial: Any, findings: Findings) -> None:
         f"a compare-and-set of {op.key!r} says it {verb} {wanted!r} at revision {at}, where there"
         f" was {found!r} (written at {written})"
     )
-    findings.append(Finding("wrong compare", text, [op] if by is None else [by, op]))
+    findings.append(Finding("wrong compare", text, [op] if witness is None else [witness, op]))
 
 
 def real_time(ops: Iterable[Op], writes: Callable[[Op], bool]) -> list[Finding]:
-    """Check rule 4 for any operations with revisions.
+    """Check that the operations' revisions agree with their real-time order (rule 4).
 
     Args:
         ops: operations that got a response.

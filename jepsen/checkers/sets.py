@@ -34,31 +34,31 @@ def check_set(ops: Iterable[Op]) -> Verdict:
     findings = Findings()
     if not reads:
         return Verdict(SET, Validity.UNKNOWN, len(checked_ops), note="no read succeeded")
-    certain = sorted(
+    acked_adds = sorted(
         (op.end, element, op) for element, op in adds.items() if op.outcome is Outcome.OK
     )
-    shown: dict[Any, Op] = {}
+    first_read_of: dict[Any, Op] = {}
     ended = sorted(reads, key=lambda op: op.end)
     position = 0
     for read in sorted(reads, key=lambda op: op.start):
         found = set(map(_hashable, read.result))
         if len(found) < len(read.result):
-            twice = [e for e, n in Counter(map(_hashable, read.result)).items() if n > 1]
-            findings.append(Finding("duplicate element", f"{twice[:3]} more than once", [read]))
+            repeated = [e for e, n in Counter(map(_hashable, read.result)).items() if n > 1]
+            findings.append(Finding("duplicate element", f"{repeated[:3]} more than once", [read]))
         while position < len(ended) and ended[position].end < read.start:
             for element in map(_hashable, ended[position].result):
-                shown.setdefault(element, ended[position])
+                first_read_of.setdefault(element, ended[position])
             position += 1
-        for end, element, op in certain:
+        for end, element, op in acked_adds:
             if end >= read.start:
                 break
             if element not in found:
                 text = f"a read lacks the added element {element!r}"
                 findings.append(Finding("lost write", text, [op, read]))
-        for element, by in shown.items():
+        for element, earlier_read in first_read_of.items():
             if element not in found:
                 text = f"a read lacks {element!r}, which an earlier one had"
-                findings.append(Finding("lost write", text, [by, read]))
+                findings.append(Finding("lost write", text, [earlier_read, read]))
         for element in found:
             added = adds.get(element)
             if added is None:
@@ -85,16 +85,16 @@ def _out_of_order(reads: list[Op], adds: dict[Any, Op]) -> list[Finding]:
     placed: set[Any] = set()
     level = 0
     for position, read in enumerate(chain):
-        now = found[id(read)]
+        elements = found[id(read)]
         before = chain[max(position - 1, 0)]
-        if not found[id(before)] <= now:
+        if not found[id(before)] <= elements:
             text = "of two reads each shows what the other does not"
             return [Finding("reads in no order", text, [before, read])]
-        if found[id(before)] != now:
+        if found[id(before)] != elements:
             level = 2 * position
-        ranked += [(level, adds[element]) for element in now - placed]
+        ranked += [(level, adds[element]) for element in elements - placed]
         ranked.append((level + 1, read))
-        placed |= now
+        placed |= elements
     last = 2 * len(chain)
     ranked += [
         (last, op)
@@ -143,9 +143,9 @@ def check_bank(ops: Iterable[Op], *, total: int | None = None) -> Verdict:
         if found != expected:
             text = f"the sum is {found}, not {expected}"
             findings.append(Finding("half a transaction", text, [read]))
-        below = {name: balance for name, balance in read.result.items() if balance < 0}
-        if below:
-            findings.append(Finding("guard ignored", f"below zero: {below}", [read]))
+        overdrawn = {name: balance for name, balance in read.result.items() if balance < 0}
+        if overdrawn:
+            findings.append(Finding("guard ignored", f"below zero: {overdrawn}", [read]))
     if not findings:
         try:
             findings += lost_transfers(checked_ops)

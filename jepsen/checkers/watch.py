@@ -160,14 +160,14 @@ def check(ops: Iterable[Op], *, compactions: Sequence[Compaction] | None = None)
 
 
 def collect(ops: Iterable[Op], findings: Findings) -> Reference:
-    """Return the writes that all operations together show."""
+    """Merge the writes seen by all writers and watchers into one reference."""
     reference = Reference()
     for op in ops:
         if op.f == "watch":
             for event in events_of(op):
                 value = event.value if event.kind == PUT else None
-                shown = KnownWrite(event.kind, value, op, (event.version, event.create_revision))
-                reference.note(event.revision, event.key, shown, findings)
+                write = KnownWrite(event.kind, value, op, (event.version, event.create_revision))
+                reference.note(event.revision, event.key, write, findings)
         elif op.outcome is Outcome.OK and op.revision and op.result is not False:
             kind, value = write_of(op)
             reference.note(op.revision, op.key, KnownWrite(kind, value, op), findings)
@@ -238,19 +238,19 @@ def check_watchers(
 
 def check_caught_up(watchers: Iterable[Op], last: Op) -> list[Finding]:
     """Find watchers that never saw the last write, which came after all faults were healed."""
-    shown: dict[int, bool] = {}
-    of_client: dict[int, Op] = {}
+    saw_last: dict[int, bool] = {}
+    last_stream: dict[int, Op] = {}
     for op in watchers:
         if not last.key.startswith(op.key):
             continue
-        of_client[op.client] = op
-        shown[op.client] = shown.get(op.client, False) or any(
+        last_stream[op.client] = op
+        saw_last[op.client] = saw_last.get(op.client, False) or any(
             event.revision == last.revision and event.key == last.key for event in events_of(op)
         )
     text = f"a watcher was never shown the last write, of revision {last.revision}"
     return [
-        Finding("watch fell silent", text, [last, of_client[client]])
-        for client, seen in shown.items()
+        Finding("watch fell silent", text, [last, last_stream[client]])
+        for client, seen in saw_last.items()
         if not seen
     ]
 
@@ -265,9 +265,9 @@ def check_jumps(watchers: Iterable[Op], compactions: Iterable[Compaction]) -> li
         if before is not None and before[0] + 1 < op.value[0] and compacted < op.value[0]:
             text = f"had reached {before[0]} and went on at {op.value[0]}, compacted: {compacted}"
             findings.append(Finding("history skipped", text, [before[1], op]))
-        shown = [events[-1][0] if events else header for header, events in op.result or ()]
+        revisions = [events[-1][0] if events else header for header, events in op.result or ()]
         start = op.value[0] - 1
-        reached[op.client] = max([start, *shown]), op
+        reached[op.client] = max([start, *revisions]), op
     return findings
 
 
@@ -285,13 +285,13 @@ class Watcher:
         self._found: set[str] = set()
 
     def check(self) -> None:
-        """Add the first finding of each kind."""
+        """Check the watch's responses, and report at most one finding of each kind."""
         op, details = self._op, self._details
         start = op.value[0] - 1 if op.value[0] else details.created
         # etcd may start a watch from "now" slightly before the revision that it reports (WCH-08).
         floor = start if op.value[0] or details.is_kvstore else 0
         seen: set[tuple[int, str]] = set()
-        bookmark = shown = last = 0
+        bookmark = last_event = last = 0
         for number, (header, events) in enumerate(op.result or ()):
             if not events:
                 if header < bookmark:
@@ -299,8 +299,8 @@ class Watcher:
                 bookmark = max(bookmark, header)
                 last = max(last, header)
                 continue
-            if events[0][0] == shown:
-                self._report("revision split", f"{shown} came in two responses")
+            if events[0][0] == last_event:
+                self._report("revision split", f"{last_event} came in two responses")
             for event in map(Event._make, events):
                 if not self._covers(event.key):
                     self._report("event of another range", f"{event}")
@@ -317,7 +317,7 @@ class Watcher:
                 if event.revision > header:
                     self._report("event from the future", f"{event}, in a response of {header}")
                 seen.add((event.revision, event.key))
-                last, shown = max(last, event.revision), event.revision
+                last, last_event = max(last, event.revision), event.revision
                 self._check_event(event)
                 self._check_prev_kv_is_there(event, number)
         self._check_gaps(start, last, seen)
@@ -341,14 +341,14 @@ class Watcher:
             if self._reference.known[revision, key].kind not in self._details.filters
         ]
         if missing:
-            shown_by = self._reference.known[missing[0]].by
+            witness = self._reference.known[missing[0]].by
             more = f" and {len(missing) - 1} more" if missing[1:] else ""
             text = f"a watcher reached revision {last} without seeing the change of"
             text += f" {missing[0][1]!r} at revision {missing[0][0]}{more}"
-            self._report(self._kind_of_loss(missing[0][0], missing[-1][0], seen), text, shown_by)
+            self._report(self._kind_of_loss(missing[0][0], missing[-1][0], seen), text, witness)
 
     def _kind_of_loss(self, first: int, last: int, seen: set[tuple[int, str]]) -> str:
-        """Name the circumstances in which the events from `first` to `last` were lost."""
+        """Classify the loss of the events from revision `first` to `last`, for the finding."""
         op, details, compactions = self._op, self._details, self._compactions
         revisions = [revision for revision, _ in seen]
         if details.created and first > max(revisions, default=0):
@@ -389,24 +389,24 @@ class Watcher:
         found = self._reference.before(event.key, event.revision)
         if found is None:
             return  # no earlier write is known, but there may have been one
-        before, known = found
-        existed = known.kind == PUT
+        before, prior = found
+        existed = prior.kind == PUT
         between = self._reference.open.get(event.key, ())
         unsure = (DELETE, None) in between if existed else any(kind == PUT for kind, _ in between)
         reported = event.previous
-        if reported is not None and reported != known.value and (PUT, reported) not in between:
-            text = f"{event} has that previous value, at {before} it was {known[:2]}"
-            self._report("wrong prev_kv", text, known.by)
+        if reported is not None and reported != prior.value and (PUT, reported) not in between:
+            text = f"{event} has that previous value, at {before} it was {prior[:2]}"
+            self._report("wrong prev_kv", text, prior.by)
         if event.kind == DELETE and not existed and not unsure:
-            self._report("deletion of nothing", f"{event}, gone since {before}", known.by)
+            self._report("deletion of nothing", f"{event}, gone since {before}", prior.by)
         if event.kind == PUT and creates == existed and not unsure:
-            text = f"{event} is {'a' if creates else 'no'} create, at {before} it was {known.kind}"
-            self._report("wrong is_create", text, known.by)
-        elif event.kind == PUT and existed and known.version and not between:
-            expected = (known.version[0] + 1, known.version[1])
+            text = f"{event} is {'a' if creates else 'no'} create, at {before} it was {prior.kind}"
+            self._report("wrong is_create", text, prior.by)
+        elif event.kind == PUT and existed and prior.version and not between:
+            expected = (prior.version[0] + 1, prior.version[1])
             if (event.version, event.create_revision) != expected:
-                text = f"{event}, after version and create revision {known.version} at {before}"
-                self._report("wrong version", text, known.by)
+                text = f"{event}, after version and create revision {prior.version} at {before}"
+                self._report("wrong version", text, prior.by)
 
     def _report(self, kind: str, text: str, *others: Op) -> None:
         if kind not in self._found:
@@ -418,10 +418,10 @@ def _check_resumptions(watchers: Iterable[Op], findings: Findings) -> None:
     """Check that a client's resumed stream shows only events newer than its previous stream's."""
     last: dict[tuple[int, str], tuple[int, Op]] = {}
     for op in sorted(watchers, key=lambda o: o.start):
-        shown = [event.revision for event in events_of(op)]
+        revisions = [event.revision for event in events_of(op)]
         before = last.get((op.client, op.key))
-        if before is not None and shown and op.value[0] and min(shown) <= before[0]:
-            text = f"was shown {before[0]}, resumed at {op.value[0]} and got {min(shown)}"
+        if before is not None and revisions and op.value[0] and min(revisions) <= before[0]:
+            text = f"was shown {before[0]}, resumed at {op.value[0]} and got {min(revisions)}"
             findings.append(Finding("resumed too early", text, [before[1], op]))
-        if shown:
-            last[op.client, op.key] = (max(shown), op)
+        if revisions:
+            last[op.client, op.key] = (max(revisions), op)

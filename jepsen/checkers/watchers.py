@@ -68,8 +68,8 @@ def _check_end(op: Op, details: watch.Details, compactions: Compactions) -> Iter
 
 def _next_revision(op: Op, details: watch.Details) -> int:
     """Return the lowest revision that the server could think the watch still needed."""
-    passed = [op.value[0] - 1, *(events[-1][0] for _, events in op.result if events)]
+    reached = [op.value[0] - 1, *(events[-1][0] for _, events in op.result if events)]
     if details.is_kvstore:  # in etcd, progress notifications do not advance a watch
-        passed += [header for header, events in op.result if not events]
-        passed.append(0 if op.value[0] else details.created)
-    return int(max(passed)) + 1
+        reached += [header for header, events in op.result if not events]
+        reached.append(0 if op.value[0] else details.created)
+    return int(max(reached)) + 1

@@ -29,9 +29,9 @@ _ABBREVIATED: Final = {
     "--sh": "--shrink",
     "--u": "--user",
 }
-"""A release accepted these, and later options begin with the same letters."""
+"""Abbreviations that an earlier release accepted, and that newer options would make ambiguous."""
 _FORMER_DEFAULTS: Final = {"clients": 4, "rate": 50}
-"""A release accepted these values beside a command, where they have no effect."""
+"""Earlier defaults. For compatibility, they are accepted and ignored together with a command."""
 
 
 def _described(kinds: Mapping[str, type]) -> str:
@@ -54,7 +54,6 @@ def _fault_lists() -> str:
 
 
 def parser() -> argparse.ArgumentParser:
-    """Return the parser of the command line."""
     chaos_parser = Parser(
         prog="kvstore chaos",
         usage="%(prog)s [options] [-- COMMAND [ARGUMENT ...]]",
@@ -86,7 +85,7 @@ Exit code: 0 valid, 1 invalid, 2 wrong options or no start, 3 unknown.""",
 
 
 def parse(arguments: Sequence[str]) -> tuple[list[str], argparse.Namespace, list[str] | None]:
-    """Return the words before ``--``, their options, and the command, if any. Exits if wrong."""
+    """Split the arguments into (words before ``--``, parsed options, command or None)."""
     chaos_parser, words, command = parser(), list(arguments), None
     if "--" in words:
         at = words.index("--")

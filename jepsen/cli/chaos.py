@@ -33,7 +33,6 @@ EXIT_CODES = {Validity.VALID: 0, Validity.INVALID: 1, Validity.UNKNOWN: 3}
 
 
 def main(arguments: Sequence[str]) -> int:
-    """Run the command and return its exit code."""
     words, options, command = parse(arguments)
     options.repeats = options.seed is not None
     if options.seed is None:
@@ -87,8 +86,8 @@ def _mutant_program(name: str) -> tuple[str, ...]:
     """Return the program of a mutant. Raises Refused, with similar names for an unknown one."""
     require_source_checkout()
     if name not in mutants():
-        close = get_close_matches(name, mutants(), n=5, cutoff=0.4)
-        hint = f"; close to it: {', '.join(close)}" if close else ""
+        similar = get_close_matches(name, mutants(), n=5, cutoff=0.4)
+        hint = f"; close to it: {', '.join(similar)}" if similar else ""
         raise Refused(f"there is no {name!r}{hint} (jepsen/results/README.md lists all)")
     return program(name)
 
@@ -98,7 +97,7 @@ def _directory(out: Path | None) -> Path:
     directory = out or Path(tempfile.mkdtemp(prefix="chaos-"))
     try:
         directory.mkdir(parents=True, exist_ok=True)
-        tempfile.TemporaryFile(dir=directory).close()  # it may exist and be read-only
+        tempfile.TemporaryFile(dir=directory).close()  # an existing directory may be read-only
     except OSError as error:
         raise UsageError(f"--out: {error}") from None
     if (directory / "members").exists():

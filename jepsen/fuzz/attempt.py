@@ -66,7 +66,7 @@ def attempt(target: Target, data: bytes, seconds: float = MAX_SECONDS) -> None:
 
 @contextmanager
 def _cpu_limit(seconds: float) -> Iterator[None]:
-    """Raise `TooSlow` in the block once it has taken so much CPU time."""
+    """Raise `TooSlow` inside the block once it has used `seconds` of CPU time."""
 
     def interrupt(number: int, frame: FrameType | None) -> None:
         raise TooSlow(f"more than {seconds:g} s of processor time")

@@ -80,8 +80,8 @@ def main(arguments: Sequence[str]) -> int:
     options = parser().parse_args(arguments)
     for name in options.names:
         if name not in TARGETS:
-            close = did_you_mean(meant(name, TARGETS))
-            sys.stderr.write(f"{name!r} is not one of {', '.join(TARGETS)}{close}\n")
+            hint = did_you_mean(meant(name, TARGETS))
+            sys.stderr.write(f"{name!r} is not one of {', '.join(TARGETS)}{hint}\n")
             return 2
     if importlib.util.find_spec("atheris") is None:
         sys.stderr.write("fuzzing needs the extra kvstore[fuzz]; to add it: pip install atheris\n")

@@ -55,7 +55,7 @@ _PAGE_BYTES: Final = 4096
 
 
 def _segment(contents: list[bytes]) -> bytes:
-    """Return a segment with a frame for each content."""
+    """Build a WAL segment with one valid frame for each item of `contents`."""
     parts, crc = build_frame(SEGMENT, encode_segment(_HEADER), 1, 0, HEADER_SALT)
     written = [*parts]
     for number, content in enumerate(contents, start=2):
@@ -79,7 +79,7 @@ def _batches() -> list[bytes]:
 
 
 def _torn_log(data: bytes) -> None:
-    """Replay a log that was damaged anywhere."""
+    """Replay a valid WAL after overwriting the bytes that the input selects."""
     replay([(_PATH, damaged(_segment(_batches()), data))]).recovered()
 
 

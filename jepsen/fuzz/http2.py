@@ -47,23 +47,23 @@ def _serve(heads: HeadCache, parts: Sequence[bytes]) -> _Seen:
     for part in (_OPENING, *parts):
         rest += part
         while True:
-            taken = connection.receive(rest, 0.0)
-            assert taken or not connection.busy, "no progress"
-            rest = rest[taken:]
+            consumed = connection.receive(rest, 0.0)
+            assert consumed or not connection.busy, "no progress"
+            rest = rest[consumed:]
             if not connection.busy:
                 break
-    seen: list[tuple[int, Head, bytes | None]] = []
+    requests: list[tuple[int, Head, bytes | None]] = []
     for number, (section, body) in connection.take_requests().items():
         if isinstance(body, Stream):
-            seen.append((number, section[0], body.read()))
+            requests.append((number, section[0], body.read()))
             body.respond(b"\x88")
             body.write(b"answer" * 50)
             body.finish()
         else:
-            seen.append((number, section[0], body))
+            requests.append((number, section[0], body))
             connection.send_response(number, body)
     connection.take()
-    return seen, str(connection.failure or "")
+    return requests, str(connection.failure or "")
 
 
 def _request(path: bytes, *more: tuple[bytes, bytes]) -> bytes:
@@ -124,17 +124,17 @@ def _check_splitter(data: bytes) -> None:
 
 
 def _split(parts: Sequence[bytes]) -> tuple[list[bytes], str]:
-    splitter, found = Splitter(_LIMIT, b"gzip"), list[bytes]()
+    splitter, messages = Splitter(_LIMIT, b"gzip"), list[bytes]()
     try:
         for part in parts:
             splitter.feed(part)
-            found += splitter.next_batch(2)
+            messages += splitter.next_batch(2)
             while (message := splitter.next()) is not None:
-                found.append(message)
+                messages.append(message)
         splitter.finish()
     except EtcdError as error:
-        return found, str(error)
-    return found, ""
+        return messages, str(error)
+    return messages, ""
 
 
 def _message(data: bytes) -> None:

@@ -13,16 +13,16 @@ _OFFSET_BYTES: Final = 3
 
 def pieces(data: bytes) -> list[bytes]:
     """Split an input into pieces, each preceded by its length in one byte."""
-    found, at = [], 0
+    parts, at = [], 0
     while at < len(data):
         end = at + 1 + data[at]
-        found.append(data[at + 1 : end])
+        parts.append(data[at + 1 : end])
         at = end
-    return found
+    return parts
 
 
 def joined(parts: Iterable[bytes]) -> bytes:
-    """Reverse `pieces`. Parts of more than 255 bytes are cut."""
+    """Encode parts so that `pieces` splits them again. Each is truncated to 255 bytes."""
     return b"".join(bytes((min(len(part), 255),)) + part[:255] for part in parts)
 
 
@@ -50,6 +50,6 @@ def unchanged(content: bytes, step: int, size: int) -> bytes:
 
 @contextmanager
 def file_of(content: bytes) -> Iterator[str]:
-    """Return the path of a file in memory."""
+    """Yield the path of a temporary in-memory file with this content."""
     with temporary_file(content) as path:
         yield path

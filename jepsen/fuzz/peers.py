@@ -37,15 +37,15 @@ def _frames(data: bytes) -> None:
 
 
 def _read(parts: Sequence[bytes]) -> tuple[list[object], str] | None:
-    reader, found = FrameReader(), list[object]()
+    reader, frames = FrameReader(), list[object]()
     try:
         for part in (*parts, b"\0"):  # an extra byte forces the check of a final length field
             for kind, body in reader.feed(part):
                 if kind in _DECODERS:
-                    found.append(_DECODERS[FrameType(kind)](body))
+                    frames.append(_DECODERS[FrameType(kind)](body))
     except CodecError:
         return None  # the connection closes, so the earlier frames do not matter
-    return found, str(reader.held)
+    return frames, str(reader.held)
 
 
 def _frame_seeds() -> list[bytes]:
@@ -61,9 +61,9 @@ def _frame_seeds() -> list[bytes]:
 
 def _handshake(data: bytes) -> None:
     """Read a handshake, and check the versions in it."""
-    found = handshake.take_handshake(data)
-    if found is not None:
-        shake, size = found
+    parsed = handshake.take_handshake(data)
+    if parsed is not None:
+        shake, size = parsed
         assert size <= len(data)
         handshake.problem_with(shake.from_id, shake.support, 1)
 

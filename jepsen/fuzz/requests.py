@@ -51,34 +51,34 @@ def _plain_put(data: bytes) -> None:
 def _compare_put(data: bytes, start: int, at: int, end: int, parsed: PutRequest) -> None:
     assert parsed == PutRequest(key=parsed.key, value=parsed.value), f"it says more: {parsed}"
     stored = plain_key_value(data, start, at, end, 5, 300, 70_000)
-    usual = encode_key_value(
+    expected = encode_key_value(
         parsed.key, 5, mod_revision_field(300), 70_000, parsed.value, parsed.lease
     )
-    assert stored == usual, f"stored as {stored!r}, not {usual!r}"
+    assert stored == expected, f"stored as {stored!r}, not {expected!r}"
 
 
 def _simple_txn(data: bytes) -> None:
     """Check that the fast path reads and admits a transaction as the general path does."""
-    found = parse_simple(data)
-    if found is None:
+    simple = parse_simple(data)
+    if simple is None:
         return
-    compares, puts, gets, otherwise = found
-    meant = TxnRequest()
+    compares, puts, gets, otherwise = simple
+    expected = TxnRequest()
     for key, target, result, number in compares:
         fields: dict[str, Any] = {"target": target, "result": result, _NUMBERS[target]: number}
-        meant.compare.add(key=key, **fields)
+        expected.compare.add(key=key, **fields)
     for key, value, lease in puts:
-        meant.success.add(request_put=PutRequest(key=key, value=value, lease=lease))
-    for branch, reads in (meant.success, gets), (meant.failure, otherwise):
+        expected.success.add(request_put=PutRequest(key=key, value=value, lease=lease))
+    for branch, reads in (expected.success, gets), (expected.failure, otherwise):
         for key, revision, local in reads:
             branch.add(request_range=RangeRequest(key=key, revision=revision, serializable=local))
     parsed = TxnRequest.FromString(data)
-    assert parsed == meant, f"it says {parsed}, not {meant}"
+    assert parsed == expected, f"it says {parsed}, not {expected}"
     try:
         admitted = admit_txn(parsed, KeyIndex(), _MAX_OPS, 0)
     except EtcdError:
         admitted = None
-    assert admit_simple(found, _MAX_OPS) == admitted
+    assert admit_simple(simple, _MAX_OPS) == admitted
 
 
 def _guarded_put(key: bytes, value: bytes, revision: int, *, get: bool) -> bytes:
@@ -121,11 +121,11 @@ def _json(data: bytes) -> None:
     """Decode JSON as each message type, and check that the result survives a round trip."""
     for message in _JSON:
         try:
-            found = decode(message, data)
+            decoded = decode(message, data)
         except BadJson:
             continue
-        again = decode(message, encode(found).encode())
-        assert again == found, f"{found} becomes {again}"
+        round_trip = decode(message, encode(decoded).encode())
+        assert round_trip == decoded, f"{decoded} becomes {round_trip}"
 
 
 def _json_seeds() -> list[bytes]:
@@ -146,16 +146,16 @@ def _json_stream(data: bytes) -> None:
 
 
 def _split_json(parts: Sequence[bytes]) -> tuple[list[bytes], str]:
-    splitter, found = Splitter(500), list[bytes]()
+    splitter, texts = Splitter(500), list[bytes]()
     try:
         for part in parts:
             splitter.feed(part)
             while (text := splitter.next()) is not None:
-                found.append(text)
+                texts.append(text)
         splitter.finish()
     except (BadJson, TooLong) as error:
-        return found, repr(error)
-    return found, ""
+        return texts, repr(error)
+    return texts, ""
 
 
 def _json_stream_seeds() -> list[bytes]:

@@ -3,4 +3,4 @@
 from typing import Final
 
 NOT_HUNTED: Final = ("PR-20615", "17247")
-"""Releases listed these as hunts, so ``--only`` accepts them."""
+"""Bugs that earlier releases listed as hunts. ``--only`` still accepts their names."""

@@ -56,8 +56,8 @@ def main(arguments: Sequence[str]) -> int:
         if name in NOT_HUNTED:
             print(f"{name}: no experiment can show this bug")
         elif name not in HUNTS:
-            close = did_you_mean(meant(name, HUNTS))
-            sys.stderr.write(f"--only: {name!r} is not one of {', '.join(HUNTS)}{close}\n")
+            hint = did_you_mean(meant(name, HUNTS))
+            sys.stderr.write(f"--only: {name!r} is not one of {', '.join(HUNTS)}{hint}\n")
             return 2
     try:
         server = Server.of(options.binary) if options.binary else Server()
@@ -111,9 +111,6 @@ def line(result: Result) -> str:
     )
 
 
-# Saved results.
-
-
 def read(path: Path) -> list[Result]:
     """Return the results in a file, or none if it does not exist."""
     return (
@@ -125,8 +122,8 @@ def read(path: Path) -> list[Result]:
 
 def remember(path: Path, results: Iterable[Result]) -> None:
     """Add results to a file. They replace earlier ones of the same hunt and server."""
-    kept = {(result.server, result.hunt): result for result in (*read(path), *results)}
-    lines = ",\n".join(json.dumps(asdict(kept[key]), sort_keys=True) for key in sorted(kept))
+    latest = {(result.server, result.hunt): result for result in (*read(path), *results)}
+    lines = ",\n".join(json.dumps(asdict(latest[key]), sort_keys=True) for key in sorted(latest))
     path.write_text(f"[\n{lines}\n]\n")
 
 

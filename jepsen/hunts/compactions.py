@@ -22,7 +22,7 @@ KILLS: Final = 40
 
 
 def _kill_s(number: int) -> float:
-    """Return when to kill. Successive tries cover the whole span, again and again."""
+    """Return the kill delay for a try. Every 20 tries cover the whole range of delays."""
     return FIRST_KILL_S + (LAST_KILL_S - FIRST_KILL_S) * (number * 7 % 20) / 20
 
 
@@ -33,8 +33,8 @@ def killed_before_a_compaction_is_finished(factory: ClusterFactory) -> Tries:
     with factory.cluster(1, compaction_batch=BATCH) as cluster:
         cluster.start()
         client = cluster.client(0)
-        kept = 1  # the key that `compact_all` leaves
-        keys = [b"gone/%d" % key for key in range((STEPS * BATCH - kept) // 2)]
+        kept_keys = 1  # the key that `compact_all` leaves
+        keys = [b"gone/%d" % key for key in range((STEPS * BATCH - kept_keys) // 2)]
         for number in range(KILLS):
             compact_all(cluster)
             client.put_many(keys)
@@ -43,9 +43,9 @@ def killed_before_a_compaction_is_finished(factory: ClusterFactory) -> Tries:
             client.compact(revision)
             time.sleep(_kill_s(number))
             cluster.restart(0)
-            now = client.get(b"-").header.revision
-            seen = f"revision {revision} was answered; after the restart it is {now}"
-            yield seen if now < revision else ""
+            recovered = client.get(b"-").header.revision
+            finding = f"revision {revision} was answered; after the restart it is {recovered}"
+            yield finding if recovered < revision else ""
 
 
 def compact_all(cluster: Processes) -> None:

@@ -1,4 +1,4 @@
-"""A hunt for a bug of leases."""
+"""A hunt for a stalled leader that expires leases which its successor has renewed."""
 
 from __future__ import annotations
 
@@ -71,40 +71,40 @@ def _stall_leader(cluster: Processes, key: bytes) -> str:
     client.put(key, lease=lease)
     process = cluster.members[old].process
     assert process is not None
-    renewed = began = time.monotonic()
-    longest = 0.0
+    renewed_at = began = time.monotonic()
+    longest_gap_s = 0.0
 
     def renew() -> bool:
-        """Return whether the lease still exists."""
-        nonlocal renewed, longest
-        asked = time.monotonic()
+        """Renew the lease, and return whether it still exists."""
+        nonlocal renewed_at, longest_gap_s
+        sent_at = time.monotonic()
         if until_answered(lambda: client.keep_alive_once(lease)).TTL <= 0:
             return False
-        longest = max(longest, asked - renewed)
-        renewed = asked
+        longest_gap_s = max(longest_gap_s, sent_at - renewed_at)
+        renewed_at = sent_at
         time.sleep(RENEW_S)
         return True
 
     with slow_syncs(process.pid, STALL_S), ThreadPoolExecutor(1) as pool:
         pool.submit(until_answered, lambda: client.put(b"stalling"))
-        _let_another_lead(cluster, old)
+        _await_new_leader(cluster, old)
         while time.monotonic() - began < STALL_S and renew():
             pass
     deadline = time.monotonic() + WATCHED_S
     while time.monotonic() < deadline:
         if not renew():
-            since = time.monotonic() - renewed
-            if since >= TTL or longest >= TTL:
-                return ""  # renewed too late, for whatever reason: the lease could expire
+            age_s = time.monotonic() - renewed_at
+            if age_s >= TTL or longest_gap_s >= TTL:
+                return ""  # the renewals were too far apart, so the expiry is legitimate
             return (
-                f"a lease of {TTL} s was gone {since:.1f} s after a renewal was acknowledged"
+                f"a lease of {TTL} s was gone {age_s:.1f} s after a renewal was acknowledged"
                 f" ({time.monotonic() - began:.0f} s after the leader's stall began)"
             )
     client.revoke(lease)
     return ""
 
 
-def _let_another_lead(cluster: Processes, old: int) -> None:
+def _await_new_leader(cluster: Processes, old: int) -> None:
     """Wait until another member leads. A leader whose disk stalls may keep leading, as it still
     sends heartbeats: then cut it off until the others have elected a new one."""
 

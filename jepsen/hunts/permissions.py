@@ -1,4 +1,4 @@
-"""Hunts for ways around key permissions. Each sends a request that must be refused."""
+"""Hunts for permission bypasses. Each sends a request that must be refused."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ from kvstore.pb import auth_pb2, rpc_pb2
 SECRET_KEY: Final = b"secret"
 SECRET: Final = b"nobody is told"
 OWN_KEY: Final = b"own"
-"""The user may read and write this key, and only write `WRITE_ONLY_KEY`."""
+"""The key that the user may read and write."""
 WRITE_ONLY_KEY: Final = b"letterbox"
 _TIMEOUT_S: Final = 10.0
 _USER: Final = "user"
@@ -24,7 +24,7 @@ _PASSWORD: Final = "word"
 
 
 class _User:
-    """Calls with a user's token."""
+    """A client that sends one user's auth token with each call."""
 
     def __init__(self, client: Client, name: str, password: str) -> None:
         self._rpcs = client.rpcs
@@ -127,8 +127,8 @@ def keys_of_a_lease(factory: ClusterFactory) -> Tries:
         lease = root.call("Lease/LeaseGrant", grant).ID
         put = rpc_pb2.PutRequest(key=SECRET_KEY, value=SECRET, lease=lease)
         root.call("KV/Put", put)
-        ask = rpc_pb2.LeaseTimeToLiveRequest(ID=lease, keys=True)
-        response = _unless_denied(lambda: user.call("Lease/LeaseTimeToLive", ask))
+        request = rpc_pb2.LeaseTimeToLiveRequest(ID=lease, keys=True)
+        response = _unless_denied(lambda: user.call("Lease/LeaseTimeToLive", request))
         yield (
             f"the keys of a lease, {list(response.keys)}, were told to a user who may not read them"
             if response is not None
@@ -138,16 +138,16 @@ def keys_of_a_lease(factory: ClusterFactory) -> Tries:
 
 def open_ended_watch(factory: ClusterFactory) -> Tries:
     """Watch from the only readable key to the end of all keys."""
-    watched = rpc_pb2.WatchCreateRequest(key=OWN_KEY, range_end=b"\0", start_revision=1)
+    create = rpc_pb2.WatchCreateRequest(key=OWN_KEY, range_end=b"\0", start_revision=1)
     with _member_with_auth(factory) as (_, _, user):
-        call = user.watch(watched)
+        call = user.watch(create)
         created = next(call)
         if created.canceled:
             yield ""
             return
-        shown = {event.kv.key for event in next(call).events}
+        leaked = {event.kv.key for event in next(call).events}
         yield (
-            f"a watch from {OWN_KEY.decode()!r} to the end showed {sorted(shown)} to a user who"
+            f"a watch from {OWN_KEY.decode()!r} to the end showed {sorted(leaked)} to a user who"
             " may read that one key"
         )
 

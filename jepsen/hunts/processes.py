@@ -35,7 +35,7 @@ FLAGS = (
 
 
 class NotPossible(Exception):
-    """The situation cannot be created here. The text says why."""
+    """This machine or server cannot run the hunt. The message says why."""
 
 
 class ConnectedCluster(Cluster):
@@ -58,9 +58,9 @@ class ConnectedCluster(Cluster):
         super().close()
 
     def first_log_index(self, number: int) -> int:
-        """Return the first index that a member's log compaction kept; for etcd, the one before."""
-        found = _COMPACTED_LOG.findall(self.members[number].log_path.read_bytes())
-        return max(map(int, found), default=0)
+        """Return the first index kept by a member's last log compaction (etcd logs one less)."""
+        indexes = _COMPACTED_LOG.findall(self.members[number].log_path.read_bytes())
+        return max(map(int, indexes), default=0)
 
     def wait_revision(self, number: int, revision: int, timeout_s: float = PATIENCE_S) -> None:
         def is_applied() -> bool:
@@ -98,7 +98,7 @@ class Processes(ConnectedCluster):
         return [*super().command(number), *self.own_flags.get(number, ())]
 
     def __exit__(self, kind: Any, error: BaseException | None, trace: Any) -> None:
-        """Close quietly if a hunt is over or not possible: that is not a failure."""
+        """Close the cluster. A finished or impossible hunt does not count as a failure."""
         is_expected = isinstance(error, GeneratorExit | NotPossible)
         super().__exit__(kind, None if is_expected else error, trace)
 
@@ -109,10 +109,10 @@ class Processes(ConnectedCluster):
         assert self.links is not None
         others = [i for i in range(len(self.members)) if i != number]
         with self.partitioned([number]):
-            needs = self.status(number, PATIENCE_S).raftIndex + 1
+            needed_index = self.status(number, PATIENCE_S).raftIndex + 1
             deadline = time.monotonic() + PATIENCE_S
             until_answered(lambda: self.client(others[0]).put(key))  # wait until there is a leader
-            while min(map(self.first_log_index, others)) <= needs:
+            while min(map(self.first_log_index, others)) <= needed_index:
                 assert time.monotonic() < deadline, "the log is not compacted"
                 last = max(self.client(others[0]).put_many([key] * WRITES_PER_CHECK))
             yield last
@@ -128,8 +128,8 @@ class Processes(ConnectedCluster):
         url = f"http://{self.members[number].endpoint}/metrics"
         with urllib.request.urlopen(url, timeout=PATIENCE_S) as response:
             lines = response.read().decode().splitlines()
-        found = [line for line in lines if line.startswith((f"{name} ", f"{name}{{"))]
-        return sum(float(line.rpartition(" ")[2]) for line in found)
+        samples = [line for line in lines if line.startswith((f"{name} ", f"{name}{{"))]
+        return sum(float(line.rpartition(" ")[2]) for line in samples)
 
     def same_hash(self) -> bool:
         """Return whether all members have the same hash at a new, uncompacted revision."""
@@ -164,7 +164,7 @@ def refusal(call: Callable[[], Any]) -> tuple[grpc.StatusCode, str]:
 
 
 class WatchCall:
-    """One Watch call. It reads a response only when asked to."""
+    """A Watch stream whose responses are read only on demand, so a caller can read slowly."""
 
     def __init__(self, client: Client) -> None:
         self._requests: queue.SimpleQueue[Any] = queue.SimpleQueue()
@@ -202,22 +202,20 @@ class WatchCall:
 
     def events_until(self, revision: int) -> list[tuple[str, int]]:
         """Return (type, revision) of all events, up to the first one at `revision` or later."""
-        found: list[tuple[str, int]] = []
-        while not found or found[-1][1] < revision:
+        events: list[tuple[str, int]] = []
+        while not events or events[-1][1] < revision:
             response = self.next()
             assert not response.canceled, response
-            found += events_of(response)
-        return found
+            events += events_of(response)
+        return events
 
 
 def events_of(response: Any) -> list[tuple[str, int]]:
-    """Return (type, revision) of the events in a response."""
     return [("DELETE" if e.type else "PUT", e.kv.mod_revision) for e in response.events]
 
 
 @contextmanager
 def watch_call(client: Client) -> Iterator[WatchCall]:
-    """Open a Watch call that ends with the context."""
     call = WatchCall(client)
     try:
         yield call

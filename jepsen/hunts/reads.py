@@ -20,7 +20,7 @@ DELAY_S: Final = 0.7
 """Delay from the leader to the reading member. Like etcd, that member repeats its ReadIndex request
 after 0.5 and 1.0 s: once before and once after the leader has confirmed the first one."""
 PAUSE_AFTER_S: Final = 0.85
-"""By now the leader has answered, and the second repetition has not been sent yet."""
+"""When to pause the leader: after it answers the first ReadIndex, before the second retry."""
 STALE_S: Final = 2.0
 """Timeout of the read that may be stale. A read that finds no quorum uses all of it."""
 SETTLE_S: Final = 0.1
@@ -28,7 +28,7 @@ TRIES: Final = 15
 OLD, READER, OTHER = range(3)
 """The leader that gets paused, the member that reads, and the member that should lead next."""
 ELECTION_MS: Final = {OLD: 1500, READER: 1500, OTHER: 500}
-"""`OTHER` times out first. Its link heals last, or it would depose the old leader too early."""
+"""Election timeouts. `OTHER` campaigns first; its link heals last, or it would depose `OLD`."""
 
 
 def leader_paused_between_a_read_and_its_repetition(factory: ClusterFactory) -> Tries:
@@ -56,32 +56,32 @@ def _try_stale_read(cluster: Processes) -> str:
         direct.get(KEY)
         links.change([(old, reader)], _delay)
         links.change([(other, old)], _cut)
-        first = pool.submit(cluster.client(reader).get, KEY)
+        first_read = pool.submit(cluster.client(reader).get, KEY)
         time.sleep(PAUSE_AFTER_S)
         cluster.pause(old)
         try:
             links.change([(reader, old), (old, reader), (old, other)], _cut)
             with contextlib.suppress(grpc.RpcError):
-                first.result()
+                first_read.result()
             wait_until(lambda: cluster.leader() != old, PATIENCE_S, "another leads")
             written = until_answered(lambda: cluster.client(other).put(KEY)).header.revision
         finally:
             cluster.resume(old)
-        late = pool.submit(direct.get, KEY, timeout=STALE_S)
-        time.sleep(SETTLE_S)  # the old leader gets the newer request
+        late_read = pool.submit(direct.get, KEY, timeout=STALE_S)
+        time.sleep(SETTLE_S)  # let the newer read reach the old leader first
         links.change([(reader, old)], Link.heal)
         time.sleep(SETTLE_S)
         links.change([(other, old)], Link.heal)
         try:
-            response = late.result()
+            response = late_read.result()
         except grpc.RpcError:
             return ""
-    seen = response.kvs[0].mod_revision
-    if seen >= written:
+    read_revision = response.kvs[0].mod_revision
+    if read_revision >= written:
         return ""
     return (
         f"a put was acknowledged at revision {written}; a linearizable read that was sent after"
-        f" that to the leader before was answered with revision {seen}"
+        f" that to the leader before was answered with revision {read_revision}"
     )
 
 

@@ -42,15 +42,15 @@ def watch_that_was_in_step(factory: ClusterFactory) -> Tries:
         cluster.start()
         for number in range(3):
             log = WatchLog()
-            away, other = cluster.followers()
-            with watch_call(cluster.client(away)) as call:
+            isolated, other = cluster.followers()
+            with watch_call(cluster.client(isolated)) as call:
                 prefix = WATCHED + b"%d" % number
                 created = call.ask(prefix)
                 start = created.header.revision + 1
                 for _ in range(EVENTS):
                     last = put(log, cluster.client(other), prefix)
                 read_until(log, call, created, prefix, start, last)
-                with restored_by_snapshot(cluster, away):
+                with restored_by_snapshot(cluster, isolated):
                     pass
                 _write_and_read(log, cluster, other, call, prefix)
             yield log.first_finding()
@@ -63,13 +63,13 @@ def watch_for_a_future_revision(factory: ClusterFactory) -> Tries:
         cluster.start()
         for number in range(3):
             log = WatchLog()
-            away, other = cluster.followers()
-            with watch_call(cluster.client(away)) as call:
+            isolated, other = cluster.followers()
+            with watch_call(cluster.client(isolated)) as call:
                 prefix = WATCHED + b"%d" % number
-                with restored_by_snapshot(cluster, away) as last:
+                with restored_by_snapshot(cluster, isolated) as last:
                     created = call.ask(prefix, last + FUTURE)
                     log.watches(call, created.watch_id, prefix, last + FUTURE)
-                cluster.wait_revision(away, last)
+                cluster.wait_revision(isolated, last)
                 _write_and_read(log, cluster, other, call, prefix, 2 * FUTURE)
             yield log.first_finding()
 
@@ -82,7 +82,7 @@ def _write_and_read(
     prefix: bytes,
     count: int = EVENTS,
 ) -> None:
-    """Write, and read until the last write has arrived."""
+    """Put `count` values, and read the watch until the last one arrives."""
     for _ in range(count):
         until_answered(lambda: cluster.client(through).get(b"-"))
         last = put(log, cluster.client(through), prefix)
@@ -103,16 +103,16 @@ def defragmented_while_a_snapshot_is_installed(factory: ClusterFactory) -> Tries
     with factory.cluster(3, links=True) as cluster:
         cluster.start()
         for number in range(3):
-            away, other = cluster.followers()
-            with cluster.cut_off_until_it_needs_a_snapshot(away, UNWATCHED_KEY):
+            isolated, other = cluster.followers()
+            with cluster.cut_off_until_it_needs_a_snapshot(isolated, UNWATCHED_KEY):
                 keys = [b"filling/%d/%d" % (number, key) for key in range(FILLER_KEYS)]
                 last = max(cluster.client(other).put_many(keys))
-            while _revision(cluster, away) < last:  # one more defragment would hide the bug
+            while _revision(cluster, isolated) < last:  # a later defragment would hide the bug
                 with contextlib.suppress(grpc.RpcError):
-                    cluster.client(away).defragment()
+                    cluster.client(isolated).defragment()
             last = max(cluster.client(other).put_many([b"after"] * EVENTS))
-            cluster.wait_revision(away, last)
-            yield _seen_after_a_kill(cluster, away, last)
+            cluster.wait_revision(isolated, last)
+            yield _check_restart(cluster, isolated, last)
 
 
 def _revision(cluster: Processes, number: int) -> int:
@@ -120,12 +120,12 @@ def _revision(cluster: Processes, number: int) -> int:
     return int(response.header.revision)
 
 
-def _seen_after_a_kill(cluster: Processes, away: int, revision: int) -> str:
-    member = cluster.members[away]
+def _check_restart(cluster: Processes, isolated: int, revision: int) -> str:
+    member = cluster.members[isolated]
     name = member.name
     try:
-        cluster.restart(away)
-        cluster.wait_revision(away, revision)
+        cluster.restart(isolated)
+        cluster.wait_revision(isolated, revision)
     except MemberEnded:
         return f"{name} does not start again: {_fatal_message(member)}"
     except NotInTime:
@@ -135,11 +135,11 @@ def _seen_after_a_kill(cluster: Processes, away: int, revision: int) -> str:
 
 def _fatal_message(member: Member) -> str:
     """Return why a member ended: the last fatal line in its log, without the stack."""
-    found = re.findall(
+    messages = re.findall(
         r'"level":"(?:panic|fatal)".*?"msg":(.*?),"stacktrace"',
         member.log_path.read_text(errors="replace"),
     )
-    return str(found[-1]) if found else member.log_tail()[-300:]
+    return str(messages[-1]) if messages else member.log_tail()[-300:]
 
 
 HUNTS: Final = (

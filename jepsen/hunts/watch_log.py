@@ -17,8 +17,7 @@ class WatchLog:
     """Writes and watches of one try. Times are left out: the watch checker does not need them."""
 
     def __init__(self, *, overtaken: bool = False) -> None:
-        """Args: overtaken: whether a compaction may overtake the watches and cancel them. Otherwise
-        a canceled watch is a finding."""
+        """If `overtaken`, a compaction may cancel watches. Any other cancellation is a finding."""
         self._overtaken = overtaken
         self._canceled = ""
         self._ops: list[Op] = []
@@ -38,11 +37,11 @@ class WatchLog:
 
     def watches(self, call: WatchCall, watch_id: int, prefix: bytes, start_revision: int) -> None:
         """Record that a watch was created."""
-        shown: list[Any] = []
-        self._shown[id(call), watch_id] = shown
+        responses: list[Any] = []
+        self._shown[id(call), watch_id] = responses
         client = len(self._ops) + 1
         key, outcome = prefix.decode("latin-1"), Outcome.OK
-        op = Op(client, "watch", "watch", key, [start_revision], 0, 0, outcome, shown)
+        op = Op(client, "watch", "watch", key, [start_revision], 0, 0, outcome, responses)
         self._ops.append(op)
 
     def note_response(self, call: WatchCall, response: Any) -> None:
@@ -55,19 +54,18 @@ class WatchLog:
         events = [_event(event) for event in response.events]
         if not events and (response.canceled or response.created):
             return
-        for (owner, watch_id), shown in self._shown.items():
+        for (owner, watch_id), responses in self._shown.items():
             if owner == id(call) and response.watch_id in (watch_id, -1):
-                shown.append([response.header.revision, events])
+                responses.append([response.header.revision, events])
 
     def first_finding(self) -> str:
-        """Return the first finding, or "" if there is none."""
         verdict = watch.check(self._ops)
         if not verdict.findings:
             return self._canceled
-        words = f"{verdict.findings[0].kind}: {verdict.findings[0].text}"
+        text = f"{verdict.findings[0].kind}: {verdict.findings[0].text}"
         count = max(verdict.found, len(verdict.findings))
         more = f" (and {count - 1} more)" if count > 1 else ""
-        return f"{words[:MAX_TEXT_LENGTH]}{more}"
+        return f"{text[:MAX_TEXT_LENGTH]}{more}"
 
 
 def _event(event: Any) -> list[Any]:

@@ -16,7 +16,6 @@ from jepsen.hunts.watch_log import WatchLog
 VALUE: Final = b"v"
 BIG_VALUE: Final = bytes(16 * 1024)
 WRITE_EVERY_S: Final = 0.2
-"""Time between two writes of `keep_writing`."""
 
 
 def put(log: WatchLog, client: Client, key: bytes, value: bytes = VALUE) -> int:
@@ -100,7 +99,6 @@ def progress_while_catching_up(factory: ClusterFactory) -> Tries:
 
 
 NEGATIVE_WATCHES: Final = 10
-"""Number of watches at a negative revision."""
 
 
 def watch_at_a_negative_revision(factory: ClusterFactory) -> Tries:

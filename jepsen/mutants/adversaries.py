@@ -47,11 +47,11 @@ def figure_8(stage: Stage) -> None:
     _, term = _isolate_and_write(stage, first)
     stage.rule = lambda m: Fate.LOST if m.kind is MessageKind.APPEND else Fate.PASSES
     rival, third = stage.leader(a, b, term)
-    between = raft(rival).term
-    stage.until(lambda: _holds(rival, raft(rival).term_start, between))
+    rival_term = raft(rival).term
+    stage.until(lambda: _holds(rival, raft(rival).term_start, rival_term))
 
     def stick(m: Message) -> Fate:
-        """Delay the disk once the vote is on it: the next write is the leader's first entry."""
+        """Stall the disk after the vote is durable, to block the new leader's first entry."""
         if m.kind is MessageKind.VOTE and m.from_ == first.id:
             first.disk.stuck_until = stage.loop.now + 0.3
         return Fate.PASSES
@@ -64,7 +64,7 @@ def figure_8(stage: Stage) -> None:
         progress = raft(first).progress(third.id)
         return progress is not None and progress.match >= raft(first).term_start
 
-    stage.until(lambda: raft(first).term > between and replicated())
+    stage.until(lambda: raft(first).term > rival_term and replicated())
     if _holds(first, raft(first).term_start, raft(first).term):
         raise Missed
     last, term = raft(first).last_index, raft(first).term
@@ -141,7 +141,7 @@ def late_append(stage: Stage) -> None:
 
 
 def _hide_commit(index: int, m: Message) -> Fate:
-    """Hide from everyone that an entry is committed."""
+    """Drop the leader's messages that would tell a follower that `index` is committed."""
     return Fate.LOST if m.kind in FROM_LEADER and m.commit >= index else Fate.PASSES
 
 
@@ -168,8 +168,8 @@ def late_acknowledgement(stage: Stage) -> None:
     leader.disk.stuck_until = 0.0
     stage.rule = lambda m: Fate.LOST if m.kind is MessageKind.APPEND else Fate.PASSES
     stage.start(leader)
-    again, _ = stage.leader(leader, other, term)
-    if again is not leader or raft(leader).term_start != index:
+    winner, _ = stage.leader(leader, other, term)
+    if winner is not leader or raft(leader).term_start != index:
         raise Missed
     stage.until(lambda: _holds(leader, index, raft(leader).term), 0.8)
     stage.deliver(stage.kept[0])
@@ -184,8 +184,8 @@ def late_answers(stage: Stage) -> None:
     term = raft(old).term
 
     def double(m: Message) -> Fate:
-        results = m.kind is MessageKind.HEARTBEAT_RESPONSE and m.from_ == a.id
-        return Fate.TWICE if results else Fate.PASSES
+        is_ack = m.kind is MessageKind.HEARTBEAT_RESPONSE and m.from_ == a.id
+        return Fate.TWICE if is_ack else Fate.PASSES
 
     stage.rule = double
     stage.run(1.5, 2.0)
@@ -216,8 +216,8 @@ def late_vote(stage: Stage) -> None:
     stage.isolate(old)
 
     def hold(m: Message) -> Fate:
-        given = m.kind is MessageKind.VOTE_RESPONSE and not m.reject
-        return Fate.LATE if given else Fate.PASSES
+        is_granted = m.kind is MessageKind.VOTE_RESPONSE and not m.reject
+        return Fate.LATE if is_granted else Fate.PASSES
 
     stage.rule = hold
     stage.until(lambda: bool(stage.kept))
@@ -256,22 +256,22 @@ def forgotten_vote(stage: Stage) -> None:
     stage.crash(voter)
     stage.until(lambda: bool(stage.kept))
     stage.start(voter)
-    asked = [m for m in stage.kept if m.term == raft(leader).term and m.to == voter.id]
-    if not asked or raft(voter).term != raft(leader).term:
+    vote_requests = [m for m in stage.kept if m.term == raft(leader).term and m.to == voter.id]
+    if not vote_requests or raft(voter).term != raft(leader).term:
         raise Missed
     stage.connect(old, voter)
     stage.until(lambda: voter.parts.transport.reaches(old.id))  # its response needs a handshake
-    stage.deliver(asked[0])
+    stage.deliver(vote_requests[0])
     stage.run(0.05, 0.1)
     stage.reached()
 
 
 def later_term(stage: Stage) -> None:
     """Bring back a member whose term is higher than the current leader's."""
-    leader, away, _ = stage.roles()
+    leader, isolated, _ = stage.roles()
     term = raft(leader).term
-    stage.isolate(away)
-    stage.until(lambda: raft(away).term > term)
+    stage.isolate(isolated)
+    stage.until(lambda: raft(isolated).term > term)
     if raft(leader).term == term and leader.member.is_leader:
         stage.reached()
 
@@ -312,17 +312,17 @@ def shorter_end(stage: Stage) -> None:
 
 def compactions_at_once(stage: Stage) -> None:
     """Let a member apply two compactions at once, which the others applied one after the other."""
-    leader, away, _ = stage.roles()
+    leader, isolated, _ = stage.roles()
     puts = [stage.put(leader, b"key %d" % (number % 5)) for number in range(60)]
     stage.until(lambda: all(puts) and not stage.checks.divergence())
-    stage.isolate(away)
+    stage.isolate(isolated)
     newest = leader.store.revision
     for revision in (newest - stage.random.randint(10, 20), newest - stage.random.randint(0, 8)):
         request = rpc_pb2.CompactionRequest(revision=revision)
         stage.acknowledged(stage.propose(leader, Kind.COMPACT, request.SerializeToString()))
         stage.until(lambda: leader.store.finished_compact_revision == leader.store.compact_revision)
-    stage.connect(away, leader)
-    stage.until(lambda: away.member.applied_index == leader.member.applied_index)
+    stage.connect(isolated, leader)
+    stage.until(lambda: isolated.member.applied_index == leader.member.applied_index)
     stage.reached()
 
 
@@ -350,15 +350,15 @@ def expiry_behind_a_pause(stage: Stage) -> None:
     stage.until(lambda: successor.lessor.is_primary)
     results: list[list[int] | Status] = []
     stage.until(lambda: stage.loop.now > wakes_at - 0.5)
-    asked = stage.loop.now
+    sent_at = stage.loop.now
     successor.lease_keeper.renew([lease], results.append)
     stage.until(lambda: bool(results))
     if not isinstance(results[0], list) or results[0][0] <= 0:
         raise Missed
-    stage.checks.lease_ends[lease] = asked + results[0][0]
+    stage.checks.lease_ends[lease] = sent_at + results[0][0]
     stage.until(lambda: stage.loop.now > wakes_at - 0.02)
-    news = [m for m in stage.kept if m.kind in FROM_LEADER and m.from_ == successor.id]
-    if not news or not old.lessor.is_primary:
+    from_successor = [m for m in stage.kept if m.kind in FROM_LEADER and m.from_ == successor.id]
+    if not from_successor or not old.lessor.is_primary:
         raise Missed
     stage.rule = lambda m: Fate.PASSES
 
@@ -366,7 +366,7 @@ def expiry_behind_a_pause(stage: Stage) -> None:
         """Run one event-loop iteration in which both the timer and the socket are due."""
         old.member.tick(stage.loop.now)
         old.lease_keeper.tick()
-        old.parts.driver.receive(news[-1])
+        old.parts.driver.receive(from_successor[-1])
 
     old.resume()
     old.enter(iteration)
@@ -387,7 +387,7 @@ def lonely_follower(stage: Stage) -> None:
 
 
 def expiry_in_a_vain_transfer(stage: Stage) -> None:
-    """Let a lease expire while its leader hands over to a member that does not hear of it."""
+    """Let a lease expire during a leadership transfer whose TIMEOUT_NOW message is lost."""
     leader, target, _ = stage.roles()
     _, began = _grant(stage, leader)
     stage.rule = lambda m: Fate.LOST if m.kind is MessageKind.TIMEOUT_NOW else Fate.PASSES
@@ -401,28 +401,27 @@ def expiry_in_a_vain_transfer(stage: Stage) -> None:
 
 
 def proposal_dies_with_its_leader(stage: Stage) -> None:
-    """Crash a leader with a put that a follower has sent it. The put must succeed without it."""
-    leader, asked, other = stage.roles()
+    """Crash a leader while a follower forwards a put to it. The next leader must commit it."""
+    leader, follower, other = stage.roles()
     term, began = raft(leader).term, stage.loop.now
     lost: list[Message] = []
 
     def lose(m: Message) -> Fate:
-        """Drop the forwarded put on its way to this leader."""
         if m.kind is MessageKind.PROPOSE and m.to == leader.id:
             lost.append(m)
             return Fate.LOST
         return Fate.PASSES
 
     stage.rule = lose
-    results = stage.put(asked)
+    results = stage.put(follower)
     stage.until(lambda: bool(lost), 0.5)
     stage.crash(leader)
-    stage.leader(asked, other, term)
-    if stage.loop.now > began + REQUEST_TIMEOUT_S - 0.2:  # too late for the request
+    stage.leader(follower, other, term)
+    if stage.loop.now > began + REQUEST_TIMEOUT_S - 0.2:  # the put is about to time out anyway
         raise Missed
     stage.until(lambda: bool(results))
     if not isinstance(results[0], bytes):
-        raise Violation(f"no write through {asked.name} when its leader dies: {results[0]}")
+        raise Violation(f"no write through {follower.name} when its leader dies: {results[0]}")
     stage.reached()
 
 
@@ -453,7 +452,7 @@ def read_behind_a_late_answer(stage: Stage) -> None:
     stage.rule = lambda m: Fate.LATE if m.to == old.id else Fate.PASSES
     stage.read(old)
     stage.run(0.01, 0.05)
-    confirming = list(stage.kept)
+    old_acks = list(stage.kept)
     old.pause(PATIENCE_S)
     stage.rule = lambda m: Fate.LOST if m.to == old.id else Fate.PASSES
     successor, _ = stage.leader(a, b, term)
@@ -463,7 +462,7 @@ def read_behind_a_late_answer(stage: Stage) -> None:
     if not old.member.is_leader:
         raise Missed
     stage.read(old)
-    for message in confirming:
+    for message in old_acks:
         stage.deliver(message)
     stage.run(0.1, 0.3)
     stage.reached()
@@ -551,14 +550,14 @@ def read_at_a_deposed_leader(stage: Stage) -> None:
 def put_that_never_leaves(stage: Stage) -> None:
     """Let a put time out on a follower that hears its leader but cannot reach it. Then mend the
     link: the put must never show."""
-    leader, asked, _ = stage.roles()
-    stage.acknowledged(stage.put(asked))
-    stage.network.cut(asked.id, leader.id)
-    results = stage.put(asked)
+    leader, follower, _ = stage.roles()
+    stage.acknowledged(stage.put(follower))
+    stage.network.cut(follower.id, leader.id)
+    results = stage.put(follower)
     stage.until(lambda: bool(results))
     if results != [CONTEXT_DEADLINE_EXCEEDED]:
         raise Missed
-    stage.connect(asked, leader)
+    stage.connect(follower, leader)
     stage.run(0.5, 1.0)
     stage.reached()
 
@@ -576,19 +575,19 @@ def _set_checkpoints(stage: Stage, *, on: bool) -> None:
 
 
 def renewal_before_a_crash(stage: Stage) -> None:
-    """Renew a lease whose checkpoint leaves it little time, and kill the leader at the response."""
+    """Renew a nearly expired, checkpointed lease, and kill the leader just after it responds."""
     _set_checkpoints(stage, on=True)
     leader, follower, _ = stage.roles()
     lease, began = _grant(stage, leader, ttl_s=8)
     stage.until(lambda: stage.loop.now > began + 7.0, 8.0)
     results: list[list[int] | Status] = []
-    asked = stage.loop.now
+    sent_at = stage.loop.now
     leader.lease_keeper.renew([lease], results.append)
     stage.until(lambda: bool(results))
     stage.crash(leader)
     if not isinstance(results[0], list):
         raise Missed
-    stage.checks.lease_ends[lease] = asked + results[0][0]
+    stage.checks.lease_ends[lease] = sent_at + results[0][0]
     stage.until(lambda: not follower.lessor.exists(lease), 16.0)
     stage.reached()
 
@@ -603,13 +602,13 @@ def renewal_behind_an_expiry(stage: Stage) -> None:
     stage.until(lambda: stage.loop.now > began + 1.8)
     stage.rule = lambda m: Fate.LOST if m.kind is MessageKind.APPEND else Fate.PASSES
     stage.until(lambda: keeper.expired > expired, 1.0)
-    asked = stage.loop.now
+    sent_at = stage.loop.now
     keeper.renew([lease], results.append)
     stage.until(lambda: bool(results))
     if not isinstance(results[0], list):
         raise Missed
     if results[0][0] > 0:
-        stage.checks.lease_ends[lease] = asked + results[0][0]
+        stage.checks.lease_ends[lease] = sent_at + results[0][0]
     stage.rule = lambda m: Fate.PASSES
     stage.until(lambda: not leader.lessor.exists(lease))
     stage.reached()
@@ -646,8 +645,8 @@ def inherited_change(stage: Stage) -> None:
 
 
 def crash_after_a_removal(stage: Stage) -> None:
-    """Remove a follower, and then the leader. Crash both of the last two when only the removed one
-    has stored its removal."""
+    """Remove a follower, then the leader. Crash the leader and the remaining member when only the
+    leader has stored the second removal."""
     leader, first, last = stage.roles()
     stage.acknowledged(stage.change(leader, Kind.MEMBER_REMOVE, changes.encode_id(first.id)))
     stage.until(lambda: first.gone)

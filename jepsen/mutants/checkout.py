@@ -18,12 +18,12 @@ def require_source_checkout(packages: Path | None = None) -> None:
     Args:
         packages: the folder that contains the packages; for tests.
     """
-    found = {Path(module.__file__ or "").resolve().parents[1] for module in (kvstore, raft)}
-    root = packages if packages is not None else found.pop()
-    if packages is None and found:
+    roots = {Path(module.__file__ or "").resolve().parents[1] for module in (kvstore, raft)}
+    root = packages if packages is not None else roots.pop()
+    if packages is None and roots:
         raise Refused("kvstore and raft are imported from different places")
-    inside = {"site-packages", "dist-packages"} & set(root.parts)
-    if inside or not (root / "pyproject.toml").is_file() or not (root / "tests").is_dir():
+    installed = {"site-packages", "dist-packages"} & set(root.parts)
+    if installed or not (root / "pyproject.toml").is_file() or not (root / "tests").is_dir():
         raise Refused(
             f"mutants run from a source checkout only, but kvstore was imported from {root}"
         )

@@ -95,36 +95,36 @@ def main(arguments: Sequence[str]) -> int:
         filters = " ".join(f"--{key}={value}" for key, value in given.items() if value is not None)
         among = f" among {', '.join(options.names)}" if options.names else ""
         parser.error(f"no mutant matches {filters}{among}")
-    arguments_of_all = [f"--seed={options.seed}", f"--budget={options.budget}"]
+    worker_args = [f"--seed={options.seed}", f"--budget={options.budget}"]
     if options.share is not None:
-        arguments_of_all.append(f"--share={options.share % SHARES}")
-        print("To repeat this share: python -m jepsen mutants", *arguments_of_all)
-    return _hunt_all(chosen, options.jobs, arguments_of_all, keep=keep)
+        worker_args.append(f"--share={options.share % SHARES}")
+        print("To repeat this share: python -m jepsen mutants", *worker_args)
+    return _hunt_all(chosen, options.jobs, worker_args, keep=keep)
 
 
 def share(known: dict[str, Mutant], number: int) -> list[Mutant]:
-    """Return one share of the simulated mutants, whose results are deterministic."""
+    """Return every `SHARES`-th simulated mutant, starting at `number`."""
     simulated = [known[name] for name in sorted(known) if method_of(known[name]) == "sim"]
     return simulated[number % SHARES :: SHARES]
 
 
 def _hunt_all(chosen: Sequence[Mutant], jobs: int, how: Sequence[str], *, keep: bool) -> int:
-    saving = threading.Lock()
+    save_lock = threading.Lock()
 
     def run_one(mutant: Mutant) -> Outcome:
         found = _in_a_process(mutant, how)
         by = found.by or "NOT FOUND"
-        odd = "" if found.expected else "  UNEXPECTED"
-        print(f"{found.seconds:6.1f} s {found.tries:3}  {found.mutant}: {by}{odd}  {found.text}",
+        tag = "" if found.expected else "  UNEXPECTED"
+        print(f"{found.seconds:6.1f} s {found.tries:3}  {found.mutant}: {by}{tag}  {found.text}",
               flush=True)  # fmt: skip
         if keep:
-            with saving:
-                _save([found])  # at once, so that an interruption loses nothing
+            with save_lock:
+                _save([found])  # save now, so that an interruption loses nothing
         return found
 
     with ThreadPoolExecutor(jobs) as pool:
         outcomes = list(pool.map(run_one, [m for m in chosen if method_of(m) == "sim"]))
-    # These need the whole machine.
+    # Chaos and power runs need the whole machine, so they run one at a time.
     outcomes += [run_one(m) for m in chosen if method_of(m) != "sim"]
     caught = [outcome for outcome in outcomes if outcome.by and outcome.expected]
     print(f"{len(caught)} of {len(outcomes)} found")
@@ -134,29 +134,26 @@ def _hunt_all(chosen: Sequence[Mutant], jobs: int, how: Sequence[str], *, keep: 
 
 
 def _in_a_process(mutant: Mutant, how: Sequence[str]) -> Outcome:
-    half = method_of(mutant)
+    method = method_of(mutant)
     command = [sys.executable, "-m", "jepsen", "mutants", "--worker", *how, mutant.name]
     try:
-        done = subprocess.run(
-            command, capture_output=True, text=True, timeout=LIMITS_S[half], check=False
+        process = subprocess.run(
+            command, capture_output=True, text=True, timeout=LIMITS_S[method], check=False
         )
     except subprocess.TimeoutExpired:
-        by = HANGS if half == "sim" else ""
-        return Outcome(mutant.name, half, by, 1, LIMITS_S[half], "", by in mutant.caught_by)
-    if done.returncode in _INTERRUPTED:  # keep the mutant's previous result
+        by = HANGS if method == "sim" else ""
+        return Outcome(mutant.name, method, by, 1, LIMITS_S[method], "", by in mutant.caught_by)
+    if process.returncode in _INTERRUPTED:  # keep the mutant's previous result
         raise KeyboardInterrupt
-    if done.returncode:
-        text = (done.stderr.splitlines() or ["no message"])[-1]
-        return Outcome(mutant.name, half, "", 0, 0.0, f"the hunt failed: {text}", False)
-    return Outcome(**json.loads(done.stdout.splitlines()[-1]))
-
-
-# The table.
+    if process.returncode:
+        text = (process.stderr.splitlines() or ["no message"])[-1]
+        return Outcome(mutant.name, method, "", 0, 0.0, f"the hunt failed: {text}", False)
+    return Outcome(**json.loads(process.stdout.splitlines()[-1]))
 
 
 def _save(outcomes: Sequence[Outcome]) -> None:
     """Add outcomes to the kept results. They replace earlier ones of the same mutants."""
-    past = {str(found["mutant"]): found for found in _saved_results()}
+    past = {str(row["mutant"]): row for row in _saved_results()}
     past.update((outcome.mutant, asdict(outcome)) for outcome in outcomes)
     lines = ",\n".join(json.dumps(past[name], sort_keys=True) for name in sorted(past))
     RESULTS.write_text(f"[\n{lines}\n]\n")
@@ -175,7 +172,7 @@ def recorded_seed(mutant: Mutant) -> int | None:
 
 
 def write_table(known: dict[str, Mutant]) -> None:
-    past = {str(found["mutant"]): Outcome(**found) for found in _saved_results()}  # type: ignore[arg-type]
+    past = {str(row["mutant"]): Outcome(**row) for row in _saved_results()}  # type: ignore[arg-type]
     document.write("mutants", table(known, past))
 
 

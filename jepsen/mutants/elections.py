@@ -79,13 +79,13 @@ def term_not_persisted(patch: Patches) -> None:
 def vote_answered_before_it_is_durable(patch: Patches) -> None:
     @patch.around_item(dispatch._TERMED, MessageKind.VOTE)
     def handle(original: Any, r: Raft, m: Message) -> None:
-        after = len(r.messages_after)
+        held_count = len(r.messages_after)
         original(r, m)
-        r.messages += r.messages_after[after:]
-        del r.messages_after[after:]
+        r.messages += r.messages_after[held_count:]
+        del r.messages_after[held_count:]
 
 
-# Without identities, since term nonces would tell its two leaderships in one term apart.
+# Hunted without identities: term nonces would hide that a member led one term twice.
 @mutant("a candidate's own vote counts when it is durable", "Raft figure 2", *TWO_LEADERS,
         hunt=aimed("forgotten_candidacy", identities=False))  # fmt: skip
 def own_vote_counted_before_it_is_durable(patch: Patches) -> None:

@@ -39,7 +39,7 @@ HANGS: Final = "the tests hang"
 
 
 class Emptied(NamedTuple):
-    """A function without its body."""
+    """A function to empty, and the value that it then returns."""
 
     name: str
     """``module:class.function``"""
@@ -79,20 +79,20 @@ def empty(what: str) -> None:
         what: an `Emptied` as text.
     """
     name, _, value = what.partition("=")
-    found: Any = resolve_name(name)
-    function: Any = getattr(found, "fget", None) or getattr(found, "__func__", found)
+    target: Any = resolve_name(name)
+    function: Any = getattr(target, "fget", None) or getattr(target, "__func__", target)
     keyword = "async def" if iscoroutinefunction(function) else "def"
     body = "yield from ()" if isgeneratorfunction(function) else f"return {value}"
-    result: dict[str, Any] = {}
-    exec(f"{keyword} emptied(*arguments, **named): {body}", result)
+    namespace: dict[str, Any] = {}
+    exec(f"{keyword} emptied(*arguments, **named): {body}", namespace)
     function.__defaults__ = function.__kwdefaults__ = None
-    function.__code__ = result["emptied"].__code__.replace(
-        co_freevars=function.__code__.co_freevars  # such as the cell for `super()`
+    function.__code__ = namespace["emptied"].__code__.replace(
+        co_freevars=function.__code__.co_freevars  # must match the closure, such as `__class__`
     )
 
 
 def tests_of(path: Path) -> list[str]:
-    """Return the tests of a source file's package, those that are named after the file first."""
+    """Return the test paths for a source file: matching test files, then their whole folder."""
     folder = Path("tests", path.parent)
     if not folder.is_dir():  # the parts of kvstore have their tests directly in `tests`
         folder = Path("tests", *path.parent.parts[1:])
@@ -139,19 +139,19 @@ def main(arguments: Sequence[str]) -> int:
         sys.stderr.write(f"{refused}\n")
         return 2
     files = [file for path in options.paths for file in sorted(path.rglob("*.py")) or [path]]
-    work = [(what, options.tests or tests_of(file)) for file in files for what in functions(file)
+    cases = [(what, options.tests or tests_of(file)) for file in files for what in functions(file)
             if options.match in what.name]  # fmt: skip
 
     def run_one(one: tuple[Emptied, list[str]]) -> bool:
-        by = noticed(*one)
-        print(f"{one[0]}: {by or 'NOT NOTICED'}", flush=True)
-        return bool(by)
+        failed_test = noticed(*one)
+        print(f"{one[0]}: {failed_test or 'NOT NOTICED'}", flush=True)
+        return bool(failed_test)
 
     with ThreadPoolExecutor(options.jobs) as pool:
-        found = sum(pool.map(run_one, work))
-    print(f"{found} of {len(work)} noticed")
-    return 0 if found == len(work) else 1
+        caught = sum(pool.map(run_one, cases))
+    print(f"{caught} of {len(cases)} noticed")
+    return 0 if caught == len(cases) else 1
 
 
-if emptied := os.environ.get(VARIABLE):  # set when pytest loads this module as a plugin
+if emptied := os.environ.get(VARIABLE):  # set only in the pytest process, where this is a plugin
     empty(emptied)

@@ -130,7 +130,7 @@ class Found(NamedTuple):
     tries: int
     text: str
     calls: int | None
-    """None: unknown."""
+    """How many calls of patched functions were seen, or None if that is unknown."""
 
 
 def _hunt(mutant: Mutant, first_seed: int, budget_s: float, likely_seed: int | None) -> Outcome:
@@ -145,12 +145,12 @@ def _hunt(mutant: Mutant, first_seed: int, budget_s: float, likely_seed: int | N
         found = _chaos(mutant, plan, first_seed)
     else:
         found = _power(mutant, plan, first_seed)
-    took = clock() - began
+    elapsed_s = clock() - began
     by, tries, text, calls = found
     expected = not by or by in mutant.caught_by
     if calls == 0:
         by, text, expected = "", f"{NEVER_CALLED}, so nothing is broken", False
-    return Outcome(mutant.name, method_of(mutant), by, tries, took, text, expected, calls)
+    return Outcome(mutant.name, method_of(mutant), by, tries, elapsed_s, text, expected, calls)
 
 
 def invariant(text: str) -> str:
@@ -165,7 +165,7 @@ def _simulate(mutant: Mutant, plan: Sim, seeds: list[int], budget_s: float) -> F
     from jepsen.mutants.simulation import Violation, simulate
 
     end = time.process_time() + budget_s
-    other, tries = ("", 0, ""), 0
+    last_result, tries = ("", 0, ""), 0
     with mutant.applied() as patches:
         while tries < len(seeds) and (not tries or time.process_time() < end):
             tries += 1
@@ -173,12 +173,12 @@ def _simulate(mutant: Mutant, plan: Sim, seeds: list[int], budget_s: float) -> F
                 simulate(seeds[tries - 1], plan)
             except Violation as violation:
                 text = str(violation).splitlines()[0]
-                other = (invariant(text), tries, text)
-                if other[0] in mutant.caught_by:
+                last_result = (invariant(text), tries, text)
+                if last_result[0] in mutant.caught_by:
                     break
         else:
-            other = other if other[0] else ("", tries, "")
-    return Found(*other, sum(patches.calls.values()) if patches.calls else None)
+            last_result = last_result if last_result[0] else ("", tries, "")
+    return Found(*last_result, sum(patches.calls.values()) if patches.calls else None)
 
 
 def _chaos(mutant: Mutant, plan: Chaos, first_seed: int) -> Found:
@@ -186,7 +186,7 @@ def _chaos(mutant: Mutant, plan: Chaos, first_seed: int) -> Found:
     from jepsen.mutants.launch import program
     from kvstore.testing.recording.records import Validity
 
-    other, called = ("", plan.runs, ""), 0
+    last_result, call_count = ("", plan.runs, ""), 0
     for attempt in range(plan.runs):
         with tempfile.TemporaryDirectory(prefix="mutant-") as directory:
             result = runner.run(
@@ -204,16 +204,16 @@ def _chaos(mutant: Mutant, plan: Chaos, first_seed: int) -> Found:
                 ),
                 say=lambda line: None,
             )
-            called += _first_calls(Path(directory))
+            call_count += _first_calls(Path(directory))
         for verdict in result.verdicts:
             if verdict.validity is not Validity.INVALID:
                 continue
             for finding in verdict.findings:
                 by = f"{verdict.checker}: {finding.kind}"
                 if by in mutant.caught_by:
-                    return Found(by, attempt + 1, finding.text.splitlines()[0], called)
-                other = (by, attempt + 1, finding.text.splitlines()[0])
-    return Found(*other, called)
+                    return Found(by, attempt + 1, finding.text.splitlines()[0], call_count)
+                last_result = (by, attempt + 1, finding.text.splitlines()[0])
+    return Found(*last_result, call_count)
 
 
 def _power(mutant: Mutant, plan: Power, first_seed: int) -> Found:
@@ -229,11 +229,11 @@ def _power(mutant: Mutant, plan: Power, first_seed: int) -> Found:
             program=program(mutant.name),
             say=lambda line: None,
         )
-        called = _first_calls(Path(directory))
+        call_count = _first_calls(Path(directory))
     for finding in report.verdict.findings:
         by = f"{report.verdict.checker}: {finding.kind}"
-        return Found(by, report.cuts + 1, finding.text.splitlines()[0], called)
-    return Found("", report.cuts, "", called)
+        return Found(by, report.cuts + 1, finding.text.splitlines()[0], call_count)
+    return Found("", report.cuts, "", call_count)
 
 
 def _first_calls(directory: Path) -> int:

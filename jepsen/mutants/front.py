@@ -1,4 +1,4 @@
-"""Mutants of the client port. Clients that speak HTTP/2 show them."""
+"""Mutants of the client port's HTTP/2 server. Only runs with HTTP/2 clients find them."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ from kvstore.testing.world.random_config import RandomConfig
 
 BY_HTTP2: Final = Sim(around=RandomConfig(http2=True, value_bytes=2000, burst=10))
 RESTARTS: Final = replace(BY_HTTP2, faults=("restart", "slow_disk"), clients=8, watchers=0)
-"""Members stop while writes wait for a disk."""
+"""A simulation in which members stop while writes wait for a slow disk."""
 RULES: Final = "rules of HTTP/2"
 STANDSTILL: Final = ("liveness", "calm")
 

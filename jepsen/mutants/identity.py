@@ -98,7 +98,7 @@ def claim_granted_when_proposed(patch: Patches) -> None:
         return dir_incarnation.nonce if dir_incarnation else original(self, view, member_id)
 
 
-# The wrongly elected member seldom overwrites a committed entry. Mostly the cluster never settles.
+# "liveness" counts as a catch, since this bug stalls the cluster more often than it forks the log.
 @mutant("a candidate counts the claims in its log", "identity", *FORK, "liveness",
         hunt=during("original-returns"))  # fmt: skip
 def candidate_counts_only_applied_claims(patch: Patches) -> None:
@@ -144,7 +144,7 @@ def odd_number_of_voters_grants_an_id(patch: Patches) -> None:
     def admitted(
         original: Any, self: Any, own: Any, peer: int, theirs: Any, cluster_incarnation: Any
     ) -> Any:
-        """Half is rounded down."""
+        """Round the voters down to an even number, so that fewer than half suffice."""
         return original(
             self, own, peer, replace(theirs, voters=theirs.voters // 2 * 2), cluster_incarnation
         )

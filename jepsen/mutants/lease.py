@@ -29,7 +29,7 @@ HANDED_OVER = Sim(
     transactors=0,
     watchers=0,
 )
-"""Leaders are often replaced without noticing it."""
+"""A simulation in which leaders are often replaced without noticing it."""
 BROKEN = ("a member fails",)
 
 

@@ -17,7 +17,7 @@ RIVALS = Sim(
     transactors=0,
     pre_vote=False,
 )
-"""Leaders are cut off while they have unreplicated entries."""
+"""A simulation that isolates leaders while they have unreplicated entries."""
 NOT_DURABLE = "durable on a quorum"
 LOGS_DIFFER = ("log matching", "state machine safety", "leader completeness")
 

@@ -148,7 +148,7 @@ def leader_applies_otherwise(patch: Patches) -> None:
 def compaction_depends_on_the_clock(patch: Patches) -> None:
     @patch.around(Store, "compact")
     def compact(original: Any, self: Store, revision: int) -> None:
-        # What is left to remove depends on how fast this member works.
+        # Whether the previous compaction has finished depends on this member's speed.
         if self.finished_compact_revision < self.compact_revision:
             revision -= 1
         original(self, max(revision, self.compact_revision + 1))

@@ -16,14 +16,14 @@ from kvstore.server.rpc.waiters import Waiter, Waiters
 
 CONTENDED = Sim(clients=0, transactors=0, watchers=0, contenders=4, chaos_s=10.0)
 LAGGING = replace(CONTENDED, contenders=2, faults=("hold", "pause", "slow_disk", "bad_network"))
-"""Members apply many entries at once, and the queue is short enough to empty meanwhile."""
+"""A simulation in which members lag, and the lock's short queue can empty meanwhile."""
 ONE_HOLDER = "one holder at a time"
 LOST_KEY = "a lost place is not granted"
 FRESH = "a reported holder is current"
 
 
 def _skip_the_read_without_a_wait(patch: Patches) -> None:
-    """Assume that a key was first in the queue when written, if the first read shows it first."""
+    """Grant a waiter that never had to wait, without the confirming linearizable read."""
     waited: set[Waiter] = set()
 
     @patch.around(WaitQueues, "_wait_for_deletion")
@@ -67,9 +67,9 @@ def waiter_waits_only_for_its_predecessor(patch: Patches) -> None:
 
     @patch.around(queue, "last_created_before_steps")
     def find(original: Any, store: Store, start: bytes, end: bytes, revision: int) -> Any:
-        again = (store, revision) in seen
+        is_repeat = (store, revision) in seen
         seen.add((store, revision))
-        return original(store, start, end, 0 if again else revision)
+        return original(store, start, end, 0 if is_repeat else revision)
 
 
 @mutant("Leader is linearizable", "CON-12", FRESH, hunt=CONTENDED)

@@ -17,7 +17,7 @@ CUT_OFF = Sim(
     watchers=0,
     pre_vote=False,
 )
-"""Leaders do not know yet that they are deposed, or do not know all commits yet."""
+"""A simulation with leaders that are unaware of being deposed, or of the latest commits."""
 FIVE = replace(CUT_OFF, members=5)
 STALE = ("stale read or write",)
 

@@ -33,7 +33,7 @@ class Patches:
     """
 
     def __init__(self, on_first_call: Callable[[str], None] = lambda name: None) -> None:
-        """Args: on_first_call: gets the name of each patch when it is first called."""
+        """`on_first_call` is called with a patch's name when that patch first runs."""
         self.calls: dict[str, int] = {}
         self._on_first_call = on_first_call
         self._undo: list[Callable[[], None]] = []
@@ -48,7 +48,7 @@ class Patches:
         setattr(owner, name, self._counted(f"{_name_of(owner)}.{name}", value))
 
     def around(self, owner: Any, name: str) -> Callable[[Callable[..., Any]], None]:
-        """Decorate a function(original, *arguments) that replaces the original."""
+        """Return a decorator that installs ``function(original, *args)`` as ``owner.name``."""
 
         def replace(instead: Callable[..., Any]) -> None:
             self.set(owner, name, _calls(instead, getattr(owner, name)))
@@ -56,7 +56,7 @@ class Patches:
         return replace
 
     def instead(self, owner: Any, name: str) -> Callable[[Callable[..., Any]], None]:
-        """Decorate a function that replaces the original and does not need it."""
+        """Like `around`, but the decorated function does not receive the original."""
         return lambda function: self.set(owner, name, function)
 
     def around_item(
@@ -114,7 +114,7 @@ class Sim:
     chaos_s: float = 20.0
     """Virtual seconds of faults."""
     faults: tuple[str, ...] = ()
-    """Only these kinds, all the time. Empty: whatever a seed draws."""
+    """The only kinds of faults to inject. If empty, the seed draws them."""
     every_s: float = 0.4
     """Mean pause between these faults."""
     clients: int = -1
@@ -201,7 +201,7 @@ class Mutant:
     def applied(
         self, on_first_call: Callable[[str], None] = lambda name: None
     ) -> Iterator[Patches]:
-        """Break the classes of this process while the context is open."""
+        """Apply the mutant's patches to this process while the context is open."""
         patches = Patches(on_first_call)
         try:
             self.patch(patches)

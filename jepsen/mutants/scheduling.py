@@ -1,4 +1,4 @@
-"""Mutants of scheduling: work that ignores the budget, and entries that show while half applied."""
+"""Mutants of scheduling: work that overruns its time slice, or exposes a half-applied entry."""
 
 from __future__ import annotations
 
@@ -20,10 +20,10 @@ RESPONSES: Final = ("answers agree with the history", "a compare tells the truth
 SLOW: Final = Sim(
     around=RandomConfig(step_s=0.005, slice_keys=1, burst=40, value_bytes=100), transactors=2
 )
-"""Every step uses up the budget, so every entry of several keys pauses."""
+"""A simulation in which each step fills a time slice, so every multi-key entry pauses midway."""
 WATCHED: Final = replace(SLOW, members=1, watchers=12)
 PIPELINED: Final = Sim(around=RandomConfig(step_s=0.005, http2=True, leases=MANY_LEASES))
-"""A client sends many requests in one packet."""
+"""A simulation in which a client sends many requests in one packet."""
 
 
 @mutant("applying leaves time for heartbeats", "scenario 36", BUDGET, hunt=SLOW)

@@ -25,7 +25,7 @@ from kvstore.testing.world.node import Node
 from raft import Message, Raft, Role
 
 HAZARD: Final = "hazard"
-"""`Checks.counts` counts under this name how often a pattern was completed."""
+"""The key in `Checks.counts` for how many times an adversary completed its sequence."""
 MISSED: Final = "hazard missed"
 PATIENCE_S: Final = 12.0
 """Virtual seconds to wait for a condition: enough for several elections."""
@@ -55,7 +55,7 @@ def _all_pass(message: Message) -> Fate:
 
 
 class Stage:
-    """A cluster without clients and random faults, and one adversary that tries again and again."""
+    """A cluster without clients or random faults, on which an adversary repeats its attempts."""
 
     def __init__(self, simulation: Simulation, plan: Plan) -> None:
         self.simulation = simulation
@@ -113,10 +113,8 @@ class Stage:
         return self.loop.run_until(self.loop.now + PATIENCE_S, settled)
 
     def reached(self) -> None:
-        """Count that the pattern was completed without breaking anything."""
+        """Record that the adversary's sequence of events occurred, with no violation."""
         self.checks.count(HAZARD)
-
-    # Time.
 
     def until(self, done: Callable[[], bool], seconds: float = PATIENCE_S) -> None:
         """Run until a condition holds. Raises Missed."""
@@ -124,10 +122,7 @@ class Stage:
             raise Missed
 
     def run(self, least_s: float, most_s: float) -> None:
-        """Run for a random time."""
         self.loop.run_until(self.loop.now + self.random.uniform(least_s, most_s))
-
-    # Roles.
 
     def roles(self) -> tuple[Node, Node, Node]:
         """Return the leader of three and the others in random order. Raises Missed."""
@@ -145,8 +140,6 @@ class Stage:
 
         self.until(lambda: leads(a) or leads(b))
         return (a, b) if leads(a) else (b, a)
-
-    # Interference.
 
     def isolate(self, node: Node) -> None:
         for other in self.nodes:
@@ -171,7 +164,7 @@ class Stage:
         self.simulation._join(f"{member_id:x}", member_id).start()
 
     def deliver(self, message: Message) -> None:
-        """Deliver a kept message. It was in flight before any cut."""
+        """Deliver a held message, even if its link has been cut since it was sent."""
         receiver = self.network.endpoints[message.to]
         frame = encode_message(message)
 
@@ -181,8 +174,6 @@ class Stage:
 
         delay = self.random.expovariate(1 / HELD_GAP_S)
         self.loop.after(delay, f"{message.kind.name} {message.term} arrives late", arrive)
-
-    # Requests.
 
     def propose(self, node: Node, kind: Kind, body: bytes) -> list[Result]:
         """Propose a write. The returned list receives the result."""
@@ -200,7 +191,7 @@ class Stage:
         return results
 
     def put(self, node: Node, key: bytes = b"key", lease: int = 0) -> list[Result]:
-        """Put a new value. The checks learn of its acknowledgement."""
+        """Put a unique value, and check the result. The returned list receives that result."""
         self._values += 1
         value, floor = b"staged %d" % self._values, self.checks.floor
         results: list[Result] = []

@@ -1,4 +1,4 @@
-"""Mutants of authentication: checks of users and their permissions that are missing."""
+"""Mutants of authentication, each of which omits a user or permission check."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ LAGGING: Final = Sim(
 UNDISTURBED: Final = replace(
     WITH_USERS, members=1, clients=8, transactors=0, faults=("defragment",), chaos_s=60.0
 )
-"""Many requests succeed, so leases get keys and outlive changes of permissions."""
+"""A nearly fault-free simulation, so that leases get keys and outlive permission changes."""
 RESPONSES: Final = "answers agree with the history"
 WRITES: Final = "a refused write never shows"
 
@@ -47,8 +47,8 @@ def no_check_after_the_read_index(patch: Patches) -> None:
 def compares_need_no_permission(patch: Patches) -> None:
     @patch.around(checks, "_may_txn")
     def may(original: Any, grants: Any, request: Any, leases: Any, attached: Any) -> Any:
-        without = type(request)(success=request.success, failure=request.failure)
-        return original(grants, without, leases, attached)
+        stripped = type(request)(success=request.success, failure=request.failure)
+        return original(grants, stripped, leases, attached)
 
 
 @mutant("permissions hold in nested transactions", "AUT-25", RESPONSES, WRITES, hunt=WITH_USERS)
@@ -62,8 +62,8 @@ def nested_transactions_need_no_permission(patch: Patches) -> None:
 def failure_branch_needs_no_permission(patch: Patches) -> None:
     @patch.around(checks, "_may_txn")
     def may(original: Any, grants: Any, request: Any, leases: Any, attached: Any) -> Any:
-        without = type(request)(compare=request.compare, success=request.success)
-        return original(grants, without, leases, attached)
+        stripped = type(request)(compare=request.compare, success=request.success)
+        return original(grants, stripped, leases, attached)
 
 
 @mutant("the previous value needs READ", "AUT-24", RESPONSES, hunt=WITH_USERS)

@@ -45,18 +45,17 @@ def missing() -> str:
     for program in ("mkfs.ext4", "mount", "umount", "losetup"):
         if shutil.which(program) is None:
             return f"there is no {program}"
-    found = subprocess.run(["losetup", "-f"], capture_output=True, text=True, check=False)
-    if found.returncode or not Path(found.stdout.strip()).exists():
+    losetup = subprocess.run(["losetup", "-f"], capture_output=True, text=True, check=False)
+    if losetup.returncode or not Path(losetup.stdout.strip()).exists():
         return "there is no free loop device"
     return ""
 
 
 def _run(*command: str) -> str:
-    """Run a command and return its output. Raises DiskError."""
-    done = subprocess.run(command, capture_output=True, text=True, check=False)
-    if done.returncode:
-        raise DiskError(f"{' '.join(command)}: {done.stderr.strip() or done.returncode}")
-    return done.stdout.strip()
+    process = subprocess.run(command, capture_output=True, text=True, check=False)
+    if process.returncode:
+        raise DiskError(f"{' '.join(command)}: {process.stderr.strip() or process.returncode}")
+    return process.stdout.strip()
 
 
 class Disk:
@@ -98,7 +97,7 @@ class Disk:
     def remove(self) -> None:
         try:
             self.unmount()
-        except DiskError:  # a process still has a file open; the mount goes away with it
+        except DiskError:  # still in use, so unmount when the last file is closed
             _run("umount", "--lazy", str(self.folder))
             self.mounted = False
         finally:
@@ -106,7 +105,7 @@ class Disk:
 
 
 class PowerDisk(Disk):
-    """A disk whose power can be cut, and which can be starved."""
+    """A disk that can lose power (`cut`), or fail its fsyncs (`starve`)."""
 
     def __init__(
         self,
@@ -132,7 +131,7 @@ class PowerDisk(Disk):
             raise
 
     def starve(self) -> None:
-        """Make syncs fail that need new blocks, until `restore`."""
+        """Fill the backing tmpfs, so that any fsync that needs new blocks fails until `restore`."""
         zeros = bytes(1024 * 1024)
         with self._filler.open("wb", buffering=0) as file, contextlib.suppress(OSError):
             while file.write(zeros):

@@ -27,7 +27,7 @@ from kvstore.testing.recording.records import Validity
 WRITERS = 8
 VALUE_BYTES = 200
 KEYS = 500
-"""Few keys, so that the backend's pages are rewritten often."""
+"""Number of keys. It is small, so that the backend's pages are rewritten often."""
 MIN_WRITES = 20
 """Minimum number of acknowledged writes before each cut."""
 RECOVERY_S = 60.0
@@ -110,9 +110,9 @@ class _Cutter:
 
     async def run(self, cuts: int) -> Report:
         for number in range(cuts):
-            everybody = self.random.random() < 0.5 or len(self.disks) == 1
+            cuts_all = self.random.random() < 0.5 or len(self.disks) == 1
             victims = list(range(len(self.disks)))
-            if not everybody:
+            if not cuts_all:
                 victims = [self.random.randrange(len(self.disks))]
             try:
                 await self._one_cut(victims)
@@ -123,7 +123,7 @@ class _Cutter:
                 self._report(Kind.NOT_RECOVERED, f"around cut {number + 1}: {error}")
                 break
             self.report.cuts += 1
-            self.report.of_all += everybody
+            self.report.of_all += cuts_all
             try:
                 lost = await self._lost()
             except Failed as failure:

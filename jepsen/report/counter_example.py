@@ -22,7 +22,7 @@ STYLES: Final = {Outcome.OK: "ok", Outcome.FAIL: "failed", Outcome.INFO: "unknow
 
 def draw(finding: Finding) -> str:
     """Return the checker's message, and the operations as bars on a time axis of their own."""
-    words = f'<p class="dim">{text(finding.kind)}: {text(finding.text)}</p>'
+    message = f'<p class="dim">{text(finding.kind)}: {text(finding.text)}</p>'
     ops = sorted(finding.ops[-MAX_OPS:], key=lambda op: op.start)
     if not ops:
         return f"<pre>{text(finding.text)}</pre>"
@@ -35,7 +35,7 @@ def draw(finding: Finding) -> str:
         f"<span>{axis.start / NS_PER_S:.3f} s</span>"
         f"<span>{duration(axis.end - axis.start)} later</span></div></div>"
     )
-    return f'<div class="example" aria-label="counter-example">{rows}{ends}</div>{words}'
+    return f'<div class="example" aria-label="counter-example">{rows}{ends}</div>{message}'
 
 
 def _row(op: Op, axis: Timeline, *, wrong: bool) -> str:
@@ -76,6 +76,6 @@ def _response(op: Op) -> str:
 
 
 def _value(value: Any) -> str:
-    whole = json.dumps(value, ensure_ascii=False, default=repr)
+    encoded = json.dumps(value, ensure_ascii=False, default=repr)
     half = MAX_VALUE // 2
-    return whole if len(whole) <= MAX_VALUE else f"{whole[:half]} … {whole[-half:]}"
+    return encoded if len(encoded) <= MAX_VALUE else f"{encoded[:half]} … {encoded[-half:]}"

@@ -60,8 +60,8 @@ _PORT: Final = re.compile(r"(\d\.\d+|\]|localhost):\d+")
 
 def error(message: str) -> str:
     """Return a plain explanation of an error, or its own text if it is unfamiliar."""
-    known = (meaning for pattern, meaning in _ERRORS if re.search(pattern, message))
-    return next(known, bare(message))
+    meanings = (meaning for pattern, meaning in _ERRORS if re.search(pattern, message))
+    return next(meanings, bare(message))
 
 
 def bare(message: str) -> str:

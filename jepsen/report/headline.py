@@ -34,7 +34,7 @@ def fold(verdicts: Sequence[Verdict]) -> list[Similar]:
     pairs = [(verdict, finding) for verdict in verdicts for finding in verdict.findings]
     groups: dict[tuple[str, str, str], list[Finding]] = {}
     for verdict, finding in sorted(pairs, key=lambda pair: _rank(*pair)):
-        # Crashes are all of one kind, but each message is likely to be another bug.
+        # All crashes share one kind, so also group by message: each is probably a different bug.
         cause = re.sub(r"\w*\d\w*", "", finding.text) if verdict.checker == "logs" else ""
         groups.setdefault((verdict.checker, finding.kind, cause), []).append(finding)
     return [Similar(checker, kind, found) for (checker, kind, _), found in groups.items()]
@@ -52,14 +52,14 @@ def _rank(verdict: Verdict, finding: Finding) -> tuple[bool, bool, int, int, int
 
 
 def sentence(verdicts: Sequence[Verdict], records: Sequence[Record] | None = None) -> str:
-    """Return what was tried, what went wrong, or why the run proves nothing."""
+    """Return the run's verdict and its main reason as one sentence."""
     validity = worst(verdicts)
     if validity is Validity.VALID:
         during = "" if records is None else f" in {tried(records)}"
         return f"Valid: every check passed{during}."
     if validity is Validity.UNKNOWN:
-        open_ = [verdict for verdict in verdicts if verdict.validity is Validity.UNKNOWN]
-        why = "; ".join(v.note or f"the check {v.checker} could not decide" for v in open_[:2])
+        undecided = [verdict for verdict in verdicts if verdict.validity is Validity.UNKNOWN]
+        why = "; ".join(v.note or f"the check {v.checker} could not decide" for v in undecided[:2])
         why = printable(why, MAX_SENTENCE) or "nothing was checked"
         return f"Unknown: no check failed, but the run is not conclusive ({why})."
     if groups := fold(verdicts):
@@ -69,13 +69,13 @@ def sentence(verdicts: Sequence[Verdict], records: Sequence[Record] | None = Non
 
 
 def tried(records: Sequence[Record]) -> str:
-    """Return "3,200 operations under 14 faults of 9 kinds, out of 37". Misses do not count."""
+    """Describe how many operations and effective faults the run had, as a phrase."""
     operations = count(sum(isinstance(record, Op) for record in records), "operation")
     names = [record.name for record in records if isinstance(record, Fault) and record.effect]
     if not names:
         return f"{operations} without any fault"
-    used, known = len(set(names)), len({*FAULTS, *names})
-    kinds = f"all {known} kinds" if used == known else f"{count(used, 'kind')}, out of {known}"
+    used, total = len(set(names)), len({*FAULTS, *names})
+    kinds = f"all {total} kinds" if used == total else f"{count(used, 'kind')}, out of {total}"
     return f"{operations} under {count(len(names), 'fault')} of {kinds}"
 
 

@@ -23,7 +23,6 @@ BARS: Final = 160
 """Intervals on the timeline."""
 PLOT_HEIGHT: Final = 90
 MAX_ERRORS: Final = 12
-"""Groups of errors shown."""
 CHECKERS_OF: Final = {"register": ("linearizable", "revisions")}
 """Workload -> names of its checkers, where they differ from the workload's name."""
 
@@ -86,7 +85,7 @@ def _timeline(
     title = f"Findings (the first {MAX_FINDINGS} of each kind)" if cut_short else "Findings"
     lanes = [caption(title, {}), lane("wrong answers", "".join(markers))] if markers else []
     lanes += [*_throughput(buckets, length), *_latency(buckets)]
-    best = groups[0].findings[0].ops if groups else []
+    example_ops = groups[0].findings[0].ops if groups else []
     healing = max((max(fault.start, fault.end) for fault in faults), default=None)
     return axis.draw(
         lanes,
@@ -94,7 +93,7 @@ def _timeline(
         samples,
         glossary.fault,
         healing=healing,
-        wrong=best[-1].end if best else None,
+        wrong=example_ops[-1].end if example_ops else None,
     )
 
 
@@ -104,9 +103,9 @@ def _throughput(buckets: Sequence[Interval], length: float) -> list[str]:
         "failed": [interval.fail for interval in buckets],
         "unknown": [interval.info for interval in buckets],
     }
-    most = max(interval.ok + interval.fail + interval.info for interval in buckets)
-    plot = svg.columns(counts, most, PLOT_HEIGHT, least=1.5)
-    markers = {f"{most * len(buckets) / length:,.0f}": 6, "0": PLOT_HEIGHT - 6}
+    peak = max(interval.ok + interval.fail + interval.info for interval in buckets)
+    plot = svg.columns(counts, peak, PLOT_HEIGHT, least=1.5)
+    markers = {f"{peak * len(buckets) / length:,.0f}": 6, "0": PLOT_HEIGHT - 6}
     title = "Operations per second"
     return [
         caption(title, {"ok": "succeeded", "failed": "failed", "unknown": "unknown outcome"}),
@@ -116,7 +115,7 @@ def _throughput(buckets: Sequence[Interval], length: float) -> list[str]:
 
 def _latency(buckets: Sequence[Interval]) -> list[str]:
     def y(seconds: float) -> float:
-        """Place 0.1 ms to 10 s on a logarithmic scale."""
+        """Return the y coordinate of a latency, on a log scale from 0.1 ms to 10 s."""
         return PLOT_HEIGHT * (1 - math.log10(min(max(seconds, 1e-4), 10))) / 5
 
     markers = {"1 ms": y(1e-3), "10 ms": y(1e-2), "100 ms": y(0.1), "1 s": y(1)}
@@ -185,8 +184,8 @@ def _errors(ops: Sequence[Op]) -> str:
     ordered = sorted(groups.items(), key=lambda group: -group[1].total())
     rows = []
     for meaning, messages in ordered[:MAX_ERRORS]:
-        usual = messages.most_common(1)[0][0]
-        example = "" if usual == meaning else f"<small>{text(usual)}</small>"
+        commonest = messages.most_common(1)[0][0]
+        example = "" if commonest == meaning else f"<small>{text(commonest)}</small>"
         rows.append((f"{messages.total():,}", text(meaning) + example))
     if rest := ordered[MAX_ERRORS:]:
         rows.append((f"{sum(m.total() for _, m in rest):,}", count(len(rest), "other kind")))

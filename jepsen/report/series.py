@@ -33,17 +33,17 @@ def length_s(records: Iterable[Op | Sample]) -> float:
 
 
 def intervals(ops: Iterable[Op], length: float, count: int) -> list[Interval]:
-    """Split a run of `length` seconds into `count` intervals. Streams have no latency to add."""
+    """Bucket operations into `count` intervals over `length` seconds, skipping streams."""
     result = [Interval() for _ in range(count)]
     for op in ops:
         if op.f in ("watch", "observe"):
             continue
-        at = result[min(count - 1, int(op.end / NS_PER_S / length * count))]
+        bucket = result[min(count - 1, int(op.end / NS_PER_S / length * count))]
         if op.outcome is Outcome.OK:
-            at.ok += 1
-            at.latencies.append((op.end - op.start) / NS_PER_S)
+            bucket.ok += 1
+            bucket.latencies.append((op.end - op.start) / NS_PER_S)
         elif op.outcome is Outcome.FAIL:
-            at.fail += 1
+            bucket.fail += 1
         else:
-            at.info += 1
+            bucket.info += 1
     return result

@@ -61,11 +61,11 @@ class AuthState(NamedTuple):
 
 def change_key(path: str, request: Any) -> tuple[str, bytes]:
     """Return a key that identifies an auth change, ignoring passwords and their hashes."""
-    kept = type(request).FromString(request.SerializeToString())
+    stripped = type(request).FromString(request.SerializeToString())
     for field in ("password", "hashedPassword"):
-        if field in kept.DESCRIPTOR.fields_by_name:
-            kept.ClearField(field)
-    return path, kept.SerializeToString(deterministic=True)
+        if field in stripped.DESCRIPTOR.fields_by_name:
+            stripped.ClearField(field)
+    return path, stripped.SerializeToString(deterministic=True)
 
 
 @dataclass(slots=True)
@@ -99,7 +99,7 @@ class AuthOracle:
 
     @property
     def enabled(self) -> bool:
-        """Whether authentication is on, as far as any member knows."""
+        """Whether authentication is enabled in the newest auth state."""
         return self.states[-1].enabled
 
     def user_of(self, client: str) -> str:
@@ -110,7 +110,7 @@ class AuthOracle:
     # Observing the members.
 
     def changed(self, node: Node, body: bytes, index: int) -> None:
-        """Record an auth change, or compare it with its effect on the first member."""
+        """Record an applied auth change. If another member applied it first, compare the states."""
         if body[0] == LOGIN:
             return
         path = path_of(body)
@@ -142,10 +142,10 @@ class AuthOracle:
 
     def compare(self, node: Node, index: int) -> None:
         """Raise Violation unless a member's auth state equals the reference at this index."""
-        store, known = node.member.applier.users.store, self.states[self._position(index)]
+        store, expected = node.member.applier.users.store, self.states[self._position(index)]
         found = store.enabled, store.revision, tuple(node.backend.scan(AUTH, b"", None))
-        if found != (known.enabled, known.revision, known.records):
-            raise Violation(f"{node.name} at index {index} has the users {found}, not {known}")
+        if found != (expected.enabled, expected.revision, expected.records):
+            raise Violation(f"{node.name} at index {index} has the users {found}, not {expected}")
 
     def _position(self, index: int) -> int:
         return bisect_right(self._indexes, index) - 1
@@ -192,11 +192,11 @@ class AuthOracle:
     # Checking requests and responses.
 
     def note_request(self, client: str, node: Node, request: Any) -> AuthRequest:
-        known = self._acknowledged
+        oldest_state = self._acknowledged
         if node.up and not _is_linearizable(request):
-            known = min(known, self._position(node.member.applied_index))
+            oldest_state = min(oldest_state, self._position(node.member.applied_index))
         token = self.tokens.get(client, "")
-        return AuthRequest(client, self.user_of(client), token, request, known)
+        return AuthRequest(client, self.user_of(client), token, request, oldest_state)
 
     def acknowledged(self, since: int, change: tuple[str, bytes]) -> None:
         """Record an acknowledged change. `since` is the number of states when it was sent."""
@@ -215,7 +215,7 @@ class AuthOracle:
         return {}
 
     def heard(self, client: str, shown: Mapping[str, str], text: str) -> None:
-        """Let a client log in again if its token is not valid any more."""
+        """Queue a new login if the error `text` rejects the client's current token (`shown`)."""
         if text.endswith(INVALID_AUTH_TOKEN.message) and self.credentials(client) == shown:
             self.tokens.pop(client, None)
             self.awaiting_login[client] = None
@@ -244,11 +244,11 @@ class AuthOracle:
         if not state.enabled or isinstance(auth_request.request, rpc_pb2.AuthenticateRequest):
             return True
         grants = state.grants.get(auth_request.user)
-        granted = int(auth_request.token.rpartition(".")[2] or 0)
+        token_index = int(auth_request.token.rpartition(".")[2] or 0)
         if (
             grants is None
-            or not granted
-            or granted < state.tokens_revoked_at.get(auth_request.user, 0)
+            or not token_index
+            or token_index < state.tokens_revoked_at.get(auth_request.user, 0)
         ):
             return False
         if grants.root or isinstance(auth_request.request, _ROOT_ONLY):

@@ -1,4 +1,4 @@
-"""Calls simulated members, either through their router or over HTTP/2, as the run has drawn."""
+"""Calls a simulated member through its router or over HTTP/2, as the run is configured."""
 
 from __future__ import annotations
 
@@ -18,7 +18,6 @@ Done = Callable[[Status, bytes], None]
 
 
 def call_to(node: Node) -> type[Exchange] | type[ClientCall]:
-    """Return the class that implements calls to this member."""
     return ClientCall if node.around.http2 else Exchange
 
 
@@ -33,7 +32,6 @@ def unary(
     metadata: Mapping[str, str] | None = None,
     timeout_s: float = 0.0,
 ) -> Exchange | ClientCall:
-    """Begin a unary call."""
     responses: list[bytes] = []
     credentials = node.observer.credentials(client)
 

@@ -32,7 +32,7 @@ from kvstore.testing.world.rpc import OK
 TIMEOUT_S: Final = 3.0
 """The client's timeout. A member responds sooner, unless it is dead or paused."""
 DEADLINE_CHANCE: Final = 0.1
-"""Share of the unary calls with a deadline that the server knows of."""
+"""Share of the unary calls that send a deadline to the server."""
 _TIMED_OUT: Final = Status(Code.DEADLINE_EXCEEDED, "Deadline Exceeded")
 _HAS_LEADER: Final = {"hasleader": "true"}
 _CODES: Final = {code.value[0]: code for code in grpc.StatusCode}
@@ -78,7 +78,6 @@ class World:
                 await self._sped_up.wait()
 
     def slow_down(self, pause_factor: float) -> None:
-        """Lengthen the clients' pauses by a factor."""
         self.pause_factor = pause_factor
         self._sped_up.clear()
 
@@ -89,8 +88,6 @@ class World:
 
 
 class Channel:
-    """A client's channel to one member."""
-
     def __init__(self, world: World, client: str, node: Node, random: Random) -> None:
         self.world = world
         self.client = client
@@ -100,7 +97,6 @@ class Channel:
     def unary_unary(
         self, path: str, request_serializer: Any, response_deserializer: Any
     ) -> Callable[..., Awaitable[Any]]:
-        """Return a function that calls one method."""
         world, client, node, random = self.world, self.client, self.node, self._random
 
         async def call(request: Any, timeout: float) -> Any:
@@ -152,13 +148,11 @@ class Channel:
     def stream_stream(
         self, path: str, request_serializer: Any, response_deserializer: Any
     ) -> Callable[..., Call]:
-        """Return a function that opens a stream of one method."""
         return partial(Call, self, path, request_serializer, response_deserializer)
 
     def unary_stream(
         self, path: str, request_serializer: Any, response_deserializer: Any
     ) -> Callable[[Any], Call]:
-        """Return a function that opens a stream of responses to one request."""
 
         def call(request: Any) -> Call:
             opened = Call(self, path, request_serializer, response_deserializer)
@@ -213,7 +207,7 @@ class Call:
             world.aio.call_later(min(timeout, TIMEOUT_S), self._expire)
 
     async def write(self, request: Any) -> None:
-        """Raises asyncio.InvalidStateError when the call has ended."""
+        """Send a request. Raises asyncio.InvalidStateError if the call has ended."""
         if self._exchange.ended:
             raise asyncio.InvalidStateError
         if self._oracle:
@@ -271,7 +265,7 @@ class Call:
                 return
             if self._oracle:
                 self._oracle.check_response(response)
-        except Violation as violation:  # the client's code might swallow it
+        except Violation as violation:  # if it were raised, the client might catch it
             self._world.loop.fail(violation)
         self._messages.append(response)
 

@@ -159,7 +159,6 @@ def _numbers(text: str) -> frozenset[int]:
 
 
 def plans(arguments: Sequence[str]) -> list[Plan]:
-    """Return the plans that a command line selects."""
     return _plans(parser().parse_args(arguments))
 
 
@@ -274,10 +273,10 @@ def run_one(plan: Plan) -> RunResult:
         simulation.run()
     except Violation as violation:
         failure = str(violation)
-    ran = RunResult(plan, simulation.outcome(), failure, time.process_time() - started)
+    result = RunResult(plan, simulation.outcome(), failure, time.process_time() - started)
     del simulation
     gc.collect()
-    return ran
+    return result
 
 
 def run_all(chosen: Iterable[Plan], jobs: int) -> Iterator[RunResult]:
@@ -312,10 +311,10 @@ class _Progress:
         if not self._on:
             return
         done, failed = len(ran), sum(bool(result.failure) for result in ran)
-        full = BAR_WIDTH * done // self._total
-        left = (time.monotonic() - self._started) * (self._total - done) / done
-        bar = "█" * full + "░" * (BAR_WIDTH - full)
-        text = f"\r{bar} {done}/{self._total} seeds, {failed} failed, {left:.0f} s left "
+        filled = BAR_WIDTH * done // self._total
+        left_s = (time.monotonic() - self._started) * (self._total - done) / done
+        bar = "█" * filled + "░" * (BAR_WIDTH - filled)
+        text = f"\r{bar} {done}/{self._total} seeds, {failed} failed, {left_s:.0f} s left "
         sys.stderr.write(text)
         sys.stderr.flush()
 

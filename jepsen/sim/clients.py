@@ -49,7 +49,6 @@ class Client(ABC):
         self._connections: dict[Node, Connection] = {}
 
     async def run(self) -> None:
-        """Run steps until the clients are stopped."""
         while True:
             await self.world.pause(self.random.expovariate(1 / self.think_s))
             if self.world.stopped and not self.keeps_running:
@@ -63,13 +62,13 @@ class Client(ABC):
         """Run one operation through a member. May raise Failed."""
 
     def choose(self) -> Node | None:
-        up = [
+        candidates = [
             node
             for node in self.world.nodes
             if self.may_ask(node)
             and (not node.paused or self.random.random() < PAUSED_MEMBER_CHANCE)
         ]
-        return self.random.choice(up) if up else None
+        return self.random.choice(candidates) if candidates else None
 
     def may_ask(self, node: Node) -> bool:
         return node.serves_all
@@ -82,12 +81,12 @@ class Client(ABC):
         return self._connections[node]
 
     def new_value(self) -> bytes:
-        """Return a value that nobody has written."""
+        """Return a unique value, so that a read identifies the put that wrote it."""
         self._values += 1
         return b"%s/%d" % (self.name.encode(), self._values)
 
     def earlier(self, revision: int, back: int) -> int:
-        """Draw a revision that is less than `back` before `revision`."""
+        """Draw one of the last `back` revisions up to `revision`."""
         return max(revision - self.random.randrange(back), 1)
 
 
@@ -116,7 +115,7 @@ class Watcher(Client):
             prev_kv=self._prev_kv,
             progress_notify=True,
         )
-        loop, random, rested = self.world.loop, self.random, self.world.loop.now
+        loop, random, resumed_at = self.world.loop, self.random, self.world.loop.now
         ask_s = 0.0 if self.world.plan.days else 5 * self.think_s
         stream = connection.watch(create, ask_s=ask_s)
         async with contextlib.aclosing(stream) as responses:
@@ -128,12 +127,12 @@ class Watcher(Client):
                     events = response.events
                     last = events[-1].kv.mod_revision if events else response.header.revision
                     self.next_revision = max(self.next_revision, last + 1)
-                if loop.now > rested:
+                if loop.now > resumed_at:
                     if random.random() < 0.005:
                         self.checks.count("watch left")
                         return
                     await asyncio.sleep(random.expovariate(1 / self.think_s))
-                    rested = loop.now
+                    resumed_at = loop.now
 
     def is_behind(self) -> bool:
         """Return whether the reference history has events that this watcher has not seen."""
@@ -199,15 +198,13 @@ class WorkloadRunner:
         checks.counts[f"{self.name} succeeded"] = sum(op.outcome is Outcome.OK for op in ops)
         for verdict in self._workload.judge(ops):
             if verdict.validity is Validity.INVALID:
-                found = verdict.findings[0]
-                raise Violation(f"checker {verdict.checker}: {found.kind}: {found.text}")
+                finding = verdict.findings[0]
+                raise Violation(f"checker {verdict.checker}: {finding.kind}: {finding.text}")
             if verdict.validity is Validity.UNKNOWN:
                 checks.count(f"history not judged: {verdict.checker}")
 
 
 class Worker(Client):
-    """One client of the shared workload."""
-
     def __init__(self, world: World, number: int, think_s: float, runner: WorkloadRunner) -> None:
         super().__init__(world, f"{runner.name}{number}", think_s)
         self._number = number

@@ -28,7 +28,7 @@ TASKS_PER_CALL: Final = 5
 
 
 class LongRun(Simulation):
-    """A run of `Plan.days`."""
+    """A simulation that lasts `Plan.days` virtual days."""
 
     def __init__(self, plan: Plan) -> None:
         super().__init__(plan)

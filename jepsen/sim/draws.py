@@ -1,4 +1,4 @@
-"""Draws a run's links, machines, flags and bursts, once and from separate random streams."""
+"""Draws a run's configuration: link and machine speeds, member flags and burst sizes."""
 
 from __future__ import annotations
 
@@ -30,7 +30,7 @@ AUTH_CHANCE = 0.25
 CONTENDERS_CHANCE = 0.25
 """Share of the runs with clients of the Lock and Election services."""
 STEPS_S = (0.0003, 0.001, 0.002, 0.005)
-"""CPU times for a step of long work. The least seldom fills a time slice; the most always."""
+"""CPU times to draw for a work step. The lowest rarely fills a time slice; the highest always."""
 MANY_LEASES = 200
 DAYS_TICK_S = 1.0
 MINORITY_FAULTS = ("cut off", "deaf", "mute", "half reached", "dead", "flapping")
@@ -61,7 +61,7 @@ def draw_contenders(plan: Plan) -> int:
     """Return how many clients each of the Lock and Election services gets."""
     if plan.contenders >= 0:
         return plan.contenders
-    # In a run of days, an election takes longer than the contenders' leases last.
+    # Long runs have no contenders: their leases would expire during each Raft election.
     if plan.days or plan.clients >= 0:
         return 0
     random = plan.stream("contenders")
@@ -69,13 +69,12 @@ def draw_contenders(plan: Plan) -> int:
 
 
 def _draw_ordinary(plan: Plan) -> RandomConfig:
-    """Draw the configuration of an ordinary, short run."""
     if plan.stream("large values").random() < LARGE_VALUES_CHANCE:
         return _draw_large(plan)
     choice, sizes = plan.stream("surroundings").choice, plan.stream("sizes").choice
     streams, message_bytes = choice((True, False)), choice((1, 200, 4096, 1 << 20))
     value_bytes = choice((100, 2000, 20_000))
-    # Scale the copy rate with the value size, so that copying a store never takes a minute.
+    # Scale the snapshot copy rate with the value size, so that no copy takes a minute.
     copied_bytes_per_s = choice((math.inf, 500.0, 50.0)) * (value_bytes + 1000)
     return RandomConfig(
         streams=streams,

@@ -23,8 +23,6 @@ STOPPED_S = 10.0
 
 
 class FaultFreeCheck:
-    """Examines a cluster whose faults and clients have ended."""
-
     def __init__(self, loop: Loop, checks: Checks, burster: Burster, slower: float) -> None:
         """`slower` multiplies all time limits."""
         self._slower = slower

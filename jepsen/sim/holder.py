@@ -18,15 +18,13 @@ from kvstore.testing.world.node import Node
 
 TTL_S: Final = 12
 RENEW_EVERY_S: Final = TTL_S / 3
-"""Time between two renewals of each lease."""
 CONCURRENT_GRANTS: Final = 20
-"""Most grants in flight at once."""
 SWITCH_CHANCE: Final = 0.1
 """Chance that the client switches to another member after a round of renewals."""
 
 
 class Holder(Client):
-    """Grants leases until it has enough, and renews all of them. Lost ones are replaced."""
+    """Keeps a fixed number of leases alive, and replaces those that expire."""
 
     def __init__(self, world: World, name: str, leases: int) -> None:
         super().__init__(world, name, 0.1)

@@ -23,7 +23,7 @@ from kvstore.testing.world.loop import Loop, Violation
 from kvstore.testing.world.node import Node
 
 LATE_S: Final = 1.0
-"""Time allowed after the TTL, at the default heartbeat interval."""
+"""How long after its TTL a lease may remain unrevoked, at the default heartbeat interval."""
 ENTRY_S: Final = (0.06, 0.2)
 """Range of the CPU time of one slow entry."""
 ABANDONED: Final = -1
@@ -45,19 +45,19 @@ def check_lease_bounds(loop: Loop, checks: Checks) -> None:
     ttl, slower = leader.min_ttl_s, leader.around.slower
     if not _grant(leader, ttl):
         return
-    through, entry_s = loop.random.choice(members), slower * loop.random.uniform(*ENTRY_S)
+    renewer, entry_s = loop.random.choice(members), slower * loop.random.uniform(*ENTRY_S)
     deadline = loop.now + ttl + slower * LATE_S
     with backlog(leader, int((deadline - loop.now) / entry_s) + 2, entry_s):
         while loop.now < deadline:
-            through.aio.deliver(lambda: _renew(through))
+            renewer.aio.deliver(lambda: _renew(renewer))
             loop.run_until(min(loop.now + ttl / 3, deadline))
-    still_leads = leader.up and leader.lessor.is_primary and through in checks.members()
+    still_leads = leader.up and leader.lessor.is_primary and renewer in checks.members()
     if not still_leads or before != (len(checks.leaders), checks.voters_since):
         return
     if not _is_revoked(leader, ABANDONED):
         raise Violation(f"{leader.name} has not proposed to revoke an expired lease")
     if _is_revoked(leader, RENEWED):
-        raise Violation(f"{leader.name} revokes a lease that {through.name} renewed in time")
+        raise Violation(f"{leader.name} revokes a lease that {renewer.name} renewed in time")
     checks.count("lease bounds checked")
 
 

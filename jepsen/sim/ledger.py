@@ -30,7 +30,7 @@ class Line:
 
     date: str
     commit: str
-    """With ``-dirty`` if the sources had changes that were not committed."""
+    """The short commit hash, with ``-dirty`` appended if there were uncommitted changes."""
     kind: str
     """``faults``, ``days`` (`Plan.days`) or ``mistakes`` (`Plan.mistakes`)."""
     first_seed: int
@@ -41,7 +41,7 @@ class Line:
     findings: int
     """Seeds that failed."""
     processor_minutes: float = 0.0
-    """0 in the ledgers of earlier releases."""
+    """Total CPU time; 0 in ledgers that earlier releases wrote."""
 
 
 def summed(ran: Sequence[RunResult]) -> Line:
@@ -80,11 +80,11 @@ def commit_of(checkout: Path) -> str:
 
 
 def add(ledger: Path, line: Line) -> None:
-    """Append a line, and a header to a new file."""
-    new = not ledger.exists()
+    """Append a row to the ledger. Write the header first if the file is new."""
+    is_new = not ledger.exists()
     with ledger.open("a", newline="") as file:
         writer = csv.writer(file, delimiter="\t", lineterminator="\n")
-        if new:
+        if is_new:
             writer.writerow(field.name for field in fields(Line))
         writer.writerow(astuple(line))
 
@@ -108,12 +108,12 @@ def read(ledger: Path) -> list[Line]:
 
 
 def table(lines: Iterable[Line]) -> str:
-    """Return the sums as Markdown."""
+    """Return a Markdown table of the totals for each kind of run."""
     lines = list(lines)
-    under_faults = sum(line.virtual_hours for line in lines if line.kind != "days") / 24
-    long_runs = sum(line.virtual_hours for line in lines if line.kind == "days") / 24
+    short_days = sum(line.virtual_hours for line in lines if line.kind != "days") / 24
+    long_days = sum(line.virtual_hours for line in lines if line.kind == "days") / 24
     rows = [
-        f"{under_faults:.1f} cluster-days in short runs under faults, and {long_runs:.1f} in long"
+        f"{short_days:.1f} cluster-days in short runs under faults, and {long_days:.1f} in long"
         " runs that are mostly fault-free.",
         "",
         "| Runs | Seeds | Cluster-days | Seeds that failed | Processor minutes | Commits |",

@@ -31,7 +31,7 @@ POLL_S = 0.5
 START_DELAYS_S = (0.0, 0.0, 2.0, 8.0)
 """Possible delays from the request to add a member until its start."""
 EXTRA_STEP_CHANCE = 0.3
-"""Chance that another step follows at once."""
+"""Chance that the operator takes another step without pausing."""
 
 
 class Operator:
@@ -81,7 +81,7 @@ class Operator:
             self._loop.after(POLL_S * self._slower, "operator looks", self._poll)
 
     def _start_due(self) -> None:
-        """Start the due members whose addition has committed, even if its response was lost."""
+        """Start each new member whose delay has passed and whose addition has committed."""
         for member_id in sorted(self._checks.cluster.members.keys() & self._unstarted.keys()):
             name, start_at = self._unstarted[member_id]
             if start_at <= self._loop.now:
@@ -104,18 +104,16 @@ class Operator:
         voters = sorted(info.id for info in cluster.voters())
         learners = sorted(set(cluster.members) - set(voters))
         failed = [node.id for node in self.outages.failed if node.id in cluster.members]
-        kinds: list[Callable[[], None]] = [self._update, self.outages.begin]
+        steps: list[Callable[[], None]] = [self._update, self.outages.begin]
         if len(voters) < MAX_VOTERS:
-            kinds += [lambda: self._add(learner=False)] * 2 + [lambda: self._add(learner=True)]
+            steps += [lambda: self._add(learner=False)] * 2 + [lambda: self._add(learner=True)]
         if learners:
-            kinds += [lambda: self._promote(random.choice(learners))] * 2
+            steps += [lambda: self._promote(random.choice(learners))] * 2
         if failed:
-            kinds += [lambda: self._remove(random.choice(failed))] * 2
+            steps += [lambda: self._remove(random.choice(failed))] * 2
         # Larger clusters shrink more often, so that all sizes occur.
-        kinds += [lambda: self._remove(random.choice(voters + learners))] * (len(voters) // 2)
-        random.choice(kinds)()
-
-    # Changes.
+        steps += [lambda: self._remove(random.choice(voters + learners))] * (len(voters) // 2)
+        random.choice(steps)()
 
     def _add(self, *, learner: bool) -> None:
         self._changes += 1
@@ -162,21 +160,19 @@ class Operator:
         self._changes += 1
         member_id = self._random.choice(sorted(self._checks.cluster.members))
         body = changes.encode_update(member_id, (f"http://update{self._changes}",))
-        counted = self._checks.count
+        count = self._checks.count
 
         def done(result: Result) -> None:
-            counted("member updated" if isinstance(result, bytes) else result.message)
+            count("member updated" if isinstance(result, bytes) else result.message)
 
         try:
             node.propose(Kind.MEMBER_UPDATE, body, done)
         except EtcdError as error:
-            counted(error.message)
-
-    # Proposing.
+            count(error.message)
 
     def _pick_member(self) -> Node | None:
-        up = [node for node in self._checks.nodes if node.serves_all and not node.paused]
-        return self._random.choice(up) if up else None
+        serving = [node for node in self._checks.nodes if node.serves_all and not node.paused]
+        return self._random.choice(serving) if serving else None
 
     def _propose(
         self, kind: Kind, body: bytes, what: str, on_success: Callable[[bytes], None]

@@ -35,9 +35,9 @@ class Minority:
         """Voters that serve and know the present configuration."""
         checks = self._checks
         voters = {info.id for info in checks.cluster.voters()}
-        since = checks.voters_since
+        conf_index = checks.voters_since
         serving = [node for node in checks.members() if node.id in voters and node.published]
-        return [node for node in serving if node.up and node.member.applied_index >= since]
+        return [node for node in serving if node.up and node.member.applied_index >= conf_index]
 
     def _quorum(self) -> int:
         return len(self._checks.cluster.voters()) // 2 + 1
@@ -63,10 +63,10 @@ class Minority:
 
     def _cut(self, node: Node) -> None:
         for other in self._checks.nodes:
-            half = self._kind == "half reached" and self._random.random() < 0.5
-            if other is not node and (half or self._kind in ("cut off", "deaf")):
+            random_cut = self._kind == "half reached" and self._random.random() < 0.5
+            if other is not node and (random_cut or self._kind in ("cut off", "deaf")):
                 self._network.cut(other.id, node.id)
-            if other is not node and (half or self._kind in ("cut off", "mute")):
+            if other is not node and (random_cut or self._kind in ("cut off", "mute")):
                 self._network.cut(node.id, other.id)
 
     def _flap(self, node: Node) -> None:

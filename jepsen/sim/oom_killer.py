@@ -24,7 +24,7 @@ class OomKiller:
         most_bytes: int,
         crash: Callable[[Node, float], None],
     ) -> None:
-        """`most_bytes` is a member's limit, or 0. `crash` kills a member for some seconds."""
+        """`most_bytes` is the memory limit (0: none). `crash(node, down_s)` kills a member."""
         self.stopped = not most_bytes
         self._loop = loop
         self._nodes = nodes

@@ -81,7 +81,6 @@ class Oracle:
     def note_request(
         self, client: str, node: Node, request: Any, *, deadline: bool = False
     ) -> SentRequest:
-        """Note a unary request before it is sent."""
         checks, incarnation = self._checks, node.process.incarnation
         if isinstance(request, rpc_pb2.LeaseRevokeRequest):
             checks.lease_ends[request.ID] = 0.0
@@ -107,9 +106,9 @@ class Oracle:
                     raise Violation(f"a grant was answered {response}, not {request}")
                 checks.lease_ends[response.ID] = sent.began + ttl
             case rpc_pb2.LeaseRevokeRequest(ID=lease):
-                kept = checks.range_at(b"", b"\xff", response.header.revision)
-                if left := [kv.key for kv in kept if kv.lease == lease]:
-                    raise Violation(f"{left} outlived the revocation of lease {lease}")
+                live_kvs = checks.range_at(b"", b"\xff", response.header.revision)
+                if survivors := [kv.key for kv in live_kvs if kv.lease == lease]:
+                    raise Violation(f"{survivors} outlived the revocation of lease {lease}")
             case rpc_pb2.CompactionRequest(revision=revision, physical=True):
                 node = sent.node
                 alive = node.up and node.process.incarnation == sent.incarnation
@@ -126,10 +125,10 @@ class Oracle:
     def _compare(self, sent: SentRequest, response: Any) -> None:
         """Compare a KV response, and the events of a write, with the model's."""
         checks, request, revision = self._checks, sent.request, response.header.revision
-        reads, wrote = isinstance(request, rpc_pb2.RangeRequest), has_written(response)
-        if not reads or not request.serializable:
+        is_read, wrote = isinstance(request, rpc_pb2.RangeRequest), has_written(response)
+        if not is_read or not request.serializable:
             checks.check_revision(revision, sent.floor, wrote=wrote)
-        if reads and 0 < request.revision < sent.compacted:
+        if is_read and 0 < request.revision < sent.compacted:
             raise Violation(
                 f"a read was answered below the compaction at {sent.compacted}: {request}"
             )
@@ -146,8 +145,8 @@ class Oracle:
         if wrote:
             reference.expect_written()
         for put in puts(request):
-            now = reference.written.get(put.key)
-            if now is None or now.value != put.value:
+            stored = reference.written.get(put.key)
+            if stored is None or stored.value != put.value:
                 checks.note_refused(put.key, put.value, "compare failed")
         name = _name(request)
         if isinstance(request, rpc_pb2.TxnRequest):
@@ -155,13 +154,13 @@ class Oracle:
         checks.count(name)
 
     def check_error(self, sent: SentRequest, status: Status) -> None:
-        """Check an error. Raises Violation."""
+        """Raise Violation if the error is unjustified. Record the puts that definitely failed."""
         checks, request, text = self._checks, sent.request, status.message
         checks.count(text)
-        # The server's own timeout means "not applied". A client's deadline leaves that open.
-        late = status.code == Code.DEADLINE_EXCEEDED
+        # A server-side timeout means "not applied". After a client's deadline, it is unknown.
+        timed_out = status.code == Code.DEADLINE_EXCEEDED
         written = [*puts(request)]
-        if text in _DEFINITE_FAILURES or (late and not sent.deadline):
+        if text in _DEFINITE_FAILURES or (timed_out and not sent.deadline):
             for put in written:
                 checks.note_refused(put.key, put.value, text)
         if written and text == LEASE_NOT_FOUND.message:
@@ -200,15 +199,14 @@ class KeepAliveOracle:
             self._checks.count("renewal through a follower")
 
     def check_response(self, response: rpc_pb2.LeaseKeepAliveResponse) -> None:
-        """Check the TTL. Raises Violation."""
         lease, ends = response.ID, self._checks.lease_ends
-        sent, since = self._pending.popleft()
+        sent, sent_at = self._pending.popleft()
         if sent != lease:
             raise Violation(f"the renewal of lease {sent} was answered with lease {lease}")
         if response.TTL > 0:
             self._checks.count("renewal")
             # The renewal happened after it was sent, so the lease lasts at least a TTL from then.
-            ends[lease] = max(ends[lease], since + response.TTL)
+            ends[lease] = max(ends[lease], sent_at + response.TTL)
         elif self._node.loop.now < ends.get(lease, 0.0) - 1.5 * self._node.around.tick_s:
             raise Violation(f"lease {lease} was granted and is not there")
 
@@ -231,7 +229,6 @@ class WatchOracle:
             self._cancelled.add(request.cancel_request.watch_id)
 
     def check_response(self, response: rpc_pb2.WatchResponse) -> None:
-        """Compare a response with the history. Raises Violation."""
         watch_id = response.watch_id
         if response.created and self._pending:
             create = self._pending.popleft()
@@ -271,7 +268,6 @@ class _SingleWatchOracle:
         self._next = create.start_revision
 
     def check_response(self, response: rpc_pb2.WatchResponse) -> None:
-        """Compare a response with the history. Raises Violation."""
         checks, revision = self._checks, response.header.revision
         if response.canceled:
             if not self._next < response.compact_revision <= checks.compacted:
@@ -284,7 +280,7 @@ class _SingleWatchOracle:
             self._compare(last, response.events)
             self._next, self._last_event = last + 1, last
             checks.count("filtered watch" if self._create.filters else "watch response")
-        else:  # all events up to this revision have been sent
+        else:  # a progress notification: all events up to this revision must have been sent
             if revision < self._last_event:
                 raise Violation(f"{self._label} got progress {revision} after {self._last_event}")
             self._compare(revision, ())
@@ -314,6 +310,6 @@ class _SingleWatchOracle:
         if event.type == Event.PUT and event.kv != checks.value_at(key, revision):
             raise Violation(f"{self._label} got {event}")
         before = checks.value_at(key, revision - 1) if self._create.prev_kv else None
-        shown = event.prev_kv if event.HasField("prev_kv") else None
-        if shown != before and (shown or revision - 1 >= checks.compacted):
+        prev_kv = event.prev_kv if event.HasField("prev_kv") else None
+        if prev_kv != before and (prev_kv or revision - 1 >= checks.compacted):
             raise Violation(f"{self._label} got {event}, and before it was {before}")

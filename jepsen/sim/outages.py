@@ -21,7 +21,7 @@ FOREVER_S: Final = 1e9
 
 
 class Outages:
-    """The members that have failed."""
+    """Starts and ends long outages of single members."""
 
     def __init__(self, loop: Loop, checks: Checks, random: Random, slower: float) -> None:
         """`slower` multiplies the durations."""

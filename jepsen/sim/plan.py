@@ -24,13 +24,13 @@ class Plan:
 
     seed: int
     members: int = 0
-    """1 to 7; 0: drawn."""
+    """Cluster size, 1 to 7; 0 draws it from the seed."""
     clients: int = -1
-    """0 to 8; -1: drawn."""
+    """Number of clients, 0 to 8; -1 draws it from the seed."""
     transactors: int = -1
     """0 to 2 clients of many-key requests; -1: drawn."""
     watchers: int = -1
-    """0 to 4; -1: 4."""
+    """Number of watchers, 0 to 4; -1 means 4."""
     workload: str = ""
     """The workload of `jepsen.workloads` that a third of the clients run; "": drawn."""
     chaos_s: float = CHAOS_S

@@ -43,7 +43,7 @@ class RandomClient(Client):
     def __init__(self, world: World, name: str, think_s: float, *, many_keys: bool = False) -> None:
         """`many_keys` selects nested transactions, watches and alarms instead of leases."""
         super().__init__(world, name, think_s)
-        # Frequent renewals coincide with leader changes, checkpoints and expiries.
+        # Some runs renew often, so that renewals race with elections, checkpoints and expiries.
         renewals = world.plan.stream("renewals").choice((6, 6, 60))
         # With rare compactions, a watcher can fall far behind and still catch up.
         compactions = world.plan.stream("compactions").choice((0.1, 2, 4))
@@ -86,8 +86,6 @@ class RandomClient(Client):
             else:
                 await self._watch(node, connection)
 
-    # Keys and values.
-
     async def _send_kv_request(self, node: Node, connection: Connection) -> None:
         op = self._op([*KEYS], self._depth)
         kind = op.WhichOneof("request")
@@ -115,8 +113,8 @@ class RandomClient(Client):
             return rpc_pb2.RequestOp(request_range=self._range())
         if kind == "txn":
             inner = free[: len(free) // 2] if depth < self._depth else free
-            left, free[:] = [*inner], free[len(inner) :]
-            return rpc_pb2.RequestOp(request_txn=self._txn(left, depth - 1))
+            unused, free[:] = [*inner], free[len(inner) :]
+            return rpc_pb2.RequestOp(request_txn=self._txn(unused, depth - 1))
         if kind == "delete":
             delete = rpc_pb2.DeleteRangeRequest(key=FIRST_KEY, range_end=LAST_KEY, prev_kv=True)
             if len(free) < len(KEYS) or random.random() < 0.8:
@@ -149,21 +147,21 @@ class RandomClient(Client):
         random = self.random
         request = rpc_pb2.TxnRequest(compare=[self._compare() for _ in range(random.randrange(3))])
         for branch in (request.success, request.failure):
-            left = [*free]
-            branch.extend(self._op(left, depth) for _ in range(random.randint(1, 4)))
+            unused = [*free]
+            branch.extend(self._op(unused, depth) for _ in range(random.randint(1, 4)))
         return request
 
     def _compare(self) -> Compare:
         """Draw a compare whose operand is close to the key's current state."""
         key, result = self.random.choice(KEYS), self.random.choice(_RESULTS)
-        seen = self.checks.value_at(key, self.checks.floor) or KeyValue()
+        current = self.checks.value_at(key, self.checks.floor) or KeyValue()
         compare = Compare(key=key, result=result)
         if self.random.random() < 0.2:
             compare.range_end = LAST_KEY
         if self.random.random() < 0.5:
-            compare.target, compare.version = Compare.VERSION, seen.version
+            compare.target, compare.version = Compare.VERSION, current.version
         else:
-            compare.target, compare.mod_revision = Compare.MOD, seen.mod_revision
+            compare.target, compare.mod_revision = Compare.MOD, current.mod_revision
         return compare
 
     async def _watch(self, node: Node, connection: Connection) -> None:
@@ -178,8 +176,6 @@ class RandomClient(Client):
             async with asyncio.timeout(WATCH_S), contextlib.aclosing(connection.watch(create)) as s:
                 async for _ in s:
                     pass
-
-    # Leases and the store.
 
     async def _grant(self, node: Node, connection: Connection) -> None:
         lease, ttl = self.random.getrandbits(62) + 1, self.random.randint(1, MAX_TTL_S)

@@ -19,7 +19,7 @@ from jepsen.sim.plan import DAY_S, Plan
 from kvstore.testing.kinds import steps
 
 Fails = Callable[[Plan], "Failed | None"]
-"""Run a plan; None when it keeps all promises."""
+"""A function that runs a plan, and returns its failure or None."""
 
 
 class Failed(NamedTuple):
@@ -62,7 +62,7 @@ def _smaller(plan: Plan, failed: Failed) -> Iterator[Plan]:
         yield replace(plan, watchers=watchers)
     if contenders := draw_contenders(plan):
         yield replace(plan, contenders=0)
-        plan = replace(plan, contenders=contenders)  # or setting `clients` would remove them
+        plan = replace(plan, contenders=contenders)  # pin them: setting `clients` would drop them
     for clients in (0, 1, 2, 4):
         if plan.clients < 0 or clients < plan.clients:
             yield replace(plan, clients=clients)
@@ -72,9 +72,9 @@ def _smaller(plan: Plan, failed: Failed) -> Iterator[Plan]:
     for kind in KINDS:
         if kind not in plan.without:
             yield replace(plan, without=plan.without | {kind})
-    left = [number for number in range(1, failed.faults + 1) if number not in plan.skip]
-    size = len(left) // 2
+    remaining = [number for number in range(1, failed.faults + 1) if number not in plan.skip]
+    size = len(remaining) // 2
     while size:
-        for start in range(0, len(left), size):
-            yield replace(plan, skip=plan.skip | set(left[start : start + size]))
+        for start in range(0, len(remaining), size):
+            yield replace(plan, skip=plan.skip | set(remaining[start : start + size]))
         size //= 2

@@ -136,8 +136,8 @@ class Administrator(Client):
             "UserDelete": {"name": user},
         }
         if name in ("UserAdd", "UserChangePassword"):
-            anybody, password = random.choice((ROOT, *USERS)), random.choice(PASSWORDS)
-            fields[name] = {"name": anybody, "password": password}
+            any_user, password = random.choice((ROOT, *USERS)), random.choice(PASSWORDS)
+            fields[name] = {"name": any_user, "password": password}
         return name, find_rpc(f"Auth/{name}").request(**fields.get(name, {}))
 
 

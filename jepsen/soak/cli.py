@@ -54,7 +54,7 @@ def main(arguments: Sequence[str]) -> int:
     directory = options.out or Path(tempfile.mkdtemp(prefix="soak-"))
     try:
         directory.mkdir(parents=True, exist_ok=True)
-        tempfile.TemporaryFile(dir=directory).close()  # it may exist and be read-only
+        tempfile.TemporaryFile(dir=directory).close()  # an existing directory may be read-only
         if any(path.is_dir() or path.name == "summary.txt" for path in directory.iterdir()):
             # Rounds overwrite and delete files, so use a new subdirectory.
             directory = Path(tempfile.mkdtemp(prefix="soak-", dir=directory))
@@ -112,11 +112,11 @@ def totals(done: Sequence[RoundResult]) -> str:
     """Count runs, seeds and power cuts, and how the rounds ended."""
     lines = []
     for kind, unit in UNITS.items():
-        own = [result for result in done if result.round.kind == kind]
-        ended = Counter(result.ended for result in own)
+        of_kind = [result for result in done if result.round.kind == kind]
+        ended = Counter(result.ended for result in of_kind)
         counts = ", ".join(f"{n} {how}" for how, n in sorted(ended.items())) or "none"
         lines.append(
-            f"{kind}: {sum(result.round.amount for result in own)} {unit}; rounds: {counts}"
+            f"{kind}: {sum(result.round.amount for result in of_kind)} {unit}; rounds: {counts}"
         )
     seeds = [str(result.round.seed) for result in done if result.round.kind == "chaos"]
     lines.append(f"chaos seeds: {' '.join(dict.fromkeys(seeds)) or 'none'}")

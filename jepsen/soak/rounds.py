@@ -93,10 +93,10 @@ def rounds(
     cuts = 0
     mixes = _mixes(random, faults)
     for number in count():
-        own = seed + number
+        round_seed = seed + number
         for size in SIZES:
-            yield _chaos(own, size, next(mixes), directory, chaos_s)
-        first = own * SIM_SEEDS
+            yield _chaos(round_seed, size, next(mixes), directory, chaos_s)
+        first = round_seed * SIM_SEEDS
         words = ("sim", f"--seeds={SIM_SEEDS}", f"--start={first}")
         yield Round(
             "sim", first, (*_PYTHON, *words), directory / f"sim-{first}", 60.0, (), SIM_SEEDS
@@ -104,16 +104,16 @@ def rounds(
         if power and cuts < MAX_CUTS:
             cuts += CUTS
             members = f"--size={random.choice(SIZES)}"
-            cutting = ("power", f"--cuts={CUTS}", f"--seed={own}", members)
-            folder = directory / f"power-{own}"
-            yield Round("power", own, (*_PYTHON, *cutting), folder, 120.0, (), CUTS)
+            power_args = ("power", f"--cuts={CUTS}", f"--seed={round_seed}", members)
+            folder = directory / f"power-{round_seed}"
+            yield Round("power", round_seed, (*_PYTHON, *power_args), folder, 120.0, (), CUTS)
 
 
 def _mixes(random: Random, faults: Sequence[str]) -> Iterator[tuple[str, ...]]:
     while True:
         yield tuple(faults)
-        some = random.randint(min(FEWEST_FAULTS, len(faults)), min(MOST_FAULTS, len(faults)))
-        yield tuple(random.sample(list(faults), some))
+        size = random.randint(min(FEWEST_FAULTS, len(faults)), min(MOST_FAULTS, len(faults)))
+        yield tuple(random.sample(list(faults), size))
 
 
 def _chaos(seed: int, size: int, faults: Sequence[str], directory: Path, seconds: float) -> Round:

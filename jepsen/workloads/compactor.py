@@ -42,7 +42,7 @@ class Compactor:
         return self._workload.random.randint(min(self.compacted + 1, self.head), self.head)
 
     async def step(self, client: int, connection: Connection) -> None:
-        """Compact if it is time to."""
+        """Send a compaction request if one is due and the run allows it."""
         workload, random = self._workload, self._workload.random
         now_s = workload.recorder.now() / NS_PER_S
         if self._due_s is None:

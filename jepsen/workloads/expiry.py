@@ -54,7 +54,7 @@ class Expiry(Workload):
 async def _abandon(connection: Connection, op: Op) -> None:
     grant = await connection.call("grant", ID=int(op.key), TTL=TTL_S)
     await connection.call("put", key=_key(op), lease=grant.ID)
-    # A follower can acknowledge a grant before the leader has started its TTL, but not a renewal.
+    # Renew, so the TTL has surely started: a follower may acknowledge the grant before that.
     await connection.renew(grant.ID)
     op.result = [grant.TTL, grant.header.raft_term]
 

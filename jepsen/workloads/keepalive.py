@@ -19,7 +19,7 @@ from jepsen.workloads.base import Workload
 TTLS_S: Final = (2, 3)
 STEADY_HOLDERS: Final = 4
 LATE_HOLDERS: Final = 16
-"""Many holders renew late, since a renewal races with a revocation for only a few milliseconds."""
+"""Number of holders that renew late. Many are needed: the race with expiry lasts milliseconds."""
 HOLD_S: Final = (8.0, 16.0)
 """Range of the time after which a holder abandons its lease."""
 PAUSE_S: Final = 0.3
@@ -27,7 +27,7 @@ PAUSE_S: Final = 0.3
 LATE_S: Final = (0.05, 0.05, 0.1, 0.5)
 """How late a renewal may be: the intervals at which servers look for expired leases."""
 PATIENCE_S: Final = 0.5
-"""A holder tries another member after this time."""
+"""How long a holder waits for a renewal before it tries another member."""
 
 
 class KeepAlive(Workload):
@@ -61,7 +61,7 @@ class KeepAlive(Workload):
         await self.stop()
 
     def other_than(self, member: Connection) -> Connection:
-        """Draw another member that answers, if there is one."""
+        """Draw a different, responsive member, or return `member` if there is none."""
         others = [c for c in self._connections if c.name != member.name and not c.silent]
         return self.random.choice(others or [member])
 

@@ -21,9 +21,8 @@ PODS = "kube/pods/"
 EVENTS = kube.LEASED
 ALL = "kube/"
 CACHE_PREFIXES = (PODS, EVENTS, PODS, ALL)
-"""The key prefix of each cache."""
 OBJECTS = 25
-"""Enough objects to fill more than one page."""
+"""Number of pod keys: enough to fill more than one page of a list."""
 PAGE = 10
 EVENT_TTL_S = 5
 EVENTS_PER_LEASE = 20
@@ -34,7 +33,6 @@ RELIST_CHANCE = 0.15
 PAUSE_CHANCE, MAX_PAUSE_S = 0.2, 6.0
 """Chance and longest duration of a pause after a stream ends, so that a compaction can overtake."""
 PROGRESS_EVERY_S = 0.5
-"""Time between two requests for progress."""
 RETRY_S = 0.1
 FINISH_S = 60.0
 """How long caches may take to reach the last write after everything was healed."""
@@ -62,8 +60,6 @@ class Kube(Workload):
         """(client, key) -> mod_revision as that client knows it; 0: not there."""
         self._leases: dict[int, _Lease] = {}
 
-    # Writers.
-
     async def step(self, client: int, connection: Connection) -> None:
         self._count += 1
         if self.random.random() < 0.2:
@@ -81,11 +77,11 @@ class Kube(Workload):
         await self.recorder.op(op, lambda o: _write(o, connection))
         if op.outcome is Outcome.OK:
             gone = op.f == "delete" and op.result[0]
-            found = op.revision if op.result[0] else op.result[1]
-            self._known[client, key] = 0 if gone else found
+            mod_revision = op.revision if op.result[0] else op.result[1]
+            self._known[client, key] = 0 if gone else mod_revision
 
     async def _event(self, client: int, connection: Connection) -> None:
-        number = self._count  # other clients increment the counter during this step
+        number = self._count  # copy it, since other clients increment it during this step
         lease = self._leases.get(client)
         if lease is None or lease.events >= EVENTS_PER_LEASE:
             try:
@@ -100,15 +96,13 @@ class Kube(Workload):
         if op.outcome is not Outcome.OK:
             del self._leases[client]
 
-    # Caches.
-
     async def begin(self, connections: Sequence[Connection]) -> None:
         for number, prefix in enumerate(CACHE_PREFIXES):
             cache = _Cache(self, FIRST_CACHE + number, prefix, connections)
             self._tasks.append(asyncio.create_task(cache.follow()))
 
     def finished(self, revision: int) -> bool:
-        """Whether a cache at a revision has seen everything."""
+        """Return whether a cache at this revision has seen the run's last write."""
         return bool(self._last) and revision >= self._last
 
     async def end(self, connections: Sequence[Connection]) -> None:
@@ -223,7 +217,7 @@ class _Cache:
             prev_kv=True,
             progress_notify=True,
         )
-        left = self._workload.random.randint(FEWEST_RESPONSES, MOST_RESPONSES)
+        responses_left = self._workload.random.randint(FEWEST_RESPONSES, MOST_RESPONSES)
         try:
             async for response in connection.watch(create, ask_s=PROGRESS_EVERY_S):
                 if response.canceled:
@@ -232,10 +226,10 @@ class _Cache:
                     continue
                 events = [event_record(event) for event in response.events]
                 op.result.append([response.header.revision, events])
-                seen = events[-1][0] if events else response.header.revision
-                self._revision = max(self._revision, seen)
-                left -= 1
-                if not left or self._workload.finished(self._revision):
+                reached = events[-1][0] if events else response.header.revision
+                self._revision = max(self._revision, reached)
+                responses_left -= 1
+                if not responses_left or self._workload.finished(self._revision):
                     break
         except Failed as failure:
             op.error = str(failure)

@@ -40,13 +40,13 @@ class Lease(Workload):
             await asyncio.sleep(self.random.uniform(0.5, TTL_S * 1.5))
             f = "look"
         op = blank(client, self.name, f, str(lease), TTL_S, connection.name)
-        work = {"renew": self._renew, "look": self._read_key, "revoke": self._revoke}[f]
-        await self.recorder.op(op, lambda o: work(o, connection))
+        action = {"renew": self._renew, "look": self._read_key, "revoke": self._revoke}[f]
+        await self.recorder.op(op, lambda o: action(o, connection))
         gone = (f == "look" and op.result is False) or (f == "renew" and op.result == 0)
         if gone or f == "revoke":
             if self.random.random() < 0.5:  # check that the lease stays gone
-                again = blank(client, self.name, "look", str(lease), None, connection.name)
-                await self.recorder.op(again, lambda o: self._read_key(o, connection))
+                recheck = blank(client, self.name, "look", str(lease), None, connection.name)
+                await self.recorder.op(recheck, lambda o: self._read_key(o, connection))
             del self._held[client]
 
     async def _grant(self, client: int, connection: Connection) -> None:
@@ -118,7 +118,7 @@ class Lock(Workload):
             return
         if self.random.random() < 0.7:
             if self.random.random() < 0.1:
-                await asyncio.sleep(LOCK_TTL_S * 1.5)  # the holder was paused: its lock may be gone
+                await asyncio.sleep(LOCK_TTL_S * 1.5)  # simulate a pause that outlasts the lease
             value = hold.create_revision
             op = blank(client, self.name, "guarded_write", hold.name, value, connection.name)
             await self.recorder.op(op, lambda o: self._write(o, hold, connection))
@@ -139,7 +139,7 @@ class Lock(Workload):
             compare=[rpc_pb2.Compare(key=key, target=rpc_pb2.Compare.CREATE, create_revision=0)],
             success=[rpc_pb2.RequestOp(request_put=put)],
         )
-        mine = response.header.revision
+        own_revision = response.header.revision
         while True:
             owners = await connection.call(
                 "range",
@@ -149,15 +149,15 @@ class Lock(Workload):
                 sort_order=rpc_pb2.RangeRequest.ASCEND,
                 limit=1,
             )
-            if not owners.kvs or owners.kvs[0].create_revision > mine:
+            if not owners.kvs or owners.kvs[0].create_revision > own_revision:
                 raise Failed(Outcome.FAIL, "the lease ran out while waiting")
             if owners.kvs[0].key == key:
                 break
             if await connection.renew(granted.ID) == 0:
                 raise Failed(Outcome.FAIL, "the lease ran out while waiting")
             await asyncio.sleep(0.1)
-        op.result, op.revision = [key.decode(), mine], mine
-        self._held[client] = _Hold(op.key, key, granted.ID, mine)
+        op.result, op.revision = [key.decode(), own_revision], own_revision
+        self._held[client] = _Hold(op.key, key, granted.ID, own_revision)
 
     async def _write(self, op: Op, hold: _Hold, connection: Connection) -> None:
         guard = rpc_pb2.Compare(

@@ -21,14 +21,13 @@ from kvstore.api import errors
 MAX_ITEMS: Final = 30
 """The most items that wait for their next write at once."""
 WRITE_SHARE: Final = 0.25
-"""Share of the steps that write."""
 PAUSES_S: Final = (0, 0, 0, 0, 1, 15)
 """Pauses between an item's writes. Long pauses let the item span restarts and snapshots."""
 PATIENCE_S: Final = 2.0
 _LOCAL_IN_KVSTORE: Final = ("Lease/LeaseLeases",)
-"""A member that cannot reach a leader answers from its own state (LSE-19)."""
+"""RPCs that a kvstore member answers from local state if it cannot reach a leader (LSE-19)."""
 _LOCAL_IN_ETCD: Final = (*_LOCAL_IN_KVSTORE, "Lease/LeaseTimeToLive", "Cluster/MemberList")
-"""A deposed leader still answers for leases, and etcd 3.4 has no linearizable MemberList."""
+"""RPCs that etcd may answer from local state: leases on a deposed leader, MemberList in 3.4."""
 _NOT_FOUND: Final = (
     errors.LEASE_NOT_FOUND.message,
     errors.USER_NOT_FOUND.message,
@@ -39,7 +38,7 @@ _BARRIER: Final = b"metadata-barrier"
 
 @dataclass(slots=True)
 class _ItemPlan:
-    """An item, and the writes that are still to come: f, path and request of each."""
+    """An item, and its remaining writes as (operation name, path, request)."""
 
     item: Item
     writes: list[tuple[str, str, Request]]
@@ -71,8 +70,8 @@ class Metadata(Workload):
         if random.random() < WRITE_SHARE and (plan := self._next_plan()):
             await self._advance(calls, plan)
             return
-        resting = [plan.item for plan in self._waiting if plan.due]
-        items = self._recent if random.random() < 0.7 else resting
+        idle_items = [plan.item for plan in self._waiting if plan.due]
+        items = self._recent if random.random() < 0.7 else idle_items
         if items and random.random() < 0.4:
             await calls.get(random.choice(items))
             return
@@ -88,7 +87,7 @@ class Metadata(Workload):
                 await self._on_other_member(calls).list_members()
 
     def _on_other_member(self, calls: _Calls) -> _Calls:
-        """Draw another member that answers, if there is one."""
+        """Return `calls` redirected to a different, responsive member, if there is one."""
         others = [c for c in self._connections if c.name != calls.member.name and not c.silent]
         return replace(calls, member=self.random.choice(others or [calls.member]))
 
@@ -109,7 +108,7 @@ class Metadata(Workload):
         return _ItemPlan(item, writes, self.random.choice(PAUSES_S))
 
     async def _advance(self, calls: _Calls, plan: _ItemPlan) -> None:
-        """Do an item's next write. Only its deletion is ever repeated."""
+        """Send an item's next write. After a failure, skip to its deletion, which is retried."""
         item, (f, path, request) = plan.item, plan.writes[0]
         op = await calls.write(f, path, request, item.ttl if request is item.create else 0)
         if op.outcome is Outcome.OK:
@@ -126,7 +125,7 @@ class Metadata(Workload):
             await self._read_back(calls, item, listed=path == item.path)
 
     async def _read_back(self, writer: _Calls, item: Item, *, listed: bool) -> None:
-        """Read at once through another member, which may not have applied the write yet."""
+        """Read the item through another member, which may not have applied the write yet."""
         calls = self._on_other_member(writer)
         if listed and self.random.random() < 0.7:
             await calls.list_all(item.path.partition("/")[0], self._prefix)
@@ -214,7 +213,7 @@ def _auth_revision(response: Any) -> int:
 
 
 def _members(response: Any) -> list[str]:
-    """Each member is two items, so that neither its id nor a former role can come back."""
+    """Return two items per member, its id and its role, so that the checker tracks both."""
     return [
         f"{MEMBER}/{member.ID:x}{role}"
         for member in response.members

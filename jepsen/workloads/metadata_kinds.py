@@ -27,7 +27,7 @@ class Item:
     delete: Request
     get: Request
     parts: Callable[[Any], Iterable[str] | None]
-    """Takes the parts from the response to `get`. None means that the item does not exist."""
+    """Extracts the item's parts from the response to `get`; returns None if it does not exist."""
     ttl: int = 0
 
 
@@ -85,7 +85,6 @@ LISTINGS: Final[dict[str, tuple[str, Callable[[Any], Iterable[str]]]]] = {
 
 
 def ttl_part(ttl: int) -> str:
-    """Return the name of the part that stands for a granted TTL."""
     return f"ttl={ttl}"
 
 

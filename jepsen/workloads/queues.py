@@ -23,7 +23,7 @@ from kvstore.pb.election_pb2 import LeaderKey
 from kvstore.pb.kv_pb2 import KeyValue
 
 TTLS_S: Final = (2, 3, 4)
-"""Leases are never renewed. The TTLs differ, so that waiters expire behind a cut-off holder."""
+"""TTLs of the never-renewed leases. They differ, so waiters expire behind an isolated holder."""
 LEAVES_AT_ONCE: Final = 0.7
 """Share of the holders that release at once, so that the queue moves on while a member lags. The
 others release in their next step, through any member."""
@@ -157,7 +157,7 @@ class _Contenders(Workload):
         return await calls.run(grant, ID=lease, TTL=self.random.choice(ttls_s))
 
     async def _leave(self, calls: _Calls, joined: Op) -> None:
-        if not joined.result:  # a call that failed may have left its key
+        if not joined.result:  # even a failed call may have queued its key
             await calls.revoke(joined.key)
             return
         if self.random.random() < REVOKES_A_WAITER:

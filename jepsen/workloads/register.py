@@ -29,7 +29,7 @@ class Register(Workload):
 
     async def step(self, client: int, connection: Connection) -> None:
         self._count += 1
-        number = self._count  # other clients increment the counter during this step
+        number = self._count  # copy it, since other clients increment it during this step
         generation = number // (KEYS * OPS_PER_KEY)
         key = f"register/{generation}/{self.random.randrange(KEYS)}"
         f = self.random.choice(("read", "read", "write", "cas"))
@@ -40,11 +40,11 @@ class Register(Workload):
             op = blank(client, self.name, "write", key, number, connection.name)
             await self.recorder.op(op, lambda o: self._write(o, connection))
         else:
-            seen = blank(client, self.name, "read", key, None, connection.name)
-            await self.recorder.op(seen, lambda o: self._read(o, connection))
-            expected = seen.result[0] if seen.result else None
+            read = blank(client, self.name, "read", key, None, connection.name)
+            await self.recorder.op(read, lambda o: self._read(o, connection))
+            expected = read.result[0] if read.result else None
             if isinstance(expected, str):
-                return  # no client wrote this value, and the recorded read already shows that
+                return  # a corrupt value; the checkers will report the recorded read
             value = [expected, number]
             op = blank(client, self.name, "cas", key, value, connection.name)
             await self.recorder.op(op, lambda o: self._cas(o, connection))

@@ -24,7 +24,7 @@ _BOUNDS: Final = tuple(f"{end}_{of}_revision" for end in ("min", "max") for of i
 
 
 class Draws:
-    """The requests for a new prefix. The caller keeps `state` up to date."""
+    """Draws requests under a new, random prefix. The caller keeps `state` up to date."""
 
     def __init__(self, random: Random, *, is_kvstore: bool) -> None:
         self.prefix = f"requests/{random.getrandbits(48):012x}/"
@@ -117,10 +117,10 @@ class Draws:
         """Draw a transaction that writes only keys in `free`, and none twice (TXN-09)."""
         fields = {"compare": [self._compare() for _ in range(self._random.choice((0, 1, 1, 2, 3)))]}
         for branch in ("success", "failure"):
-            left = [*free]
-            # Without any operation, etcd would answer from local state (TXN-22).
+            unused = [*free]
+            # Never leave both branches empty, or etcd would answer from local state (TXN-22).
             count = self._random.randint(branch == "success", 2 + depth)
-            fields[branch] = [self._op(left, depth) for _ in range(count)]
+            fields[branch] = [self._op(unused, depth) for _ in range(count)]
         return fields
 
     def _op(self, free: list[bytes], depth: int) -> Fields:
@@ -132,7 +132,7 @@ class Draws:
         if free and self._chance(0.2):
             return {"request_delete_range": self._delete(free)}
         fields = self._range() | self._order_and_bounds()
-        # If such a read fails, etcd's other members still apply the writes (etcd issue 18667).
+        # Not for etcd: if a historical read fails, its other members still write (issue 18667).
         if self._is_kvstore and self._chance(0.15):
             fields["revision"] = self._read_revision()
         return {"request_range": fields}
@@ -152,21 +152,21 @@ class Draws:
         """Draw a creation, an update or a deletion as kube-apiserver sends it."""
         key = self._random.choice(self._keys)
         current = self.state.live.get(key, KeyValue()).mod_revision
-        seen = self._random.choice((current, current, 0, self._past_revision()))
+        guard = self._random.choice((current, current, 0, self._past_revision()))
         write = {"request_put": self._put(key) | {"prev_kv": False}}
-        if seen and self._chance(0.3):
+        if guard and self._chance(0.3):
             write = {"request_delete_range": {"key": key}}
         return {
-            "compare": [{"key": key, "target": Compare.MOD, "mod_revision": seen}],
+            "compare": [{"key": key, "target": Compare.MOD, "mod_revision": guard}],
             "success": [write],
-            "failure": [{"request_range": {"key": key}}] if seen else [],
+            "failure": [{"request_range": {"key": key}}] if guard else [],
         }
 
     def _read_revision(self) -> int:
         return FUTURE if self._chance(0.07) else self._past_revision()
 
     def _past_revision(self) -> int:
-        """Draw the revision of a change or the one before, mostly too recent to be compacted."""
+        """Draw a revision at or just before a change. Prefer recent, probably uncompacted ones."""
         changes = self.state.changes[-3:] if self._chance(0.7) else self.state.changes
         return max(self._random.choice(changes) - self._chance(0.5), 1)
 

@@ -71,20 +71,20 @@ class Requests(Workload):
             for connection in [*connections]:
                 await self._request(client, connection, draws, ("range", draws.whole))
 
-        left, self._active, self._read_only = self._active + self._read_only, [], []
-        await asyncio.gather(*(finish(*each) for each in enumerate(left, LAST_CLIENT)))
+        prefixes, self._active, self._read_only = self._active + self._read_only, [], []
+        await asyncio.gather(*(finish(*each) for each in enumerate(prefixes, LAST_CLIENT)))
 
     def judge(self, ops: Sequence[Op]) -> list[Verdict]:
         return [check_requests(ops)]
 
     async def _clear(self, client: int, connection: Connection, draws: Draws) -> bool:
-        """Revoke a lease, or delete the keys if none is left. Returns whether all is gone."""
-        ask = partial(self._request, client, connection, draws)
+        """Revoke one lease, or delete the keys if none is left. Return True once deleted."""
+        send = partial(self._request, client, connection, draws)
         if not draws.state.leases:
-            return await ask(("delete", draws.whole | {"prev_kv": True}))
-        if await ask(("revoke", {"ID": draws.state.leases[0]})):
-            # No key may have gone before the revision of the revocation.
-            await ask(("range", draws.whole | {"revision": draws.state.revision - 1}))
+            return await send(("delete", draws.whole | {"prev_kv": True}))
+        if await send(("revoke", {"ID": draws.state.leases[0]})):
+            # Check that the lease's keys still existed just before the revocation.
+            await send(("range", draws.whole | {"revision": draws.state.revision - 1}))
         return False
 
     async def _request(

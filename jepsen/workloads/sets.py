@@ -72,8 +72,8 @@ class Bank(Workload):
             op = blank(client, self.name, "read", "", None, connection.name)
             await self.recorder.op(op, lambda o: self._read(o, connection))
             return
-        one, other = self.random.sample(range(ACCOUNTS), 2)
-        value = [one, other, self.random.randint(1, 20)]
+        source, target = self.random.sample(range(ACCOUNTS), 2)
+        value = [source, target, self.random.randint(1, 20)]
         op = blank(client, self.name, "transfer", "", value, connection.name)
         await self.recorder.op(op, lambda o: self._transfer(o, connection))
 
@@ -90,8 +90,8 @@ class Bank(Workload):
             raise Failed(Outcome.FAIL, str(failure)) from None  # nothing was written yet
         accounts = {kv.key: kv for kv in response.kvs}
         keys = [_account(source), _account(target)]
-        left, right = (int(accounts[key].value) for key in keys)
-        if left < amount:
+        from_balance, to_balance = (int(accounts[key].value) for key in keys)
+        if from_balance < amount:
             raise Failed(Outcome.FAIL, "not enough money")
         guards = [
             rpc_pb2.Compare(
@@ -99,7 +99,7 @@ class Bank(Workload):
             )
             for key in keys
         ]
-        puts = [_put(source, left - amount), _put(target, right + amount)]
+        puts = [_put(source, from_balance - amount), _put(target, to_balance + amount)]
         response = await connection.call("txn", compare=guards, success=puts)
         op.result, op.revision = bool(response.succeeded), response.header.revision
 

@@ -22,7 +22,7 @@ PREFIX = "watch/"
 LAST = "watch/~last"
 RETRY_S = 0.1
 PADDING = b"." * 4096
-"""Makes a value large. The history leaves it out."""
+"""A suffix that makes a value large. It is stripped from the recorded history."""
 FINISH_S = 60.0
 """How long watchers may take to see the last write after everything was healed."""
 
@@ -146,8 +146,8 @@ class Watch(Writers):
                 events = [event_record(event) for event in response.events]
                 op.result.append([response.header.revision, events])
                 op.value[1]["times"].append(self.recorder.now())
-                shown = events[-1][0] if events else response.header.revision
-                next_revision = max(next_revision, shown + 1)
+                reached = events[-1][0] if events else response.header.revision
+                next_revision = max(next_revision, reached + 1)
                 if events and events[-1][2] == LAST:
                     return next_revision, True
         except Failed:
@@ -182,13 +182,13 @@ def _text(data: bytes) -> str:
 def event_record(event: kv_pb2.Event) -> list[Any]:
     """Convert an event to its form in a history (see `checkers.watch`)."""
     kv = event.kv
-    put = event.type == kv_pb2.Event.PUT
+    is_put = event.type == kv_pb2.Event.PUT
     previous = _text(event.prev_kv.value) if event.HasField("prev_kv") else None
     return [
         kv.mod_revision,
-        "PUT" if put else "DELETE",
+        "PUT" if is_put else "DELETE",
         _text(kv.key),
-        _text(kv.value) if put else None,
+        _text(kv.value) if is_put else None,
         kv.version,
         kv.create_revision,
         previous,

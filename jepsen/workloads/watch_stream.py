@@ -22,7 +22,7 @@ WHOLE_STREAM: Final = -1
 
 @dataclass(slots=True)
 class Watched:
-    """One watch that has not ended."""
+    """An open watch, and the revision that it has reached."""
 
     op: Op
     details: Details
@@ -57,7 +57,6 @@ class WatchStream:
         return bool(self._ended) and not self.live and not self._pending
 
     def create(self, create: rpc_pb2.WatchCreateRequest) -> rpc_pb2.WatchRequest:
-        """Note a new watch, and return the request for it."""
         details = Details(
             end=(create.range_end or create.key + b"\0").decode(),
             filters=[(PUT, DELETE)[kind] for kind in create.filters],

@@ -1,4 +1,4 @@
-"""Watches of every form, while the history is compacted under them.
+"""A workload that opens all kinds of watches while it compacts the history.
 
 There are three kinds of streams:
 
@@ -103,15 +103,13 @@ class Watchers(Writers):
             for watched in stream.awaiting(revision):
                 watched.details.awaited = revision
 
-    # The requests of each kind of stream.
-
     async def _brief(self, stream: WatchStream) -> _Requests:
         random = self.random
         for _ in range(random.randint(1, 5)):
             yield stream.create(self._draw(self._draw_start(), one_key=random.random() < 0.35))
-        asks = random.random() < 0.4
+        asks_progress = random.random() < 0.4
         for _ in range(4):
-            if asks:
+            if asks_progress:
                 yield PROGRESS
             await asyncio.sleep(random.uniform(0, 0.25))
             if len(stream.live) > 1 and random.random() < 0.4:
@@ -120,7 +118,7 @@ class Watchers(Writers):
     async def _slow(self, stream: WatchStream) -> _Requests:
         for _ in range(SLOW_WATCHES):
             yield stream.create(self._draw(0, one_key=True))
-        for _ in range(self.random.choice((0, 8))):  # These arrive while the buffers fill.
+        for _ in range(self.random.choice((0, 8))):  # request progress while the buffers fill
             await asyncio.sleep(POLL_S)
             yield PROGRESS
         await asyncio.sleep(SLOW_EVERY_S / 2)
@@ -168,8 +166,6 @@ class Watchers(Writers):
 
     def _key(self, number: int) -> bytes:
         return f"{self.prefix}{number}".encode()
-
-    # How streams are read.
 
     async def _keep_lasting(self, connections: Sequence[Connection]) -> None:
         """Keep two watches open on every member: one from now, and one from the far future."""

@@ -87,7 +87,7 @@ IN_EVERY_RUN = (
     *("kill-in-defragment", "kill-in-compact", "kill-in-change", "kill-in-snapshot"),
     *("lag-follower", "stall-leader", "wake-leader", "replace-failing"),
 )
-"""A default run has no time for every kind. It has these, and draws the others."""
+"""The faults that every default run includes. It draws others as time allows."""
 
 PROGRAM_MIX = defaults(Mix.PROGRAM)
 """The default mix for a command: the whole catalogue except rollback, which discards data."""
@@ -97,7 +97,7 @@ KUBERNETES_MIX = (
     *(name for name, kind in kubernetes_kinds.KINDS.items() if kind.mixes & Mix.KUBERNETES),
     *("kill-leader", "pause", "slow", apiserver.RestartApiserver.name),
 )
-"""The default mix with ``--kubernetes``: what a client of kube-apiserver can feel."""
+"""The default mix with ``--kubernetes``: the faults that affect a client of kube-apiserver."""
 ONLY_KUBERNETES: dict[str, type[Fault]] = {
     apiserver.RestartApiserver.name: apiserver.RestartApiserver,
     **{name: k for name, k in catalogue.ON_KUBERNETES.items() if name not in catalogue.SCRIPTED},
@@ -106,11 +106,11 @@ ONLY_KUBERNETES: dict[str, type[Fault]] = {
 ALL_FAULTS: Mapping[str, type[Fault]] = ChainMap(
     FAULTS, {**catalogue.SCRIPTED, members.Rejoin.name: members.Rejoin, **ONLY_KUBERNETES}
 )
-"""Includes faults that a caller adds to `FAULTS`."""
+"""Every fault by name. As a live view, it includes faults that a caller adds to `FAULTS`."""
 FOR_PROGRAMS: Mapping[str, type[Fault]] = ChainMap(catalogue.SCRIPTED, ALL_FAULTS)  # type: ignore[arg-type]
-"""The same names. A program gets the catalogue's kill and pause, as in the simulation."""
+"""`ALL_FAULTS` for testing a program. Kill and pause are the catalogue's, as in the simulation."""
 FOR_CONTROLLERS: Mapping[str, type[Fault]] = ChainMap(catalogue.ON_KUBERNETES, FOR_PROGRAMS)  # type: ignore[arg-type]
-"""The same names with ``--kubernetes``."""
+"""`FOR_PROGRAMS`, with the variants of the faults that ``--kubernetes`` uses."""
 
 
 def cluster_options(kinds: Iterable[type[Fault]]) -> dict[str, Any]:

@@ -1,4 +1,4 @@
-"""Kill a member in the middle of a request's work.
+"""Faults that kill a member while it is processing a request.
 
 These faults aim from outside, so they work on any server. They time one request, and kill at a
 drawn moment of the next. The missing answer proves that the work was in progress.
@@ -101,15 +101,15 @@ class KillInChange(KillAtWork):
         return super().begin()
 
     def request(self, done: Done) -> tuple[str, Message]:
-        if (listed := membership.id_of(self.cluster, self._learner)) is not None:
+        if (member_id := membership.id_of(self.cluster, self._learner)) is not None:
             done.detail = "a removal"
-            return "Cluster/MemberRemove", rpc_pb2.MemberRemoveRequest(ID=listed)
+            return "Cluster/MemberRemove", rpc_pb2.MemberRemoveRequest(ID=member_id)
         done.detail, url = "an addition", self.cluster.members[self._learner].peer_url
         return "Cluster/MemberAdd", rpc_pb2.MemberAddRequest(peerURLs=[url], isLearner=True)
 
     def end(self, done: Done) -> None:
         super().end(done)
         with changes.must_complete(self.cluster):
-            # The victim's log may hold the change, so only its restart settles the outcome.
+            # The change may be in the victim's log, and can still commit after its restart.
             self.cluster.wait_ready(timeout_s=membership.CHANGE_S)
             membership.unlist(self.cluster, self._learner, membership.CHANGE_S)

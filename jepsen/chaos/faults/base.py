@@ -1,4 +1,4 @@
-"""The interface of a fault: begin, end, and a count that proves its effect.
+"""The base class of faults. Each begins, ends, and counts its hits to prove an effect.
 
 `begin` and `end` run in a worker thread, as they wait for processes. `Fault.prepare` can change how
 members start; once they run, `Fault.available` tells whether the fault is possible.
@@ -39,13 +39,13 @@ class Resource(Flag):
     CLIENT_LINKS = auto()
     PEER_LINKS = auto()
     PROCESSES = auto()
-    """This includes the members' disks, and the member list."""
+    """The members' processes and disks, and the member list."""
     ALL = STORE | CLIENT_LINKS | PEER_LINKS | PROCESSES
 
 
 @dataclass(slots=True)
 class Done:
-    """What a fault did.
+    """The result of one fault injection.
 
     Attributes:
         effect: counts what was hit. 0 means that the fault tested nothing.
@@ -63,7 +63,7 @@ class Done:
 
 
 class NothingToHit(Exception):
-    """The clients have nothing that a fault needs, such as a lease."""
+    """The fault has no target: for example, no client holds a lease."""
 
 
 class NoLeader(NotInTime):
@@ -108,7 +108,6 @@ class Fault(ABC):
         self.used = ""
         """The name of the member that the program under test is calling, if there is a program."""
         self.stopped: Callable[[], bool] = lambda: False
-        """Returns whether the run is over."""
 
     @classmethod  # noqa: B027 - most faults need nothing
     def prepare(cls, cluster: Cluster, stack: ExitStack) -> None:
@@ -124,7 +123,7 @@ class Fault(ABC):
         """Inject the fault. May raise whatever `Cluster` raises: then it did not happen."""
 
     def awaits_hit(self) -> bool:
-        """Return whether the fault is in force but has yet to meet a call. It then lasts longer."""
+        """Return whether the fault has not affected any call yet, and so should be held longer."""
         return False
 
     def end(self, done: Done) -> None:  # noqa: B027 - many faults have nothing to end
@@ -134,10 +133,8 @@ class Fault(ABC):
         """Stop the fault's threads and helper processes, without healing members. Called after
         `end`, or from another thread during `begin` or `end` if the run is interrupted."""
 
-    # Shared by several faults.
-
     def hits(self, *numbers: int) -> Done:
-        """Name the targets before acting on them. An exit of a target is then no finding."""
+        """Declare the targets before acting on them, so that their exits are not reported."""
         self.hit = self.names(numbers)
         return Done(list(self.hit))
 
@@ -148,7 +145,7 @@ class Fault(ABC):
         return [i for i in self.cluster.numbers if self.cluster.members[i].running]
 
     def felt(self, number: int) -> int:
-        """Return `number` if that member leads, or else the member that the program calls."""
+        """Return a target that the program notices: `number` if it leads, else the one in use."""
         used = [i for i in self.up() if self.cluster.members[i].name == self.used]
         return used[0] if used and number != self.cluster.leader_now() else number
 
@@ -167,7 +164,6 @@ class Fault(ABC):
         return self.leader() if self.random.random() < 0.5 else self.random.choice(self.up())
 
     def start_ended(self, *numbers: int) -> None:
-        """Start each of the given members that is not running."""
         for number in numbers:
             if not self.cluster.members[number].running:
                 self.cluster.start(number, wait=False)
@@ -180,7 +176,7 @@ class Fault(ABC):
         return False
 
     def serves_or_ends(self, number: int, timeout_s: float) -> str:
-        """Wait until a started member serves or ends; return which."""
+        """Wait until a started member serves or exits, and describe what happened."""
         try:
             self.cluster.wait_ready(number, timeout_s=timeout_s)
         except MemberEnded:
@@ -191,7 +187,7 @@ class Fault(ABC):
 
 
 class Excuse:
-    """Excuses errors that a member logs from now on, as a fault causes them."""
+    """Marks a section of a member's log, starting now, in which errors are expected."""
 
     def __init__(self, cluster: Cluster, number: int) -> None:
         self._path = cluster.members[number].log_path
@@ -199,7 +195,7 @@ class Excuse:
         self._start = self._path.stat().st_size
 
     def text(self) -> str:
-        """Return what the member has logged since."""
+        """Return what the member has logged since the section began."""
         return self._path.read_bytes()[self._start :].decode(errors="replace")
 
     def ends(self, done: Done) -> None:
@@ -213,7 +209,6 @@ def runs_kvstore(cluster: Cluster) -> bool:
 
 
 def all_running(cluster: Cluster) -> bool:
-    """Return whether every member that belongs to the cluster has a process."""
     return all(cluster.members[number].running for number in cluster.numbers)
 
 

@@ -1,4 +1,4 @@
-"""Runs the kinds of `kvstore.testing`'s catalogue as faults of chaos."""
+"""Adapts the fault kinds of `kvstore.testing` to the `Fault` interface."""
 
 from __future__ import annotations
 
@@ -65,7 +65,7 @@ class Scripted(Fault):
         finally:
             self._injection.heal()
         done.effect, done.detail = self._injection.hits, self._injection.detail
-        if self.kind.reach is Reach.DATA:  # its snapshot and backup would fill the disk
+        if self.kind.reach is Reach.DATA:  # delete its snapshots and backups, to save disk space
             for snapshot in self.cluster.directory.glob("snapshot-*.db"):
                 snapshot.unlink()
             for backup in self.cluster.directory.glob("backup-*"):

@@ -19,7 +19,7 @@ _CRASH: Final = re.compile(r"Traceback \(most recent|^goroutine \d+ ", re.MULTIL
 
 @contextlib.contextmanager
 def must_complete(cluster: Cluster) -> Iterator[None]:
-    """Raise ChangeStuck for a change that the cluster had a quorum and the full time for."""
+    """Turn a timeout into ChangeStuck if a quorum was running for all of `CHANGE_S`."""
     began = time.monotonic()
     try:
         yield

@@ -56,9 +56,9 @@ class ClientSlow(ClientFault):
         return super().available(cluster) or cannot_delay(cluster)
 
     def change(self) -> Done:
-        chosen = self.minority()
-        self.set_links([pair for i in chosen for pair in self._to(i)], slow)
-        return Done(self.names(chosen))
+        victims = self.minority()
+        self.set_links([pair for i in victims for pair in self._to(i)], slow)
+        return Done(self.names(victims))
 
 
 class ClientReset(ClientFault):

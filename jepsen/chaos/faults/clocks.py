@@ -37,7 +37,7 @@ class WallClock(Fault):
         return shim.missing(cluster)
 
     def begin(self) -> Done:
-        victim = self.leader_or_any()  # leases depend on the leader
+        victim = self.leader_or_any()  # prefer the leader, since it expires the leases
         self._shim = shim.Shim(self.cluster.members[victim])
         self._before = self._shim.clock_hits
         return Done(self.names([victim]), self.move())

@@ -30,15 +30,15 @@ from kvstore.testing.members import probes
 
 SYNC_DELAY_S = (0.02, 0.5)
 END_S = 10.0
-"""How long a member under load may run until it meets the failure."""
+"""How long to wait for a member under load to exit after its disk fails."""
 MANY_FAILURES = 50
 """Failed syncs that a member cannot have survived by chance. A few syncs may fail without harm
 (copies of the backend), but none of the log."""
 MAX_LARGE_VALUES = 40
 DISK_BYTES = 1 << 30
-"""The disk must not fill up by itself, and etcd keeps up to six log files of 64 MB."""
+"""Size of the member's own disk. It must hold etcd's six 64 MB log files without filling up."""
 BACKING_BYTES = DISK_BYTES + (16 << 20)
-"""Enough memory for the whole image, so that only the file system can be full."""
+"""Memory that backs the disk image. It is larger, so that only the file system can fill up."""
 LARGE_BYTES = 1_000_000
 NOISE_WRITERS = 2
 NOISE_BYTES = 1 << 20
@@ -55,7 +55,7 @@ _SYNCS = r"^etcd_disk_wal_fsync_duration_seconds_(count|sum)(?:\{[^}]*\})? (\S+)
 
 
 class SyncTime(NamedTuple):
-    """Number of syncs of a member's log and their total seconds."""
+    """The count and total duration of a member's WAL fsyncs."""
 
     number: float
     seconds: float
@@ -74,14 +74,14 @@ def slowed(times: Sequence[tuple[SyncTime, SyncTime]]) -> tuple[int, str]:
         Total milliseconds, 0 if nothing is proven, and a description.
     """
     both = [(before, during) for before, during in times if before.number > 0 and during.number > 0]
-    fewest = min(sum(b.number for b, _ in both), sum(u.number for _, u in both))
-    if fewest < MIN_SYNCS:
-        return 0, f"nothing proven: {fewest:g} syncs are too few to measure the disk's speed"
+    sync_count = min(sum(b.number for b, _ in both), sum(u.number for _, u in both))
+    if sync_count < MIN_SYNCS:
+        return 0, f"nothing proven: {sync_count:g} syncs are too few to measure the disk's speed"
     took_s = sum(during.seconds for _, during in both)
-    as_before_s = sum(during.number * before.seconds / before.number for before, during in both)
-    if took_s < MIN_RATIO * as_before_s or took_s <= 0.0:
-        return 0, f"nothing proven: syncs took {took_s:.3f} s, {as_before_s:.3f} s expected"
-    longer_ms = max(1, round((took_s - as_before_s) * 1000))
+    expected_s = sum(during.number * before.seconds / before.number for before, during in both)
+    if took_s < MIN_RATIO * expected_s or took_s <= 0.0:
+        return 0, f"nothing proven: syncs took {took_s:.3f} s, {expected_s:.3f} s expected"
+    longer_ms = max(1, round((took_s - expected_s) * 1000))
     return longer_ms, f"syncs took {longer_ms} ms longer in total than at the earlier speed"
 
 
@@ -117,7 +117,7 @@ class SlowDisk(Fault):
 
     def _write(self, path: Path) -> None:
         noise = bytes(NOISE_BYTES)
-        with contextlib.suppress(OSError):  # the noise just ends if the disk fills up
+        with contextlib.suppress(OSError):  # stop writing if the disk fills up
             descriptor = os.open(path, os.O_WRONLY | os.O_CREAT | os.O_DSYNC, 0o600)
             try:
                 while not self._stop.is_set():
@@ -131,13 +131,13 @@ class SlowDisk(Fault):
 
     def _syncs(self, numbers: Sequence[int]) -> dict[int, SyncTime]:
         """Return members' syncs since their start. Members that do not answer are left out."""
-        found = {}
+        sync_times = {}
         for number in numbers:
             with contextlib.suppress(OSError, KeyError, ValueError):
                 text = probes.metrics(self.cluster, number, METRICS_S).decode()
                 values = dict(re.findall(_SYNCS, text, re.MULTILINE))
-                found[number] = SyncTime(float(values["count"]), float(values["sum"]))
-        return found
+                sync_times[number] = SyncTime(float(values["count"]), float(values["sum"]))
+        return sync_times
 
     def end(self, done: Done) -> None:
         after = self._syncs(list(self._before))
@@ -245,13 +245,13 @@ class FullDisk(Call):
         self._excuse = Excuse(self.cluster, self._victim)
         self._ballast = self.cluster.members[self._victim].data_dir.parent / "ballast"
         done = self.hits(self._victim)
-        filled = _fill(self._ballast)
+        filled_bytes = _fill(self._ballast)
         self._write_until_exit()
-        done.detail = f"{filled >> 20} MiB of ballast"
+        done.detail = f"{filled_bytes >> 20} MiB of ballast"
         return done
 
     def _write_until_exit(self) -> None:
-        """Write large values until the member ends. Small ones may still fit into its file."""
+        """Write large values until the member exits. Small ones may fit in preallocated space."""
         member = self.cluster.members[self._victim]
         for _ in range(MAX_LARGE_VALUES):
             if not member.running:

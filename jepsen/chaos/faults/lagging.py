@@ -1,4 +1,4 @@
-"""Episodes in which a follower falls so far behind that it needs a snapshot."""
+"""Faults that leave a follower so far behind that it needs a snapshot."""
 
 from __future__ import annotations
 
@@ -22,11 +22,11 @@ from kvstore.testing import Cluster, NotInTime, wait_until
 from kvstore.testing.members import membership, probes
 
 CUT_OFF_S: Final = 7.0
-"""Longer than a member lets a request wait, so clients also see its time-outs."""
+"""How long the follower is isolated. It exceeds the request timeout, so clients see timeouts."""
 LOG_RETENTION_S: Final = 1.5
-"""A leader may keep its log for a follower that it has heard from within this time."""
+"""How long a leader may retain log entries for a follower that has gone silent."""
 COMMIT_S: Final = 0.3
-"""Time in which a member writes to its database what it has applied."""
+"""How long to wait for a member to commit its applied entries to the backend."""
 INSTALL_S: Final = 0.03
 """Mean time from the first byte of a snapshot to the kill."""
 FLOOD_S: Final = 60.0
@@ -65,7 +65,7 @@ class _Episode(LinkFault):
         return self.hits(self.victim)
 
     def leave_behind(self, done: Done, cut_off_s: float) -> None:
-        """Write until the others have dropped what the follower lacks, and then heal its links."""
+        """Write until the leader has compacted its log past the follower, then heal the links."""
         put = Rpcs(self.cluster.channel(self._leader))["KV/Put"]
         request = rpc_pb2.PutRequest(key=b"chaos/flood")
         target_index = self._last_index() + _kept_entries(self.cluster) + PIPELINE
@@ -97,7 +97,7 @@ class LagFollower(_Episode):
 
     def __init__(self, cluster: Cluster, random: Random) -> None:
         super().__init__(cluster, random)
-        # A compaction ends the follower's watches. Without one, they must go on after the snapshot.
+        # Usually forbid compactions, which would cancel the watches that must survive a snapshot.
         self._needs_history = random.random() < 0.75
 
     def end(self, done: Done) -> None:

@@ -1,4 +1,4 @@
-"""Episodes in which a leader is replaced, and does not know it."""
+"""Faults that depose a leader without its knowledge."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ from kvstore.testing import Cluster, Link, NotInTime, wait_until
 from kvstore.testing.members import probes
 
 STALLED_S: Final = 5.0
-"""Longer than the workloads' leases, so they expire by the old leader's clock."""
+"""How long the leader stalls. It exceeds the workloads' TTLs, so leases expire on its clock."""
 ELECTION_S: Final = 1.2
 LEADERS: Final = 4
 VOTE_DELAY_S: Final = 0.04
@@ -31,7 +31,7 @@ class _Episode(LinkFault):
         return fewer_than_three(cluster) or super().available(cluster)
 
     def is_replaced(self, leader: int, timeout_s: float) -> bool:
-        """Wait until another member leads."""
+        """Return whether another member becomes leader within `timeout_s`."""
         others = [i for i in self.up() if i != leader]
         with contextlib.suppress(NotInTime):
             return wait_until(

@@ -48,7 +48,7 @@ class LinkFault(Fault):
         self.set_links(self._changed, Link.heal)
 
     def set_links(self, pairs: Collection[tuple[int, int]], change: Callable[[Link], None]) -> None:
-        """Change directed links until `end`, which leaves the links of other faults alone."""
+        """Apply `change` to these directed links, and remember them so that `end` heals them."""
         assert self.cluster.links is not None
         self._changed.update(pairs)
         self.cluster.links.change(pairs, change)
@@ -88,9 +88,9 @@ class PartitionHalves(LinkFault):
     def change(self) -> Done:
         members = self.cluster.numbers
         self.random.shuffle(members)
-        small = members[: len(members) // 2]
-        self.set_links(self.around(*small), cut)
-        return Done(self.names(small))
+        minority = members[: len(members) // 2]
+        self.set_links(self.around(*minority), cut)
+        return Done(self.names(minority))
 
 
 class IsolateLeader(LinkFault):
@@ -134,13 +134,13 @@ class PartitionRing(LinkFault):
         neighbours = {(order[i], order[(i + 1) % count]) for i in range(count)}
         if count == 3:
             neighbours.discard((order[0], order[1]))
-        missing = [
+        cut_pairs = [
             (a, b)
             for a in order
             for b in order
             if a != b and (a, b) not in neighbours and (b, a) not in neighbours
         ]
-        self.set_links(missing, cut)
+        self.set_links(cut_pairs, cut)
         return Done(self.names(order))
 
 

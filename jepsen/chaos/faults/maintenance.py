@@ -57,7 +57,7 @@ class Compact(Call):
         number = self.random.choice(self.up() or self.cluster.numbers)
         done = Done(self.names([number]))
         with contextlib.suppress(grpc.RpcError):
-            for behind in (self.random.randrange(200), 0):  # a client may have compacted further
+            for behind in (self.random.randrange(200), 0):  # retry at the head if already compacted
                 revision = max(self.cluster.status(number).header.revision - behind, 1)
                 done.detail = f"at {revision}"
                 if self.call(number, "KV/Compact", rpc_pb2.CompactionRequest(revision=revision)):

@@ -55,7 +55,7 @@ class AddMember(Fault):
         self._added = changes.spare_member(self.cluster)
         done = Done(self.names([self._added]))
         changes.replace(self.cluster, self._added, done, learner=True)
-        self.hits(self._added)  # an earlier exit of the new member is a finding
+        self.hits(self._added)  # only now, so that an exit while joining is reported
         done.effect = 1
         return done
 
@@ -182,21 +182,21 @@ class Rejoin(Fault):
     def end(self, done: Done) -> None:
         cluster, member = self.cluster, self.cluster.members[self._victim]
         others = [cluster.members[n].own_endpoint for n in cluster.numbers if n != self._victim]
-        variables = {"ETCD_JOIN_REPLACE": "true"}
+        join_env = {"ETCD_JOIN_REPLACE": "true"}
         if tls := cluster.tls:
             others = [f"https://{endpoint}" for endpoint in others]
             files = {"CACERT": tls.cacert, "CERT": tls.cert, "KEY": tls.key}
-            variables |= {f"ETCD_JOIN_{name}": path for name, path in files.items() if path}
-        variables["ETCD_JOIN"] = ",".join(others)
+            join_env |= {f"ETCD_JOIN_{name}": path for name, path in files.items() if path}
+        join_env["ETCD_JOIN"] = ",".join(others)
         if cluster.root_password:
-            variables["ETCD_JOIN_USER"] = f"root:{cluster.root_password}"
+            join_env["ETCD_JOIN_USER"] = f"root:{cluster.root_password}"
         membership.wipe(cluster, self._victim)
-        usual, member.environment = member.environment, member.environment | variables
+        saved_env, member.environment = member.environment, member.environment | join_env
         try:
             cluster.start(self._victim, wait=False)
             time.sleep(self.random.uniform(0.0, JOIN_S))
             member.kill()
             cluster.start(self._victim, timeout_s=membership.CHANGE_S)
         finally:
-            member.environment = usual
+            member.environment = saved_env
         done.effect += 1

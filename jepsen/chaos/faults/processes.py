@@ -84,14 +84,14 @@ class Terminate(Fault):
         done = self.hits(self._victim)
         try:
             code = self.cluster.stop(self._victim, EXIT_S)
-            wrong = "" if code in GRACEFUL else f"ended with {code} at SIGTERM"
+            problem = "" if code in GRACEFUL else f"ended with {code} at SIGTERM"
         except NotInTime:
-            # This raises too if a wrapper keeps signals from the server, which is then not blamed.
+            # If a wrapper script blocks signals, `kill` raises too, and the server is not blamed.
             self.cluster.members[self._victim].kill()
-            wrong = f"still ran {EXIT_S:g} s after SIGTERM"
+            problem = f"still ran {EXIT_S:g} s after SIGTERM"
         done.effect = 1
-        if wrong:
-            done.findings.append(Finding("no graceful end", f"{done.targets[0]} {wrong}"))
+        if problem:
+            done.findings.append(Finding("no graceful end", f"{done.targets[0]} {problem}"))
         return done
 
     def end(self, done: Done) -> None:

@@ -53,7 +53,7 @@ def install(cluster: Cluster) -> None:
 
 
 def copy_to(member: Member, founder: Member) -> None:
-    """Make a member that is added later start with the library, if the founders do."""
+    """Preload the library into a new member, if the initial member `founder` has it."""
     if Shim.has(founder):
         _preload(member)
 

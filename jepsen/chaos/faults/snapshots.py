@@ -51,8 +51,8 @@ class SnapshotRestore(Call):
         done = Done(self.names([number]))
         # Ask the same member: a snapshot holds its own state, and others may be ahead (MNT-25).
         request = rpc_pb2.RangeRequest(key=b"health")
-        least: Any = self.call(number, "KV/Range", request)
-        if least is None:
+        prior_read: Any = self.call(number, "KV/Range", request)
+        if prior_read is None:
             return done
         folder = Path(tempfile.mkdtemp(prefix="restored-", dir=self.cluster.directory))
         try:
@@ -64,7 +64,7 @@ class SnapshotRestore(Call):
                     done.effect = done.checked = 1
                     done.findings.append(Finding("snapshot cannot be restored", str(refused)))
                 else:
-                    self._compare(single, least.header.revision, done)
+                    self._compare(single, prior_read.header.revision, done)
         finally:
             if not done.findings:
                 shutil.rmtree(folder)
@@ -79,18 +79,18 @@ class SnapshotRestore(Call):
         return None
 
     def _save(self, number: int, path: Path) -> None:
-        """Raises grpc.RpcError."""
+        """Download a member's snapshot to `path`. Raises grpc.RpcError."""
         call = Rpcs(self.cluster.channel(number))["Maintenance/Snapshot"]
         with path.open("wb") as file:
             for response in call(rpc_pb2.SnapshotRequest(), timeout=TIMEOUT_S):
                 file.write(response.blob)
 
-    def _compare(self, single: Cluster, least: int, done: Done) -> None:
+    def _compare(self, single: Cluster, min_revision: int, done: Done) -> None:
         revision = single.status(0, timeout_s=TIMEOUT_S).header.revision
         done.effect = done.checked = 1
         done.detail = f"revision {revision}"
-        if revision < least:
-            text = f"a snapshot asked for at revision {least} ends at {revision}"
+        if revision < min_revision:
+            text = f"a snapshot asked for at revision {min_revision} ends at {revision}"
             done.findings.append(Finding("snapshot lacks acknowledged writes", text))
             return
         version = self.cluster.status(self.up()[0], timeout_s=TIMEOUT_S).version
@@ -126,7 +126,7 @@ def restore(single: Cluster, snapshot: Path) -> None:
         f"--initial-advertise-peer-urls={member.peer_url}",
     ]
     try:
-        done = subprocess.run(
+        process = subprocess.run(
             command,
             env=child_environment(),
             capture_output=True,
@@ -136,8 +136,8 @@ def restore(single: Cluster, snapshot: Path) -> None:
         )
     except subprocess.TimeoutExpired as error:
         raise NotInTime(f"the restore took longer than {TIMEOUT_S:g} s") from error
-    if done.returncode:
-        raise _classify(f"restore failed: {done.stderr.strip()[-300:]}", done.stderr)
+    if process.returncode:
+        raise _classify(f"restore failed: {process.stderr.strip()[-300:]}", process.stderr)
     try:
         single.start(timeout_s=TIMEOUT_S)
     except MemberEnded as ended:

@@ -24,7 +24,7 @@ from kvstore.system import needs_linux, procfs
 from kvstore.testing import Cluster, NotInTime, wait_until
 
 STALL_S: Final = 1000.0
-"""A delay that outlasts its fault."""
+"""An fsync delay so long that the fsync blocks until the fault ends."""
 _ATTACH_S: Final = 10.0
 
 
@@ -133,7 +133,7 @@ class _Syncs:
         try:
             self._strace.wait(_ATTACH_S)
         except subprocess.TimeoutExpired:
-            self._strace.kill()  # then the kernel detaches it
+            self._strace.kill()  # the kernel detaches a dead tracer
             self._strace.wait()
 
 

@@ -1,4 +1,4 @@
-"""Episodes in which several directories start under other peer URLs."""
+"""Episodes in which several members restart, or are cloned, with different peer URLs."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ async def new_addresses(site: Site) -> None:
     swap = len(before) > 1 and site.chance()
     _move(site, before, [*before[1:], before[0]] if swap else [site.new_host() for _ in before])
     all_are_new = not swap and len(before) == len(site.members)
-    if all_are_new or site.chance():  # if all URLs are new, only this flag can name them
+    if all_are_new or site.chance():  # if all URLs are new, peers need this flag to find them
         for host in site.members:
             set_flags(host, initial_cluster=initial_cluster(site.members))
     everyone = site.members
@@ -42,8 +42,8 @@ async def new_addresses(site: Site) -> None:
 
 def _move(site: Site, before: list[Host], after: list[Host]) -> None:
     """Move the directory and name of each host in `before` to its counterpart in `after`."""
-    loads = [(host.mount(site.truth.new_directory()), host.command) for host in before]
-    for host, (directory, command) in zip(after, loads, strict=True):
+    setups = [(host.mount(site.truth.new_directory()), host.command) for host in before]
+    for host, (directory, command) in zip(after, setups, strict=True):
         host.mount(directory)
         host.command = command
         set_flags(
@@ -58,7 +58,7 @@ def _move(site: Site, before: list[Host], after: list[Host]) -> None:
 async def cloned_majority(site: Site) -> None:
     """Clones of a majority reach the other members, which are cut off from the originals."""
     await grow_to(site, 3)
-    if len(site.members) % 2 == 0:  # with an even size, the other half could admit the clones
+    if len(site.members) % 2 == 0:  # in an even-sized cluster, the rest could admit the clones
         await upkeep.join(site)
     await site.settle()
     await asyncio.sleep(1.0)  # until all databases have stored each member's last start

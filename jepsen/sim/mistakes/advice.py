@@ -16,7 +16,7 @@ ADVICE_WAIT_S: Final = 12.0
 STEPS_FOR_A_MEMBER: Final = 2
 
 _NEEDS_QUORUM: Final = re.compile(r"--join-replace|kvstore member ")
-_DESTROYS: Final = re.compile(r"\b(empty|remove|delete|wipe) (its|the|this|or)\b")
+_DESTRUCTIVE_ADVICE: Final = re.compile(r"\b(empty|remove|delete|wipe) (its|the|this|or)\b")
 _FORMER_URLS: Final = re.compile(r"restart it with --initial-advertise-peer-urls=(\S+)")
 _ABANDONED: Final = re.compile(r"abandoned, run `kvstore member remove (\w+)`")
 _LOG_END: Final = re.compile(r"log ends at term (\d+), index (\d+)")
@@ -31,14 +31,14 @@ async def follow(site: Site) -> None:
     for _ in range(STEPS_FOR_A_MEMBER * len(site.members)):
         if await _all_serve(site):
             break
-        idle = [host for host in site.members if not _works(host)]
-        if not await _take_any_step(site, site.shuffled(idle)):
-            messages = " ".join(f"{host.name} says: {host.advice or 'nothing'}." for host in idle)
+        down = [host for host in site.members if not _is_healthy(host)]
+        if not await _follow_first_advice(site, site.shuffled(down)):
+            messages = " ".join(f"{host.name} says: {host.advice or 'nothing'}." for host in down)
             raise Violation(f"wrong advice: none names a step. {messages}")
     await site.settle()
 
 
-def _works(host: Host) -> bool:
+def _is_healthy(host: Host) -> bool:
     return host.serves and bool(host.parts.member.raft.leader)
 
 
@@ -48,17 +48,17 @@ async def _all_serve(site: Site) -> bool:
         for host in site.members:
             host.start()
         await asyncio.sleep(ADVICE_WAIT_S / 4)  # until a leader without a quorum has stepped down
-        await site.until(lambda: all(map(_works, site.members)), ADVICE_WAIT_S * 3 / 4)
+        await site.until(lambda: all(map(_is_healthy, site.members)), ADVICE_WAIT_S * 3 / 4)
         if all(host.runs for host in site.members):
             break
-    return all(map(_works, site.members))
+    return all(map(_is_healthy, site.members))
 
 
-async def _take_any_step(site: Site, idle: list[Host]) -> bool:
-    has_quorum = any([await site.write(host) for host in site.members if _works(host)])
-    for host in idle:
+async def _follow_first_advice(site: Site, down: list[Host]) -> bool:
+    has_quorum = any([await site.write(host) for host in site.members if _is_healthy(host)])
+    for host in down:
         _check(host, has_quorum=has_quorum)
-    for host in idle:
+    for host in down:
         if "--join-replace" in host.advice:
             site.truth.count("advice: replace")
             await replace(site, host)
@@ -79,7 +79,7 @@ async def _take_any_step(site: Site, idle: list[Host]) -> bool:
             host.kill()
             set_flags(host, initial_advertise_peer_urls=tuple(former[1].split(",")))
         elif "--force-new-cluster" in host.advice:
-            await _force(site, host)
+            await _force_new_cluster(site, host)
         else:
             continue
         return True
@@ -92,7 +92,7 @@ def _has_old_urls(site: Site, host: Host) -> bool:
 
 def _check(host: Host, *, has_quorum: bool) -> None:
     text = host.advice
-    if _DESTROYS.search(text):
+    if _DESTRUCTIVE_ADVICE.search(text):
         raise Violation(f"wrong advice: {host.name} would destroy data: {text}")
     if _NEEDS_QUORUM.search(text) and not has_quorum:
         raise Violation(f"wrong advice: {host.name} needs a quorum, and there is none: {text}")
@@ -107,14 +107,14 @@ async def replace(site: Site, host: Host) -> None:
     set_flags(host, join=site.join_flag(host))
 
 
-async def _force(site: Site, adviser: Host) -> None:
+async def _force_new_cluster(site: Site, adviser: Host) -> None:
     site.truth.count("advice: force")
-    ends = {host: found for host in site.members if (found := _LOG_END.search(host.advice))}
-    if not ends:
+    log_ends = {host: found for host in site.members if (found := _LOG_END.search(host.advice))}
+    if not log_ends:
         raise Violation(f"wrong advice: nobody says who has the newest data: {adviser.advice}")
-    chosen = max(ends, key=lambda host: tuple(map(int, ends[host].groups())))
+    chosen = max(log_ends, key=lambda host: tuple(map(int, log_ends[host].groups())))
     if "data you want to keep" in adviser.advice:
-        chosen = site.random.choice(list(ends))
+        chosen = site.random.choice(list(log_ends))
     others, before = [host for host in site.members if host is not chosen], chosen.directory.cluster
     for host in site.members:
         host.kill()

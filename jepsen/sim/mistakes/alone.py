@@ -1,4 +1,4 @@
-"""Episodes in which a member believes that it is the whole cluster, and so could serve alone."""
+"""Episodes in which a member wrongly believes that it is the cluster's only member."""
 
 from __future__ import annotations
 
@@ -40,7 +40,7 @@ async def _found_beside_newcomers(site: Site, host: Host) -> None:
 
 
 async def first_member_alone(site: Site) -> None:
-    """The founder of a grown cluster starts on an empty disk, or on a clone from before it grew."""
+    """A cluster grows from one member, which then starts on an empty disk or an early clone."""
     plan_new_cluster(site, 1)
     [host] = site.members
     await _found_beside_newcomers(site, host)
@@ -51,22 +51,22 @@ async def first_member_alone(site: Site) -> None:
     await grow_to(site, 3)
     await site.settle()
     await asyncio.sleep(1.0)  # until all databases have stored the directory incarnations
-    way = site.random.choice(("empty", "copy", "overtaking copy", "copy elsewhere"))
-    wrong = site.new_host(host.command.name) if way == "copy elsewhere" else host
-    wrong.mount(site.truth.new_directory() if way == "empty" else clone)
-    if way == "copy elsewhere":
-        set_flags(wrong, join=site.join_flag(wrong))
-    if way == "overtaking copy":  # while it is isolated, it may serve alone
+    variant = site.random.choice(("empty", "copy", "overtaking copy", "copy elsewhere"))
+    impostor = site.new_host(host.command.name) if variant == "copy elsewhere" else host
+    impostor.mount(site.truth.new_directory() if variant == "empty" else clone)
+    if variant == "copy elsewhere":
+        set_flags(impostor, join=site.join_flag(impostor))
+    if variant == "overtaking copy":  # while it is isolated, it may serve alone
         site.isolate([host])
         for _ in range(3):
             host.kill()
             await site.settle([host])
         host.kill()
         site.hosts.links.heal()
-    await _expect_refusal(site, wrong)
+    await _expect_refusal(site, impostor)
     host.mount(right)
     await site.settle()
-    if way == "empty":
+    if variant == "empty":
         await _alone_after_a_restore(site, host)
 
 

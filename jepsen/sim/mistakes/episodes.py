@@ -1,4 +1,4 @@
-"""Episodes that each make an operator's mistake, wait, undo it, and expect service again."""
+"""Episodes (scenarios) that make an operator's mistake, undo it, and expect recovery."""
 
 from __future__ import annotations
 
@@ -26,8 +26,8 @@ def _random_members(site: Site) -> list[Host]:
     return site.random.sample(site.members, site.random.randint(1, len(site.members)))
 
 
-def _others(site: Site, *some: Host) -> list[Host]:
-    return [host for host in site.members if host not in some]
+def _others(site: Site, *hosts: Host) -> list[Host]:
+    return [host for host in site.members if host not in hosts]
 
 
 async def grow_to(site: Site, size: int) -> None:
@@ -41,36 +41,36 @@ def plan_new_cluster(site: Site, size: int) -> None:
     upkeep.plan_founding(site, [site.new_host() for _ in range(size)])
 
 
-async def _start_on(site: Site, wrong: dict[Host, Directory]) -> dict[Host, Directory]:
+async def _start_on(site: Site, wrong_dirs: dict[Host, Directory]) -> dict[Host, Directory]:
     """Start hosts on wrong directories, perhaps isolated. Return their right directories."""
-    right = {host: host.mount(directory) for host, directory in wrong.items()}
+    own_dirs = {host: host.mount(directory) for host, directory in wrong_dirs.items()}
     if site.chance():
-        site.isolate(list(wrong))
-    for host in wrong:
+        site.isolate(list(wrong_dirs))
+    for host in wrong_dirs:
         await site.start_with_kills(host)
     await asyncio.sleep(site.random.uniform(0.0, MISTAKE_S))
     site.hosts.links.heal()
     await site.disturb(MISTAKE_S / 2)
-    return right
+    return own_dirs
 
 
-async def _mount_again(site: Site, right: dict[Host, Directory]) -> None:
-    for host in site.shuffled(list(right)):
-        host.mount(right[host])
+async def _mount_again(site: Site, own_dirs: dict[Host, Directory]) -> None:
+    for host in site.shuffled(list(own_dirs)):
+        host.mount(own_dirs[host])
         host.start()
         await site.disturb(site.random.uniform(0.0, 2.0))
     await site.settle()
 
 
 def _followers(site: Site, *besides: Host) -> list[Host]:
-    """Return a largest minority of the members that excludes `besides` and the leader."""
+    """Return as many followers as still form a minority, leaving out `besides`."""
     others = site.shuffled(_others(site, *besides))
     others.sort(key=lambda host: host.up and host.parts.member.is_leader)
     return others[: (len(site.members) - 1) // 2]
 
 
 async def _leave_behind(site: Site, *hosts: Host, behind: Sequence[Host]) -> None:
-    """Kill `hosts` after writes that `behind` lacks. Perhaps kill all members but `behind`."""
+    """Isolate `behind` for a few writes, then kill `hosts`, or sometimes all but `behind`."""
     site.isolate(behind)
     directory = hosts[0].directory
     count = len(directory.cluster.acknowledged)
@@ -85,12 +85,12 @@ async def _leave_behind(site: Site, *hosts: Host, behind: Sequence[Host]) -> Non
 
 async def empty_disks(site: Site) -> None:
     """Some members start without their disks, with their usual commands."""
-    wrong = {host: site.truth.new_directory() for host in _random_members(site)}
-    await _mount_again(site, await _start_on(site, wrong))
+    wrong_dirs = {host: site.truth.new_directory() for host in _random_members(site)}
+    await _mount_again(site, await _start_on(site, wrong_dirs))
 
 
 async def lost_disk(site: Site) -> None:
-    """A member loses its disk for good, and is replaced as its message says."""
+    """A member loses its disk permanently, and is replaced with ``--join-replace``."""
     await grow_to(site, 3)
     host = site.random.choice(site.members)
     set_flags(host, join=site.random.choice((host.command.join, site.join_flag(host))))
@@ -117,13 +117,13 @@ async def early_empty_disks(site: Site) -> None:
     await site.until(lambda: all(each.server_run.senders for each in behind), MISTAKE_S)
     await _leave_behind(site, *hosts, behind=behind)
     if not hosts[0].directory.cluster.acknowledged:
-        hosts = []  # together with the unstarted founders, they could found a second cluster
-    right = {host: host.mount(site.truth.new_directory()) for host in hosts}
+        hosts = []  # emptied, they could found a second cluster with the unstarted founders
+    own_dirs = {host: host.mount(site.truth.new_directory()) for host in hosts}
     for host in hosts:
         host.start()
     await asyncio.sleep(MISTAKE_S)
     await site.disturb(MISTAKE_S / 2)
-    await site.settle(spares={host: host.mount(right[host]) for host in hosts})
+    await site.settle(spares={host: host.mount(own_dirs[host]) for host in hosts})
 
 
 async def command_twice(site: Site) -> None:
@@ -209,17 +209,17 @@ async def wrong_endpoint(site: Site) -> None:
     upkeep.plan_founding(other, [other.new_host(name) for name in names])
     await other.settle()
     other.members[0].kill()
-    command, right = host.command, host.directory
-    for directory in site.shuffled((right, site.truth.new_directory())):
+    command, own_dir = host.command, host.directory
+    for directory in site.shuffled((own_dir, site.truth.new_directory())):
         host.mount(directory)
-        join = other.join_flag(host, replaces=directory is not right or site.chance())
+        join = other.join_flag(host, replaces=directory is not own_dir or site.chance())
         set_flags(host, join=join, initial_cluster=initial_cluster(site.members))
         await site.start_with_kills(host)
         await site.until(lambda: not host.runs, MISTAKE_S)
     for each in other.members:
         each.kill()
     host.command = command
-    await _mount_again(site, {host: right})
+    await _mount_again(site, {host: own_dir})
 
 
 async def living_name(site: Site) -> None:
@@ -263,7 +263,7 @@ async def copy_elsewhere(site: Site) -> None:
 
 
 async def original_returns(site: Site) -> None:
-    """A clone takes the member id, and the original returns to members that do not know that."""
+    """A clone takes over a member id. The original then contacts members that missed this."""
     await grow_to(site, 3)
     host, clone = await _stale_clone(site)
     twin = site.new_host(host.command.name)
@@ -326,15 +326,15 @@ async def partial_restore(site: Site) -> None:
     await site.settle()
     snapshot, commands = site.snapshot(), {host: host.command for host in site.members}
     upkeep.plan_founding(site, site.members)
-    some = site.members if site.chance() else _random_members(site)
-    wrong = {host: site.restored(host, snapshot) for host in some}
-    if len(some) == len(site.members):
-        odd = site.random.choice(some)
-        wrong[odd] = site.restored(odd, older) if site.chance() else site.truth.new_directory()
-    right = await _start_on(site, wrong)
+    hosts = site.members if site.chance() else _random_members(site)
+    wrong_dirs = {host: site.restored(host, snapshot) for host in hosts}
+    if len(hosts) == len(site.members):
+        odd = site.random.choice(hosts)
+        wrong_dirs[odd] = site.restored(odd, older) if site.chance() else site.truth.new_directory()
+    own_dirs = await _start_on(site, wrong_dirs)
     for host, command in commands.items():
         host.command = command
-    await _mount_again(site, right)
+    await _mount_again(site, own_dirs)
 
 
 async def forced_cluster(site: Site) -> None:

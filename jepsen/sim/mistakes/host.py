@@ -57,7 +57,7 @@ class Host:
         disturbed_until: the end of its last start or fault.
     """
 
-    # These belong to the current process.
+    # Each start of the server process replaces these attributes.
     config: Config
     outside: _Outside
     parts: Parts
@@ -113,7 +113,7 @@ class Host:
 
     @property
     def advice(self) -> str:
-        """The process's exit message, or else its last message on what it is waiting for."""
+        """The process's exit message or, while it runs, its last logged reason for waiting."""
         if not self.up or self.parts.identities is None:
             return self.refusal or self.start_warning
         return self.parts.identities.waiting.advice
@@ -143,7 +143,7 @@ class Host:
         self.later(f"starts on {self.directory.path.name}", self._start.resume)
 
     def kill(self) -> None:
-        """End the process, if there is one. What is not durable is lost."""
+        """Kill the process, if it is running. Unsynced writes are lost."""
         if self._start is None:
             return
         self.loop.trace(f"{self.name} ends")
@@ -209,7 +209,7 @@ class Host:
         self.end(self.server.refusal or self.parts.membership.removal)
 
     def _observe(self, parts: Parts) -> None:
-        """Show the checks what the member receives, applies and refuses."""
+        """Hook into the member, to check what it receives, applies and refuses."""
         truth, run, machine = self.observer, self.server_run, parts.member.machine
         handler, publish, applied = (
             parts.transport.handler,
@@ -218,7 +218,7 @@ class Host:
         )
         assert isinstance(handler, PeerEvents) and parts.identities is not None
         identities = parts.identities
-        meet, checked = identities.meet, parts.member.applied_index
+        meet, checked_index = identities.meet, parts.member.applied_index
         self.directory.is_provisional = lambda: identities.own.provisional
 
         def receive(message: Message) -> None:
@@ -233,17 +233,17 @@ class Host:
 
         def on_applied() -> None:
             applied()
-            nonlocal checked
-            for index in range(checked + 1, parts.member.applied_index + 1):
+            nonlocal checked_index
+            for index in range(checked_index + 1, parts.member.applied_index + 1):
                 if term := parts.member.raft.log.term_at(index):
                     check_applied(run, index, term)
-            checked = parts.member.applied_index
+            checked_index = parts.member.applied_index
             self._applied()
 
         def met(peer: int, introduction: bytes, *, listed: bool) -> str:
-            served = self.serves and self.leader and not self.server.refusal
+            was_serving = self.serves and self.leader and not self.server.refusal
             objection = meet(peer, introduction, listed=listed)
-            if served and self.server.refusal:
+            if was_serving and self.server.refusal:
                 self._check_stop()
             refusals.count(truth, objection)
             return objection
@@ -254,7 +254,7 @@ class Host:
         parts.router.on_failure = self.loop.fail
 
     def _check_stop(self) -> None:
-        """Check that a serving member is stopped only by a peer that has a leader."""
+        """Fail the run if a leaderless peer has caused this serving member to stop."""
         for host in self.hosts.all:
             if host.server_run is self.sender and host.leader is None:
                 stop = f"{host.name} has no quorum, and stops {self.name}, which serves"

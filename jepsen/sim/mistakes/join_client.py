@@ -1,4 +1,4 @@
-"""The client of ``--join``, over simulated calls, and the checks of what a join changes."""
+"""A simulated client for ``--join``, which also checks the membership changes it requests."""
 
 from __future__ import annotations
 
@@ -17,12 +17,12 @@ if TYPE_CHECKING:
     from jepsen.sim.mistakes.start import Start
 
 CONTACT_S: Final = 2.0
-"""Time after which a member that runs undisturbed is in contact with its cluster."""
+"""How long after its last start or fault a member is assumed to be connected to its peers."""
 DIAL_S: Final = 1.0
 
 
 class JoinClient:
-    """As much of `kvstore.client.Client` as `self_join` uses."""
+    """The subset of `kvstore.client.Client` that `self_join` uses."""
 
     def __init__(self, start: Start, endpoints: Sequence[str]) -> None:
         self._start = start
@@ -50,7 +50,7 @@ class JoinClient:
         return response.FromString(self._start.wait(lambda: self._call(method, request)))
 
     async def _call(self, method: str, request: Any) -> bytes:
-        """Ask the first endpoint that serves; after a failure, begin with the next one."""
+        """Call the first serving endpoint. A failed endpoint moves to the end of the list."""
         host, endpoints = self._host, self._endpoints
         for _ in range(len(endpoints)):
             target = host.hosts.at(endpoints[0])

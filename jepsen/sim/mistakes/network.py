@@ -86,7 +86,7 @@ class Hosts(Streams):
 
 
 def _track_sender(end: End) -> None:
-    """Let a host know which process has sent the bytes that it reads."""
+    """Wrap `end.read`, so that `Host.sender` is the process that sent the bytes being read."""
     host, read = cast("Host", end.node), end.read
     sender = cast("Host", end.other.node).server_run
 

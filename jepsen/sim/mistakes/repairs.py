@@ -21,7 +21,7 @@ async def second_newcomer(site: Site) -> None:
     await upkeep.announce(site, host, "voter")
     await site.settle()
     twin.command = host.command
-    leader, *followers = sorted(site.shuffled(site.members), key=_follows)
+    leader, *followers = sorted(site.shuffled(site.members), key=_is_follower)
     leaving = site.random.choice(followers)
     leaving_id = leaving.parts.member.raft.id
     behind = [each for each in followers if site.chance(0.85)]
@@ -59,7 +59,7 @@ async def second_newcomer(site: Site) -> None:
     await upkeep.admit(site, host, twin)
 
 
-def _follows(host: Host) -> bool:
+def _is_follower(host: Host) -> bool:
     return not host.parts.member.is_leader
 
 

@@ -1,4 +1,4 @@
-"""An episode that rolls members back to clones of any age, and then follows their advice."""
+"""An episode that rolls data directories back, and repairs as the members' logs advise."""
 
 from __future__ import annotations
 
@@ -19,25 +19,25 @@ Clones = dict[Host, list[Directory]]
 
 
 async def any_rollback(site: Site) -> None:
-    """Every write that is acknowledged after the rollback must survive the repair."""
+    """Roll members back, and check that writes acknowledged afterwards survive the repair."""
     await grow_to(site, 3 if site.chance(0.8) else 2)
     clones = await _run_and_clone(site)
     size = len(site.members)
-    # A bare majority is the most likely to fork the log, and leaves most members on the old fork.
+    # Prefer a bare majority: it most often forks the log, and leaves the most members intact.
     count = size // 2 + 1 if site.chance() else site.random.randint(1, size)
-    back = site.random.sample(site.members, count)
+    rolled_back = site.random.sample(site.members, count)
     cluster = site.members[0].directory.cluster
     cluster.roll_back()
     for host in site.members:
-        if host in back:
+        if host in rolled_back:
             host.mount(_draw_clone(site, clones[host] or [host.directory]))
         else:
             _disturb_intact(site, host)
     order = site.shuffled(site.members)
     if site.chance(0.7):  # start the intact members too late to replicate their entries
-        order.sort(key=lambda host: host not in back)
+        order.sort(key=lambda host: host not in rolled_back)
     for host in order:
-        if host not in back and site.chance(0.8):
+        if host not in rolled_back and site.chance(0.8):
             await asyncio.sleep(site.random.uniform(0.0, MISTAKE_S))
         host.start()
         await asyncio.sleep(site.random.choice((0.0, 0.0, 0.1, 4.0)))
@@ -63,9 +63,9 @@ def _disturb_intact(site: Site, host: Host) -> None:
 
 
 async def _run_and_clone(site: Site) -> Clones:
-    """Clone the directories during restarts and elections, perhaps from the founding on."""
-    founds = site.chance(0.2)
-    if founds:
+    """Keep cloning directories during restarts, elections and sometimes the bootstrap."""
+    bootstraps = site.chance(0.2)
+    if bootstraps:
         plan_new_cluster(site, len(site.members))
     clones: Clones = {host: [] for host in site.members}
 
@@ -79,7 +79,7 @@ async def _run_and_clone(site: Site) -> Clones:
             await asyncio.sleep(site.random.expovariate(1 / CLONE_EVERY_S))
 
     cloning = asyncio.ensure_future(keep_cloning())
-    await (upkeep.found(site) if founds else asyncio.sleep(1.0))
+    await (upkeep.found(site) if bootstraps else asyncio.sleep(1.0))
     for _ in range(site.random.randint(1, 3)):
         events = (_change_leader, _rolling_restart, _disturb) * 2
         await site.random.choice((*events, _replace_one))(site)

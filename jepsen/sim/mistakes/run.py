@@ -1,4 +1,4 @@
-"""A run with mistakes: a founding, then some episodes, while clients write and read."""
+"""One run with mistakes: bootstrap a cluster, then run some episodes under client load."""
 
 from __future__ import annotations
 

@@ -31,7 +31,7 @@ PATIENCE_S: Final = 60.0
 """Time allowed for any action that must succeed once all faults have ended."""
 RETRY_S: Final = 0.5
 THINK_S: Final = 0.15
-"""Mean pause of a client."""
+"""Mean pause between a client's requests."""
 START_STEPS: Final = 24
 """The most steps that a start takes if it need not wait for other members."""
 
@@ -57,8 +57,6 @@ class Site:
     def chance(self, share: float = 0.5) -> bool:
         return self.random.random() < share
 
-    # Commands.
-
     def new_host(self, name: str = "") -> Host:
         """Return a host with an empty disk, and a command that names no cluster yet."""
         host = Host(self.loop, self.hosts, self.truth, self.name)
@@ -82,15 +80,13 @@ class Site:
         return self.random.sample(some, len(some))
 
     async def start_with_kills(self, host: Host) -> None:
-        """Start a host. It may first be killed at steps of its start, or just after them."""
+        """Start a host, sometimes after attempts that are killed during or just after startup."""
         while self.chance(0.4):
             host.start(self.random.randint(1, START_STEPS))
             await self.until(lambda: host.up or not host.runs, 2.0)
             await asyncio.sleep(self.random.expovariate(self.random.choice((3.0, 50.0))))
             host.kill()
         host.start()
-
-    # Disks.
 
     def clone(self, directory: Directory) -> Directory:
         """Return a clone of a directory as a crash would leave it."""
@@ -111,8 +107,6 @@ class Site:
         restore_member(config, Restore(str(snapshot), check_digest=False))
         return new
 
-    # Clients.
-
     async def ask(self, host: Host, method: str, request: Any) -> bytes | None:
         """Return the response to a call, None if it fails."""
         try:
@@ -122,7 +116,7 @@ class Site:
             return None
 
     async def change(self, method: str, request: Any, done: Callable[[Any], object]) -> None:
-        """Ask for a change until `done` holds for the member list."""
+        """Retry a membership change until it succeeds or `done(member list)` is true."""
         deadline, listing = self.loop.now + PATIENCE_S, rpc_pb2.MemberListRequest(linearizable=True)
         while self.loop.now < deadline:
             host = self.random.choice(self.members)
@@ -135,19 +129,19 @@ class Site:
         raise Violation(f"not settled: {method} does not succeed")
 
     async def write(self, host: Host, value: bytes = b"") -> bool:
-        directory, before = host.directory, host.directory.cluster
-        since_rollback = before.acknowledged
+        directory, cluster = host.directory, host.directory.cluster
+        since_rollback = cluster.acknowledged
         self.truth.count("write")
         key = b"k%d" % self.truth.counts["write"]
         response = await self.ask(host, "KV/Put", rpc_pb2.PutRequest(key=key, value=value))
-        rolled_back = before.acknowledged is not since_rollback
+        rolled_back = cluster.acknowledged is not since_rollback
         if response and not rolled_back:
             self.truth.count("write acknowledged")
             directory.cluster.acknowledged.append(key)
         return bool(response)
 
     async def read(self, host: Host) -> bool:
-        run, before = host.server_run, list(host.directory.cluster.acknowledged)
+        run, expected_keys = host.server_run, list(host.directory.cluster.acknowledged)
         leader, cluster = host.leader, host.directory.cluster
         since_rollback = cluster.acknowledged
         request = rpc_pb2.RangeRequest(key=b"k", range_end=b"l", keys_only=True)
@@ -159,7 +153,7 @@ class Site:
                 check_followers_agree(
                     host.name, leader, [(each.mod_revision, each.key) for each in found]
                 )
-            check_read(host.name, before, [each.key for each in found])
+            check_read(host.name, expected_keys, [each.key for each in found])
         return bool(response)
 
     async def run_client(self, random: Random) -> None:
@@ -168,8 +162,6 @@ class Site:
             await asyncio.sleep(random.expovariate(1 / THINK_S))
             if serving := [host for host in self.hosts.all if host.serves]:
                 await random.choice((self.write, self.write, self.read))(random.choice(serving))
-
-    # Faults.
 
     def isolate(self, some: Sequence[Host]) -> None:
         for one, other in product(some, self.hosts.all):
@@ -204,8 +196,6 @@ class Site:
             await asyncio.sleep(min(random.expovariate(1.5), end - self.loop.now + 0.001))
         self.hosts.links.heal()
 
-    # Waiting.
-
     async def until(self, holds: Callable[[], object], seconds: float) -> None:
         """Wait until a condition holds, for at most `seconds`."""
         end = self.loop.now + seconds
@@ -220,21 +210,21 @@ class Site:
         Args:
             spares: the directory to mount if a host reports that its member id is taken.
         """
-        hosts, left = some or self.members, dict(spares or {})
+        hosts, spares_left = some or self.members, dict(spares or {})
         deadline = self.loop.now + PATIENCE_S
         while problem := await self._problem(hosts):
             if self.loop.now > deadline:
                 raise Violation(f"not settled: {problem}")
             for host in hosts:
-                if host.refusal and host in left:
+                if host.refusal and host in spares_left:
                     self.truth.count("id went to the second directory")
-                    host.mount(left.pop(host))
+                    host.mount(spares_left.pop(host))
                 host.start()
             await asyncio.sleep(RETRY_S)
 
     async def _problem(self, hosts: Sequence[Host]) -> str:
-        if idle := [f"{h.name} does not serve. {h.refusal}" for h in hosts if not h.serves]:
-            return " ".join(idle)
+        if problems := [f"{h.name} does not serve. {h.refusal}" for h in hosts if not h.serves]:
+            return " ".join(problems)
         for host in hosts:
             if not await self.write(host) or not await self.read(host):
                 return f"no write or read through {host.name}"

@@ -38,7 +38,7 @@ if TYPE_CHECKING:
 T = TypeVar("T")
 
 STEP_S: Final = 0.002
-"""Mean time of a durable step."""
+"""Mean virtual delay before and after each durable write."""
 _DURABLE_STEPS: Final = (
     *((first_start, "sync_directory"), (first_start, "remove_log")),
     (identity_file, "replace_durably"),
@@ -51,15 +51,15 @@ class _Killed(BaseException):
 
 
 class Start(threading.Thread):
-    """The start of one process, up to its event loop."""
+    """The thread that runs a server's blocking startup code, before its event loop begins."""
 
     def __init__(self, host: Host, kill_at: int) -> None:
         """`kill_at` is the number of the step at which the process is killed; 0 for none."""
         super().__init__(daemon=True)
         self.host = host
         self._steps_left = kill_at
-        self._runs = threading.Semaphore(0)
-        self._waits = threading.Semaphore(0)
+        self._resumed = threading.Semaphore(0)
+        self._yielded = threading.Semaphore(0)
         self._killed = False
         self._next: Callable[[], object]
         """The callback to run in the host's event loop when the thread yields."""
@@ -77,17 +77,17 @@ class Start(threading.Thread):
             self._next = partial(host.end, str(error))
         except BaseException as error:
             self._next = partial(host.loop.fail, error)
-        self._waits.release()
+        self._yielded.release()
 
     def resume(self) -> None:
         """Let the thread run until it waits or ends."""
-        self._runs.release()
-        self._waits.acquire()
+        self._resumed.release()
+        self._yielded.acquire()
         self.host.aio.enter(self._next)
 
     def kill(self) -> None:
         self._killed = True
-        self._runs.release()
+        self._resumed.release()
         self.join()
 
     def wait(self, work: Callable[[], Coroutine[Any, Any, T]]) -> T:
@@ -104,7 +104,7 @@ class Start(threading.Thread):
 
         self._steps_left -= 1
         self._next = kill if self._steps_left == 0 else begin
-        self._waits.release()
+        self._yielded.release()
         self._wait_for_resume()
         return tasks[0].result()
 
@@ -112,7 +112,7 @@ class Start(threading.Thread):
         self.wait(lambda: asyncio.sleep(seconds))
 
     def _wait_for_resume(self) -> None:
-        self._runs.acquire()
+        self._resumed.acquire()
         if self._killed:
             raise _Killed
 
@@ -194,9 +194,9 @@ def _step(durable: Callable[..., T]) -> Callable[..., T]:
         if start := _current():
             start.sleep(start.host.loop.random.expovariate(1 / STEP_S))
 
-    def step(*arguments: Any, **named: Any) -> T:
+    def step(*arguments: Any, **keywords: Any) -> T:
         pause()
-        result = durable(*arguments, **named)
+        result = durable(*arguments, **keywords)
         pause()
         return result
 

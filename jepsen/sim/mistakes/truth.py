@@ -57,8 +57,6 @@ class ClusterIncarnation:
 
 @dataclass(slots=True, eq=False)
 class Directory:
-    """A data directory, mounted or not."""
-
     path: Path
     cluster: ClusterIncarnation
     last_index: int = 0
@@ -83,7 +81,7 @@ class ServerRun:
 
 
 class GroundTruth:
-    """All directories of a run."""
+    """Tracks which cluster incarnation each data directory of a run really belongs to."""
 
     def __init__(self, folder: Path) -> None:
         self.counts: Counter[str] = Counter()
@@ -94,7 +92,7 @@ class GroundTruth:
         self.counts[what] += 1
 
     def new_directory(self, cluster: ClusterIncarnation | None = None) -> Directory:
-        """Return a directory that does not exist yet."""
+        """Register a new data directory, without creating it on disk."""
         new = Directory(self._folder / f"d{len(self.directories)}", cluster or ClusterIncarnation())
         self.directories.append(new)
         return new
@@ -102,12 +100,12 @@ class GroundTruth:
     def received(self, receiver: ServerRun, sender: ServerRun, message: Message) -> None:
         """Check a Raft message before its receiver gets it."""
         self._merge_clusters(receiver, sender)
-        heard = receiver.senders.setdefault(message.from_, [])
-        if sender not in heard:
-            heard.append(sender)
-        elif sender is not heard[-1]:
+        senders = receiver.senders.setdefault(message.from_, [])
+        if sender not in senders:
+            senders.append(sender)
+        elif sender is not senders[-1]:
             raise Violation(
-                f"{sender.name} and {heard[-1].name} speak for one member at once, to"
+                f"{sender.name} and {senders[-1].name} speak for one member at once, to"
                 f" {receiver.name}"
             )
         if not sender.directory.has_sent and not sender.directory.is_provisional():
@@ -115,32 +113,32 @@ class GroundTruth:
             _take_over(sender, message.from_)
 
     def _merge_clusters(self, receiver: ServerRun, sender: ServerRun) -> None:
-        kept, ended = receiver.directory.cluster, sender.directory.cluster
-        if kept is ended:
+        kept, absorbed = receiver.directory.cluster, sender.directory.cluster
+        if kept is absorbed:
             return
-        origins = {kept.origin, ended.origin} - {None}
-        if len(origins) > 1 or (kept.committed and ended.committed):
+        origins = {kept.origin, absorbed.origin} - {None}
+        if len(origins) > 1 or (kept.committed and absorbed.committed):
             raise Violation(
                 f"a Raft message crosses histories: from {sender.name}, which began with"
-                f" {ended.origin}, to {receiver.name}, which began with {kept.origin}"
+                f" {absorbed.origin}, to {receiver.name}, which began with {kept.origin}"
             )
-        if ended.committed:
-            kept, ended = ended, kept
+        if absorbed.committed:
+            kept, absorbed = absorbed, kept
         kept.origin = next(iter(origins), None)
-        kept.holders = ended.holders | kept.holders
+        kept.holders = absorbed.holders | kept.holders
         for directory in self.directories:
-            if directory.cluster is ended:
+            if directory.cluster is absorbed:
                 directory.cluster = kept
 
 
 def _take_over(run: ServerRun, member_id: int) -> None:
     """Give a member id to a directory. Every quorum must still hold all committed entries."""
     cluster = run.directory.cluster
-    before = cluster.holders.get(member_id)
+    old_holder = cluster.holders.get(member_id)
     cluster.holders[member_id] = run.directory
-    if before is None or member_id not in cluster.voters or cluster.may_fork:
+    if old_holder is None or member_id not in cluster.voters or cluster.may_fork:
         return
-    index = min(before.last_index, cluster.committed)
+    index = min(old_holder.last_index, cluster.committed)
     holders = [cluster.holders.get(voter) for voter in cluster.voters]
     lacking = sum(each is None or each.last_index < index for each in holders)
     if run.directory.last_index < index and lacking > len(holders) // 2:
@@ -153,11 +151,11 @@ def check_applied(run: ServerRun, index: int, term: EntryTerm) -> None:
     """Check that all members of a cluster incarnation apply the same entry at an index."""
     if run.directory.cluster.may_fork:
         return
-    first = run.directory.cluster.terms.setdefault(index, term)
-    if first != term:
+    expected = run.directory.cluster.terms.setdefault(index, term)
+    if expected != term:
         raise Violation(
             f"state machine safety: {run.name} applies term {term} at index {index}, and"
-            f" another member term {first}"
+            f" another member term {expected}"
         )
 
 
@@ -165,20 +163,20 @@ def check_revision(run: ServerRun, revision: int, keys: list[bytes]) -> None:
     """Check that all members of a cluster incarnation write the same keys at a revision."""
     if run.directory.cluster.may_fork:
         return
-    first = run.directory.cluster.revisions.setdefault(revision, keys)
-    if first != keys:
+    expected = run.directory.cluster.revisions.setdefault(revision, keys)
+    if expected != keys:
         raise Violation(
-            f"{run.name} has other events at revision {revision}: {keys} instead of {first}"
+            f"{run.name} has other events at revision {revision}: {keys} instead of {expected}"
         )
 
 
 def check_followers_agree(name: str, leader: ServerRun, found: Iterable[tuple[int, bytes]]) -> None:
-    """Members that serve under one leader have the same key at each revision."""
+    """Check that members with the same leader have the same key at each revision."""
     for revision, key in found:
-        if (first := leader.keys_read.setdefault(revision, key)) != key:
+        if (expected := leader.keys_read.setdefault(revision, key)) != key:
             raise Violation(
                 f"members that serve together differ: {name} has {key!r} at revision {revision},"
-                f" and another follower of {leader.name} has {first!r}"
+                f" and another follower of {leader.name} has {expected!r}"
             )
 
 

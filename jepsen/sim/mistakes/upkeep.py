@@ -1,4 +1,4 @@
-"""Episodes without a mistake. Each must end with every member serving."""
+"""Episodes of correct maintenance. Each must end with every member serving."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ def plan_founding(site: Site, hosts: Sequence[Host]) -> None:
 
 
 async def found(site: Site) -> None:
-    """Start the founders, at once or far apart. A minority may start only once the others serve."""
+    """Start the initial members, together or staggered. A minority may start much later."""
     spread_s = site.random.choice((0.0, 0.0, 1.0, 30.0))
     first = site.shuffled(site.members)[site.random.randint(0, (len(site.members) - 1) // 2) :]
 
@@ -40,7 +40,7 @@ async def found(site: Site) -> None:
 
 
 async def newcomer(site: Site) -> Host:
-    """Return a host for one more member. Remove a member first if there are many."""
+    """Return a host for a new member. At `MAX_MEMBERS`, remove a member first."""
     while len(site.members) >= MAX_MEMBERS:
         await _remove(site, site.random.choice(site.members))
     return site.new_host()
@@ -77,7 +77,7 @@ async def promote(site: Site, host: Host) -> None:
 
 
 async def admit(site: Site, host: Host, spare: Host | None = None) -> None:
-    """Count a new host as a member, and wait until it votes."""
+    """Add a host to `site.members`, and wait until it serves as a voter."""
 
     async def keep_promoting() -> None:
         while True:
@@ -100,11 +100,11 @@ async def _update(site: Site, member_id: int, url: str) -> None:
 
 
 async def update_list(site: Site, hosts: Sequence[Host]) -> None:
-    wrong = [host for host in hosts if host.listed_urls != (host.url,)]
+    outdated = [host for host in hosts if host.listed_urls != (host.url,)]
     # URLs must be unique, so members that swap theirs first get a temporary one.
-    for host in wrong:
+    for host in outdated:
         await _update(site, host.parts.member.raft.id, host.url.replace(":2380", ":1"))
-    for host in wrong:
+    for host in outdated:
         await update_urls(site, host.parts.member.raft.id, host)
 
 
