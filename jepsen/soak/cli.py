@@ -17,10 +17,10 @@ from pathlib import Path
 from typing import Final
 
 from jepsen.chaos.faults import FAULTS
-from jepsen.options import above_zero
 from jepsen.power import disk
 from jepsen.soak.rounds import Ended, Round, RoundResult, rounds, run_round
 from kvstore.cli.parser import Parser
+from kvstore.text import quantities
 
 CHAOS_S: Final = 90.0
 FAILURES: Final = (Ended.INVALID, Ended.BROKEN)
@@ -35,11 +35,14 @@ def parser() -> argparse.ArgumentParser:
         " round was judged valid, so nothing is known.",
     )
     parser.add_argument(
-        "--minutes", type=above_zero, default=30, help="minutes to run (default: 30)"
+        "--minutes", type=quantities.minutes, default=30, help="minutes to run (default: 30)"
     )
     parser.add_argument("--seed", type=int, help="first seed (default: the current time)")
     parser.add_argument(
-        "--chaos-seconds", type=above_zero, default=CHAOS_S, help="seconds of faults in a chaos run"
+        "--chaos-seconds",
+        type=quantities.seconds,
+        default=CHAOS_S,
+        help="seconds of faults in a chaos run",
     )
     parser.add_argument("--out", type=Path, help="directory for reports and the summary")
     return parser
@@ -51,7 +54,7 @@ def main(arguments: Sequence[str]) -> int:
     directory = options.out or Path(tempfile.mkdtemp(prefix="soak-"))
     try:
         directory.mkdir(parents=True, exist_ok=True)
-        tempfile.TemporaryFile(dir=directory).close()  # it may exist and be read-only
+        tempfile.TemporaryFile(dir=directory).close()  # an existing directory may be read-only
         if any(path.is_dir() or path.name == "summary.txt" for path in directory.iterdir()):
             # Rounds overwrite and delete files, so use a new subdirectory.
             directory = Path(tempfile.mkdtemp(prefix="soak-", dir=directory))
@@ -109,11 +112,11 @@ def totals(done: Sequence[RoundResult]) -> str:
     """Count runs, seeds and power cuts, and how the rounds ended."""
     lines = []
     for kind, unit in UNITS.items():
-        own = [result for result in done if result.round.kind == kind]
-        ended = Counter(result.ended for result in own)
+        of_kind = [result for result in done if result.round.kind == kind]
+        ended = Counter(result.ended for result in of_kind)
         counts = ", ".join(f"{n} {how}" for how, n in sorted(ended.items())) or "none"
         lines.append(
-            f"{kind}: {sum(result.round.amount for result in own)} {unit}; rounds: {counts}"
+            f"{kind}: {sum(result.round.amount for result in of_kind)} {unit}; rounds: {counts}"
         )
     seeds = [str(result.round.seed) for result in done if result.round.kind == "chaos"]
     lines.append(f"chaos seeds: {' '.join(dict.fromkeys(seeds)) or 'none'}")

@@ -37,12 +37,17 @@ def minutes(text: str) -> float:
     return _above_zero(text, _duration(text, unit_s=60))
 
 
+def days(text: str) -> float:
+    """Parse a duration above 0; return days, which is also the unit of a bare number."""
+    return _above_zero(text, _duration(text, unit_s=86_400))
+
+
 def size(text: str) -> int:
     """Parse a size such as ``4096``, ``8GB`` or ``1.5MiB``; return bytes. A kB has 1,000 bytes."""
-    found = _SIZE.fullmatch(text.upper())
-    if found is None:
+    match = _SIZE.fullmatch(text.upper())
+    if match is None:
         raise ArgumentTypeError(f"{text!r} is not a size such as 4096, 64MiB or 8GB")
-    whole, fraction, prefix, binary = found.groups("")
+    whole, fraction, prefix, binary = match.groups("")
     power = "KMGT".index(prefix) + 1 if prefix else 0
     return int(int(whole + fraction) * (1024 if binary else 1000) ** power // 10 ** len(fraction))
 

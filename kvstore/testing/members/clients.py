@@ -21,23 +21,19 @@ class Clients:
         self._open = contextlib.ExitStack()
 
     def open(self, numbers: Sequence[int], options: Mapping[str, Any]) -> Client:
-        """See `Cluster.client`."""
         client = Client(**self._arguments(numbers, options))
         self._open.callback(_disconnect, client._async)
         return client
 
     def open_async(self, numbers: Sequence[int], options: Mapping[str, Any]) -> AsyncClient:
-        """See `Cluster.async_client`."""
         client = AsyncClient(**self._arguments(numbers, options))
         self._open.callback(_disconnect, client)
         return client
 
     def close(self) -> None:
-        """Close all clients that were opened so far."""
         self._open.close()
 
     def urls(self, numbers: Sequence[int]) -> list[str]:
-        """Return the client URLs of members."""
         return [f"{self._scheme}://{self._cluster.members[i].endpoint}" for i in numbers]
 
     def _arguments(self, numbers: Sequence[int], options: Mapping[str, Any]) -> dict[str, Any]:

@@ -33,7 +33,7 @@ class Contents:
         self.keys: list[bytes] = []
 
     def apply(self, revision: int, events: Iterable[tuple[KeyValue, bool]]) -> None:
-        """Move on to a revision. Each event says whether it deletes its key."""
+        """Apply a revision's events, each a (key-value, is_deletion) pair."""
         self.revision = revision
         for pair, deleted in events:
             if deleted and self.pairs.pop(pair.key, None) is not None:
@@ -44,7 +44,6 @@ class Contents:
                 self.pairs[pair.key] = pair
 
     def restore(self, revision: int, events: Iterable[tuple[KeyValue, bool]]) -> None:
-        """Replace all keys with a snapshot's keys."""
         self.pairs, self.keys = {}, []
         self.apply(revision, events)
 
@@ -102,14 +101,12 @@ class Invariants:
         self._sometimes: dict[str, list[Callable[[View], object]]] = {}
 
     def always(self, check: Callable[[View], object]) -> None:
-        """See `Simulation.always`."""
         if not callable(check) or not _takes_a_view(check):
             raise TypeError(f"always: expected a function that takes the store, not {check!r}")
         self._always.append(check)
         self._run_check(check)
 
     def sometimes(self, name: str, condition: object) -> None:
-        """See `Simulation.sometimes`."""
         if not isinstance(name, str) or not name:
             raise TypeError(f"sometimes: expected a name and then a condition, not {name!r}")
         self.reached.setdefault(name, False)
@@ -135,7 +132,6 @@ class Invariants:
             self._fail(error)
 
     def stop(self) -> None:
-        """Remove all conditions."""
         self._always.clear()
         self._sometimes.clear()
 

@@ -7,6 +7,7 @@ import shlex
 import subprocess
 import sys
 import tempfile
+import time
 from collections import Counter
 from pathlib import Path
 
@@ -24,9 +25,6 @@ from tests.harness.etcdctl import distro_binary
 from tests.jepsen.chaos import mix
 from tests.jepsen.commands import jepsen_here
 
-WAIT_S = 1200.0
-"""After which the mix hangs; it takes 4 minutes."""
-
 
 @pytest.mark.long
 def test_under_all_faults_and_all_workloads_every_promise_is_kept(tmp_path: Path) -> None:
@@ -35,10 +33,13 @@ def test_under_all_faults_and_all_workloads_every_promise_is_kept(tmp_path: Path
         command = (sys.executable, "-m", "tests.jepsen.chaos.mix", str(tmp_path))
         process = subprocess.Popen(command, stdout=output, stderr=output, start_new_session=True)
         try:
-            code = process.wait(WAIT_S)
+            while process.poll() is None:
+                silent_s = time.time() - (tmp_path / "output").stat().st_mtime
+                assert silent_s < mix.STALL_S, (tmp_path / "output").read_text()
+                time.sleep(1.0)
         finally:
             end(process)
-    assert code == 0, (tmp_path / "output").read_text()
+    assert process.returncode == 0, (tmp_path / "output").read_text()
     result, said = mix.read(tmp_path)
     assert result.validity is Validity.VALID, summary(result) + "\n".join(said)
 
@@ -82,13 +83,13 @@ def test_the_lock_and_election_services_of_etcd_are_not_blamed(tmp_path):
         (["chaos", "--workloads", "dreams"], "is not one of"),
         (["chaos", "--size", "12"], "12 is not 1 to 9"),
         (["chaos", "--rate", "0"], "0 is not greater than 0"),
-        (["chaos", "--seconds=-5"], "-5 is not greater than 0"),
+        (["chaos", "--seconds=-5"], "'-5' is not a duration"),
         (["chaos", "--binary", "/nowhere/etcd"], "there is no program /nowhere/etcd"),
         (["chaos", "--mutant", "vote-twice"], "there is no 'vote-twice'; close to it: votes-twice"),
         (["sim", "--seeds", "0"], "0 is not at least 1"),
         (["power", "--cuts", "0"], "0 is not at least 1"),
         (["sim", "--members", "9"], "9 is not 0 to 7"),
-        (["soak", "--minutes=-1"], "-1 is not greater than 0"),
+        (["soak", "--minutes=-1"], "'-1' is not a duration"),
         (["soak", f"--out={__file__}"], "--out: "),
         (["chaos", "--faults="], "names none"),
         (["chaos", "--workloads=,"], "names none"),
@@ -97,8 +98,8 @@ def test_the_lock_and_election_services_of_etcd_are_not_blamed(tmp_path):
         (["sim", "--transactors=5"], "5 is not -1 to 2"),
         (["sim", "--watchers=9"], "9 is not -1 to 4"),
         (["sim", "--jobs=0"], "0 is not at least 1"),
-        (["sim", "--chaos=-5"], "-5 is not greater than 0"),
-        (["sim", "--budget=inf"], "inf is not a finite number"),
+        (["sim", "--chaos=-5"], "'-5' is not a duration"),
+        (["sim", "--budget=inf"], "'inf' is not a duration"),
         (["mutants", "--topic=zzz"], "invalid choice: 'zzz'"),
         (["chaos", "--size=1", "--binary=/bin/ls"], "the cluster did not start: m0 ended with"),
         (["chaos", "--size=1", "--flags=--nonsense"], "the cluster did not start: m0 ended with"),
