@@ -9,7 +9,7 @@ from kvstore.client import Key, Put
 from kvstore.testing import Simulation, simulate
 from kvstore.testing.simulation.control import WithoutFaults
 from kvstore.testing.simulation.trial import CheckFailed
-from tests.testing.checks.test_incidents import serve, until_lost
+from tests.testing.simulation.misuse import serve, until_lost
 
 pytestmark = pytest.mark.medium
 

@@ -16,6 +16,7 @@ from kvstore.testing.recording.records import Fault
 from kvstore.testing.recording.run import Process, Reach, Recording
 from kvstore.testing.simulation.settings import Settings, using
 from tests.testing.simulation import misuse
+from tests.testing.simulation.misuse import serve, until_lost
 
 S = 10**9
 LEVELS = re.compile(r"(?m)^\s*((?:error|warning) [a-z-]+): ")
@@ -97,11 +98,6 @@ async def releases(etcd, backoff_s):
         await lease.revoke()
 
     await again(step, 0.1)
-
-
-async def serve(service, backoff_s):
-    async with AsyncClient(timeout_s=2) as etcd:
-        await service(etcd, backoff_s)
 
 
 async def fail_one_release(sim):
@@ -476,13 +472,6 @@ def test_a_former_leader_need_not_replace_its_watch():
 def test_a_wrong_patience_is_named(wrong):
     with pytest.raises(ValueError, match="patience_s: expected a number above 0"):
         simulate(patience_s=wrong)
-
-
-async def until_lost(etcd, key, **fields):
-    with contextlib.suppress(ClientError):
-        async with etcd.events(key, **fields) as events:
-            async for _ in events:
-                pass
 
 
 def after_compaction(service):

@@ -14,6 +14,18 @@ async def forever(step, pause_s=0.3):
         await asyncio.sleep(pause_s)
 
 
+async def serve(service, backoff_s):
+    async with AsyncClient(timeout_s=2) as etcd:
+        await service(etcd, backoff_s)
+
+
+async def until_lost(etcd, key, **fields):
+    with contextlib.suppress(ClientError):
+        async with etcd.events(key, **fields) as events:
+            async for _ in events:
+                pass
+
+
 async def producer():
     async with AsyncClient(timeout_s=2) as etcd:
         await forever(lambda number: etcd.put(f"jobs/{number}", "new"))

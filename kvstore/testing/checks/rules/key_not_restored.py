@@ -34,7 +34,7 @@ def find(run: Run) -> Iterator[Finding]:
     for finding in control.lost(run, KEYS):
         if (lost := finding.suspect) and run.has_all_events(lost.end, finding.certain_at):
             is_taken = run.history.versions[lost.span.key][-1].change.value is not None
-            if not is_taken and not _is_placeholder(run, lost):
+            if not (is_taken or _is_placeholder(run, lost) or _retries(lost, finding.certain_at)):
                 yield finding
 
 
@@ -49,10 +49,7 @@ def _judge(run: Run, copy: Incarnation, leased: LeasedKey) -> Finding | None:
     if leased.rewritten <= due or _has_replacement(run, leased, lost, due):
         return None
     notified = copy.notified_at(binding.lease)
-    # The check no-recovery reports a process that keeps writing with the ended lease.
-    later = copy.calls_between(notified + REACTION_NS, due)
-    keeps_writing = any(c.finds_no_lease and binding.lease in c.leases() for c in later)
-    if keeps_writing or run.has_stepped_down(lost, due) or _is_placeholder(run, lost):
+    if _retries(lost, due) or run.has_stepped_down(lost, due) or _is_placeholder(run, lost):
         return None
     is_waiter = not leased.was_put and binding.lock != binding.key
     return Finding(
@@ -70,6 +67,13 @@ def _judge(run: Run, copy: Incarnation, leased: LeasedKey) -> Finding | None:
         fault=fault,
         suspect=lost,
     )
+
+
+def _retries(lost: Holding, due: int) -> bool:
+    """Return whether a process keeps writing with the ended lease. no-recovery reports that."""
+    leases = lost.call.leases() if lost.call else set()
+    later = lost.copy.calls_between(lost.end + REACTION_NS, due)
+    return any(call.finds_no_lease and leases & call.leases() for call in later)
 
 
 def _is_placeholder(run: Run, lost: Holding) -> bool:
