@@ -161,8 +161,8 @@ class Log:
     def has_unapplied_conf_change(self) -> bool:
         """Whether a committed conf change is not applied yet."""
         base = self.snapshot_index
-        waiting = self._entries[self.applied_index - base : self.commit_index - base]
-        return any(entry[1] == CONF_CHANGE for entry in waiting)
+        unapplied = self._entries[self.applied_index - base : self.commit_index - base]
+        return any(entry[1] == CONF_CHANGE for entry in unapplied)
 
     # -- growing -------------------------------------------------------------------------------
 
@@ -186,10 +186,10 @@ class Log:
             return 0
         at = first - self.snapshot_index - 1
         assert at >= 0, "committed entries are compared by the caller"
-        for offset, (here, entry) in enumerate(
+        for offset, (own_entry, entry) in enumerate(
             zip(self._entries[at : at + len(entries)], entries, strict=False)
         ):
-            if here[0] != entry[0]:
+            if own_entry[0] != entry[0]:
                 return offset
         return min(len(entries), self.last_index - first + 1)
 
@@ -285,7 +285,7 @@ class Log:
         self.applied_index = max(self.applied_index, index)
 
     def put_back(self) -> None:
-        """Take back the entries that were handed out, but not applied."""
+        """Forget that unapplied entries were handed out, so that they are handed out again."""
         self.handed_index = self.applied_index
 
     def compact(self, index: int) -> None:
@@ -315,6 +315,6 @@ class Log:
         self.submitted_index = index
 
     def take_unsaved(self, token: int, hard_state: HardState) -> tuple[int, list[Entry]]:
-        """Do `take_unsubmitted` without a limit on bytes."""
-        everything = self.bytes_after(self.submitted_index)
-        return self.take_unsubmitted(token, hard_state.term, hard_state.vote, everything)
+        """Like `take_unsubmitted`, without a limit on bytes."""
+        total_bytes = self.bytes_after(self.submitted_index)
+        return self.take_unsubmitted(token, hard_state.term, hard_state.vote, total_bytes)

@@ -4,7 +4,7 @@ Functions on a `Raft`. A batch is accepted or refused as a whole. A follower can
 leader will accept a forwarded batch. A refused one is lost, and one in the log of a leader that
 steps down may be lost. The proposer only notices that the entry is never applied. To be sure, it
 proposes the batch again whenever there is a new leader or a new connection to it, and its state
-machine ignores copies.
+machine ignores duplicates.
 """
 
 from __future__ import annotations
@@ -32,8 +32,8 @@ if TYPE_CHECKING:
     from raft.raft import Raft
 
 MAX_HELD_BYTES = 64 * 1024 * 1024
-"""Maximum bytes of forwarded proposals that a leader holds while it hands over (but always at least
-one batch). Further ones are dropped."""
+"""Maximum bytes of forwarded proposals that a leader holds during a leadership transfer (but always
+at least one batch). Further ones are dropped."""
 
 
 def propose(r: Raft, datas: Sequence[bytes]) -> None:
@@ -93,13 +93,13 @@ def _append_conf_change(r: Raft, change: ConfChange, data: bytes) -> None:
         raise ProposalDropped(DropReason.CONF_CHANGE_INVALID, str(error)) from error
     r.pending_conf_index = log.append([(r.entry_term, CONF_CHANGE, data)])
     for progress in r.tracker.progress.values():
-        # Send this commit to everyone at once: a removed member would get no later message.
+        # Do not delay this entry's commit index: a removed member would get no later message.
         progress.forwarded = r.pending_conf_index
     r.appends_due = True
 
 
 def joint_leave_due(r: Raft) -> bool:
-    """Whether the leader should now end a joint configuration that is set to end by itself."""
+    """Whether the leader should now leave a joint configuration that has `auto_leave`."""
     return (
         r.role is Role.LEADER
         and r.tracker.conf.auto_leave
@@ -131,11 +131,10 @@ def _forward_entries(r: Raft, entries: Sequence[Entry]) -> None:
 
 
 def handle_propose(r: Raft, m: Message) -> None:
-    """Append proposals that another member forwarded. Drop them unless this member leads: their
-    proposer gives them to the next leader too.
+    """Append forwarded proposals. A non-leader drops them; the sender retries with the next leader.
 
-    A leader that is handing over holds them back. If the transfer fails, no change of the leader
-    tells the proposer to repeat them.
+    During a leadership transfer they are held instead of dropped: if the transfer fails, the leader
+    stays the same, so nothing would prompt the sender to retry.
     """
     if m.from_ not in r.tracker.progress or r.role is not Role.LEADER:
         return

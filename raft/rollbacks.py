@@ -1,4 +1,4 @@
-"""Notices members whose storage was put back to an earlier state (`Config.detect_rollbacks`).
+"""Detects members whose storage was rolled back to an earlier state (`Config.detect_rollbacks`).
 
 An index and a term identify one entry only while no majority loses data. A majority whose disks are
 rolled back reuses terms for different entries. Three rules keep such forked logs apart:
@@ -25,12 +25,12 @@ _TO_CANDIDATE = (MessageKind.VOTE_RESPONSE, MessageKind.PRE_VOTE_RESPONSE)
 
 
 def untagged(term: EntryTerm) -> int:
-    """Return the term in which an entry's leader was elected."""
+    """Return an entry's term without its tag: the term in which its leader was elected."""
     return term & TERM_MASK
 
 
 def draw_entry_term(r: Raft) -> EntryTerm:
-    """Return the term for a leader's entries. A tag is never 0."""
+    """Return the current term for new entries, with a random nonzero tag if tagging is on."""
     tag = r.random.randrange(1, 1 << TAG_BITS) if r.tagging else 0
     return EntryTerm(tag << TERM_MASK.bit_length() | r.term)
 
@@ -44,7 +44,7 @@ def start_tagging(r: Raft) -> None:
     r.tagging = True
     if r.role is Role.LEADER:
         r.entry_term = draw_entry_term(r)
-        r.log.append([(r.entry_term, NORMAL, b"")])  # as at the start of every entry term
+        r.log.append([(r.entry_term, NORMAL, b"")])  # each entry term begins with an empty entry
         r.appends_due = True
 
 
@@ -83,7 +83,7 @@ def contradicts(r: Raft, m: Message) -> bool:
 
 
 def lacks_commit(r: Raft, m: Message) -> bool:
-    """Return whether this log lacks the committed entry in the response to a campaign. Without a
+    """Return whether this log lacks the committed entry that a vote response names. Without a
     rollback, such a candidate loses anyway."""
-    unknown = r.config.detect_rollbacks and m.commit > r.log.commit_index
-    return unknown and not r.log.matches(m.commit, m.log_term)
+    is_ahead = r.config.detect_rollbacks and m.commit > r.log.commit_index
+    return is_ahead and not r.log.matches(m.commit, m.log_term)

@@ -1,4 +1,4 @@
-"""Chooses the followers that a thrifty leader sends to at once. The others get delayed batches.
+"""Chooses the followers that a thrifty leader sends to immediately. The rest get delayed batches.
 
 A commit or a read needs only a quorum, and every further message costs two members CPU time. So the
 leader asks the voters that have answered first lately. After each heartbeat it asks all once, to
@@ -22,7 +22,7 @@ if TYPE_CHECKING:
     from raft.types import ConfState
 
 MAX_BATCH_BYTES = 128 * 1024
-"""A delayed batch is sent at once when its entries reach this size."""
+"""Size at which a follower's delayed entries are sent without further wait."""
 
 
 class Thrifty:
@@ -35,7 +35,7 @@ class Thrifty:
         self._writers: list[int] = []
         self._readers: list[int] = []
         self._broadcast_index = 0
-        """The first index after the last heartbeat. All members get it at once, to rank them."""
+        """The first entry after the last heartbeat. It goes to all members, to rank their speed."""
         self._broadcast_read = True
         self._unasked: list[int] = []
 
@@ -44,8 +44,6 @@ class Thrifty:
             self._conf = r.tracker.conf
             self._writers, self._readers = r.tracker.voters(), r.tracker.voters()
             self._unasked = []
-
-    # Entries.
 
     def heartbeat_sent(self, r: Raft) -> None:
         """Let the next entries and the next read round go to all members."""
@@ -90,8 +88,6 @@ class Thrifty:
                 spared.append(member)
         return spared
 
-    # Reads.
-
     def round_answered(self, r: Raft) -> None:
         """Rank the voters again after one has answered a read round."""
         self._follow_conf(r)
@@ -99,7 +95,7 @@ class Thrifty:
         self._readers.sort(key=lambda voter: -acks.get(voter, 0))
 
     def ask_first(self, r: Raft) -> list[int]:
-        """Return the followers that get a new read round at once."""
+        """Return the followers that get a new read round immediately."""
         self._follow_conf(r)
         followers = [voter for voter in self._readers if voter != r.id]
         needed = len(self._readers) // 2

@@ -1,4 +1,4 @@
-"""Share out this process's file descriptors between connections and files.
+"""Divide this process's file descriptor limit between connections and files.
 
 A process at its limit can open no new log segment, and its ports stop accepting connections. So
 each kind of connection has a limit that leaves enough for the rest. The soft limit is raised to the
@@ -12,16 +12,16 @@ from typing import Final
 from kvstore.system.limits import open_files, raise_open_files
 
 OWN_DESCRIPTORS: Final = 150
-"""Reserved for the log, the database, snapshots and metrics ports; the same number as in etcd."""
+"""Descriptors reserved for the log, the database, snapshots and metrics ports, as in etcd."""
 
 PEER_CONNECTIONS: Final = 100
 """Maximum number of connections that all peer ports accept together."""
 
 MIN_CLIENTS: Final = 10
-"""Minimum number of connections for which a client port is worth opening."""
+"""Minimum connection limit of a client port. With fewer descriptors, the member does not start."""
 
 LOW_LIMIT: Final = 350
-"""Below this limit (macOS starts with 256), peer and metrics ports leave more to clients."""
+"""Descriptor limit below which peer and metrics ports get fewer connections, as on macOS (256)."""
 
 MIN_RESERVED: Final = 150
 """Descriptors reserved for everything but clients, if the limit is below `LOW_LIMIT`."""

@@ -24,7 +24,7 @@ FIRST_LEVEL: Final = 1
 USERS_LEVEL: Final = 2
 """From this level on, the log may contain users and roles."""
 MIGRATED_LEVEL: Final = 3
-"""Needed to apply the lease grants in a log that was migrated from version 0.1.0."""
+"""The level needed to apply lease grants in a log that was migrated from version 0.1.0."""
 INCARNATIONS_LEVEL: Final = 4
 """From this level on, the log records each member's directory incarnation (`identity.values`)."""
 TAGS_LEVEL: Final = 5
@@ -68,25 +68,20 @@ class Format:
 
 
 LOG: Final = Format("log", 1, 2)
-"""Records of the write-ahead log. Version 1 has the same records with other entries in them, which
-`bootstrap.migration` converts before a member starts."""
+"""The WAL's format. Version 1 differs only in how entries are encoded, and `bootstrap.migration`
+converts it before a member starts."""
 DATABASE: Final = Format("database", 2, 2)
-"""Tables of a member's database, which are also the content of the snapshots that members send each
-other."""
+"""The format of the database's tables, and so of the snapshots that members send each other."""
 
 PEER_MAJOR: Final = 4
 """Version of the peer handshake. It cannot be negotiated, so it should never change."""
 PEER_PROTOCOL: Final = Format("peer protocol", 0, 1)
-"""Everything after the handshake. Two members speak the newest version that both know. Version 1
+"""The protocol after the handshake. Two members speak the newest version that both know. Version 1
 begins with introductions (`peer.handshake`)."""
 
 
 def too_old_for(level: int, supported: int, who: str = "this version of kvstore") -> str:
-    """Return why a member cannot take part in a cluster of this level, "" if it can.
-
-    Args:
-        supported: the highest level that the member supports.
-    """
+    """Return why a member that supports levels up to `supported` cannot run at `level`, or ""."""
     if supported >= level:
         return ""
     return (

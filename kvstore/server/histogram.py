@@ -44,7 +44,7 @@ class Histogram:
 
     def observe(self, value: float) -> None:
         """Count one observation, in the unit of ``bounds``."""
-        # Most applies and reads fall into the first bucket.
+        # Skip the search for the first bucket, which most applies and reads fall into.
         self.counts[0 if value <= self.bounds[0] else bisect_left(self.bounds, value)] += 1
         self.total += value
 
@@ -69,12 +69,12 @@ class Histogram:
         position = {bound: i for i, bound in enumerate(self.bounds)}
         if not position.keys() >= set(bounds):
             raise ValueError(f"bounds {sorted(set(bounds) - position.keys())} are not counted")
-        up_to = self.cumulative()
+        cumulative = self.cumulative()
         below = 0
         for i, bound in enumerate(bounds):
-            coarse.counts[i] = up_to[position[bound]] - below
-            below = up_to[position[bound]]
-        coarse.counts[-1] = up_to[-1] - below
+            coarse.counts[i] = cumulative[position[bound]] - below
+            below = cumulative[position[bound]]
+        coarse.counts[-1] = cumulative[-1] - below
         coarse.total = self.total
         return coarse
 

@@ -10,12 +10,11 @@ from collections.abc import Callable, Hashable
 REPEAT_S = 60.0
 """Time after which a problem that persists is logged again, seconds."""
 MAX_PROBLEMS = 100
-"""Maximum number of problems logged within `REPEAT_S`, however different they are."""
+"""Maximum number of distinct problems that are logged within `REPEAT_S`."""
 
 
 class Problems:
     def __init__(self, clock: Callable[[], float]) -> None:
-        """`clock`: monotonic seconds."""
         self._clock = clock
         self._logged: dict[Hashable, float] = {}
 

@@ -31,7 +31,7 @@ KEEPALIVE_PROBES: Final = 3
 _socket_files: WeakKeyDictionary[socket.socket, os.stat_result] = WeakKeyDictionary()
 """The file that each listening Unix socket has created."""
 
-_EVERYWHERE: Final = frozenset(("", "0.0.0.0", "::"))
+_WILDCARD_HOSTS: Final = frozenset(("", "0.0.0.0", "::"))
 
 _MAPPED: Final = "::ffff:"
 """The prefix of an IPv4-mapped IPv6 address."""
@@ -49,7 +49,7 @@ def end_sending(transport: WriteTransport) -> None:
 
 @dataclass(frozen=True, slots=True)
 class SocketOptions:
-    """Options for the kernel. Seconds are rounded up to whole ones.
+    """TCP socket options. Durations are rounded up to whole seconds.
 
     Attributes:
         reuse_port: several processes may listen on one port and share its connections.
@@ -87,7 +87,7 @@ def peer_sockets(
 
 
 def unix_path(url: str) -> str:
-    """Return the path of a ``unix://`` URL. Like etcd, include what would be the host."""
+    """Return the socket path of a ``unix://`` URL: as in etcd, everything after the scheme."""
     return url.partition("://")[2]
 
 
@@ -112,29 +112,29 @@ def listen_tcp(host: str, port: int, options: SocketOptions) -> socket.socket:
         AddressInUse: the address cannot be bound.
         OSError: the name does not resolve.
     """
-    if host in _EVERYWHERE and socket.has_dualstack_ipv6():
+    if host in _WILDCARD_HOSTS and socket.has_dualstack_ipv6():
         host = "::"
     addresses = socket.getaddrinfo(
         host or None, port, type=socket.SOCK_STREAM, flags=socket.AI_PASSIVE
     )
     # Like Go, prefer the IPv4 address of a name that has both (localhost).
     family, kind, protocol, _, address = min(addresses, key=lambda info: info[0] != socket.AF_INET)
-    bound = socket.socket(family, kind, protocol)
+    sock = socket.socket(family, kind, protocol)
     try:
-        bound.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
+        sock.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
         if options.reuse_port:
-            bound.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEPORT, 1)
+            sock.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEPORT, 1)
         if host == "::":
-            bound.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_V6ONLY, 0)
-        tune(bound, options)
-        bound.bind(address)
-        bound.listen(BACKLOG)
-        bound.setblocking(False)
+            sock.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_V6ONLY, 0)
+        tune(sock, options)
+        sock.bind(address)
+        sock.listen(BACKLOG)
+        sock.setblocking(False)
     except OSError as error:
-        bound.close()
+        sock.close()
         text = f"listen tcp {host}:{port}: bind: {error.strerror}"
         raise AddressInUse(error.errno, text) from error
-    return bound
+    return sock
 
 
 def listen_unix(path: str) -> socket.socket:
@@ -144,19 +144,19 @@ def listen_unix(path: str) -> socket.socket:
         AddressInUse: another process listens there, the path is not a socket, or it cannot be
             bound.
     """
-    bound = socket.socket(socket.AF_UNIX, socket.SOCK_STREAM)
+    sock = socket.socket(socket.AF_UNIX, socket.SOCK_STREAM)
     try:
         _remove_stale(path)
-        bound.bind(path)
-        _socket_files[bound] = os.lstat(path)
-        bound.listen(BACKLOG)
-        bound.setblocking(False)
+        sock.bind(path)
+        _socket_files[sock] = os.lstat(path)
+        sock.listen(BACKLOG)
+        sock.setblocking(False)
     except OSError as error:
-        bound.close()
+        sock.close()
         text = f"listen unix {path}: {error.strerror or error}"
         error.filename = path  # the error of `bind` has no file name
         raise AddressInUse(error.errno, text) from error
-    return bound
+    return sock
 
 
 def _remove_stale(path: str) -> None:

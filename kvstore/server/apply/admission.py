@@ -40,7 +40,7 @@ def admit_txn(request: TxnRequest, index: KeyIndex, max_ops: int, max_keys: int)
         EtcdError: the errors of `check_txn`; otherwise TOO_MANY_KEYS.
     """
     read_only, serializable, operations, intervals = survey_txn(request, max_ops)
-    # Keys are counted only if the limit is within reach: no interval holds more than the index.
+    # Skip the count if the limit cannot be reached even when every interval covers all keys.
     if (
         intervals
         and 0 < max_keys < intervals * len(index.records)

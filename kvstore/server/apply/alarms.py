@@ -56,7 +56,7 @@ class Alarms:
         self._update({_KEY.unpack(key) for key, _ in backend.scan(ALARMS, b"", None)})
 
     def active(self, alarm: int = rpc_pb2.NONE) -> list[tuple[int, int]]:
-        """Return (member id, alarm type) of all alarms, or of one type, by type and member."""
+        """Return sorted (member id, alarm type) pairs, for the type `alarm` or for all types."""
         return [
             (member_id, kind)
             for kind, member_id in sorted(self._active)
@@ -126,6 +126,6 @@ class Alarms:
 
 
 def alarm_text(member_id: int, alarm: int) -> str:
-    """Return an alarm as Status shows it (MNT-03): without zeros, and a blank after each field."""
+    """Format an alarm for Status (MNT-03): omit id 0, and end each field with a space."""
     member = f"memberID:{member_id} " if member_id else ""
     return f"{member}alarm:{rpc_pb2.AlarmType.Name(alarm)} "

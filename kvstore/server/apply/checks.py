@@ -67,7 +67,7 @@ def check_delete_range(request: DeleteRangeRequest) -> None:
 
 
 def check_op_count(request: TxnRequest, max_txn_ops: int) -> None:
-    """Raise TOO_MANY_OPS if one list has too many operations (TXN-11), without checking them."""
+    """Raise TOO_MANY_OPS if the compare, success or failure list is too long (TXN-11)."""
     if max(len(request.compare), len(request.success), len(request.failure)) > max_txn_ops:
         raise EtcdError(errors.TOO_MANY_OPS)
 
@@ -83,7 +83,7 @@ def check_txn(request: TxnRequest, max_txn_ops: int = MAX_TXN_OPS) -> None:
 
 
 def survey_txn(request: TxnRequest, max_txn_ops: int) -> tuple[bool, bool, int, int]:
-    """Check a transaction as `check_txn` does, and return what the walk has found.
+    """Check a transaction as `check_txn` does, and return its properties.
 
     Returns:
         Whether it is read-only (TXN-21, TXN-23); whether it is serializable (TXN-22); the number of
@@ -107,8 +107,8 @@ def max_operations(max_txn_ops: int) -> int:
 
     A transaction without nested ones may always fill its three lists.
     """
-    flat = 3 * max_txn_ops
-    return flat if flat > MAX_NESTED_OPS else MAX_NESTED_OPS
+    flat_limit = 3 * max_txn_ops
+    return flat_limit if flat_limit > MAX_NESTED_OPS else MAX_NESTED_OPS
 
 
 def _walk(
@@ -178,8 +178,8 @@ def _walk_branch(
             key = delete.key
             deletes.append((key, delete.range_end or key + b"\0"))
         elif op.HasField("request_txn"):
-            left, inner, _, then, otherwise = _walk(op.request_txn, budget, left)
-            intervals += inner
+            left, nested_intervals, _, then, otherwise = _walk(op.request_txn, budget, left)
+            intervals += nested_intervals
             nested.append((then, otherwise))
         else:
             raise EtcdError(errors.KEY_NOT_FOUND)

@@ -40,7 +40,7 @@ def _interval_holds(store: Store, compare: Compare, at: int, work: Slice) -> Ste
     empty, max_keys = True, 1
     while cursor is not None:
         keys, cursor = keys_at(store, cursor, end, at, max_keys)
-        max_keys = min(8 * max_keys, work.keys)  # the first key often decides
+        max_keys = min(8 * max_keys, work.keys)  # start small: the first key often decides
         for key, _, _ in keys:
             empty = False
             holds, size = _key_holds(store, compare, key, at)
@@ -58,18 +58,18 @@ def _key_holds(store: Store, compare: Compare, key: bytes, at: int) -> tuple[boo
     record, target = store.index.records.get(key), compare.target
     if record is None:
         return _missing_holds(compare), 0
-    modified = record.revisions[-1] >> 1
-    if modified <= at and record.version:
+    mod_revision = record.revisions[-1] >> 1
+    if mod_revision <= at and record.version:
         if target == _MOD:
-            return _passes(modified, compare.mod_revision, compare.result), 0
+            return _passes(mod_revision, compare.mod_revision, compare.result), 0
         if target == _VERSION:
             return _passes(record.version, compare.version, compare.result), 0
         if target == _CREATE:
             return _passes(record.create, compare.create_revision, compare.result), 0
-    seen = record.live_at(at)
-    if seen is None:
+    live_version = record.live_at(at)
+    if live_version is None:
         return _missing_holds(compare), 0
-    stored = store.present_at(*seen)
+    stored = store.present_at(*live_version)
     return _stored_holds(KeyValue.FromString(stored), compare), len(stored)
 
 

@@ -15,7 +15,6 @@ from google.protobuf.message import Message
 from kvstore.pb.fields import is_repeated
 
 MAX_DESCRIPTION: Final = 1000
-"""Maximum length of a description in characters. Longer ones are cut."""
 
 SHOWN: Final = frozenset(
     {"key", "name", "peerURLs", "range_end", "role", "service", "user", "version"}
@@ -26,7 +25,7 @@ no new field can leak a secret into the log."""
 SIZED: Final = frozenset({"value"})
 """Text fields that may be secret or long. Only their size is shown, as in etcd."""
 
-_TEXTS: Final = (FieldDescriptor.TYPE_BYTES, FieldDescriptor.TYPE_STRING)
+_TEXT_TYPES: Final = (FieldDescriptor.TYPE_BYTES, FieldDescriptor.TYPE_STRING)
 
 
 def describe(message: Message) -> str:
@@ -42,29 +41,29 @@ def _fields(message: Message) -> Iterator[str]:
     """Yield the text of all fields, in pieces not much longer than MAX_DESCRIPTION."""
     separator = ""
     for field, value in message.ListFields():
-        if field.type in _TEXTS and field.name not in SHOWN | SIZED:
+        if field.type in _TEXT_TYPES and field.name not in SHOWN | SIZED:
             continue
-        for one in value if is_repeated(field) else (value,):
+        for item in value if is_repeated(field) else (value,):
             if field.message_type is not None:
                 yield f"{separator}{field.name}:<"
-                yield from _fields(one)
+                yield from _fields(item)
                 yield " >"
             else:
-                yield separator + _scalar(field, one)
+                yield separator + _scalar(field, item)
             separator = " "
 
 
 def _scalar(field: FieldDescriptor, value: Any) -> str:
     if field.name in SIZED:
         return f"{field.name}_size:{len(value)}"
-    if field.type in _TEXTS:
+    if field.type in _TEXT_TYPES:
         start = value[: MAX_DESCRIPTION + 1]
         if isinstance(start, bytes):
             start = start.decode("utf-8", "backslashreplace")
         return f'{field.name}:"{start}"'
     if field.enum_type is not None:
-        known = field.enum_type.values_by_number.get(value)
-        return f"{field.name}:{value if known is None else known.name}"
+        enum_value = field.enum_type.values_by_number.get(value)
+        return f"{field.name}:{value if enum_value is None else enum_value.name}"
     if isinstance(value, bool):
         return f"{field.name}:{str(value).lower()}"
     return f"{field.name}:{value}"

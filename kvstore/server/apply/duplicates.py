@@ -56,7 +56,7 @@ class WriteSet:
         deletes[start] = end
 
     def merge(self, other: WriteSet) -> None:
-        """Add everything from `other`, which must not be used afterwards."""
+        """Add all puts and deletes from `other`, which must not be used afterwards."""
         if len(other.puts) > len(self.puts):
             self.puts, other.puts = other.puts, self.puts
         self.puts.update(other.puts)
@@ -94,11 +94,7 @@ def check_duplicates(branch: Writes) -> None:
 
 
 def collect_writes(branch: Writes | None) -> WriteSet:
-    """Return the keys that a branch writes, including nested transactions.
-
-    Raises:
-        EtcdError: DUPLICATE_KEY.
-    """
+    """Return the writes of a branch and of its nested transactions. Raises DUPLICATE_KEY."""
     writes = WriteSet()
     if branch is None:
         return writes
@@ -114,9 +110,9 @@ def collect_writes(branch: Writes | None) -> WriteSet:
         writes.refuse_puts(otherwise.puts)
         then.merge(otherwise)
         writes.merge(then)
-    own = SortedList(puts)
-    writes.refuse_puts(own)
-    writes.puts.update(own)
+    own_puts = SortedList(puts)
+    writes.refuse_puts(own_puts)
+    writes.puts.update(own_puts)
     return writes
 
 

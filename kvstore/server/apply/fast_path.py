@@ -23,7 +23,7 @@ _CREATE, _MOD = Compare.CREATE, Compare.MOD
 _EQUAL, _GREATER, _LESS = Compare.EQUAL, Compare.GREATER, Compare.LESS
 
 _COUNT_ONE: Final = b"\x20\x01"
-"""The field `count` of a RangeResponse, if it is 1."""
+"""The encoded field `count = 1` of a RangeResponse."""
 _PUT_HEADS: Final = [
     bytes((0x1A, size + 5, 0x12, size + 3, 0x0A, size + 1, 0x18)) for size in range(11)
 ]
@@ -40,14 +40,14 @@ def is_permitted(txn: SimpleTxn, grants: Grants, leases: Leases) -> bool:
         for item in reads:
             if not read.covers(item[0]):
                 return False
-    checked = {0}  # many puts may have the same lease
+    checked_leases = {0}  # check each lease once, however many puts use it
     for key, _, lease in puts:
         if not write.covers(key):
             return False
-        if lease not in checked:
+        if lease not in checked_leases:
             if not may_attach(grants, lease, leases):
                 return False
-            checked.add(lease)
+            checked_leases.add(lease)
     return True
 
 
@@ -97,7 +97,7 @@ def are_readable(store: Store, gets: list[Get]) -> bool:
 
 
 def gets_response(store: Store, gets: list[Get], succeeded: bool) -> bytes | None:
-    """Return the TxnResponse for readable gets without its header, None if it exceeds a slice."""
+    """Return the TxnResponse for `gets` without its header, or None if it exceeds SLICE_BYTES."""
     header, records = inner_header(store.revision), store.index.records
     parts, total = [SUCCEEDED] if succeeded else [], 0
     for key, revision, _ in gets:

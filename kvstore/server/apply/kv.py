@@ -25,7 +25,7 @@ from kvstore.server.apply.txn import (
     read_only_txn_steps,
 )
 
-Answer = Response  # the released name
+Answer = Response  # an alias that earlier releases exported
 
 __all__ = [
     "MAX_TXN_OPS",

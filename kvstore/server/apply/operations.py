@@ -30,14 +30,14 @@ Response = tuple[int, bytes]
 """(header revision, body)."""
 
 Pieces = tuple[int, list[bytes]]
-"""A `Response` whose body may be long, in pieces of up to a slice each (see `join_steps`)."""
+"""A `Response` whose body is split into pieces of at most one slice (see `join_steps`)."""
 
 MAX_RESPONSE_BYTES: Final = 256 << 20
 """Maximum size of the response to a write or a transaction. A hundred ranges over 20 MB of values
 would need 2 GB, which can exhaust a member's memory."""
 
 DELETE_COST: Final = 3
-"""Deleting a key takes as long as reading this many keys."""
+"""The cost of deleting one key, measured in key reads."""
 
 
 def response_budget(answered: bool) -> ResponseBudget:
@@ -51,11 +51,8 @@ def run_to_end(steps: Steps[Pieces]) -> Response:
     return revision, b"".join(pieces)
 
 
-# Range.
-
-
 def range_body(store: Store, request: RangeRequest, room: ResponseBudget | None = None) -> Response:
-    """Answer a Range in one go. Raises the errors of `range_body_steps`."""
+    """Answer a Range without pausing. Raises the errors of `range_body_steps`."""
     return drain(range_body_steps(store, request, room))
 
 
@@ -94,13 +91,13 @@ def range_response_steps(
 
 def _short_range_body(store: Store, request: RangeRequest) -> bytes | None:
     """Return the body for a single key or a short plain range; None for all others."""
-    current = request.revision <= 0 and store.newest == store.revision and not store.half_written
+    is_current = request.revision <= 0 and store.newest == store.revision and not store.half_written
     if request.range_end:
-        return _current_range_body(store, request) if current and _is_plain(request) else None
+        return _current_range_body(store, request) if is_current and _is_plain(request) else None
     if request.count_only or is_filtered(request):
         return None
     key = request.key
-    if current and not request.keys_only:
+    if is_current and not request.keys_only:
         field = store.fields.kept.get(key)
         if field is not None:
             return field + b"\x20\x01"
@@ -116,7 +113,7 @@ def _short_range_body(store: Store, request: RangeRequest) -> bytes | None:
 
 
 def _is_plain(request: RangeRequest) -> bool:
-    """Whether a range asks for all of its keys as they are now, in their order."""
+    """Whether a range reads current keys and values, without sorting or filtering."""
     return not (
         request.revision > 0
         or request.sort_order
@@ -152,7 +149,7 @@ def _current_range_body(store: Store, request: RangeRequest) -> bytes | None:
 
 
 def _encode_steps(found: Range) -> Steps[list[bytes]]:
-    """Return `encode_range` in pieces. Takes the KeyValues out of `found`."""
+    """Like `encode_range`, but return pieces. Clears the KeyValues in `found` as it goes."""
     key_values, first = found.key_values, 0
     pieces: list[bytes] = []
     while first < len(key_values):
@@ -176,9 +173,6 @@ def encode_range(found: Range) -> bytes:
     if found.count:
         parts += (b"\x20", varint(found.count))
     return b"".join(parts)
-
-
-# Put.
 
 
 def apply_put(store: Store, lessor: Lessor, request: PutRequest, answered: bool = True) -> Response:
@@ -228,13 +222,10 @@ def put_in(
     return body
 
 
-# DeleteRange.
-
-
 def apply_delete_range(
     store: Store, lessor: Lessor, request: DeleteRangeRequest, answered: bool = True
 ) -> Response:
-    """Delete an interval in one revision. Without keys, no revision is created (DEL-02).
+    """Delete an interval in one revision. An empty one creates no revision (DEL-02).
 
     Raises:
         EtcdError: RESPONSE_TOO_LARGE, after the deletion.
@@ -245,7 +236,7 @@ def apply_delete_range(
 def delete_range_steps(
     store: Store, lessor: Lessor, request: DeleteRangeRequest, answered: bool
 ) -> Steps[Pieces]:
-    """Do `apply_delete_range` in steps. Nothing else may write between them."""
+    """Like `apply_delete_range`, but in steps. Nothing else may write between the steps."""
     txn, budget = store.begin(), response_budget(answered)
     pieces = yield from delete_range_in(
         txn, store, lessor, request, budget, Slice(store.slice_keys)
@@ -330,12 +321,12 @@ def delete_keys_in(
     txn: WriteTxn, store: Store, lessor: Lessor, sorted_keys: Iterable[bytes]
 ) -> Steps[None]:
     """Do `apply_delete_keys` in steps, in an open transaction."""
-    records, rest, max_keys = (
+    records, remaining_keys, max_keys = (
         store.index.records,
         iter(sorted_keys),
         store.slice_keys // DELETE_COST or 1,
     )
-    while keys := list(islice(rest, max_keys)):
+    while keys := list(islice(remaining_keys, max_keys)):
         live = [key for key in keys if (record := records.get(key)) and record.version]
         if live:
             store.deletes += len(live)

@@ -13,10 +13,10 @@ from kvstore.pb.rpc_pb2 import TxnRequest
 from kvstore.server.apply.checks import MAX_TXN_OPS, max_operations
 
 LONG_TXN_BYTES: Final = 65_536
-"""Transactions up to this size are parsed within 4 ms, whatever they contain."""
+"""Size above which operations are counted first. Anything shorter is parsed within 4 ms."""
 
 FIELDS_OF_OP: Final = 2
-"""An operation is one field of its transaction, and has one field itself."""
+"""Protobuf fields per operation: the RequestOp itself, and the request inside it."""
 
 _TRANSACTION: Final = frozenset({2 << 3 | 2, 3 << 3 | 2})
 _OPERATION: Final = frozenset({4 << 3 | 2})
@@ -76,7 +76,7 @@ def _has_more_fields(data: bytes, limit: int) -> bool:
 
 
 def _varint(data: bytes, at: int) -> tuple[int, int]:
-    """Return the number at a position, and the position after it. Raises IndexError."""
+    """Return the varint at a position, and the position after it. Raises IndexError."""
     number = 0
     for shift in range(0, 70, 7):
         byte = data[at]

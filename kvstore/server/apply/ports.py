@@ -7,7 +7,7 @@ from typing import Protocol
 
 
 class Lessor(Protocol):
-    """The part of the leases that writes use."""
+    """The lease operations that writes need."""
 
     def exists(self, lease_id: int, /) -> bool:
         """Return whether the lease exists: granted and not revoked."""

@@ -25,7 +25,7 @@ from typing import Final
 from kvstore.server.storage.backend.contract import META, Backend
 
 DEDUP_WINDOW: Final = 16_384
-"""How far a request number may lag its session's highest. All members must use the same value."""
+"""How far a request number may lag behind its session's highest. Must be equal on all members."""
 
 NO_SESSION: Final = 0
 """The session of entries that are never repeated, such as a leader's own decisions."""
@@ -41,7 +41,6 @@ def encode_begin(member: int, nonce: int, first: int) -> bytes:
 
 
 def decode_begin(body: bytes) -> tuple[int, int, int]:
-    """Reverse `encode_begin`. Raises struct.error."""
     member, nonce, first = _BEGIN.unpack(body)
     return member, nonce, first
 
@@ -117,11 +116,11 @@ class Sessions:
         self._windows.pop(session, None)
 
     def take(self, session: int, number: int) -> bool:
-        """Return whether to apply an entry, and note that it is applied."""
+        """Mark a request as applied. Return False if it is a duplicate or stale: skip it then."""
         window = self._windows.get(session)
         if window is None:
             return session == NO_SESSION
-        if number == window.next and not window.missing:  # the usual case, without another call
+        if number == window.next and not window.missing:  # the usual case, inlined for speed
             window.next = number + 1
             return True
         return window.take(number)
@@ -135,7 +134,7 @@ class Sessions:
         return (session, self._windows[session]) if known_nonce == nonce else None
 
     def store(self, backend: Backend) -> None:
-        """Write the state, in the same commit as the data that it belongs to."""
+        """Write the sessions. They must be in the same commit as the applied entries."""
         backend.put(META, _SESSIONS_KEY, json.dumps(self.dump()).encode())
 
     def dump(self) -> list[list[object]]:
@@ -149,9 +148,9 @@ class Sessions:
     def restore(self, backend: Backend) -> None:
         """Load the state, also after a snapshot has replaced the backend."""
         self._by_member, self._windows = {}, {}
-        for member, session, nonce, after, gaps in json.loads(
+        for member, session, nonce, next_number, gaps in json.loads(
             backend.get(META, _SESSIONS_KEY) or b"[]"
         ):
             missing = (number for first, last in gaps for number in range(first, last + 1))
             self._by_member[member] = (session, nonce)
-            self._windows[session] = DedupWindow(after, missing)
+            self._windows[session] = DedupWindow(next_number, missing)

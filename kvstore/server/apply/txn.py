@@ -1,4 +1,4 @@
-"""Transactions: compares, then checks of the taken path, then the writes.
+"""Run a transaction: evaluate its compares, check the chosen branch, then write.
 
 The three steps never mix. `_plan` evaluates every compare against the state before the transaction
 (TXN-07). `_check` refuses operations of the taken path that cannot succeed (TXN-13..16). `_run`
@@ -44,7 +44,7 @@ _EMPTY_HEADER = b"\n\x00"
 _RANGE, _PUT, _DELETE_RANGE, _TXN = b"\n", b"\x12", b"\x1a", b'"'
 _RESPONSE = b"\x1a"
 _PUTS = b"puts"
-"""In a plan: successive puts that do not depend on the key's previous value."""
+"""A plan's tag for a run of puts that do not depend on their keys' previous values."""
 
 _put_fields = attrgetter("key", "value", "lease")
 _put_options = attrgetter("prev_kv", "ignore_value", "ignore_lease")
@@ -91,7 +91,7 @@ def apply_txn(store: Store, lessor: Lessor, request: TxnRequest, answered: bool 
 
 
 def txn_steps(store: Store, lessor: Lessor, request: TxnRequest, answered: bool) -> Steps[Pieces]:
-    """Do `apply_txn` in steps. Nothing else may write between them."""
+    """Like `apply_txn`, but in steps. Nothing else may write between the steps."""
     work = Slice(store.slice_keys)
     plan = yield from _plan(store, request, work)
     _check(store, lessor, plan)
@@ -104,7 +104,7 @@ def txn_steps(store: Store, lessor: Lessor, request: TxnRequest, answered: bool)
 
 
 def read_only_txn_body(store: Store, request: TxnRequest) -> Response:
-    """Run a transaction that satisfies `is_read_only_txn`, in one go. Raises EtcdError."""
+    """Run a transaction that satisfies `is_read_only_txn`, without pausing. Raises EtcdError."""
     return run_to_end(read_only_response_steps(store, request))
 
 
@@ -139,8 +139,9 @@ def read_only_response_steps(store: Store, request: TxnRequest) -> Steps[Pieces]
 
 
 class _Plan(NamedTuple):
-    """The taken path. Each operation is a tag and its request; for a nested transaction, its plan;
-    for `_PUTS`, a list of (key, value, lease). An operation without a request has no tag."""
+    """The branch that the compares chose. Each operation is a tag and its request; for a nested
+    transaction, its plan; for `_PUTS`, a list of (key, value, lease). An operation without a
+    request has no tag."""
 
     succeeded: bool
     ops: list[tuple[bytes, Any]]
@@ -173,8 +174,6 @@ _TAGS = {
     "request_delete_range": _DELETE_RANGE,
 }
 
-# Checks of the taken path.
-
 
 def _check(store: Store, lessor: Lessor, plan: _Plan) -> None:
     for tag, op in plan.ops:
@@ -189,7 +188,7 @@ def _check(store: Store, lessor: Lessor, plan: _Plan) -> None:
         elif tag is _TXN:
             _check(store, lessor, op)
         elif not tag:
-            raise EtcdError(errors.KEY_NOT_FOUND)  # as in `checks`, before the proposal
+            raise EtcdError(errors.KEY_NOT_FOUND)  # the same error as `checks` raises
 
 
 def _check_range(request: RangeRequest, now: int, compacted: int) -> None:
@@ -199,9 +198,6 @@ def _check_range(request: RangeRequest, now: int, compacted: int) -> None:
         raise EtcdError(errors.FUTURE_REV)
     if revision != 0 and revision < compacted:
         raise EtcdError(errors.COMPACTED)
-
-
-# The writes.
 
 
 def _run(
@@ -256,7 +252,7 @@ def _read(store: Store, request: RangeRequest, budget: ResponseBudget) -> Steps[
 
 
 def _fills(work: Slice, read: RangeRequest, size: int) -> bool:
-    """Charge a read to the current step. Except for a plain get, `size` understates the work."""
+    """Charge a read to `work`, and return whether to pause. Scans cost more than `size` shows."""
     return work.fills(SLICE_KEYS // 4 if read.range_end or read.keys_only else 1, size)
 
 

@@ -31,7 +31,7 @@ OPERATIONS: Final = (
     "UserGrantRole", "UserRevokeRole", "RoleAdd", "RoleDelete", "RoleGrantPermission",
     "RoleRevokePermission",
 )  # fmt: skip
-"""RPCs of the Auth service that change something. Their numbers are stored: only append."""
+"""RPCs of the Auth service that change state. Append only: log entries store their positions."""
 
 _LOGIN: Final = struct.Struct(f">Q{LETTERS}s")
 _WORD: Final = re.compile(r"(?<=[a-z])(?=[A-Z])")
@@ -39,21 +39,17 @@ _REQUESTS: Final = {rpc.name: rpc.request for rpc in rpcs_of("Auth")}
 
 
 def encode_operation(name: str, request: Any) -> bytes:
-    """Return the body of an entry that carries out an RPC of `OPERATIONS`."""
+    """Return the log entry body for `name`, an RPC in `OPERATIONS`."""
     return bytes((OPERATIONS.index(name),)) + bytes(request.SerializeToString())
 
 
 def encode_login(user: str, revision: int, letters: str) -> bytes:
-    """Return the body of an entry that gives a token to a user.
-
-    Args:
-        revision: auth revision at which the password was right.
-    """
+    """Return the body of a login entry. The password was checked at auth revision `revision`."""
     return bytes((LOGIN,)) + _LOGIN.pack(revision, letters.encode()) + user.encode()
 
 
 def path_of(body: bytes) -> str:
-    """Return the RPC that an entry carries out. Raises EtcdError: UNREADABLE_ENTRY."""
+    """Return the gRPC path of an auth entry's RPC. Raises EtcdError: UNREADABLE_ENTRY."""
     if not body or body[0] >= len(OPERATIONS):
         raise EtcdError(UNREADABLE_ENTRY)
     return f"/etcdserverpb.Auth/{OPERATIONS[body[0]]}"
@@ -64,7 +60,7 @@ class Users:
 
     Attributes:
         store: the replicated state.
-        guard: checks requests.
+        authorizer: checks permissions.
         token_time: returns the time for tokens. The server sets it, since some need Unix time.
         on_change: called after each change.
     """

@@ -21,7 +21,7 @@ def count_keys(index: KeyIndex, request: TxnRequest, *, read_only: bool) -> int:
     """Return the number of keys in the intervals on a transaction's costliest path.
 
     Args:
-        read_only: its ranges delay no write, so only its compares count.
+        read_only: count only the compares, because a read-only transaction's ranges delay no write.
     """
     keys = 0
     for compare in request.compare:

@@ -49,7 +49,7 @@ from kvstore.server.storage.durable import (
 log = logging.getLogger("server")
 
 PLAN: Final = "kvstore-adoption.json"
-"""In ``member/snap``, while files are being moved."""
+"""The file in ``member/snap`` that lists the renames. It exists only until they are done."""
 _STAGING: Final = "kvstore-adoption.tmp"
 _OLD_FILES: Final = {
     "snap": re.compile(r"db|identity|[0-9a-f]{16}(-[0-9a-f]{16}\.snap(\.broken)?|\.snap\.db)"),
@@ -77,10 +77,10 @@ def adopt_etcd(config: Config, snap_dir: Path, segments: Sequence[Path]) -> None
 def adopt_database(config: Config, snap_dir: Path, wal_dir: Path) -> None:
     """Make a cluster of one from a database or snapshot without a log. Raises as `adopt_etcd`."""
     urls = config.initial_advertise_peer_urls
-    # New ids: should the old log or the old members turn up, they must not be taken for ours.
-    own = fresh_member_id(urls, secrets.randbits(64))
-    members = [MemberInfo(own, "", urls)]
-    origin = Origin(compute_cluster_id([own]), own, members, first_position([own]))
+    # Draw new ids, so that the old log and the old members are rejected if they reappear.
+    own_id = fresh_member_id(urls, secrets.randbits(64))
+    members = [MemberInfo(own_id, "", urls)]
+    origin = Origin(compute_cluster_id([own_id]), own_id, members, first_position([own_id]))
     try:
         with _opened(snap_dir / "db") as database:
             _adopt(database, origin, snap_dir, wal_dir, "member.old")
@@ -91,7 +91,7 @@ def adopt_database(config: Config, snap_dir: Path, wal_dir: Path) -> None:
 
 @contextmanager
 def _opened(path: Path) -> Iterator[Database]:
-    """Open a database, holding the lock that a running etcd has on it."""
+    """Open a database under a file lock, which fails if etcd is still using it."""
     with path.open("rb") as file:
         try:
             fcntl.flock(file, fcntl.LOCK_SH | fcntl.LOCK_NB)
@@ -161,7 +161,7 @@ def _unused(path: Path) -> bool:
 
 
 def _make_aside(folder: Path, preferred: Path, fallback: Path) -> Path:
-    """Create a directory that a rename from `folder` can reach. Only trying reveals bind mounts."""
+    """Create `preferred`, or `fallback` if a trial rename from `folder` crosses a mount point."""
     empty = folder / _STAGING / "aside"
     empty.mkdir(mode=0o700)
     make_directory(str(preferred.parent))
@@ -176,7 +176,7 @@ def _make_aside(folder: Path, preferred: Path, fallback: Path) -> Path:
 
 
 def finish_adoption(snap_dir: Path, wal_dir: Path) -> None:
-    """Carry out the rest of the plan, if there is one. Raises DataDirError, OSError."""
+    """Finish the renames in the `PLAN` file, if it exists. Raises DataDirError, OSError."""
     plan, root = snap_dir / PLAN, snap_dir.parent.parent
     if not plan.exists():
         return

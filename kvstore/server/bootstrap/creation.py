@@ -28,16 +28,16 @@ def create_and_open(
     position: SnapshotMeta,
     segment_bytes: int = SEGMENT_BYTES,
 ) -> tuple[Wal, Recovered]:
-    """Do `create_at`, and return what `Wal.open` would, without reading a segment of zeros."""
+    """Like `create_at`, but return what `Wal.open` would, which saves reading the empty log."""
     store_format(backend)
     store_applied(backend, position)
     backend.commit()
-    founds, alone = position.index > 0, len(cluster.members) == 1
+    is_founder, alone = position.index > 0, len(cluster.members) == 1
     header = {
         "member_id": member_id,
         "cluster_id": cluster.cluster_id,
         "directory": identity_file.draw(),
-        "seed": identity_file.seed_of(backend, alone=alone) if founds else None,
+        "seed": identity_file.seed_of(backend, alone=alone) if is_founder else None,
     }
     metadata = json.dumps(header).encode()
     hard_state = HardState(term=untagged(position.term), vote=0, commit=position.index)

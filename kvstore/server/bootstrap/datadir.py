@@ -117,7 +117,7 @@ def received_snapshot(snap_dir: Path, index: int) -> Path:
 
 
 def has_data(config: Config) -> bool:
-    """Return whether a member has started here before."""
+    """Return whether a member has started in this data directory before."""
     adopting = os.path.exists(Path(config.data_dir, "member", "snap", PLAN))
     return adopting or Wal.exists(str(_wal_dir(config)))
 
@@ -146,8 +146,8 @@ def open_state(config: Config) -> tuple[State, Wal]:
         sync_found(config, wal_dir)
         _adopt_or_refuse(config, wal_dir, snap_dir)
         make_directory(str(snap_dir))
-        begin = _reopen if Wal.exists(str(wal_dir)) else first_start
-        state, wal = identify(config, wal_dir, *begin(config, wal_dir, snap_dir))
+        open_or_create = _reopen if Wal.exists(str(wal_dir)) else first_start
+        state, wal = identify(config, wal_dir, *open_or_create(config, wal_dir, snap_dir))
         if config.join is not None and not state.fresh and is_unused(state):
             state, wal = join_again(config, wal_dir, state, wal)
         if (snap_dir / JOINING).exists():
@@ -229,9 +229,9 @@ def _holds_data(path: Path) -> bool:
 
 
 def _reopen(config: Config, wal_dir: Path, snap_dir: Path) -> tuple[State, Wal]:
-    with reading(snap_dir / "db") as reader, ExitStack() as opened:
-        state_and_wal = _check_and_open(config, wal_dir, snap_dir, reader, opened)
-        opened.pop_all()
+    with reading(snap_dir / "db") as reader, ExitStack() as cleanup:
+        state_and_wal = _check_and_open(config, wal_dir, snap_dir, reader, cleanup)
+        cleanup.pop_all()
     return state_and_wal
 
 
@@ -285,25 +285,22 @@ def _check_and_open(
 
 
 def log_mismatch(applied: SnapshotMeta, recovered: Recovered, wal_dir: Path) -> str:
-    """Return why the log lacks the entry that the database has applied last, "" if it has it."""
+    """Return why the log lacks the database's last applied entry, or "" if the log has it."""
     start, entries = recovered.snapshot, recovered.entries
     count = applied.index - start.index
     if not 0 <= count <= len(entries):
         edge = f"to {start.index + len(entries)}" if count > 0 else f"from {start.index}"
         return f"outside of the log in {wal_dir} ({edge})"
-    # An older log may still have the entries that a later leader has replaced.
+    # Compare terms too: an outdated log may hold entries that a later leader overwrote.
     if (entries[count - 1][0] if count else start.term) != applied.term:
         return f"where the log in {wal_dir} has another entry"
     return ""
 
 
 def check_versions(tables: Readable, name: str) -> None:
-    """Refuse a database whose format or cluster level this program does not support.
+    """Raise WrongFormat if the database's format or cluster level is unsupported.
 
-    That happens to a member that runs an older version than before. Raises WrongFormat.
-
-    Args:
-        name: what to call the database in the error.
+    That happens after a downgrade. `name` identifies the database in the error message.
     """
     version = load_format(tables)
     if version is None:
@@ -319,10 +316,10 @@ def _check_owner(config: Config, cluster: Cluster, member_id: int) -> None:
     owner = cluster.members.get(member_id)
     if owner is None and config.force_new_cluster:
         raise MemberRemoved(advice.removed(member_id, config.directories))
-    # A removed member runs, because the others may still need its vote (`node.retirement`).
+    # Let a removed member start: the others may still need its vote (`node.retirement`).
     if owner is None or owner.name == config.name or config.force_new_cluster:
         return
-    # Names need not be unique. As at a join, the peer URLs say which member the flags mean.
+    # Names need not be unique, so identify the member by its peer URLs, as a join does.
     urls = dict(config.initial_cluster).get(config.name, config.initial_advertise_peer_urls)
     for other in cluster.members.values():
         if other.name and other.name == config.name and not same_addresses(owner.peer_urls, urls):

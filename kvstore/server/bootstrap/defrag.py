@@ -8,7 +8,7 @@ from kvstore.server.storage.backend.contract import Backend
 
 
 def pack(backend: Backend) -> None:
-    """Switch to a packed copy, and note freed space for ``--auto-defrag``. Raises StorageError."""
+    """Defragment, and record for ``--auto-defrag`` that space was freed. Raises StorageError."""
     before = backend.size()
     backend.pack()
     backend.switch().close()

@@ -82,16 +82,16 @@ class Registry:
 
     def join(self, member_id: str, value: str) -> str:
         """Register and wait for the others; return the members in the form of --initial-cluster."""
-        own = f"{self._prefix}/members/{member_id}".encode()
+        own_key = f"{self._prefix}/members/{member_id}".encode()
         size = self._retry(self._size)
         members, _ = self._retry(self._members)
-        if own not in members and len(members) >= size:
+        if own_key not in members and len(members) >= size:
             raise DiscoveryFailed("discovery: cluster is full")
-        self._retry(lambda: self._client.put(own, value.encode()))
+        self._retry(lambda: self._client.put(own_key, value.encode()))
         log.info("register member itself successfully", extra={"member": value})
         while True:
             members, revision = self._retry(self._members)
-            if own not in list(members)[:size]:
+            if own_key not in list(members)[:size]:
                 raise DiscoveryFailed("discovery: cluster is full")
             if len(members) >= size:
                 return ",".join(list(members.values())[:size])

@@ -26,7 +26,7 @@ _HEAD_BYTES: Final = 8
 _FIRST_RECORD: Final = b"\x08\x04\x10"
 _V2_METHODS: Final = (b"PUT", b"POST", b"DELETE", b"QGET", b"SYNC")
 _V2_KEYS: Final = b"/1/"
-"""Where the v2 store has the clients' keys. The member list is under /0."""
+"""Prefix of the clients' keys in the v2 store. The member list is under /0."""
 
 
 @dataclass(slots=True)
@@ -36,7 +36,6 @@ class EtcdLog:
     identity: pb.Identity = field(default_factory=pb.Identity)
     hard_state: pb.HardState = field(default_factory=pb.HardState)
     snapshot: pb.SnapshotRecord = field(default_factory=pb.SnapshotRecord)
-    """The newest snapshot record."""
     last_index: int = 0
     conf_changes: list[pb.Entry] = field(default_factory=list)
     tail: list[pb.Entry] = field(default_factory=list)
@@ -52,7 +51,7 @@ def etcd_segments(wal_dir: Path) -> list[Path]:
         return []
     with segments[0].open("rb") as file:
         head = file.read(_HEAD_BYTES + len(_FIRST_RECORD))
-    # Check the record's short length too: the checksum in one of our frames could look the same.
+    # Check the length field too, because a checksum in our own format could match by chance.
     return segments if head[_HEAD_BYTES:] == _FIRST_RECORD and not any(head[1:7]) else []
 
 
@@ -78,9 +77,9 @@ def read_log(segments: Sequence[Path], applied: int) -> EtcdLog:
 
 
 def _append(log: EtcdLog, entry: pb.Entry, applied: int) -> None:
-    for kept in (log.conf_changes, log.tail):
-        while kept and kept[-1].index >= entry.index:  # overwritten by a later leader
-            kept.pop()
+    for entries in (log.conf_changes, log.tail):
+        while entries and entries[-1].index >= entry.index:  # overwritten by a later leader
+            entries.pop()
     log.last_index = entry.index
     if entry.index > applied:
         log.tail.append(entry)

@@ -36,7 +36,7 @@ _WITHOUT_DATA: Final = frozenset(
     ("range", "authenticate", "auth_status", "user_get", "user_list", "role_get", "role_list",
      "v2", "cluster_version", "publish", "lease_checkpoint")
 )  # fmt: skip
-"""Requests that only read, or whose effect the new member produces again."""
+"""Request kinds that are safe to drop: they only read, or the new member repeats their effect."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -52,18 +52,18 @@ class Origin:
 
 
 def examine(database: Database, segments: Sequence[Path], snap_dir: Path) -> Origin:
-    """Return how an etcd member continues. Raises ValueError with the reason why it cannot."""
+    """Return the `Origin` of an etcd member. Raises ValueError if it cannot be adopted."""
     applied = int.from_bytes(_bucket(database, schema.META).get(schema.CONSISTENT_INDEX, b""))
     log = read_log(segments, applied)
-    cluster_id, own = log.identity.cluster_id, log.identity.member_id
+    cluster_id, own_id = log.identity.cluster_id, log.identity.member_id
     restored = _restored_members(log)
-    if own in restored:
-        return Origin(cluster_id, own, list(restored.values()), first_position(restored))
+    if own_id in restored:
+        return Origin(cluster_id, own_id, list(restored.values()), first_position(restored))
     stored = {info.id: info for info in map(_member, _bucket(database, schema.MEMBERS).values())}
     members, v2_keys = read_snapshot(snap_dir, log.snapshot)
     _follow_conf_changes(members, log, applied, stored)
-    if own not in members or own not in stored:
-        raise ValueError(f"member {own:x} was removed from its cluster or never started")
+    if own_id not in members or own_id not in stored:
+        raise ValueError(f"member {own_id:x} was removed from its cluster or never started")
     if len(members) > 1:
         raise ValueError(f"it is one of {len(members)} members, and the others may have newer data")
     if v2_keys or log.last_v2_write > log.snapshot.index:
@@ -74,14 +74,14 @@ def examine(database: Database, segments: Sequence[Path], snap_dir: Path) -> Ori
     unconfirmed = [r for r in requests if r.WhichOneof("kind") not in _WITHOUT_DATA]
     if not all(request.WhichOneof("kind") for request in unconfirmed):
         raise _log_ahead()
-    # Clients such as Patroni distrust a cluster whose term goes back.
+    # Keep etcd's term: clients such as Patroni distrust a cluster whose term decreases.
     term = EntryTerm(log.hard_state.term)
-    position = first_position([own])._replace(index=log.last_index, term=term)
-    return Origin(cluster_id, own, [stored[own]], position, unconfirmed)
+    position = first_position([own_id])._replace(index=log.last_index, term=term)
+    return Origin(cluster_id, own_id, [stored[own_id]], position, unconfirmed)
 
 
 def _restored_members(log: EtcdLog) -> dict[int, MemberInfo]:
-    """Return the members if the log is as a restore leaves it: their additions, then a snapshot."""
+    """Return the members of a freshly restored log (only additions and a snapshot), else {}."""
     if log.snapshot.term != 1 or not len(log.conf_changes) == log.snapshot.index == log.last_index:
         return {}
     changes = (pb.ConfChange.FromString(entry.data) for entry in log.conf_changes)
@@ -107,7 +107,7 @@ def _follow_conf_changes(
 
 
 def confirm(requests: Sequence[pb.Request], backend: Backend) -> None:
-    """Raise ValueError if the loaded data lacks a request's effect. Discard the backend then."""
+    """Raise ValueError unless `backend` reflects all `requests`. Discard it after an error."""
     if not requests:
         return
     store, alarms = Store(backend), Alarms(backend)
@@ -158,7 +158,7 @@ def _log_ahead() -> ValueError:
 
 
 def _member(encoded: bytes) -> MemberInfo:
-    """Decode etcd's record of a member, without what the member publishes at its start."""
+    """Decode etcd's record of a member, leaving out its name and client URLs."""
     match json.loads(encoded):
         case {"id": int(member_id), "peerURLs": list(urls)}:
             return MemberInfo(member_id, "", tuple(urls))

@@ -67,8 +67,8 @@ def join_again(config: Config, wal_dir: Path, state: State, wal: Wal) -> tuple[S
     incarnation = state.identity.dir_incarnation
     with closed_on_error(state, wal):
         member_id, remote = _join(config, state.snap_dir, incarnation)
-    same = (member_id, remote.cluster_id) == (state.member_id, state.cluster.cluster_id)
-    if same and (
+    same_ids = (member_id, remote.cluster_id) == (state.member_id, state.cluster.cluster_id)
+    if same_ids and (
         state.identity.seed is None or remote.members[member_id].dir_incarnation == incarnation
     ):
         return state, wal

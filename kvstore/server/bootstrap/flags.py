@@ -29,7 +29,7 @@ MEGABYTE: Final = 1024 * 1024
 REFUSALS: Final = (
     *(DataDirError, StorageError, ConfigError, JoinError, MlockFailed, DiscoveryFailed),
 )
-"""Errors that end the start and whose text says why."""
+"""Expected startup errors, whose message is enough to explain them."""
 
 
 def find_cluster(config: Config) -> Config:
@@ -95,10 +95,7 @@ def _stop_syncing(backend: Backend, wal: Wal) -> None:
 
 
 def _check_restored_members(config: Config, state: State) -> None:
-    """Check that a member was not restored as a cluster of one while its flags list peers.
-
-    Raises DataDirError.
-    """
+    """Warn or raise DataDirError if a member was restored alone, but its flags list peers."""
     if len(state.cluster.members) > 1 or len(config.initial_cluster) == 1:
         return
     text = (
@@ -106,8 +103,8 @@ def _check_restored_members(config: Config, state: State) -> None:
         f" {len(config.initial_cluster)} members. For one cluster of them all, move it aside, and"
         " restore each with its --name, --initial-advertise-peer-urls and --initial-cluster"
     )
-    restored = state.cluster.members[state.member_id].peer_urls
-    if not same_addresses(restored, config.initial_advertise_peer_urls):
+    restored_urls = state.cluster.members[state.member_id].peer_urls
+    if not same_addresses(restored_urls, config.initial_advertise_peer_urls):
         raise DataDirError(f"{text}. To serve it alone, start it once with --force-new-cluster")
     log.warning("%s", text)
 

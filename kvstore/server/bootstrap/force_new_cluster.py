@@ -37,8 +37,8 @@ from raft import (
 
 log = logging.getLogger("server")
 
-_NOBODY = 0
-"""Request id of these entries; no caller waits for them."""
+_NO_ID = 0
+"""Request id of the forced membership entries, for which no caller waits."""
 
 
 def require_lost_quorum(config: Config, state: State) -> None:
@@ -49,13 +49,13 @@ def require_lost_quorum(config: Config, state: State) -> None:
     own, voters = state.identity, state.cluster.voters()
     if own is None or own.cluster_incarnation is None or own.moved:
         return
-    running, same = [], (state.cluster.cluster_id, own.cluster_incarnation.id)
+    running, own_cluster = [], (state.cluster.cluster_id, own.cluster_incarnation.id)
     for info in (each for each in voters if each.id != state.member_id):
         remote = fetch(info.peer_urls, BOOTSTRAP_TIMEOUT_S, config.peer_tls)
         if (
             remote
             and state.member_id in remote.members
-            and (remote.cluster_id, remote.cluster_incarnation) == same
+            and (remote.cluster_id, remote.cluster_incarnation) == own_cluster
         ):
             running.append(remote.url)
     if running and 1 + len(running) > len(voters) // 2:
@@ -68,7 +68,7 @@ def require_lost_quorum(config: Config, state: State) -> None:
 def begin_cluster_incarnation(state: State) -> State:
     """Store a new cluster incarnation, before the log changes. Raises DataDirError."""
     assert state.identity is not None
-    # Exceed every known number, so that this directory owns the id even if a clone has run.
+    # Exceed every known directory incarnation, so that this directory supersedes any clone.
     known = [state.identity.dir_incarnation, state.cluster.members[state.member_id].dir_incarnation]
     known += [logged for logged, _ in dir_incarnations_in(state.recovered.entries, state.member_id)]
     number = 1 + max(each.number for each in known if each)
@@ -101,7 +101,7 @@ def stand_alone(state: State, wal: Wal) -> State:
     # Reuse the last term: a new term would have to begin with an empty entry (`members.terms`).
     term = recovered.entries[-1][0] if recovered.entries else recovered.snapshot.term
     entries: list[Entry] = [
-        (term, CONF_CHANGE, encode_conf_change(build(kind, _NOBODY, changes.encode_id(member_id))))
+        (term, CONF_CHANGE, encode_conf_change(build(kind, _NO_ID, changes.encode_id(member_id))))
         for kind, member_id in bodies
     ]
     first = recovered.snapshot.index + len(recovered.entries) + 1
@@ -111,8 +111,8 @@ def stand_alone(state: State, wal: Wal) -> State:
         "forced a new cluster with this member alone",
         extra={"removed": [f"{other:x}" for other in sorted(others)]},
     )
-    together = [*recovered.entries, *entries]
-    return replace(state, recovered=replace(recovered, hard_state=hard_state, entries=together))
+    whole_log = [*recovered.entries, *entries]
+    return replace(state, recovered=replace(recovered, hard_state=hard_state, entries=whole_log))
 
 
 def _members(conf: ConfState, entries: Sequence[Entry], own: int) -> tuple[set[int], set[int]]:
@@ -126,9 +126,9 @@ def _members(conf: ConfState, entries: Sequence[Entry], own: int) -> tuple[set[i
     for _, kind, data in entries:
         if kind != CONF_CHANGE:
             continue
-        for what, member_id in decode_conf_change(data).changes:
+        for change_type, member_id in decode_conf_change(data).changes:
             others.add(member_id)
-            if what is ConfChangeType.ADD_VOTER:
+            if change_type is ConfChangeType.ADD_VOTER:
                 voters.add(member_id)
             else:
                 voters.discard(member_id)

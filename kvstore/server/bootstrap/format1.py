@@ -4,7 +4,7 @@ Members stop at different log positions. So applying an entry with 0.1.0 and the
 tables must give the same state as converting both and then applying the entry. In format 1:
 
 - An entry's header is ``kind u8 | request id u64``. Requests were never repeated, so a converted
-  one belongs to no life, and its id is dropped.
+  one belongs to no session, and its id is dropped.
 - A lease does not record the index of its grant. All converted leases get index 0, whether they
   come from the tables or from the log. Otherwise members would disagree on which leases expire.
 - A grant's TTL was raised to the minimum when it was applied, not when it was proposed.

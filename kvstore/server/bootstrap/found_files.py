@@ -19,12 +19,12 @@ from kvstore.server.config.config import Config
 from kvstore.server.storage import durable
 
 _DEPTH: Final = 2
-"""Levels of entries below a folder. Conversions and certificates use subdirectories, but anything
+"""How many directory levels to sync. Conversions and certificates use subdirectories, but anything
 deeper is the operator's: ``--wal-dir`` may name a whole disk."""
 
-_NOT_RELIED_ON: Final = (errno.ENOENT, errno.ENOTDIR, errno.ELOOP, errno.EACCES, errno.EPERM)
+_PATH_ERRORS: Final = (errno.ENOENT, errno.ENOTDIR, errno.ELOOP, errno.EACCES, errno.EPERM)
 """Errors to ignore: if the member needs such a path, it fails later with a better message."""
-_NO_SYNCS: Final = (errno.EINVAL, errno.EROFS, errno.ENOTSUP, errno.EOPNOTSUPP)
+_SYNC_UNSUPPORTED: Final = (errno.EINVAL, errno.EROFS, errno.ENOTSUP, errno.EOPNOTSUPP)
 """Errors of file systems that cannot sync. A parent directory may be on a read-only root."""
 
 
@@ -75,5 +75,5 @@ def _sync(path: Path) -> None:
         elif stat.S_ISREG(mode):  # opening a pipe would block
             durable.sync_path(str(path))
     except OSError as error:
-        if error.errno not in (*_NOT_RELIED_ON, *_NO_SYNCS):
+        if error.errno not in (*_PATH_ERRORS, *_SYNC_UNSUPPORTED):
             raise OSError(error.errno, f"cannot sync {path}: {error.strerror}") from error

@@ -46,8 +46,7 @@ def draw() -> int:
 def seed_of(tables: Readable, *, alone: bool) -> str:
     """Return a digest of a new cluster's initial data, which all founders must share.
 
-    Args:
-        alone: there is no other founder to compare with, so little is read.
+    A sole founder (`alone`) has nobody to compare with, so only each table's first row is read.
     """
     digest, compacted = hashlib.sha256(), load_meta(tables, META_SCHEDULED, NEVER)
     digest.update(b"%d" % compacted)

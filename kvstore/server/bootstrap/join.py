@@ -51,13 +51,12 @@ class Remote:
     url: str
     """URL of the peer that was asked."""
     ours: bool
-    """Whether that peer runs this server, not etcd."""
+    """Whether that peer runs kvstore rather than etcd."""
     level: int
-    """The cluster level."""
     cluster_incarnation: int = 0
     """The id of that peer's cluster incarnation; 0 if it has none."""
     seed: str = ""
-    """Empty unless the cluster began with data, as after a restore or ``--force-new-cluster``."""
+    """Digest of the initial data; empty unless the cluster was restored or forced."""
     connected: frozenset[int] = frozenset()
     """The members that are connected to that peer. Earlier releases do not report them."""
 
@@ -67,13 +66,13 @@ class Remote:
         return next((i for i, info in self.members.items() if self.url in info.peer_urls), 0)
 
     def has_quorum_without(self, member_id: int) -> bool | None:
-        """Return whether that peer is connected to enough voters; None if it does not say."""
+        """Return whether the peer reaches a quorum without `member_id`; None if unknown."""
         if not self.cluster_incarnation:
             return None
         voters = {info.id for info in self.members.values() if not info.is_learner}
         is_learner = self.responder_id in self.members.keys() - voters
-        present = len(self.connected & voters - {member_id}) + (0 if is_learner else 1)
-        return 2 * present > len(voters)
+        reachable_voters = len(self.connected & voters - {member_id}) + (0 if is_learner else 1)
+        return 2 * reachable_voters > len(voters)
 
     def expects_data_of(self, member_id: int) -> bool:
         """Return whether a member has run in that cluster, or should have been restored with it."""
@@ -167,14 +166,14 @@ def match(config: Config, remote: Remote) -> int:
             )
             break
     if problem or not own:
-        known = _describe(remote)
-        text = f"error validating peerURLs {known}: {problem or 'no match found'}"
+        cluster_text = _describe(remote)
+        text = f"error validating peerURLs {cluster_text}: {problem or 'no match found'}"
         raise JoinError(text + _initial_cluster_advice(config, remote))
     return own
 
 
 def _initial_cluster_advice(config: Config, remote: Remote) -> str:
-    """Return advice for a member that is listed, but whose flags have an outdated list."""
+    """Suggest an up-to-date ``--initial-cluster``, if the cluster lists this member."""
     own = config.initial_advertise_peer_urls
     listed = [info.id for info in remote.members.values() if same_addresses(info.peer_urls, own)]
     if not listed:
@@ -182,7 +181,7 @@ def _initial_cluster_advice(config: Config, remote: Remote) -> str:
     names = [info.name for info in remote.members.values()] + [config.name]
     pairs = []
     for info in remote.members.values():
-        # Names need not be unique, and a member that has not started has none.
+        # Fall back to the id if the name is a duplicate, or empty before the first start.
         name = info.name if info.name and names.count(info.name) == 1 else f"{info.id:x}"
         pairs += [f"{config.name if info.id == listed[0] else name}={u}" for u in info.peer_urls]
     return (

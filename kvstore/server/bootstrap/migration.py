@@ -148,7 +148,7 @@ def _check(path: Path, old: Recovered) -> int:
             for _ in tables.scan(table, b"", None):  # verifies the checksums
                 pass
         applied = load_applied(tables)
-        # Unreleased versions with sessions wrote other entries under the same format number.
+        # Refuse development versions with sessions too: they used format 1 for different entries.
         if applied is None or load_format(tables) is not None or tables.get(META, b"lives"):
             raise DataDirError(
                 f"cannot migrate {path}: its log has format 1, but kvstore 0.1.0 did not write this"

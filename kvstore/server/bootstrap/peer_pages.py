@@ -1,4 +1,4 @@
-"""Reads a page of a peer's port, with blocking HTTP."""
+"""Blocking HTTP GET requests to a peer URL."""
 
 from __future__ import annotations
 

@@ -126,9 +126,9 @@ def reading(path: Path) -> Iterator[Reader | None]:
 
 
 def send(tables: Readable, into: IO[bytes]) -> None:
-    """Send what `Reader` expects. Raises `CorruptBackend`, and `OSError` if nobody reads."""
+    """Write all revisions for a `Reader`. Raises CorruptBackend, or OSError on a closed pipe."""
     for revisions in read_revisions(tables):
-        # Later formats are slower: they look for shared objects.
+        # Use marshal version 2. Later versions are slower, because they look for shared objects.
         encoded = marshal.dumps(revisions, 2)
         into.write(_SIZE.pack(len(encoded)))
         into.write(encoded)
@@ -137,6 +137,6 @@ def send(tables: Readable, into: IO[bytes]) -> None:
 
 
 if __name__ == "__main__":
-    # Not `sys.stdout`, which may be without a buffer: a signal could then cut a write short.
+    # Open a buffered stream: `sys.stdout` may be unbuffered, and a signal could cut a write short.
     with open(sys.stdout.fileno(), "wb") as standard_output:
         send(LmdbFile(sys.argv[1]), standard_output)

@@ -63,12 +63,12 @@ def restore_member(config: Config, restore: Restore) -> Loaded:
     wal_dir = Path(config.wal_dir) if config.wal_dir else None
     if wal_dir is not None and wal_dir.resolve() == (data_dir / "member" / "wal").resolve():
         wal_dir = None
-    nearest = next(path for path in (data_dir, *data_dir.parents) if path.is_dir())
+    existing_dir = next(path for path in (data_dir, *data_dir.parents) if path.is_dir())
     with open_snapshot(
         restore.path,
         digest_needed=restore.check_digest,
         check_digest=restore.check_digest,
-        scratch=str(nearest),
+        scratch=str(existing_dir),
         progress=restore.progress,
     ) as database:
         try:

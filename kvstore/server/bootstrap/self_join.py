@@ -46,7 +46,7 @@ RETRY_S: Final = 0.5
 REPEAT_S: Final = 10.0
 """Time after which the same reason for waiting is logged again."""
 CONTACT_S: Final = 20.0
-"""Time for the cluster to notice that a member has gone without closing its connections."""
+"""How long to wait for peers to notice that a member died without closing its connections."""
 PEER_TIMEOUT_S: Final = 3.0
 """Longest wait for a member's response at its peer URL."""
 RESPONSE_TIMEOUT_S: Final = 2.0
@@ -74,7 +74,7 @@ class _StillConnected(_NotYet):
 
 
 def join(config: Config, incarnation: DirectoryIncarnation | None = None) -> tuple[int, Remote]:
-    """Return this member's id and its cluster. It waits for as long as that takes.
+    """Join the cluster, retrying without a time limit. Return this member's id and the cluster.
 
     Args:
         incarnation: set if an earlier attempt has already created the data directory.
@@ -84,7 +84,7 @@ def join(config: Config, incarnation: DirectoryIncarnation | None = None) -> tup
     """
     assert config.join is not None
     endpoints = config.join.endpoints
-    logged_reason, logged_at, in_contact_until = "", 0.0, math.inf
+    logged_reason, logged_at, give_up_at = "", 0.0, math.inf
     with _connect(config, endpoints) as client:
         while True:
             try:
@@ -92,8 +92,8 @@ def join(config: Config, incarnation: DirectoryIncarnation | None = None) -> tup
                     return joined
                 continue
             except _StillConnected as error:
-                in_contact_until = min(in_contact_until, time.monotonic() + CONTACT_S)
-                if time.monotonic() > in_contact_until:
+                give_up_at = min(give_up_at, time.monotonic() + CONTACT_S)
+                if time.monotonic() > give_up_at:
                     raise JoinError(f"--join: {error}; choose another --name and URL") from None
                 why = str(error)
             except _NotYet as error:
@@ -132,7 +132,7 @@ def _step(
     except Unreachable:
         raise
     except (Unavailable, OutcomeUnknown):
-        # The quorum may need this voter after `member add`. A stale list suffices to start it.
+        # After `member add`, the quorum may depend on this member, so settle for a stale list.
         listed = client.call("Cluster/MemberList", rpc_pb2.MemberListRequest())
         step = next_step(_members(listed), config.name, has_own_url)
         if step not in [Start(each.id) for each in _members(listed) if not each.is_learner]:
@@ -226,29 +226,29 @@ def _require_quota(config: Config, status: rpc_pb2.StatusResponse) -> None:
 def _require_lost(
     config: Config, old: MemberInfo, members: Sequence[MemberInfo], cluster_id: int
 ) -> None:
-    """Raise JoinError or `_NotYet` unless a member may be replaced."""
+    """Raise JoinError or `_NotYet` unless the member `old` is gone and may be replaced."""
     assert config.join is not None
-    which = f"member {old.name!r} ({old.id:x}) has this name or peer URL"
+    clash = f"member {old.name!r} ({old.id:x}) has this name or peer URL"
     others = [each for each in members if each.id != old.id]
     _require_same_cluster(config, others, cluster_id)
     if running := next(_views(config, [old], cluster_id), None):
         raise JoinError(
-            f"--join: {which}, and is running at {running.url}; choose another --name and URL."
+            f"--join: {clash}, and is running at {running.url}; choose another --name and URL."
             f" {advice.UPDATE_FIRST}"
         )
     if not config.join.replace:
         raise JoinError(
-            f"--join: {which}, but {config.data_dir} is empty. Check that its disk is mounted. If"
+            f"--join: {clash}, but {config.data_dir} is empty. Check that its disk is mounted. If"
             " its data is lost, add --join-replace, which removes it from the cluster"
         )
     voters = [each for each in others if not each.is_learner]
     views = list(_views(config, voters, cluster_id))
     for view in views:
         if old.id in view.connected:
-            raise _StillConnected(f"{which}, and is running: it is connected to {view.url}")
+            raise _StillConnected(f"{clash}, and is running: it is connected to {view.url}")
     if len(views) <= (len(voters) + (not old.is_learner)) // 2:
         raise _NotYet(
-            f"{which}, and too few of the others answer at their peer URLs to say that it is gone;"
+            f"{clash}, and too few of the others answer at their peer URLs to say that it is gone;"
             " check the network and the --peer- flags for TLS"
         )
 
@@ -291,7 +291,7 @@ def check_own_cluster(config: Config, cluster: Cluster, member_id: int, own: Ide
         if remote is None or not incarnation or not remote.cluster_incarnation:
             return
         if remote.cluster_incarnation == incarnation:
-            # Check only a sole voter. Others learn this in the handshake, which detects forks too.
+            # Only a sole voter needs this check: other members find out in the peer handshake.
             alone = [info.id for info in cluster.voters()] == [member_id]
             info = remote.members.get(member_id)
             if alone and info is not None and own.is_superseded_by(info.dir_incarnation):

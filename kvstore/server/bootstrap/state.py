@@ -1,4 +1,4 @@
-"""The state from which a member starts, and what the header of its log says about it."""
+"""A member's state at startup, and the metadata in its WAL's header."""
 
 from __future__ import annotations
 
@@ -40,7 +40,7 @@ class State:
 
 
 def identify(config: Config, wal_dir: Path, state: State, wal: Wal) -> tuple[State, Wal]:
-    """Give the state its identity. If that fails, close everything."""
+    """Set `state.identity`. If that fails, close the WAL and the backend."""
     with closed_on_error(state, wal):
         metadata = read_header(wal_dir, state.recovered.metadata)
         state.identity = identity_file.for_start(

@@ -34,14 +34,14 @@ class Admissions:
         self._granted: dict[int, int] = {}
 
     def add(self, view: View, member_id: int, applicant: Identity) -> list[bytes]:
-        """Queue an applicant for an id that no other directory is known to have, and `step`."""
+        """Queue an applicant, then call `step`. No other directory may be known to own the id."""
         self.pending[member_id] = applicant, view.now
         return self.step(view)
 
     def granted(self, view: View, member_id: int) -> int:
         """Return the nonce of the directory to which this member has granted an id, or 0.
 
-        A grant counts only while it could be given again. Among an odd number of voters, a clone
+        A grant is valid only while `_may_grant` still holds. Among an odd number of voters, a clone
         and the members that lag could otherwise form a second quorum.
         """
         nonce = self._granted.get(member_id, 0)
@@ -53,7 +53,7 @@ class Admissions:
         return was_granted and not self.granted(view, member_id)
 
     def step(self, view: View) -> list[bytes]:
-        """Give grants where that is safe. Return the incarnation entries to propose instead."""
+        """Grant ids where that is safe. For the other applicants, return entries to propose."""
         proposals = []
         for member_id, (applicant, seen_at) in list(self.pending.items()):
             info, incarnation = view.cluster.members.get(member_id), applicant.dir_incarnation
@@ -65,8 +65,8 @@ class Admissions:
             elif _may_grant(view, member_id):
                 self._granted[member_id] = incarnation.nonce
             elif view.raft.role is Role.LEADER and view.cluster.level >= INCARNATIONS_LEVEL:
-                held = effective_incarnation(view, member_id)
-                if held != incarnation and not applicant.is_id_taken(held, info.started):
+                owner = effective_incarnation(view, member_id)
+                if owner != incarnation and not applicant.is_id_taken(owner, info.started):
                     new = applicant.cluster_incarnation is None
                     proposals.append(encode_dir_incarnation(member_id, incarnation, new=new))
         return proposals
@@ -97,7 +97,7 @@ def _may_grant(view: View, member_id: int) -> bool:
     raft, voters = view.raft, set(view.raft.conf_state.voters)
     if len(voters) % 2 or not voters >= {raft.id, member_id} or raft.log.snapshot_pending:
         return False
-    if view.own.provisional:  # this directory may have amnesia too, so it cannot vouch for another
+    if view.own.provisional:  # it may have lost writes itself, so it cannot vouch for another
         return False
     return all(kind != CONF_CHANGE for _, kind, _ in view.unapplied())
 
@@ -110,12 +110,12 @@ def next_start(
     draw: Callable[[], int],
 ) -> Identity:
     """Return a directory's identity for a new start. `logged`: its incarnations in the log."""
-    known, elsewhere = last.dir_incarnation == recorded, urls != last.urls
-    # A moved directory may be a clone, so it must not reuse the original's incarnation, which may
-    # have been recorded since.
-    just_moved = elsewhere and not last.moved and last.cluster_incarnation is not None
-    if known or last.dir_incarnation in logged or just_moved:
+    is_recorded, urls_changed = last.dir_incarnation == recorded, urls != last.urls
+    # A moved directory may be a clone, so give it a new incarnation. The original may have had the
+    # old one recorded in the meantime.
+    just_moved = urls_changed and not last.moved and last.cluster_incarnation is not None
+    if is_recorded or last.dir_incarnation in logged or just_moved:
         earlier = (last.dir_incarnation.nonce, *last.earlier)[:MAX_EARLIER_NONCES]
         successor = DirectoryIncarnation(last.dir_incarnation.number + 1, draw())
         last = replace(last, dir_incarnation=successor, earlier=earlier)
-    return replace(last, urls=urls, moved=elsewhere or (last.moved and not known))
+    return replace(last, urls=urls, moved=urls_changed or (last.moved and not is_recorded))

@@ -2,7 +2,7 @@
 
 A remedy must work in the state that prints it, and destroy nothing. So it moves a directory aside
 instead of deleting it, and names a step that needs a quorum only where a quorum is known to exist,
-or as a condition. `jepsen.sim.mistakes.advice` follows these texts.
+or says "if the cluster serves". `jepsen.sim.mistakes.advice` follows these texts.
 """
 
 from __future__ import annotations
@@ -46,10 +46,9 @@ def _force_steps(which: str = _NEWEST) -> str:
 
 
 def if_lost(directories: str, others_serve: bool | None) -> str:
-    """Return the remedy for a member whose own data is gone.
+    """Return advice for a member that has lost its data.
 
-    Args:
-        others_serve: whether the other members have a quorum without it; None if that is unknown.
+    `others_serve` says whether the other members have a quorum without it; None if unknown.
     """
     if others_serve:
         return f"If the member's data is lost, {_replace_steps(directories)}"

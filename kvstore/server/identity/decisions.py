@@ -9,7 +9,7 @@ from kvstore.server.identity.values import Relation
 
 
 class Facts(NamedTuple):
-    """All that a decision on one peer depends on."""
+    """The inputs of `decide` for one peer."""
 
     relation: Relation
     is_admitted: bool
@@ -19,13 +19,13 @@ class Facts(NamedTuple):
     peer_is_admitted: bool
     peer_has_quorum: bool  # not counting this member
 
-    # The peer's report on this member's id.
+    # What the peer says about this member's id.
     id_superseded: bool  # the peer has recorded another directory for the id
     id_started: bool  # another incarnation has already published under the id
     id_removed: bool
     id_in_use: bool = False  # the peer stays connected to another process with the id
 
-    # This member's own findings.
+    # What this member knows itself.
     peer_id_taken: bool = False  # the member list gives the peer's id to another directory
     peer_id_in_use: bool = False  # another process is connected under the peer's id
     peer_id_reassigned: bool = False  # a possibly committed entry gives the id away
@@ -34,7 +34,7 @@ class Facts(NamedTuple):
 
 
 class Action(Enum):
-    """A wait ends by itself in a healthy cluster. A refusal is logged for the operator."""
+    """What to do about a peer. WAIT clears by itself; REFUSE is logged for the operator."""
 
     ACCEPT = auto()
     WAIT = auto()
@@ -79,7 +79,7 @@ def decide(facts: Facts) -> Decision:
     newcomer = peer_is_compatible and not facts.is_admitted
     # After a rollback, the peer may be the one with the outdated member list.
     trusts_peer = same_incarnation and relation is Relation.SAME_LOG and not facts.serves
-    # A stale directory that lists itself as sole voter needs no peer to serve, so it must stop.
+    # Stop a stale directory that lists itself as sole voter, or it would serve on its own.
     outvoted = same_incarnation and facts.is_sole_voter and facts.peer_has_quorum
     # An empty directory loses nothing when it yields to another cluster incarnation.
     peer_prevails = facts.peer_is_admitted and (facts.peer_has_quorum or not facts.serves)

@@ -39,16 +39,16 @@ class ForkDetector:
         last_shared = min(theirs.committed.log_index, view.raft.commit_index)
         peer_is_ahead = theirs.committed.log_index > last_shared
         entry = theirs.requested_entry if peer_is_ahead else theirs.committed
-        own = committed_at(view, entry.log_index) if entry else None
-        if entry is None or own is None:
+        own_entry = committed_at(view, entry.log_index) if entry else None
+        if entry is None or own_entry is None:
             return Relation.UNKNOWN
-        if differ(own.term, entry.term):
+        if differ(own_entry.term, entry.term):
             return Relation.FORKED
         return Relation.SAME_LOG if entry.log_index == last_shared else Relation.UNKNOWN
 
 
 def committed_at(view: View, index: int) -> Position | None:
-    """Return a committed entry, unless it is in a snapshot that is not installed yet."""
+    """Return the `Position` at `index`; None if it is uncommitted or in a pending snapshot."""
     if index > view.raft.commit_index:
         return None
     if (term := view.raft.log.term_at(index)) is not None:

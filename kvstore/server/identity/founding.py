@@ -38,7 +38,7 @@ class Founding:
         self._draw = draw
         self._seen: dict[int, tuple[Identity, float]] = {}
         self._postponed_until = 0.0
-        self._level = TAGS_LEVEL  # tag the first terms too, even if a founder connects late
+        self._level = TAGS_LEVEL  # tag terms from the start, even if a founder connects late
         self._grants: dict[int, tuple[int, int]] = {}
         """Voter that has granted this member's id -> (its cluster incarnation, voter count)."""
 
@@ -53,7 +53,7 @@ class Founding:
             if self._is_admitted_provisionally_by(own, peer, theirs, incarnation):
                 return replace(own, cluster_incarnation=incarnation, provisional=True)
             self.postpone(now)
-        # A restored directory is meant to replace a running cluster, but an empty one is not.
+        # An empty directory defers to a peer with data. A restored one is meant to replace it.
         if decision is Decision.REFUSE_OTHER_SEED and own.seed == NO_DATA:
             self.postpone(now)
         if theirs.has_quorum is None and peer in self._founders:
@@ -74,7 +74,7 @@ class Founding:
         if theirs.granted == own.dir_incarnation.nonce and peer in self._founders:
             self._grants[peer] = grant
         granted_by_half = 0 < theirs.voters <= 2 * list(self._grants.values()).count(grant)
-        # A later incarnation would displace the recorded directory, so it needs the grants.
+        # An offer admits only an id's first directory. A replacement needs the grants.
         return granted_by_half or own.dir_incarnation == DirectoryIncarnation(1, theirs.offered)
 
     def note_introduction(self, peer: int, identity: Identity, now: float) -> None:
@@ -89,7 +89,7 @@ class Founding:
         return now < self._postponed_until
 
     def step(self, own: Identity, now: float) -> Identity:
-        """Return this founder's next identity, which must be durable before anybody sees it."""
+        """Return this founder's next identity, which must be durable before a peer sees it."""
         if own.seed is None or own.cluster_incarnation is not None:
             return own
         seed = own.seed
@@ -102,15 +102,15 @@ class Founding:
         present, majority = {**peers, self._own_id: own}, len(self._founders) // 2 + 1
         if len(present) < majority or self.is_postponed(now):
             return own
-        lowest = min(member for member, each in present.items() if each.pledge is None)
-        pledge = lowest, present[lowest].dir_incarnation.nonce
-        if lowest != self._own_id:
+        lowest_id = min(member for member, each in present.items() if each.pledge is None)
+        pledge = lowest_id, present[lowest_id].dir_incarnation.nonce
+        if lowest_id != self._own_id:
             self._seen.clear()  # the founders that pledged to this member will choose again
             return replace(own, pledge=pledge)
         if 1 + sum(each.pledge == pledge for each in peers.values()) < majority:
             return own
-        named = tuple(sorted((i, each.dir_incarnation.nonce) for i, each in present.items()))
-        self.drawn = ClusterIncarnation(self._draw(), seed=seed, founders=named, level=self._level)
+        nonces = tuple(sorted((i, each.dir_incarnation.nonce) for i, each in present.items()))
+        self.drawn = ClusterIncarnation(self._draw(), seed=seed, founders=nonces, level=self._level)
         return replace(own, cluster_incarnation=self.drawn)
 
 

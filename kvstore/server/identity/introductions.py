@@ -20,7 +20,7 @@ from kvstore.server.members.incarnation import DirectoryIncarnation
 
 @dataclass(slots=True)
 class Outcome:
-    """A decision, and the effects that go with it."""
+    """A decision on a peer, and the side effects that the caller must carry out."""
 
     decision: Decision
     own: Identity  # this directory's identity, to be stored before the decision takes effect
@@ -45,7 +45,7 @@ class Introductions:
         self.accepted: dict[int, Identity] = {}
 
     def introduce(self, view: View, peer: int, *, removed: bool) -> Introduction:
-        # A member on an abandoned fork has an outdated member list, which must not stop a peer.
+        # If this member is on an abandoned fork, withhold its stale list, which could stop a peer.
         is_current = self.waiting.reason is not Reason.FORKED
         info = view.cluster.members.get(peer) if is_current else None
         applicant, _ = self.admissions.pending.get(peer, (None, 0.0))
@@ -68,13 +68,13 @@ class Introductions:
 
     def has_quorum_without(self, view: View, peer: int) -> bool:
         raft, voters = view.raft, view.raft.conf_state.voters
-        present = [
+        live_voters = [
             i for i in voters if i == raft.id or (i != peer and self.processes.live_process(i))
         ]
-        return raft.leader not in (0, peer) and 2 * len(present) > len(voters)
+        return raft.leader not in (0, peer) and 2 * len(live_voters) > len(voters)
 
     def meet(self, view: View, peer: int, theirs: Introduction) -> Outcome:
-        """Decide on a peer. Its introduction may first admit this directory."""
+        """Decide whether to accept a peer, whose introduction may also admit this directory."""
         if view.own.cluster_incarnation is None:
             view = view._replace(own=self._seek_admission(view, peer, theirs))
         facts = view.facts(theirs, view.own.relation_to(theirs.identity))
@@ -107,15 +107,15 @@ class Introductions:
     def decide_on_earlier_release(self, view: View, theirs: Introduction) -> Decision:
         """Decide on a peer too old to send an identity. It can only be in an `UNNAMED` cluster."""
         incarnation = view.own.cluster_incarnation
-        fits = incarnation == UNNAMED or (incarnation is None and view.is_empty)
-        relation = Relation.UNKNOWN if fits else Relation.EARLIER_RELEASE
+        is_compatible = incarnation == UNNAMED or (incarnation is None and view.is_empty)
+        relation = Relation.UNKNOWN if is_compatible else Relation.EARLIER_RELEASE
         decision = decide(view.facts(theirs, relation))
         if decision is Decision.WAIT_FOR_ADMISSION:
             self.founding.postpone(view.now)
         return decision
 
     def _gather_facts(self, view: View, peer: int, theirs: Introduction, facts: Facts) -> Facts:
-        """Add this member's own findings to `facts`. This changes no state."""
+        """Complete `facts` with what this member knows itself. This changes no state."""
         identity, info, processes = theirs.identity, view.cluster.members.get(peer), self.processes
         unconfirmed = (
             view.has_moved(view.raft.id, view.own) and theirs.recorded != view.own.dir_incarnation
@@ -153,7 +153,7 @@ class Introductions:
         for peer, identity in list(self.accepted.items()):
             superseded = identity.is_superseded_by(effective_incarnation(view, peer))
             lapsed = self.admissions.has_lapsed(view, peer, identity.dir_incarnation)
-            # An upgraded member learns its cluster incarnation's id while already connected.
+            # Check again: an upgraded member learns its cluster incarnation after connecting.
             incompatible = not view.own.relation_to(identity).may_share_cluster
             if superseded or incompatible or (lapsed and view.has_moved(peer, identity)):
                 del self.accepted[peer]

@@ -33,7 +33,7 @@ class Moves:
         self._moved: dict[int, tuple[DirectoryIncarnation, float]] = {}
         """Member id -> the incarnation of its moved directory, and when it was last seen."""
         self._relayed_urls: dict[int, str] = {}
-        """Member id -> the URL at which a third member reports to reach it."""
+        """Member id -> its URL, as reported by a third member."""
 
     def must_wait(self, view: View, peer: int, theirs: Introduction) -> bool:
         """Return whether a moved peer must wait until its directory incarnation is committed."""
@@ -42,7 +42,7 @@ class Moves:
         return self._original_may_run(peer, theirs) or not self._completes_majority(view, peer)
 
     def note_introduction(self, view: View, peer: int, theirs: Introduction) -> None:
-        """Count a peer towards the majority of moved members. The peer was not refused."""
+        """Count a peer that was not refused towards the majority of moved members, if it moved."""
         if self._may_be_a_clone(view, peer, theirs) and not self._original_may_run(peer, theirs):
             self._moved = self._still_moved(view)
             self._moved[peer] = theirs.identity.dir_incarnation, view.now
@@ -58,8 +58,8 @@ class Moves:
         return can_be_recorded and moved and not (accepted or granted or at_listed_url)
 
     def _original_may_run(self, peer: int, theirs: Introduction) -> bool:
-        # An original that has fallen silent may be serving behind a partition. Its clone would then
-        # draw this member into a second quorum.
+        # A silent original may still be serving behind a partition. Accepting its clone could then
+        # create a second quorum.
         never_ended = self._processes.may_be_running(peer) not in (0, theirs.process)
         return never_ended or not self._processes.is_preferred(peer, theirs.process)
 

@@ -12,7 +12,7 @@ SILENT_S: Final = 3.0
 """Seconds of silence after which a new process may replace a connected one. A live peer pings every
 second, and a machine can vanish without closing its connections."""
 HEAD_START_S: Final = 3.0
-"""Time for which a process at a member's listed URL is preferred to one that only dials in."""
+"""How long a process that dials in must wait, in case another answers at the listed URL."""
 DUPLICATE_S: Final = 10.0
 """Seconds for which a peer must keep reporting another process with this member's id before the
 report is trusted. The peer needs a moment to notice that a predecessor has died."""
@@ -55,12 +55,12 @@ class Processes:
         return other == process and self._clock() >= max(since, listed_at) + HEAD_START_S
 
     def accept(self, peer: int, process: int) -> bool:
-        """Make a process the current one of a member. Return whether it replaces another."""
-        before = self.stats.processes.get(peer, process)
+        """Record `process` as the peer's current process. Return whether it replaces another."""
+        previous = self.stats.processes.get(peer, process)
         self.stats.processes[peer] = process
         self.stats.ended.discard(peer)
         self._last_traffic[peer] = self.stats.received[peer], self._clock()
-        return before != process
+        return previous != process
 
     def live_process(self, peer: int) -> int:
         """Return the nonce of a member's process if it is connected and not silent, or else 0."""
@@ -71,7 +71,7 @@ class Processes:
         return self.stats.processes.get(peer, 0) if is_active else 0
 
     def may_be_running(self, peer: int) -> int:
-        """Return the process that was accepted last, or 0 if it is known to have ended."""
+        """Return the nonce of the peer's last accepted process; 0 if it is known to have ended."""
         return 0 if peer in self.stats.ended else self.stats.processes.get(peer, 0)
 
     def note_duplicate_report(self, peer: int, reported: bool) -> bool:

@@ -55,7 +55,7 @@ class Provisional:
     def accept(self, view: View, peer: int, identity: Identity) -> None:
         if identity.provisional:
             self._accepted[peer] = identity
-        elif not view.counts_quorums:  # else the previous directory's vote would count in full
+        elif not view.counts_quorums:  # during a count, a half vote must not become a full one
             self._accepted.pop(peer, None)
 
     def members(self, view: View) -> dict[int, Identity]:

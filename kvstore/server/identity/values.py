@@ -169,7 +169,7 @@ class Introduction:
 
 
 WITHOUT_IDENTITY: Final = Introduction(Identity(0, DirectoryIncarnation(0, 0), UNNAMED), process=0)
-"""Stands in for the introduction of a peer from an earlier release or another cluster."""
+"""The placeholder introduction for a peer from an earlier release or another cluster."""
 
 
 _JSON_KEYS: Final = {
@@ -177,7 +177,7 @@ _JSON_KEYS: Final = {
     "dir_incarnation": "claim",
     "requested_entry": "answer",
 }
-"""The fields that have another name in the released JSON format."""
+"""Field name -> JSON key, for fields that the released format names differently."""
 
 
 def encode(value: Identity | Introduction) -> bytes:

@@ -21,7 +21,7 @@ class View(NamedTuple):
     has_data: bool  # the store has been written to, or the log has yet to be replayed
 
     def facts(self, theirs: Introduction, relation: Relation) -> Facts:
-        """Return the facts that need no memory of earlier introductions."""
+        """Return the `Facts` that follow from this view and this one introduction."""
         own = self.own
         return Facts(
             relation,

@@ -15,9 +15,9 @@ from raft import untagged
 ADVICE_DELAY_S: Final = 5.0
 """Seconds without a leader after which a member logs what it waits for."""
 ADVICE_DELAY_ELECTIONS: Final = 4
-"""The minimum of that delay in election timeouts: enough for a split vote and a second try."""
+"""Lower bound on that delay, in election timeouts: enough for a split vote and a retry."""
 REINTRODUCE_S: Final = INTRODUCTION_TTL_S * 2 / 3
-"""Seconds between introductions while there is no leader, so that the last one never expires."""
+"""Seconds between handshakes while there is no leader, chosen so that no introduction expires."""
 
 
 class Reason(StrEnum):
@@ -71,7 +71,7 @@ class Waiting:
             self._decisions[0] = theirs, decision, view.now
 
     def members(self, own_id: int) -> dict[int, Reason]:
-        """Return the members that are known to wait, this one included."""
+        """Return member id -> why it waits, for this member and the peers known to wait."""
         reasons = {
             peer: _REASONS.get(decision) for peer, (_, decision, _) in self._decisions.items()
         }
@@ -105,9 +105,9 @@ class Waiting:
         if now < self._had_leader_at + self._advice_delay_s and reason is not Reason.FORKED:
             return False
         if text != self.advice:
-            # The change may be progress, such as a member's return, so allow time for an election.
-            at_once = not self.advice or reason is Reason.FORKED
-            self._log_at = now + (0 if at_once else self._advice_delay_s / 2)
+            # Delay changed advice: a member may just have returned, and an election may follow.
+            is_urgent = not self.advice or reason is Reason.FORKED
+            self._log_at = now + (0 if is_urgent else self._advice_delay_s / 2)
         self.reason, self.others_serve, self.advice = reason, others_serve, text
         if due := now >= self._log_at:
             self._log_at = now + REPEAT_S

@@ -11,9 +11,9 @@ from typing import Final
 from kvstore.system.libc import set_malloc_thresholds
 
 KEPT_BYTES: Final = 64 << 20
-"""Maximum of free memory at the end of the heap."""
+"""How much free memory malloc may keep at the end of the heap."""
 LARGE_BYTES: Final = 4 << 20
-"""Blocks from this size on go back to the system at once. It exceeds the default request limit."""
+"""Size from which freed blocks go straight back to the OS. It exceeds the default request limit."""
 
 
 def keep_freed_memory() -> bool:

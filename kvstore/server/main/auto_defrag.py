@@ -35,9 +35,9 @@ RETRY_ROUNDS: Final = 60
 """Rounds that a member skips after a failed defragmentation, for example on a full disk."""
 MIN_FREED_BYTES: Final = 64 * 1024 * 1024
 MIN_FREED_SHARE: Final = 0.1
-"""A defragmentation must free the lesser of these two; see `is_worthwhile`."""
+"""A defragmentation must free this many bytes or this share of the quota, whichever is less."""
 WELL_BELOW: Final = 0.75
-"""A database up to this share of its quota counts as well below the quota."""
+"""The largest share of its quota that a database may use for NOSPACE to be cleared."""
 
 _ROUND: Final = struct.Struct(">QQ")
 """A round's id: the leader's term, and a counter."""
@@ -60,12 +60,12 @@ class Space(NamedTuple):
 def is_worthwhile(size: int, in_use: int, quota: int) -> bool:
     """Return whether a defragmentation would free enough. All arguments are in bytes."""
     free = size - in_use
-    enough = free >= min(MIN_FREED_BYTES, MIN_FREED_SHARE * quota)
-    return enough and (2 * free >= size or size > WELL_BELOW * quota)
+    frees_enough = free >= min(MIN_FREED_BYTES, MIN_FREED_SHARE * quota)
+    return frees_enough and (2 * free >= size or size > WELL_BELOW * quota)
 
 
 class AutoDefrag:
-    """Runs and serves the rounds. Without the flag, a member reports but never volunteers."""
+    """Runs rounds as leader, and answers them. Unless `on`, this member never volunteers."""
 
     def __init__(
         self, core: Core, calls: PeerCalls, backend: Backend, defragmenter: Defragmenter, on: bool
@@ -91,7 +91,7 @@ class AutoDefrag:
     # Handlers on every member.
 
     def _note_freed(self, size_before: int) -> None:
-        # The alarm of a file that was nearly full may still be on its way through the log.
+        # A nearly full file counts too, because its alarm may be proposed but not yet applied.
         if self._alarms() or size_before > WELL_BELOW * self._core.member.quota.limit:
             self._freed_at = self._core.loop.time()
             freed_space.note(self._backend)
@@ -126,12 +126,12 @@ class AutoDefrag:
 
     async def _defragment(self) -> bytes:
         """Defragment this member. Return b"" if that has freed no space."""
-        before = self._backend.size()
+        size_before = self._backend.size()
         try:
             await self._defragmenter.defragment()
         except EtcdError:
-            before = 0  # the defragmenter has logged why
-        if self._backend.size() >= before:
+            size_before = 0  # the defragmenter has logged why
+        if self._backend.size() >= size_before:
             self._failed_at = self._core.loop.time()
             return b""
         return b"freed"
@@ -145,7 +145,7 @@ class AutoDefrag:
                 pass
 
     async def _round(self) -> bool:
-        """Return whether a member has freed space, so that the next one may follow at once."""
+        """Run one round. Return whether it freed space, in which case the next starts early."""
         raft, self._rounds = self._core.member.raft, self._rounds + 1
         round_ = _ROUND.pack(raft.term, self._rounds)
         ids = sorted(self._core.cluster.members, key=lambda each: (each == raft.id, each))

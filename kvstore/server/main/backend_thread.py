@@ -33,7 +33,7 @@ T = TypeVar("T")
 INSTALL_POLL_S = 0.01
 """How often to check whether Raft's pending snapshot has been installed, seconds."""
 YIELD_S = 0.002
-"""Seconds for which the event loop yields the GIL to a running commit, once the next is due."""
+"""How long the event loop blocks for a running commit when the next commit is already due."""
 GROWTH = 2
 """Worst-case file growth per byte written: a value above half a page takes a whole page."""
 
@@ -79,12 +79,10 @@ class BackendThread:
         self._thread.shutdown()
 
     def close_later(self, file: OldFile) -> asyncio.Task[None]:
-        """Close the backend's old file after its last reader. A reclaim waits for that."""
+        """Close the old file after its last reader. Reclaiming disk space waits for this task."""
         closing = asyncio.ensure_future(close_after_readers(file))
         self.reclaimable.until_done(closing)
         return closing
-
-    # Commits.
 
     async def commit_forever(self, interval_s: float) -> None:
         """Commit once per interval, and earlier when a commit is due."""
@@ -101,7 +99,7 @@ class BackendThread:
                 await self.commit()
 
     def _is_short_of_space(self) -> bool:
-        """Return whether reclaimable space is in use, and a commit would nearly fill the disk."""
+        """Return whether a commit would nearly fill the disk while reclaimable space is in use."""
         if not self.reclaimable:
             return False
         needed = SPARE_BYTES + GROWTH * self._backend.pending_bytes
@@ -110,8 +108,8 @@ class BackendThread:
     def _writes_can_wait(self) -> bool:
         """Return whether the pending writes are few, and need at most half of the space left."""
         backend = self._backend
-        left = backend.free_space() + backend.size() - backend.size_in_use()
-        return backend.pending_bytes <= min(COMMITS_BYTES, left // (2 * GROWTH))
+        free_bytes = backend.free_space() + backend.size() - backend.size_in_use()
+        return backend.pending_bytes <= min(COMMITS_BYTES, free_bytes // (2 * GROWTH))
 
     def commit_due(self) -> None:
         """Commit now instead of at the end of the interval, and wait a moment for a running commit.
@@ -126,16 +124,16 @@ class BackendThread:
     async def commit(self) -> None:
         """Make everything applied durable. Cancelling the caller does not stop a commit."""
         if self._member.has_uncommitted or self.lock.locked():  # usually there is nothing to do
-            await asyncio.shield(asyncio.ensure_future(self._commit_alone()))
+            await asyncio.shield(asyncio.ensure_future(self._lock_and_commit()))
 
     @asynccontextmanager
     async def reading_commit(self, failure: Failure) -> AsyncIterator[None]:
-        """Commit, then run a reader that pins a commit. Cancel it if the disk space is needed."""
+        """Commit, then run the block, which may pin that commit. Cancel it if the disk fills."""
         await self.commit()
         async with self.reclaimable.until_reclaimed(failure):
             yield
 
-    async def _commit_alone(self) -> None:
+    async def _lock_and_commit(self) -> None:
         async with self.lock:
             await self._commit_locked()
 
@@ -153,7 +151,7 @@ class BackendThread:
         self._member.end_commit()
 
     def _begin_commit(self, begun: asyncio.Future[asyncio.Future[None] | None]) -> None:
-        """Freeze the writes and queue their commit in one go, so that `wait` cannot miss it."""
+        """Freeze the writes and queue their commit atomically, so that `wait` cannot miss it."""
         if not begun.cancelled():
             commit = self._member.begin_commit()
             begun.set_result(
@@ -163,8 +161,6 @@ class BackendThread:
     def _write(self, commit: Callable[[], None]) -> None:
         with self._committing:
             commit()
-
-    # Defragmentation.
 
     async def defragment(self, stop: Callable[[], bool]) -> None:
         """Pack the backend's file and switch to the packed one (MNT-18). Never cancel this.

@@ -20,7 +20,7 @@ log = logging.getLogger("server")
 
 
 class _Work:
-    """Closes a coroutine whose task ended before its first step. Python would warn about it."""
+    """Wraps a coroutine, and closes it if it never started, to avoid a "never awaited" warning."""
 
     def __init__(self, awaitable: Awaitable[None]) -> None:
         self.awaitable = awaitable
@@ -88,7 +88,7 @@ class Ticker:
             if now - due > interval:
                 self._report_late_tick(now - due)
             if now - due > core.election_s:
-                # Renewals sent during the stall are still unread.
+                # Extend the leases, because renewals sent during the stall are still unread.
                 core.lessor.extend(now - due, latest=now + core.election_s)
             # After a stall, drop the missed ticks: a paused member would not have ticked either.
             due = max(due + interval, now + interval / 2)
@@ -126,18 +126,18 @@ async def compact_forever(
     while True:
         await due.wait()
         due.clear()
-        left = batch
+        revisions_left = batch
         while True:
             await core.scheduler.turn(Work.BACKGROUND)
             before = store.scanned_revisions + store.removed_revisions
             if not _compact_step(core, batch, measured):
                 break
-            done = store.scanned_revisions + store.removed_revisions - before
-            left -= done
-            is_waiting = not done  # blocked by a reader, a half-applied entry or a commit
-            if is_waiting or left <= 0:
+            processed = store.scanned_revisions + store.removed_revisions - before
+            revisions_left -= processed
+            is_waiting = not processed  # blocked by a reader, a half-applied entry or a commit
+            if is_waiting or revisions_left <= 0:
                 await asyncio.sleep(config.compaction_sleep_s)
-                left = batch
+                revisions_left = batch
 
 
 def _compact_step(core: Core, batch: int, measured: Measurements) -> bool:

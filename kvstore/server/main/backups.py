@@ -70,7 +70,7 @@ class PipedBackup:
         try:
             return await self.pipe.readexactly(count)
         except asyncio.IncompleteReadError:
-            await self.conversion.read_field("sha256")  # raises the reason
+            await self.conversion.read_field("sha256")  # raises the converter's error
             raise
 
     async def digest(self) -> bytes:
@@ -114,8 +114,8 @@ class Backups:
                 async with self._one_at_a_time:
                     started = time.perf_counter()
                     await held.enter_async_context(self._reading_commit(failed))
-                    need = self._backend.size_in_use() * 5 // 4 + SPARE_BYTES
-                    if self._backend.free_space() < need:
+                    needed_bytes = self._backend.size_in_use() * 5 // 4 + SPARE_BYTES
+                    if self._backend.free_space() < needed_bytes:
                         backup: Backup = await self._pipe(held)
                     else:
                         file = self._unnamed_file()
@@ -128,7 +128,7 @@ class Backups:
                 )
                 yield backup
             finally:
-                # Not in `held`: a callback that is cancelled there leaves a reference cycle.
+                # Close the file here: a cancelled exit stack callback leaves a reference cycle.
                 if file is not None:
                     await freeing.in_thread(file.close)
 
@@ -139,28 +139,28 @@ class Backups:
             raise failed(f"cannot create a file in {self._directory}: {error}") from error
 
     async def _fill(self, file: BinaryIO) -> FileBackup:
-        async with AsyncExitStack() as until_made:
-            conversion = await self._convert(file.fileno(), until_made)
+        async with AsyncExitStack() as cleanup:
+            conversion = await self._convert(file.fileno(), cleanup)
             size = await conversion.read_field("size")
             digest = bytes.fromhex(await conversion.read_field("sha256"))
         file.seek(0)
         return FileBackup(file, size, digest)
 
     async def _pipe(self, held: AsyncExitStack) -> PipedBackup:
-        out, into = os.pipe()
+        read_fd, write_fd = os.pipe()
         reader = asyncio.StreamReader(limit=PIECE_BYTES)
         protocol = asyncio.StreamReaderProtocol(reader)
         loop = asyncio.get_running_loop()
-        transport, _ = await loop.connect_read_pipe(lambda: protocol, os.fdopen(out, "rb"))
+        transport, _ = await loop.connect_read_pipe(lambda: protocol, os.fdopen(read_fd, "rb"))
         held.callback(transport.close)
         try:
-            conversion = await self._convert(into, held)
+            conversion = await self._convert(write_fd, held)
         finally:
-            os.close(into)
+            os.close(write_fd)
         return PipedBackup(conversion, reader, await conversion.read_field("size"))
 
     async def _convert(self, target: int, held: AsyncExitStack) -> Conversion:
-        """Start writing a backup. The store keeps the backup's state until `held` closes."""
+        """Start writing a backup to `target`. Its commit stays pinned until `held` closes."""
         async with self._commits:
             source = held.enter_context(self._backend.pinned_file())
             try:

@@ -17,7 +17,7 @@ from typing import Final
 from kvstore.server.scheduling.scheduler import Scheduler, Work
 
 THRESHOLDS: Final = (10_000, 2, 3000)
-"""For `gc.set_threshold`. The first two bound the work of Python's own collections."""
+"""Arguments for `gc.set_threshold`. The first two limit the size of automatic collections."""
 
 INTERVAL_S: Final = 1.0
 SURVIVORS: Final = 10_000
@@ -45,6 +45,6 @@ class Collector:
 
 
 def _promotions() -> int:
-    """Return how often a collection has moved objects into the oldest generation."""
+    """Return how many times a collection has moved objects into the oldest generation."""
     collections: int = gc.get_stats()[1]["collections"]
     return collections

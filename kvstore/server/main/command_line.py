@@ -11,10 +11,10 @@ MASK: Final = "********"
 
 def shown_arguments(arguments: Sequence[str]) -> list[str]:
     shown: list[str] = []
-    secret = False
+    mask_next = False
     for argument in arguments:
         name, equals, _ = argument.partition("=")
-        hides = name.startswith("-") and name.lstrip("-") in SECRET_FLAGS
-        shown.append(MASK if secret else f"{name}={MASK}" if hides and equals else argument)
-        secret = hides and not equals
+        is_secret = name.startswith("-") and name.lstrip("-") in SECRET_FLAGS
+        shown.append(MASK if mask_next else f"{name}={MASK}" if is_secret and equals else argument)
+        mask_next = is_secret and not equals
     return shown

@@ -15,7 +15,7 @@ from kvstore.server.snapshot.convert import OPENED
 log = logging.getLogger("snapshot")
 
 OPEN_S: Final = 30.0
-"""Longest wait for the process to start and open the backend, seconds; commits wait as long."""
+"""How long the converter may take to start and open the backend. Commits are blocked meanwhile."""
 
 
 class Conversion:
@@ -26,10 +26,9 @@ class Conversion:
 
     @classmethod
     async def start(cls, source: int, target: int, path: str) -> Conversion:
-        """Start the process. `source` and `target` are descriptors of the backend and the output.
+        """Start converting the backend at descriptor `source`, writing to descriptor `target`.
 
-        Args:
-            path: opens `source` in the new process; LMDB takes no descriptor.
+        `path` must open `source` in the new process, because LMDB takes no descriptor.
         """
         try:
             process = await asyncio.create_subprocess_exec(
@@ -81,8 +80,8 @@ class Conversion:
         try:
             return failed(json.loads(line)["error"])
         except (ValueError, KeyError):
-            _, left = await self._process.communicate()
-            reason = left.decode(errors="replace").strip()
+            _, stderr = await self._process.communicate()
+            reason = stderr.decode(errors="replace").strip()
             return failed(reason or f"it ended with {self._process.returncode}")
 
 

@@ -43,17 +43,17 @@ class CorruptionChecker:
     def __init__(
         self, core: Core, calls: PeerCalls, hash_kv: Callable[[int], Awaitable[HashKV]]
     ) -> None:
-        """Args: hash_kv: hashes this member's data at a revision; 0 is the current one."""
+        """`hash_kv` hashes this member's data at a revision, where 0 means the current one."""
         self._core = core
         self._hash_kv = hash_kv
         self._checked_revision = 0
         """The newest compaction at which all members' hashes matched."""
         self._alarm_tasks: dict[int, asyncio.Task[None]] = {}
-        """Member id -> proposal of its alarm, in flight."""
+        """Member id -> the task that is proposing its CORRUPT alarm."""
         calls.register(PeerMethod.HASH_KV, self._serve_hash)
 
     async def _serve_hash(self, payload: bytes) -> bytes:
-        """Hash for another member; wait up to `CATCH_UP_S` until the revision is applied."""
+        """Answer a peer's HashKV call, waiting up to `CATCH_UP_S` for the requested revision."""
         store, loop = self._core.store, self._core.loop
         revision = rpc_pb2.HashKVRequest.FromString(payload).revision
         deadline = loop.time() + CATCH_UP_S
@@ -98,10 +98,8 @@ class CorruptionChecker:
         remote = HashKV(response.hash, response.compact_revision, response.hash_revision)
         return HashResponse(remote, response.header.revision)
 
-    # The initial check.
-
     async def check_at_start(self, connected: Callable[[int], bool]) -> None:
-        """Compare before serving any client (gate InitialCorruptCheck, MNT-24).
+        """Compare hashes with the peers before serving (gate InitialCorruptCheck, MNT-24).
 
         Args:
             connected: returns whether a member is connected.
@@ -111,7 +109,7 @@ class CorruptionChecker:
         """
         while True:
             try:
-                own = await self._local_hash(0)
+                own_hash = await self._local_hash(0)
                 break
             except EtcdError as error:
                 if error.status != LEADER_CHANGED:
@@ -121,12 +119,12 @@ class CorruptionChecker:
         others = [peer for peer in self._core.cluster.members if peer != own_id]
         while not all(map(connected, others)) and loop.time() < deadline:
             await asyncio.sleep(POLL_S)
-        mismatched = differing(own, await self._ask_all(own.hash_revision))
+        mismatched = differing(own_hash, await self._ask_all(own_hash.hash_revision))
         if mismatched:
             raise DataInconsistency(
                 f"{own_id:x} found data inconsistency with peers"
                 f" {', '.join(f'{member_id:x}' for member_id in mismatched)}"
-                f" at revision {own.hash_revision}"
+                f" at revision {own_hash.hash_revision}"
             )
         log.info("initial corruption checking passed; no corruption")
 
@@ -165,24 +163,24 @@ class CorruptionChecker:
         """Compare compactions, newest first, until one could be compared on all members. Return
         how many were tried."""
         own_id, checked = self._core.member.raft.id, 0
-        for own in self._core.store.compaction_hashes.newest_first():
-            if own.hash_revision <= self._checked_revision:
+        for own_hash in self._core.store.compaction_hashes.newest_first():
+            if own_hash.hash_revision <= self._checked_revision:
                 break
             checked += 1
-            verdict = compare(own_id, own, await self._ask_all(own.hash_revision))
-            self._blame(verdict.suspects, own)
+            verdict = compare(own_id, own_hash, await self._ask_all(own_hash.hash_revision))
+            self._blame(verdict.suspects, own_hash)
             if verdict.complete:
                 if not verdict.suspects:
-                    self._checked_revision = own.hash_revision
+                    self._checked_revision = own_hash.hash_revision
                     log.info(
                         "successfully checked hash on whole cluster",
-                        extra={"revision": own.hash_revision},
+                        extra={"revision": own_hash.hash_revision},
                     )
                 break
         return checked
 
     def damaged(self, error: Exception) -> None:
-        """Raise the alarm for this member if the error means damaged data."""
+        """Raise the CORRUPT alarm for this member if the error means damaged data."""
         if isinstance(error, CorruptBackend):
             log.error("found damaged data: %s", error)
             self._raise_alarm(self._core.member.raft.id)

@@ -1,4 +1,4 @@
-"""Maintenance.Defragment on a running member, visible in metrics and health checks."""
+"""Runs Maintenance.Defragment, and reports its progress to metrics and health checks."""
 
 from __future__ import annotations
 
@@ -27,7 +27,7 @@ class Defragmenter:
         duration: duration of each, seconds.
         on_change: called with `running` when that changes.
         on_damage: gets the error when one finds damaged data.
-        on_freed: gets the earlier size when one has shrunk the file. Its writes are committed.
+        on_freed: called with the old size if the file has shrunk. A commit follows the call.
     """
 
     def __init__(
@@ -36,7 +36,7 @@ class Defragmenter:
         backend: Backend,
         fatal: Callable[[BaseException], None],
     ) -> None:
-        """Args: fatal: ends the process."""
+        """`fatal` is called with an unexpected error, and ends the process."""
         self.running = False
         self.duration = Histogram(DURATION_BUCKETS)
         self.on_change: Callable[[bool], None] = lambda running: None

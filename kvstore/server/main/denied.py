@@ -21,10 +21,9 @@ _DENIALS: Final = (errno.EACCES, errno.EROFS)
 
 
 def remedy_if_denied(error: BaseException, own: Sequence[str] = ()) -> str:
-    """Return the sentences to append to an error if access to a file was denied, else nothing.
+    """Return advice to append to `error` if it was caused by denied file access, or else "".
 
-    Args:
-        own: the member's directories, in which it must be able to write everything.
+    `own` lists the member's directories, in which it must be able to write everything.
     """
     if (denial := _find_denial(error)) is None:
         return ""
@@ -40,11 +39,11 @@ def remedy_if_denied(error: BaseException, own: Sequence[str] = ()) -> str:
 
 
 def _find_denial(error: BaseException | None) -> tuple[int, Path] | None:
-    """Return the error number and the path of the denial that has led to an error."""
+    """Return (errno, path) of the access error among the causes of `error`, if any."""
     while error is not None:
         if isinstance(error, OSError) and error.errno in _DENIALS and error.filename:
             return error.errno, Path(os.fsdecode(error.filename)).absolute()
-        if isinstance(error, BackendFailed):  # LMDB's errors have no number
+        if isinstance(error, BackendFailed):  # LMDB's errors have no errno, so match the text
             for number in _DENIALS:
                 if str(error).endswith(os.strerror(number)):
                     return number, _backend_file(error.path)
@@ -53,7 +52,7 @@ def _find_denial(error: BaseException | None) -> tuple[int, Path] | None:
 
 
 def _backend_file(path: str) -> Path:
-    """Return the database or its lock file, whichever is denied. LMDB's error does not tell."""
+    """Return whichever of the database and its lock file is inaccessible; LMDB does not say."""
     is_denied = os.path.exists(path) and not os.access(path, os.R_OK | os.W_OK)
     return Path(path if is_denied else f"{path}-lock").absolute()
 

@@ -1,7 +1,7 @@
 """Warn before certificates expire: in the log at start and once a day, and by a metric.
 
-An expired certificate ends all new connections at once, on all members that got theirs on the same
-day. The files are read each time, because they may be renewed while the server runs.
+An expired certificate fails every new connection, on all members whose certificates were issued on
+the same day. The files are read each time, because they may be renewed while the server runs.
 """
 
 from __future__ import annotations
@@ -52,7 +52,6 @@ def seconds_left(files: Mapping[str, Path]) -> dict[str, float]:
 
 
 def warn_of_expiry(files: Mapping[str, Path]) -> None:
-    """Log a line for each certificate that expires soon, or has expired."""
     for name, left_s in seconds_left(files).items():
         from kvstore.tls.certificates import EXPIRES_SOON
 

@@ -1,7 +1,7 @@
 """Warn at startup about each kind of port that unauthenticated outsiders could use.
 
-Ports on loopback addresses and unix sockets get none. A wider address may be safe, too, behind a
-firewall, which this server cannot see. So it warns and starts, as etcd does.
+Ports on loopback addresses and unix sockets get no warning. A wider address may be safe, too,
+behind a firewall, which this server cannot see. So it warns and starts, as etcd does.
 """
 
 from __future__ import annotations
@@ -15,7 +15,7 @@ from kvstore.server.members.urls import is_tls, is_unix, split_host_port
 
 def peer_warnings(config: Config) -> list[str]:
     """Return a warning for each way in which the peer ports are unprotected."""
-    plain, secure = _open_addresses(config.listen_peer_urls)
+    plain, secure = _public_addresses(config.listen_peer_urls)
     danger = "whoever reaches it controls the cluster"
     warnings = []
     if plain:
@@ -29,12 +29,8 @@ def peer_warnings(config: Config) -> list[str]:
 
 
 def client_warnings(config: Config, *, checks_users: bool) -> list[str]:
-    """Return a warning for each way in which the client ports are unprotected.
-
-    Args:
-        checks_users: whether authentication is on.
-    """
-    plain, secure = _open_addresses((*config.listen_client_urls, *config.listen_client_http_urls))
+    """Return a warning for each unprotected kind of client port. `checks_users`: auth is on."""
+    plain, secure = _public_addresses((*config.listen_client_urls, *config.listen_client_http_urls))
     if checks_users:
         danger = "whoever listens on the network gets passwords, tokens and data"
         return [f"client port open on {plain} without TLS: {danger}"] if plain else []
@@ -49,7 +45,7 @@ def client_warnings(config: Config, *, checks_users: bool) -> list[str]:
     return warnings
 
 
-def _open_addresses(urls: Iterable[str]) -> tuple[str, str]:
+def _public_addresses(urls: Iterable[str]) -> tuple[str, str]:
     """Return the addresses that other machines may reach: those without TLS, and those with it."""
     plain: list[str] = []
     secure: list[str] = []

@@ -22,7 +22,7 @@ Container = MutableMapping[Any, Any] | MutableSequence[Any]
 async def in_thread(free: Callable[[], None]) -> None:
     """Call `free` on a worker thread.
 
-    Cancellation is deferred until `free` returns, so a reclaim waits until the space is free.
+    Cancellation is deferred until `free` returns, so the canceller can rely on the free space.
     """
     done = asyncio.get_running_loop().run_in_executor(None, free)
     cancelled = False

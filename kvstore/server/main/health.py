@@ -39,14 +39,14 @@ class HealthChecks:
         Returns:
             (healthy, reason); the reason is empty when healthy.
         """
-        reason = await self._unhealthy(excluded, serializable)
+        reason = await self._find_problem(excluded, serializable)
         if reason:
             self._failed += 1
         else:
             self._succeeded += 1
         return not reason, reason
 
-    async def _unhealthy(self, excluded: frozenset[str], serializable: bool) -> str:
+    async def _find_problem(self, excluded: frozenset[str], serializable: bool) -> str:
         for _, alarm in self._alarms.active():
             name = rpc_pb2.AlarmType.Name(alarm)
             if name not in excluded:
@@ -63,7 +63,7 @@ class HealthChecks:
             "data_corruption": self._no_corruption,
             "serializable_read": self._local_read,
             "linearizable_read": self._quorum_read,
-            "non_learner": self._voter,
+            "non_learner": self._check_voter,
         }
         return {
             **probe_routes("livez", live, self._counts),
@@ -98,5 +98,5 @@ class HealthChecks:
     async def _no_corruption(self) -> str:
         return "alarm activated: CORRUPT" if self._alarms.active(rpc_pb2.CORRUPT) else ""
 
-    async def _voter(self) -> str:
+    async def _check_voter(self) -> str:
         return "not supported for learner" if self._core.member.raft.is_learner else ""

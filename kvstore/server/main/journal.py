@@ -17,7 +17,7 @@ from typing import Final
 
 JOURNAL_SOCKET: Final = "/run/systemd/journal/socket"
 MAX_MESSAGE_BYTES: Final = 100_000
-"""Longer lines are cut: datagrams are limited, and the journal would not show more anyway."""
+"""Length at which log lines are truncated, to fit a datagram. The journal shows no more anyway."""
 
 _PRIORITIES: Final = (
     (logging.CRITICAL, 2),
@@ -62,7 +62,7 @@ class JournalHandler(logging.Handler):
 
 
 def _priority(level: int) -> int:
-    return next((priority for least, priority in _PRIORITIES if level >= least), 7)
+    return next((priority for min_level, priority in _PRIORITIES if level >= min_level), 7)
 
 
 def _field(name: str, value: str) -> bytes:

@@ -1,4 +1,4 @@
-"""The sites on a member's ports: gRPC, the JSON gateway and plain HTTP paths.
+"""What a member's ports serve: gRPC, the JSON gateway and plain HTTP paths.
 
 Client ports serve everything, unless --listen-client-http-urls moves HTTP to separate ports; then
 they serve gRPC only. Metrics ports serve /metrics and the health paths, without access control.
@@ -96,9 +96,9 @@ def build_sites(
         body_bytes=JSON_PER_BYTE * router.max_recv_bytes,
     )
     http_limits = Limits(names_users=limits.names_users, body_bytes=limits.body_bytes)
-    shared = _not_grpc if config.listen_client_http_urls else restricted
+    http_handler = _not_grpc if config.listen_client_http_urls else restricted
     return Sites(
-        Site(shared, router, limits),
+        Site(http_handler, router, limits),
         Site(restricted, limits=http_limits),
         Site(HttpRouter(monitoring)),
     )
@@ -116,9 +116,9 @@ def client_listeners(config: Config, sites: Sites, coalescer: WriteCoalescer) ->
             too few descriptors; the text says which.
     """
     urls, http_urls = config.listen_client_urls, config.listen_client_http_urls
-    share = client_connections(len(_addresses(urls)) + len(_addresses(http_urls)))
-    grpc = Service(sites.clients, http1=not http_urls, max_connections=share)
-    http = Service(sites.http, http1=True, max_connections=share)
+    per_port = client_connections(len(_addresses(urls)) + len(_addresses(http_urls)))
+    grpc = Service(sites.clients, http1=not http_urls, max_connections=per_port)
+    http = Service(sites.http, http1=True, max_connections=per_port)
     return [
         *_listeners(urls, grpc, config, coalescer),
         *_listeners(http_urls, http, config, coalescer),
@@ -134,7 +134,7 @@ def metrics_listeners(config: Config, sites: Sites, coalescer: WriteCoalescer) -
 
 
 def check_addresses(config: Config) -> None:
-    """Bind all addresses for a moment. Raises OSError naming one that cannot be bound.
+    """Bind and release every address. Raises OSError naming one that cannot be bound.
 
     Before a first start, this shows a taken port while the data directory does not exist yet.
     """
@@ -145,7 +145,7 @@ def check_addresses(config: Config) -> None:
         config.listen_peer_urls,
     )
     with ExitStack() as bound:
-        for url, *_ in (same for urls in kinds for same in _addresses(urls).values()):
+        for url, *_ in (group for urls in kinds for group in _addresses(urls).values()):
             listener = _bind(url, config)
             bound.callback(listener.close)
             bound.callback(close_unix, listener)
@@ -163,7 +163,7 @@ class Service:
 def _listeners(
     urls: tuple[str, ...], service: Service, config: Config, coalescer: WriteCoalescer
 ) -> list[Listener]:
-    """Bind some URLs. Those that differ only in ``http`` and ``https`` share a port."""
+    """Bind `urls`. URLs that differ only in ``http`` and ``https`` share a port."""
     tls = None
     if any(is_tls(url) for url in urls):
         tls = ServerTls(_tls_settings(config), ("h2", "http/1.1") if service.http1 else ("h2",))
@@ -171,14 +171,14 @@ def _listeners(
     return [
         Listener(
             service.site,
-            _bind(same[0], config),
+            _bind(group[0], config),
             coalescer,
             http1=service.http1,
             max_connections=service.max_connections,
-            tls=tls if any(is_tls(url) for url in same) else None,
-            plain=not all(is_tls(url) for url in same),
+            tls=tls if any(is_tls(url) for url in group) else None,
+            plain=not all(is_tls(url) for url in group),
         )
-        for same in _addresses(urls).values()
+        for group in _addresses(urls).values()
     ]
 
 

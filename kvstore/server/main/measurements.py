@@ -9,7 +9,7 @@ from kvstore.server.main.metric_table import BACKEND_SNAPSHOT_S, COMPACTION_MS, 
 
 
 class Measurements:
-    """Filled in by the parts and read by `ServerMetrics`.
+    """Statistics that the member's components record and `ServerMetrics` reads.
 
     Attributes:
         late_heartbeats: heartbeats that this member sent too late as leader, one for each peer.
@@ -41,7 +41,7 @@ class Measurements:
         self.wal_sync.observe(sync_s)
 
     def compaction_step(self, seconds: float, *, more: bool) -> None:
-        """Count one step of a compaction. Args: more: further steps follow."""
+        """Record the duration of a compaction step. `more` is False for the last step."""
         now = time.monotonic()
         if self._compaction_began is None:
             self._compaction_began = now - seconds

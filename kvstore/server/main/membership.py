@@ -100,7 +100,7 @@ class Membership:
         return max(self._cluster.level, self._identities.level if self._identities else 0)
 
     def tag_terms(self) -> None:
-        """Have Raft tag its terms from now on, if the level allows it."""
+        """Make Raft add a random tag to its terms, once the cluster level supports that."""
         if self.level() >= TAGS_LEVEL:
             self._core.member.raft.start_tagging()
             self._core.member.wake()
@@ -120,8 +120,7 @@ class Membership:
                 member.propose_as_leader(Kind.CLUSTER_LEVEL, encode_level(level), level)
 
     def tick(self, now: float) -> None:
-        """Decide on the cluster level, and carry out this member's own removal, step by step
-        (CLU-11)."""
+        """Raise the cluster level if possible, and advance this member's own removal (CLU-11)."""
         self.decide_level()
         if self._identities is not None:
             self._identities.tick(now)
@@ -151,7 +150,7 @@ class Membership:
         return {"/members": self._members, "/version": self._version}
 
     async def _members(self) -> Page:
-        # The caller may have just been added, and this member may not have applied that yet.
+        # Catch up first: the caller may have been added by an entry that is not applied here yet.
         with contextlib.suppress(EtcdError, TimeoutError):
             if self._core.member.raft.leader:
                 async with asyncio.timeout(FRESH_S):

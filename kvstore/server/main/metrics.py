@@ -179,7 +179,7 @@ class ServerMetrics:
 
     def _mvcc(self) -> dict[str, Value]:
         store, hub, backend = self._core.store, self._core.hub, self._backend
-        hashes, measured = self._services.maintenance, self._measured
+        maintenance, measured = self._services.maintenance, self._measured
         return {
             "etcd_mvcc_put_total": store.puts,
             "etcd_mvcc_delete_total": store.deletes,
@@ -188,8 +188,8 @@ class ServerMetrics:
             "etcd_mvcc_db_total_size_in_bytes": backend.size(),
             "etcd_mvcc_db_total_size_in_use_in_bytes": backend.size_in_use(),
             "etcd_mvcc_db_open_read_transactions": backend.open_reads(),
-            "etcd_mvcc_hash_duration_seconds": hashes.hash_times,
-            "etcd_mvcc_hash_rev_duration_seconds": hashes.hash_kv_times,
+            "etcd_mvcc_hash_duration_seconds": maintenance.hash_times,
+            "etcd_mvcc_hash_rev_duration_seconds": maintenance.hash_kv_times,
             "etcd_debugging_mvcc_current_revision": store.revision,
             "etcd_debugging_mvcc_compact_revision": store.compact_revision,
             "etcd_debugging_mvcc_keys_total": len(store.index.live),
@@ -231,13 +231,13 @@ class ServerMetrics:
 
     def _network(self) -> dict[str, Value]:
         stats, local = self._peers, f"{self._core.member.raft.id:x}"
-        known = [f"{member:x}" for member in self._core.cluster.members]
-        reached = {*stats.connected, *stats.disconnects}
+        member_ids = [f"{member:x}" for member in self._core.cluster.members]
+        ever_connected = {*stats.connected, *stats.disconnects}
         sent, received = stats.snapshots_sent, stats.snapshots_received
         return {
-            "etcd_network_known_peers": {(local, peer): 1 for peer in known},
+            "etcd_network_known_peers": {(local, peer): 1 for peer in member_ids},
             "etcd_network_active_peers": {
-                (local, f"{peer:x}"): int(peer in stats.connected) for peer in reached
+                (local, f"{peer:x}"): int(peer in stats.connected) for peer in ever_connected
             },
             "etcd_network_disconnected_peers_total": {
                 (local, f"{peer:x}"): count for peer, count in stats.disconnects.items()

@@ -56,7 +56,7 @@ class Transport(Network, Protocol):
         """Open the peer ports. Raises OSError naming the address that cannot be bound."""
 
     def set_peers(self, peers: Mapping[int, tuple[str, ...]]) -> None:
-        """Follow the member list: member id -> peer URLs."""
+        """Connect to exactly these peers, given as member id -> peer URLs."""
 
     def call(self, peer: int, method: int, payload: bytes, timeout_s: float) -> Awaitable[bytes]:
         """Call another member. Raises its EtcdError, ConnectionError, or TimeoutError."""
@@ -73,12 +73,12 @@ class Transport(Network, Protocol):
 
 
 class Outside(Protocol):
-    """Randomness, the processor, the log's disk, a thread, the other members, and the exit."""
+    """A member's environment: randomness, clock, WAL, backend thread, network and exit."""
 
     random: random.Random
 
     def processor_time(self) -> float:
-        """Return seconds of a clock that advances while the member works."""
+        """Return the scheduler's clock, in seconds. It advances even within a loop iteration."""
 
     def next_iteration(self, work: Callable[[], None]) -> None:
         """Run `work` in the loop's next iteration, after the input that has arrived by then."""
@@ -105,7 +105,7 @@ class Outside(Protocol):
 
 
 class Machine:
-    """The real `Outside`: this machine."""
+    """The production implementation of `Outside`."""
 
     def __init__(self, config: Config, wal: Wal) -> None:
         self.random = random.Random()

@@ -1,4 +1,4 @@
-"""Figures about this process, as Go's Prometheus client exposes them.
+"""Process metrics, named as in Go's Prometheus client.
 
 They are read at each scrape. Without /proc, there are only the CPU time and the limits.
 """

@@ -1,4 +1,4 @@
-"""The last steps of ``--join``: the learner has itself promoted once it has caught up.
+"""The last step of ``--join``: the learner requests its own promotion once it has caught up.
 
 It asks over the peer connections, on which members trust each other, so it needs no password.
 """
@@ -21,7 +21,7 @@ log = logging.getLogger("server")
 async def become_voter(
     core: Core, cluster: ClusterService, done: Callable[[], None], new_urls: tuple[str, ...] = ()
 ) -> None:
-    """Try until this member votes, and then call `done`. Give up if it is removed.
+    """Retry promotion until this member is a voter, then call `done`. Give up if it is removed.
 
     Args:
         new_urls: its peer URLs, if they have changed since it added itself.
@@ -39,9 +39,9 @@ async def become_voter(
                 await cluster.promote(own_id)
         except (EtcdError, TimeoutError) as error:
             if (why := str(error) or "no answer") != logged_reason:
-                missing = why.removeprefix(f"{LEARNER_NOT_READY.message}: ")
-                level = logging.INFO if missing == why else logging.WARNING
-                log.log(level, "this learner is not promoted yet: %s", missing)
+                reason = why.removeprefix(f"{LEARNER_NOT_READY.message}: ")
+                level = logging.INFO if reason == why else logging.WARNING
+                log.log(level, "this learner is not promoted yet: %s", reason)
                 logged_reason = why
             await asyncio.sleep(core.election_s / 2)
     log.info("this member has joined the cluster, and votes")

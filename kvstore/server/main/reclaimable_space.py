@@ -28,7 +28,7 @@ class ReclaimableSpace:
     def __init__(self) -> None:
         self._loop = asyncio.get_running_loop()
         self._open: dict[asyncio.Future[None], Callable[[], None]] = {}
-        """Future that is done when some work has freed its space -> function that aborts it."""
+        """For each job: a future that is done once its space is free -> its abort function."""
 
     def __bool__(self) -> bool:
         return bool(self._open)
@@ -52,18 +52,18 @@ class ReclaimableSpace:
     @asynccontextmanager
     async def until_reclaimed(self, failure: Failure) -> AsyncIterator[None]:
         """Register cancellable work. `reclaim` cancels it, and the context raises `failure`."""
-        limit = asyncio.timeout(None)
+        timeout = asyncio.timeout(None)
 
         def abort() -> None:
-            if not limit.expired():
-                limit.reschedule(self._loop.time())
+            if not timeout.expired():
+                timeout.reschedule(self._loop.time())
 
         try:
-            async with limit:
+            async with timeout:
                 with self.occupy(abort):
                     yield
         except TimeoutError:
-            if not limit.expired():
+            if not timeout.expired():
                 raise
             raise failure(RECLAIMED) from None
 
@@ -75,6 +75,6 @@ class ReclaimableSpace:
             await asyncio.wait(list(self._open), timeout=RECLAIM_TIMEOUT_S)
 
     def reclaim_from_thread(self) -> None:
-        """Do `reclaim` for a thread other than the event loop's, and block until it is done."""
+        """Run `reclaim` from another thread, and block until it is done."""
         with suppress(TimeoutError):
             asyncio.run_coroutine_threadsafe(self.reclaim(), self._loop).result(RECLAIM_TIMEOUT_S)

@@ -114,7 +114,7 @@ def register_services(
 
 
 def _watch_users(router: GrpcRouter, core: Core) -> None:
-    """Check requests while authentication is on."""
+    """Keep the router's permission checks enabled exactly while authentication is on."""
     users = core.member.applier.users
 
     def changed() -> None:

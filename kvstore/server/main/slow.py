@@ -24,7 +24,7 @@ log = logging.getLogger("rpc")
 
 
 class SlowRequests:
-    """Logs the calls that the router reports as notable."""
+    """Logs slow calls, or every call at debug level."""
 
     def __init__(self, config: Config, times: ApplyTimes) -> None:
         self._warning_s = config.warning_unary_s
@@ -33,9 +33,9 @@ class SlowRequests:
 
     def watch(self, router: GrpcRouter) -> None:
         router.slow_call_s = -1.0 if self._all else min(self._warning_s, self._times.warning_s)
-        router.on_slow_call = self._took
+        router.on_slow_call = self._log_call
 
-    def _took(
+    def _log_call(
         self, call: Call, request: Message | None, response: bytes | None, seconds: float
     ) -> None:
         if seconds > self._times.warning_s and (prefix := _read_prefix(request)):

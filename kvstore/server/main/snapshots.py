@@ -40,9 +40,9 @@ from raft import Message, SnapshotMeta
 log = logging.getLogger("server")
 
 RETRY_S = 5.0
-"""Pause after a snapshot that could not be read, before Raft may send the next, seconds."""
+"""How long to wait after failing to read a snapshot, before Raft may send another."""
 MANY_KEYS = 100_000
-"""Indexes with at least this many keys are exempt from garbage collection, which would block the
+"""Number of keys from which a received index is frozen (`gc.freeze`). Collecting it would block the
 process for 0.3 s per million keys."""
 
 
@@ -88,14 +88,12 @@ class MemberSnapshots:
         self._accepted: Prepared | None = None
         """The snapshot that Raft has accepted but that is not installed yet."""
 
-    # Sending.
-
     def send(self, message: Message) -> None:
         self._tasks.spawn(self._send(message))
 
     async def _send(self, message: Message) -> None:
         ok = False
-        # A member that was just added has usually not started yet.
+        # Skip a peer that is not connected, such as one that was added but has not started.
         if message.to in self._transport.stats.connected:
             try:
                 async with self.thread.reading_commit(partial(CopyFailed, "another member")):
@@ -131,8 +129,6 @@ class MemberSnapshots:
             log.info("sent database snapshot", extra=fields)
         return sent
 
-    # Receiving.
-
     async def receive(self, message: Message, chunks: Chunks) -> None:
         """Store a snapshot, hand its message to Raft, and wait until it is installed.
 
@@ -147,7 +143,7 @@ class MemberSnapshots:
             file = self._backend.new_file(str(path), chunks.size)
             try:
                 prepared = await self._store(meta, chunks, file)
-                # Not during a defragmentation: the installation replaces the backend's file.
+                # The lock excludes a defragmentation, which also replaces the backend's file.
                 async with self.thread.lock:
                     self._accepted = prepared
                     self._driver.receive(message)
@@ -173,19 +169,19 @@ class MemberSnapshots:
         while chunk := await chunks.read():
             await in_thread(incoming.write, chunk)
         digest = await chunks.digest()
-        given_up = Event()
+        aborted = Event()
 
         def prepare() -> Prepared:
             # Finish and read back in one job, so that the event loop never holds the open file.
             started = time.perf_counter()
             commit = incoming.finish(digest)
             self._measured.received_sync.observe(time.perf_counter() - started)
-            return _read_back(commit, meta, given_up.is_set)
+            return _read_back(commit, meta, aborted.is_set)
 
         try:
             return await in_thread(prepare)
         finally:
-            given_up.set()  # a thread cannot be cancelled, so ask it to stop
+            aborted.set()  # a thread cannot be cancelled, so ask it to stop
 
     def install(self, meta: SnapshotMeta) -> None:
         core, prepared, self._accepted = self.core, self._accepted, None
@@ -226,7 +222,7 @@ def _read_back(commit: Commit, meta: SnapshotMeta, stop: Callable[[], bool]) -> 
         meta: the position at which the snapshot was announced.
         stop: polled; True aborts this.
     """
-    collecting = gc.isenabled()
+    gc_was_enabled = gc.isenabled()
     gc.disable()
     try:
         check_versions(commit, "the snapshot of the other member")
@@ -245,7 +241,7 @@ def _read_back(commit: Commit, meta: SnapshotMeta, stop: Callable[[], bool]) -> 
         return Prepared(contents, leases)
     finally:
         commit.close()
-        if collecting:
+        if gc_was_enabled:
             gc.enable()
 
 

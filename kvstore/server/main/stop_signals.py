@@ -12,7 +12,7 @@ from kvstore.system.stop_signals import stop_signals as stop_signals
 log = logging.getLogger("server")
 
 HANGUP_EXIT: Final = 128 + signal.SIGHUP
-"""Exit code after SIGHUP. Its sender often wants a reload, and systemd restarts only failures."""
+"""Exit code after SIGHUP. Nonzero so that systemd restarts us: the sender often wants a reload."""
 
 
 def log_signal(number: int) -> None:
@@ -20,7 +20,7 @@ def log_signal(number: int) -> None:
 
 
 def exit_on_hangup() -> None:
-    """Exit at once on SIGHUP, until the member serves. A start survives a crash at any point."""
+    """Exit immediately on SIGHUP during startup, which is safe to interrupt at any point."""
 
     def exit_now(number: int, _: object) -> None:
         log_signal(number)

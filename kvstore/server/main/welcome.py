@@ -1,4 +1,4 @@
-"""The page that a browser gets on a client port: what this server is, and first commands.
+"""The page that a browser gets on a client port: what this server is, and example commands.
 
 Other clients get etcd's "404 page not found" at the same path. The page is one small file without
 scripts; a click selects the commands.
@@ -52,7 +52,7 @@ def welcome_page(
     alarms: Sequence[tuple[int, int]] = (),
     dashboard: str = "",
 ) -> str:
-    """Return the page.
+    """Return the welcome page as HTML.
 
     Args:
         here: id of the member that serves the page.
@@ -63,14 +63,14 @@ def welcome_page(
     """
     name = next((member.name for member in members if member.id == here), "")
     endpoints = [member.client_urls[0] for member in members if member.client_urls]
-    listed = ",".join(url.removeprefix("http://") for url in endpoints)
+    endpoint_list = ",".join(url.removeprefix("http://") for url in endpoints)
     state = (
         f"{len(members)} member{'s' * (len(members) != 1)}"
         if leader
         else "No leader: nothing can be written until a majority of the members is connected"
     )
     commands = (
-        f"export ETCDCTL_ENDPOINTS={listed}",
+        f"export ETCDCTL_ENDPOINTS={endpoint_list}",
         "kvstore put greeting hello",
         "kvstore get greeting",
         "kvstore watch greeting --rev=1",
@@ -78,12 +78,12 @@ def welcome_page(
     curl = (
         f"""curl {endpoints[0] if endpoints else ""}/v3/kv/range -d '{{"key": "Z3JlZXRpbmc="}}'"""
     )
-    secure = _SECURE if any(url.startswith("https://") for url in endpoints) else ""
-    raised = "".join(
+    tls_html = _SECURE if any(url.startswith("https://") for url in endpoints) else ""
+    alarms_html = "".join(
         f'\n<p role="alert"><b>Alarm {AlarmType.Name(alarm)}:</b> {escape(ADVICE[alarm])}.</p>'
         for alarm in sorted({alarm for _, alarm in alarms})
     )
-    more = (
+    dashboard_html = (
         f'Keys, history and faults are in the <a href="{escape(dashboard)}">dashboard</a>.'
         if dashboard.startswith("http://")
         else "For a dashboard with keys and their history, run <b>kvstore ui</b>."
@@ -98,10 +98,10 @@ def welcome_page(
 <p>A key-value store that speaks etcd's API. This is member <b>{escape(name)}</b>; programs connect
 to it at this address.</p>
 <p class="dim">kvstore {escape(own_version())}, compatible with etcd {VERSION}</p>
-<h2>{state}</h2>{raised}
+<h2>{state}</h2>{alarms_html}
 <table>{"".join(_row(member, here, leader, lost) for member in members)}</table>
-<p>{more}</p>
-<h2>Try it in a terminal</h2>{secure}
+<p>{dashboard_html}</p>
+<h2>Try it in a terminal</h2>{tls_html}
 <code>{escape(chr(10).join(commands))}</code>
 <p class="dim">In a clone, the program is .venv/bin/kvstore. <b>etcdctl</b> works in its place.
 So does curl, with keys and values in base64:</p>

@@ -53,7 +53,6 @@ def encode_update(member_id: int, peer_urls: tuple[str, ...]) -> bytes:
 
 
 def decode_update(body: bytes) -> tuple[int, tuple[str, ...]]:
-    """Return id and new peer URLs."""
     record = json.loads(body)
     return _id(record), _urls(record["peer_urls"])
 
@@ -63,7 +62,6 @@ def encode_publish(member_id: int, name: str, client_urls: tuple[str, ...]) -> b
 
 
 def decode_publish(body: bytes) -> tuple[int, str, tuple[str, ...]]:
-    """Return id, name and client URLs."""
     record = json.loads(body)
     return _id(record), _text(record["name"]), _urls(record["client_urls"])
 

@@ -47,7 +47,7 @@ class MemberInfo:
     client_urls: tuple[str, ...] = ()
     is_learner: bool = False
     dir_incarnation: DirectoryIncarnation | None = None
-    """The latest start of the data directory that has this id."""
+    """The last recorded incarnation (start) of this member's data directory."""
 
     @property
     def started(self) -> bool:
@@ -81,13 +81,13 @@ def load_members(backend: Readable) -> list[MemberInfo]:
 
 
 def load_level(backend: Readable) -> int | None:
-    """Read the cluster level from a backend, None before the first decision."""
+    """Read the cluster level from a backend, or None if no leader has set it yet."""
     raw = backend.get(META, _LEVEL)
     return None if raw is None else int(raw)
 
 
 def load_removed(backend: Readable) -> set[int]:
-    """Read the ids that may never be used again."""
+    """Read the ids of removed members, which may never be used again."""
     return {member_id for member_id, record in _records(backend) if "removed" in record}
 
 
@@ -284,12 +284,12 @@ class Cluster:
             self._backend.put(META, _FIRST_NONCE, str(incarnation.nonce).encode())
 
     def raise_level(self, level: int) -> None:
-        """Apply the leader's decision on the level. A lower one than before has no effect."""
+        """Apply a cluster level entry. The level never decreases."""
         self.decided, self.level = True, max(level, self.level)
         self._backend.put(META, _LEVEL, str(self.level).encode())
 
     def level_due(self, supported: Mapping[int, int]) -> int | None:
-        """Return the level on which the leader should decide now, None if it need not.
+        """Return the cluster level that the leader should propose now, or None if none is due.
 
         Args:
             supported: member id -> highest level that it supports, for the connected members. An

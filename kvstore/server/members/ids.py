@@ -10,18 +10,18 @@ from collections.abc import Iterable
 from hashlib import sha1
 
 
-def _first8(data: bytes) -> int:
+def _hash64(data: bytes) -> int:
     return int.from_bytes(sha1(data, usedforsecurity=False).digest()[:8], "big")
 
 
 def compute_member_id(peer_urls: Iterable[str], cluster_token: str) -> int:
     """Return a bootstrap member's id: SHA-1 over its sorted peer URLs and the cluster token."""
-    return _first8(("".join(sorted(peer_urls)) + cluster_token).encode())
+    return _hash64(("".join(sorted(peer_urls)) + cluster_token).encode())
 
 
 def compute_cluster_id(member_ids: Iterable[int]) -> int:
     """Return the id of a cluster bootstrapped with these members: SHA-1 over the sorted ids."""
-    return _first8(b"".join(i.to_bytes(8, "big") for i in sorted(member_ids)))
+    return _hash64(b"".join(i.to_bytes(8, "big") for i in sorted(member_ids)))
 
 
 def fresh_member_id(peer_urls: Iterable[str], salt: int) -> int:
@@ -30,4 +30,4 @@ def fresh_member_id(peer_urls: Iterable[str], salt: int) -> int:
     etcd uses the time in seconds instead of random bits. If a member is removed and added again
     within the same second, it then gets the id that was just barred.
     """
-    return _first8("".join(sorted(peer_urls)).encode() + salt.to_bytes(8, "big"))
+    return _hash64("".join(sorted(peer_urls)).encode() + salt.to_bytes(8, "big"))

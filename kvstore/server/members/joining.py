@@ -20,14 +20,14 @@ class Add:
 
 @dataclass(frozen=True, slots=True)
 class Start:
-    """Start as a member that was added and that has never served."""
+    """Start under an id that was added to the cluster but has never been used."""
 
     member_id: int
 
 
 @dataclass(frozen=True, slots=True)
 class Replace:
-    """Remove the member that has run under this name or URL. An id must not outlive its votes."""
+    """Remove the old member with this name or URL. Its id cannot be reused: it may have voted."""
 
     old: MemberInfo
 
@@ -43,7 +43,7 @@ def next_step(
     has_own_url: Callable[[MemberInfo], bool],
     incarnation: DirectoryIncarnation | None = None,
 ) -> Add | Start | Replace | Refuse:
-    """Return what the member with this name has to do.
+    """Return the next step for the joining member `name`.
 
     Args:
         incarnation: set if an earlier attempt has already created the data directory.
@@ -52,11 +52,11 @@ def next_step(
     for each in members:
         if incarnation is not None and each.dir_incarnation == incarnation:
             return Start(each.id)
-    same = [each for each in members if each.name == name or has_own_url(each)]
-    if not same:
+    matches = [each for each in members if each.name == name or has_own_url(each)]
+    if not matches:
         return Add()
-    if len(same) > 1:
-        ids = " and ".join(f"{each.id:x}" for each in same)
+    if len(matches) > 1:
+        ids = " and ".join(f"{each.id:x}" for each in matches)
         return Refuse(f"the name and peer URLs of this member belong to several members, {ids}")
-    [old] = same
+    [old] = matches
     return Replace(old) if old.name or old.client_urls else Start(old.id)

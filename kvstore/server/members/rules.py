@@ -20,7 +20,7 @@ from kvstore.server.members.cluster import Cluster, MemberInfo
 from kvstore.server.members.urls import UrlError, sort_urls
 
 HEALTH_INTERVAL_S = 5.0
-"""Time that a connection must have lasted to count (CLU-08, CLU-10)."""
+"""How long a peer must have been connected to count as healthy (CLU-08, CLU-10)."""
 LEARNER_READY = 0.9
 """Fraction of the leader's log that a learner needs to be promoted (CLU-13)."""
 MAX_PEER_URLS_BYTES = 16_384
@@ -47,7 +47,7 @@ def check_peer_urls(urls: Collection[str]) -> tuple[str, ...]:
 def check_add(
     cluster: Cluster, *, learner: bool, own_id: int, connected: Mapping[int, float], now: float
 ) -> None:
-    """Check strictly whether a member may be added (CLU-06..08).
+    """Run the strict reconfiguration check for adding a member (CLU-06..08).
 
     Args:
         connected: for each connected member, since when; in seconds on the clock of `now`.
@@ -57,8 +57,7 @@ def check_add(
     """
     voters = cluster.voters()
     started = _started(voters)
-    # One member may always become two. Otherwise a cluster could not grow, or be restored from one
-    # member.
+    # A single voter may always add a second. Otherwise a new or restored one could never grow.
     if not learner and not (started == len(voters) == 1) and started < _quorum(len(voters) + 1):
         raise EtcdError(MEMBER_NOT_ENOUGH_STARTED)
     if len(voters) > 1 and _active(voters, own_id, connected, now) < _quorum(len(voters) + 1):
@@ -68,7 +67,7 @@ def check_add(
 def check_remove(
     cluster: Cluster, member_id: int, *, own_id: int, connected: Mapping[int, float], now: float
 ) -> None:
-    """Check strictly whether a member may be removed (CLU-09, CLU-10). See `check_add`.
+    """Run the strict reconfiguration check for a removal (CLU-09, CLU-10). See `check_add`.
 
     Learners and unreachable members may always be removed.
     """
@@ -76,8 +75,8 @@ def check_remove(
     if info is not None and info.is_learner:
         return
     voters = cluster.voters()
-    left = [voter for voter in voters if voter.id != member_id]
-    if _started(left) < _quorum(len(left)):
+    remaining_voters = [voter for voter in voters if voter.id != member_id]
+    if _started(remaining_voters) < _quorum(len(remaining_voters)):
         raise EtcdError(MEMBER_NOT_ENOUGH_STARTED)
     if member_id != own_id and member_id not in connected:
         return
@@ -86,7 +85,7 @@ def check_remove(
 
 
 def check_promote(cluster: Cluster) -> None:
-    """Check strictly whether a learner may be promoted. Raises MEMBER_NOT_ENOUGH_STARTED."""
+    """Run the strict reconfiguration check for a promotion. Raises MEMBER_NOT_ENOUGH_STARTED."""
     voters = cluster.voters()
     if _started(voters) + 1 < _quorum(len(voters) + 1):
         raise EtcdError(MEMBER_NOT_ENOUGH_STARTED)
@@ -109,7 +108,7 @@ def _started(members: Iterable[MemberInfo]) -> int:
 def _active(
     members: Iterable[MemberInfo], own_id: int, connected: Mapping[int, float], now: float
 ) -> int:
-    """Return how many members have been connected for long enough, including this one."""
+    """Return how many members have been connected for `HEALTH_INTERVAL_S`, including this one."""
     return sum(
         info.id == own_id or connected.get(info.id, now) < now - HEALTH_INTERVAL_S
         for info in members

@@ -1,4 +1,4 @@
-"""The terms of the applied entries, which outlast the log's compaction.
+"""Stores the terms of applied entries, so that they stay known after log compaction.
 
 With tagged terms (`raft.rollbacks`), an index and a term identify an entry and all before it. So
 one entry shows whether two members' logs have forked, however far one of them lags.
@@ -39,13 +39,13 @@ class AppliedTerms:
             self._terms.append(EntryTerm(int.from_bytes(value, "big")))
 
     def delete(self) -> None:
-        """Drop the stored rows, which belong to another log."""
+        """Delete the stored terms, when the database gets a new log."""
         for key in [key for key, _ in self._backend.scan(META, _PREFIX, _END)]:
             self._backend.delete(META, key)
 
     def begin(self, index: int, term: EntryTerm) -> None:
-        """Apply a leader's first entry of a term."""
-        # Store nothing before the first tag: the database must match members of release 0.5.0.
+        """Record that `term` begins at log index `index`."""
+        # Skip terms before the first tagged one, so that the database matches release 0.5.0's.
         if self._terms or _is_tagged(term):
             self._first_indexes.append(index)
             self._terms.append(term)

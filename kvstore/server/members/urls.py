@@ -33,7 +33,7 @@ def check_url(text: str) -> str:
     scheme, separator, rest = text.partition("://")
     if not separator or scheme not in _SCHEMES:
         raise UrlError(f"URL scheme must be http, https, unix, or unixs: {text}")
-    # `urlsplit` would skip a newline, but the peer handshake separates URLs by it.
+    # Reject control characters: `urlsplit` ignores newlines, but they separate URLs in handshakes.
     if any(c < " " or c == "\x7f" for c in rest):
         raise UrlError(f"invalid control character in URL: {text}")
     if scheme in ("unix", "unixs"):

@@ -1,4 +1,4 @@
-"""How long entries take to apply: counted for the metrics, and logged if it is too long.
+"""Measures how long entries take to apply, for the metrics and for slow-apply warnings.
 
 Times are only measured here. Replicated state must not depend on them (RFT-11).
 """
@@ -75,7 +75,6 @@ class ApplyTimes:
     __slots__ = ("failed", "log_limit", "ok", "slow_count", "warning_s")
 
     def __init__(self, warning_s: float, clock: Callable[[], float]) -> None:
-        """`clock` returns monotonic seconds."""
         self.warning_s = warning_s
         self.log_limit = LogRateLimit(clock)
         self.slow_count = 0
@@ -98,7 +97,7 @@ class ApplyTimes:
         self.warn(took, "", request, "" if error is None else error.message)
 
     def observe(self, kind: int, data: bytes, count: int, took: float) -> None:
-        """Count consecutive requests of one kind. `data` is the last request's entry."""
+        """Record `count` requests that took `took` seconds in total. `data` is the last entry."""
         took /= count
         if took > self.warning_s:
             self.slow(data, took)
@@ -108,8 +107,8 @@ class ApplyTimes:
         """Count an entry that was answered with an error."""
         if took > self.warning_s:
             self.slow(data, took, error)
-        counted = self.ok if error == COMPACTED else self.failed
-        counted[data[0]].observe(took)
+        histograms = self.ok if error == COMPACTED else self.failed
+        histograms[data[0]].observe(took)
 
     def warn(self, took: float, prefix: str, request: str, error: str) -> None:
         """Log a slow request in etcd's words. Reads have their own prefix."""

@@ -1,9 +1,9 @@
 """Automatic compaction: when to compact, and at which revision (CMP-12).
 
-The schedules do no I/O and get the time as a parameter. The caller asks every `interval_s` seconds,
-says whether this member leads, and reports success. Every member runs a schedule, so that a new
-leader also knows the past window. The trade-off, as in etcd: revisions are sampled, so up to a
-tenth of the window more history may be kept.
+The schedules do no I/O and read no clock. The caller asks every `interval_s` seconds, says whether
+this member leads, and reports success. Every member runs a schedule, so that a new leader also
+knows the past window. The trade-off, as in etcd: revisions are sampled, so up to a tenth of the
+window more history may be kept.
 """
 
 from __future__ import annotations
@@ -12,7 +12,7 @@ from collections import deque
 from typing import Final, Protocol
 
 SAMPLES: Final = 10
-"""Samples per window, or per hour if the window is longer than an hour."""
+"""How many times the revision is sampled per retention window, or per hour if that is shorter."""
 MAX_INTERVAL_S: Final = 3600.0
 """Maximum time between two compactions, even if the window is longer."""
 MIN_SAMPLE_S: Final = 0.01
@@ -48,15 +48,15 @@ class PeriodicSchedule:
         self._pause_s = min(period_s, MAX_INTERVAL_S)
         self._last_at = now
         self._last_revision = 0
-        kept = round(period_s / self.interval_s) + 1
-        self._samples: deque[int] = deque([revision], maxlen=kept)
+        max_samples = round(period_s / self.interval_s) + 1
+        self._samples: deque[int] = deque([revision], maxlen=max_samples)
 
     def due(self, now: float, revision: int, leads: bool) -> int | None:
         oldest = self._samples[0]
-        # Accept half a sample too early: timers are never exact.
-        waited = now - self._last_at + self.interval_s / 2 >= self._wait_s
+        # Allow half an interval of slack, because timers are never exact.
+        is_due = now - self._last_at + self.interval_s / 2 >= self._wait_s
         self._samples.append(revision)
-        if not leads or not waited or oldest == self._last_revision:
+        if not leads or not is_due or oldest == self._last_revision:
             return None
         self._wait_s = self._pause_s
         return oldest

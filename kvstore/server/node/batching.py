@@ -16,20 +16,21 @@ from functools import partial
 from typing import Final
 
 WAIT_S: Final = 0.003
-"""Maximum wait for the next requests of the clients that a round has answered."""
+"""How long the leader waits for the clients of the last round to send their next requests."""
 ESTIMATE_DECAY: Final = 1 / 16
 """Fraction by which the estimated number of clients decays in each round."""
 TARGET_SHARE: Final = 0.95
-"""Share of the expected requests that ends the wait."""
+"""The wait ends when this share of the estimated clients has sent a request."""
 MIN_USEFUL_SHARE: Final = 0.5
 """A wait was wasted if less than this share of the expected requests arrived."""
 MIN_CLIENTS: Final = 1.6
-"""Minimum estimate of clients that is worth a wait. An estimate of 2 lasts for three rounds."""
+"""Estimated client count below which the leader never waits. 2 stays above it for three rounds."""
 SMALL_BATCH: Final = 7
-"""With fewer expected requests, a wait also counts as wasted if any request is missing, or if it
-takes longer than the rounds that it saves. Otherwise a slow client would throttle a fast client."""
+"""Below this number of expected requests, a wait also counts as wasted if any request is missing,
+or if it takes longer than the rounds that it saves. Otherwise a slow client would throttle a fast
+client."""
 MAX_ROUNDS_SAVED: Final = 2
-"""Maximum number of rounds that a wait saves, because requests that miss a round share the next."""
+"""Cap on the estimate of rounds saved by a wait: all requests that miss a round share the next."""
 MAX_PAUSE: Final = 64
 """Maximum number of rounds for which the leader backs off from waiting."""
 
@@ -48,12 +49,9 @@ class ProposalBatching:
         queued: Callable[[], int],
         resume: Callable[[], None],
     ) -> None:
-        """Args:
-        later: calls a function after some seconds. Without it, there are no waits.
-        clock: returns seconds.
-        queued: returns the number of requests that wait for the next round.
-        resume: begins the next round. It is called if a wait ends by time.
-        """
+        """Args: later: calls a function after some seconds. Without it, there are no waits. clock:
+        returns seconds. queued: returns the number of requests that wait for the next round.
+        resume: begins the next round. It is called if a wait times out."""
         self.expected = 0
         self._later = later
         self._clock = clock
@@ -61,10 +59,10 @@ class ProposalBatching:
         self._resume = resume
         self._round = 0
         self._pause = 0
-        self._penalty = 0
+        self._backoff_rounds = 0
         """Rounds of the last back-off. A wasted wait doubles it, and a useful wait shortens it."""
         self._clients = 0.0
-        """Estimate of how many clients there are, each with one request."""
+        """Estimated number of clients, assuming one outstanding request each."""
         self._in_flight = 0
         self._began_at = self._round_s = 0.0
         self._held_since: float | None = None
@@ -98,7 +96,7 @@ class ProposalBatching:
         self._in_flight = 0
 
     def waits(self) -> bool:
-        """Whether the next round should not begin yet."""
+        """Return whether to delay the next round for more requests."""
         if not self.expected:
             return False
         queued = self._queued()
@@ -108,11 +106,11 @@ class ProposalBatching:
             return True
         saved_s = min(self.expected - 1, MAX_ROUNDS_SAVED) * self._round_s
         if self.expected >= SMALL_BATCH:
-            self._penalty = 0
+            self._backoff_rounds = 0
         elif self._held_since is not None and self._clock() - self._held_since > saved_s:
             self._back_off()
         else:
-            self._penalty = max(0, self._penalty - 1)
+            self._backoff_rounds = max(0, self._backoff_rounds - 1)
         self.expected = 0
         return False
 
@@ -126,4 +124,4 @@ class ProposalBatching:
         self._resume()
 
     def _back_off(self) -> None:
-        self._pause = self._penalty = min(2 * self._penalty + 2, MAX_PAUSE)
+        self._pause = self._backoff_rounds = min(2 * self._backoff_rounds + 2, MAX_PAUSE)

@@ -1,11 +1,11 @@
-"""Changes of the voters, on their way into the log: one at a time, in order of arrival.
+"""Queues conf changes and proposes them one at a time, in order of arrival.
 
-Raft accepts one conf change at a time and refuses the next until the first is applied. It may also
-lose a change that a follower forwards. A client must still get a success or an error. So the leader
-queues changes here, and the member that the client called resends its change until one copy is
-applied. A second copy has no effect: the change is already made, or the id is barred.
+Raft refuses a conf change until the previous one is applied, and may lose one that a follower
+forwards. A client must still get a success or an error. So the leader queues changes here, and the
+member that the client called resends its change until it is applied. A duplicate has no effect: the
+change is already made, or the id is barred.
 
-Time is passed to the queue as a parameter, and it never waits; `Member` drives it.
+`Member` drives the queue and passes `now`; nothing here blocks or reads a clock.
 """
 
 from __future__ import annotations
@@ -48,7 +48,7 @@ class _LocalChange:
     change: ConfChange
     done: Done
     sent_at: float | None = None
-    """When it was last handed to Raft or to the leader; None: not under the current leader."""
+    """When it was last proposed or forwarded; None if not yet to the current leader."""
     ever_sent: bool = False
 
 
@@ -125,19 +125,19 @@ class ChangeQueue:
         if raft.role is Role.LEADER:
             self._start_as_leader(raft, now)
             return
-        for own in list(self._own.values()):
-            if own.sent_at is None or now - own.sent_at >= RETRY_S:
+        for pending in list(self._own.values()):
+            if pending.sent_at is None or now - pending.sent_at >= RETRY_S:
                 try:
-                    raft.propose_conf_change(own.change)
+                    raft.propose_conf_change(pending.change)
                 except ProposalDropped:
                     return
-                own.sent_at, own.ever_sent = now, True
+                pending.sent_at, pending.ever_sent = now, True
 
     def _start_as_leader(self, raft: Raft, now: float) -> None:
-        for request_id, own in self._own.items():
-            if own.sent_at is None:
-                own.sent_at = now
-                self._leader_queue.setdefault(request_id, own.change)
+        for request_id, pending in self._own.items():
+            if pending.sent_at is None:
+                pending.sent_at = now
+                self._leader_queue.setdefault(request_id, pending.change)
         while self._leader_queue and self._proposed[0] != raft.term:
             request_id, change = next(iter(self._leader_queue.items()))
             try:
@@ -159,25 +159,25 @@ class ChangeQueue:
         self._leader_queue.pop(request_id, None)
         if request_id == self._proposed[1]:
             self._proposed = (0, 0)
-        own = self._own.pop(request_id, None)
-        return own.done if own is not None else None
+        pending = self._own.pop(request_id, None)
+        return pending.done if pending is not None else None
 
     def finish(self, request_id: int, error: Status) -> None:
-        own = self._own.pop(request_id, None)
-        if own is not None:
-            own.done(error)
+        pending = self._own.pop(request_id, None)
+        if pending is not None:
+            pending.done(error)
 
     def leader_changed(self) -> None:
         """Start over with the new leader. Other members resend their changes to it themselves."""
         self._leader_queue.clear()
         self._proposed = (0, 0)
-        for own in self._own.values():
-            own.sent_at = None
+        for pending in self._own.values():
+            pending.sent_at = None
 
     def snapshot_installed(self) -> None:
         """Fail the changes already sent, after a snapshot was installed. The snapshot may include
         them, and then no entry will ever report them."""
-        for request_id in [i for i, own in self._own.items() if own.ever_sent]:
+        for request_id in [i for i, pending in self._own.items() if pending.ever_sent]:
             self.finish(request_id, TIMEOUT)
 
     def stop(self, error: Status) -> None:

@@ -13,7 +13,7 @@ from typing import Final, NamedTuple
 from kvstore.server.mvcc.hash import HashKV
 
 WHOLE_CLUSTER: Final = 0
-"""Blamed if there is no majority, because nobody knows which member is damaged."""
+"""The member id in the alarm when no hash has a majority, so that the damaged member is unknown."""
 
 
 class HashResponse(NamedTuple):
@@ -67,7 +67,7 @@ def compare(own_id: int, own: HashKV, responses: HashResponses) -> Verdict:
 def suspects_of_periodic_check(
     own_id: int, before: HashKV, after: HashResponse, responses: HashResponses
 ) -> list[int]:
-    """Evaluate the leader's periodic check.
+    """Return the members to blame after the leader's periodic hash check.
 
     `before` is the leader's hash, and `responses` are the other members' at the same revision.
     `after` is a second hash of the leader, taken once everything acknowledged was applied here. As

@@ -30,10 +30,10 @@ from kvstore.server.node.request import HEADER_SIZE, Kind
 from raft import NORMAL
 
 BACKLOG: Final = MAX_APPLY_LAG // 2
-"""With this many unapplied entries, revocations are limited to one batch per tick."""
+"""Number of unapplied entries from which revocations are limited to one batch per tick."""
 
 Renewed = Callable[[list[int] | Status], None]
-"""Gets the results of `Lessor.renew`, or the reason why it could not be called."""
+"""Callback for `renew`: gets each lease's result from `Lessor.renew`, or an error."""
 
 
 class LeaseKeeper:
@@ -44,13 +44,13 @@ class LeaseKeeper:
     """
 
     def __init__(self, member: Member, now: Callable[[], float]) -> None:
-        """Set up the keeper. `now` returns monotonic seconds, the lessor's time."""
+        """`now` is the lessor's clock, in monotonic seconds."""
         self.expired = 0
         self._member = member
         self._lessor = member.applier.lessor
         self._now = now
         self._cancelling: set[int] = set()
-        """Leases for which the entry of `_cancel_checkpoints` is in flight."""
+        """Leases whose checkpoint cancellation is proposed but not yet applied."""
 
     def tick(self) -> None:
         """Propose revocations and checkpoints that are due. Call this every heartbeat interval."""
@@ -87,8 +87,8 @@ class LeaseKeeper:
     def _checkpoint(self) -> None:
         """Propose checkpoints. A lost one is not repeated, which can only lengthen its lease."""
         due = [
-            (lease_id, self._lessor.grant_of(lease_id), rest)
-            for lease_id, rest in self._lessor.checkpoints_due(self._now())
+            (lease_id, self._lessor.grant_of(lease_id), remaining_s)
+            for lease_id, remaining_s in self._lessor.checkpoints_due(self._now())
         ]
         if due:
             self._member.propose_as_leader(Kind.LEASE_CHECKPOINT, encoding.encode_checkpoints(due))
@@ -111,7 +111,7 @@ class LeaseKeeper:
         self._member.confirm_leadership(confirmed)
 
     def renew_for(self, follower: int, lease_ids: Sequence[int]) -> list[int] | None:
-        """Renew leases at once if the forwarding follower and this leader form a quorum, which
+        """Renew leases immediately if the forwarding follower and this leader form a quorum, which
         confirms the leadership. Otherwise return None: the caller must use `renew`."""
         if self._lessor.is_primary and self._member.raft.is_confirmed_by(follower):
             return self._renew_confirmed(lease_ids, self._now())
@@ -137,7 +137,7 @@ class LeaseKeeper:
         lessor, raft = self._lessor, self._member.raft
         if not self._member.is_leader or raft.commit_index < raft.term_start:
             return NO_LEADER
-        undecided = self._leases_in_flux().union(*map(_decided_by_leader, self._unapplied()))
+        undecided = self._leases_in_flux().union(*map(_expired_or_checkpointed, self._unapplied()))
         return [
             lessor.ttl(i)
             if lessor.exists(i) and i not in undecided and not lessor.is_checkpointed(i)
@@ -162,21 +162,21 @@ class LeaseKeeper:
         """Replicate an entry that restores the full TTL of leases. If that fails, the next renewal
         tries again."""
         lessor = self._lessor
-        marks = [(lease_id, lessor.last_checkpoint(lease_id)) for lease_id in lease_ids]
+        checkpoints = [(lease_id, lessor.last_checkpoint(lease_id)) for lease_id in lease_ids]
         body = encoding.encode_checkpoints([(i, lessor.grant_of(i), 0) for i in lease_ids])
 
         def applied(result: Result) -> None:
             self._cancelling.difference_update(lease_ids)
             if not isinstance(result, Status):
-                for lease_id, mark in marks:
-                    lessor.settle_checkpoints(lease_id, mark)
+                for lease_id, checkpoint in checkpoints:
+                    lessor.settle_checkpoints(lease_id, checkpoint)
 
         with suppress(EtcdError):
             self._member.propose(Kind.LEASE_CHECKPOINT, body, applied)
             self._cancelling.update(lease_ids)
 
 
-def _decided_by_leader(data: bytes) -> list[int]:
+def _expired_or_checkpointed(data: bytes) -> list[int]:
     """Return the leases that an entry expires or checkpoints."""
     with suppress(EtcdError):  # applying skips an unreadable entry
         if data[0] == Kind.LEASE_EXPIRE:

@@ -1,4 +1,4 @@
-"""What the cluster level means for log entries: who may propose one, and who may apply it.
+"""Checks that log entries are only proposed and applied at a cluster level that supports them.
 
 A member proposes only what the cluster level allows, so no member should receive an entry that it
 does not support. A downgraded member can, and must not guess what the entry does: it exits before
@@ -37,14 +37,10 @@ def check_proposal(kind: int, level: int) -> None:
 
 
 def check_entries(first: int, entries: Sequence[Entry]) -> None:
-    """Raise EntryTooNew unless this version supports all entries.
-
-    Args:
-        first: index of the first entry.
-    """
+    """Raise EntryTooNew unless this version supports all `entries`, which begin at `first`."""
     for index, (_, kind, data) in enumerate(entries, first):
         if kind == NORMAL and len(data) > LEVEL_AT and data[LEVEL_AT] <= LEVEL:
-            continue  # the usual case, without a call
+            continue  # the usual case, inlined for speed
         needs = level_of(data if kind != CONF_CHANGE else _context(data))
         if needs > LEVEL:
             raise EntryTooNew(index, needs)

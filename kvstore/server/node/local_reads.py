@@ -2,7 +2,7 @@
 
 A follower without clients gets its entries in batches (`raft.thrifty`). Its first client must not
 notice the lag, or it could miss its own write, or keep a permission that was just revoked. So that
-client waits for a read index, which also tells the leader to send everything at once from then on.
+client waits for a read index, which also tells the leader to stop batching.
 
 The wait lasts at most one batch interval, because these reads must work without a leader.
 """

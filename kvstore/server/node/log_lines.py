@@ -1,4 +1,4 @@
-"""A limit for log lines that clients can cause.
+"""A rate limit for log lines that clients can trigger.
 
 An overloaded member has thousands of slow requests a second. A line for each costs more than the
 requests, so the member would fall further behind.
@@ -10,16 +10,13 @@ from collections.abc import Callable
 from typing import Final
 
 BURST_LINES: Final = 100
-"""Maximum number of lines in a burst."""
 LINES_PER_S: Final = 10.0
-"""Sustained rate of lines."""
 
 
 class LogRateLimit:
     """A token bucket for log lines, which also counts the suppressed lines."""
 
     def __init__(self, clock: Callable[[], float]) -> None:
-        """`clock` returns monotonic seconds."""
         self._clock = clock
         self._tokens = float(BURST_LINES)
         self._counted_at = clock()

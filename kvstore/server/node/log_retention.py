@@ -38,18 +38,17 @@ def cut_index(
     cut = durable - catchup_entries
     if size > MAX_LOG_BYTES:
         # Large entries: keep a quarter of the limit, however few entries that is.
-        enough = bisect_left(
+        drop_count = bisect_left(
             range(start, durable), -MAX_LOG_BYTES // 4, key=lambda index: -log.bytes_after(index)
         )
-        cut = max(cut, start + enough)
+        cut = max(cut, start + drop_count)
     cut = min([cut, *_needed_by_followers(raft, max(store_bytes, MAX_LOG_BYTES))])
-    large = size - log.bytes_after(max(cut, start)) >= MAX_LOG_BYTES // 4
-    return cut if large or cut - start >= snapshot_count else 0
+    frees_enough = size - log.bytes_after(max(cut, start)) >= MAX_LOG_BYTES // 4
+    return cut if frees_enough or cut - start >= snapshot_count else 0
 
 
 def _needed_by_followers(raft: Raft, max_bytes: int) -> list[int]:
-    """Return the index after which each follower needs the log, if it is alive or receiving a
-    snapshot.
+    """Return the index after which each active or snapshot-receiving follower needs the log.
 
     A follower that needs more than `max_bytes`, or entries already dropped, gets another snapshot
     anyway, so no entries are kept for it.

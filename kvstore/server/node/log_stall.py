@@ -22,16 +22,12 @@ _LIVENESS_MESSAGES = {
 
 
 class LogStall:
-    """Counts the ticks for which the log has finished no write.
-
-    Attributes:
-        ticks: the current count. The member resets it whenever a write ends.
-    """
+    """Detects a hung WAL write. The member resets `ticks` whenever a write completes."""
 
     def __init__(self, raft: Raft, request_timeout_s: float, election_s: float) -> None:
         self.ticks = 0
         self._raft = raft
-        # After this time all waiting requests have timed out, so an election delays none of them.
+        # Give up after the request timeout: by then, an election delays no waiting request.
         self._limit_s = request_timeout_s
         self._limit = max(1, round(raft.config.election_tick * request_timeout_s / election_s))
 
@@ -49,9 +45,9 @@ class LogStall:
             return
         progress = raft.tracker.progress
         active = [i for i in raft.conf_state.voters if progress[i].is_heard]
-        ahead = max(active, key=lambda i: progress[i].match, default=raft.id)
-        if progress[ahead].match > progress[raft.id].match:
-            raft.transfer_leadership(ahead)
+        best_voter = max(active, key=lambda i: progress[i].match, default=raft.id)
+        if progress[best_voter].match > progress[raft.id].match:
+            raft.transfer_leadership(best_voter)
 
     def without_liveness_messages(self, messages: list[Message]) -> list[Message]:
         if self.ticks < self._limit:

@@ -22,7 +22,7 @@ class LogWriter(Protocol):
     """Makes batches durable in the order of their tokens, and reports each one to the member."""
 
     def submit(self, token: int, batch: Batch) -> bool | None:
-        """Queue a batch. Return True, and report nothing later, if it is already written."""
+        """Queue a batch. Return True if it was written synchronously; no callback follows then."""
 
     def release(self, index: int) -> None:
         """Allow the log to drop entries up to ``index``."""

@@ -1,11 +1,10 @@
-"""Requests on their way through the log: queued here, handed to Raft, answered once applied.
+"""Queues client requests, proposes them to Raft, and remembers who waits for each result.
 
-A request waits in the queue until there is a leader that can take it. If that leader then fails, or
-the connection to it, nobody knows whether the request was lost. So it is handed over again, under
-the same number, for as long as its caller waits. `apply.sessions` makes sure that only one copy
-takes effect.
+A request stays queued until there is a leader. If that leader or the connection to it then fails,
+the request may be lost. So it is proposed again under the same number, for as long as its caller
+waits. `apply.sessions` discards the duplicates.
 
-The queue, the callers and Raft meet in `Member`. Time is a parameter here.
+`Member` drives the queue and passes `now`; nothing here reads a clock.
 """
 
 from __future__ import annotations
@@ -34,8 +33,8 @@ from kvstore.server.node.request import HEADER, HEADER_SIZE, Kind, encode
 from raft import DropReason, ProposalDropped, Raft
 
 MAX_BATCH_BYTES: Final = 16 * 1024 * 1024
-"""Maximum bytes handed to a leading Raft at once (but always at least one request). A queue that
-grew while there was no leader can exceed what the log accepts at once."""
+"""Maximum size of a batch that a leader proposes, unless it is a single request. A queue that grew
+while there was no leader can be too large for one log write."""
 
 MAX_WAITING_BYTES: Final = 256 * 1024 * 1024
 """Total size of unanswered requests above which new requests are refused."""
@@ -45,8 +44,8 @@ LARGE_BYTES: Final = 1024
 """Size above which a request counts in `Proposals.backlog`."""
 PARSED_TXNS: Final = 256
 PARSED_BYTES: Final = 128 * 1024
-"""Number of waiting transactions that stay parsed, and the most memory that one of them may take.
-Others are parsed again when they are applied."""
+"""Limits on the cache of parsed transactions: how many it holds, and the size of each. Other
+transactions are parsed again when they are applied."""
 
 Result = bytes | Status
 """The encoded response to a request, or the error."""
@@ -95,7 +94,7 @@ class Proposals:
         self._queued: list[bytes] = []
         self._next = self._unsent = 1
         self._oldest = 1
-        """A lower bound on the numbers of the proposed requests that still wait."""
+        """A lower bound on the number of the oldest unanswered request."""
         self._proposed_to = (0, 0)
         """(term, leader) that requests were last handed to."""
         self._begun_at = -math.inf
@@ -132,26 +131,24 @@ class Proposals:
             self.parsed[number] = request
 
     def backlog(self) -> int:
-        """Return the total size of the large requests, starting at the oldest unanswered one."""
+        """Return the bytes in large requests, counted from the oldest that is unanswered."""
         large, waiting = self._large, self.waiting
         while large and not (large[0][0] in waiting and waiting[large[0][0]][3]):
             self._large_bytes -= large.popleft()[1]
         return self._large_bytes
 
     def count(self) -> None:
-        """Recompute `full`. A running total would add work to each of thousands of responses."""
+        """Recompute `full` from scratch, which is cheaper than updating a total per response."""
         self._added_bytes = 0
-        self._drop_cancelled(self._unsent)  # proposed requests occupy memory in the log anyway
+        self._drop_cancelled(self._unsent)  # dropping proposed ones would free no memory
         self.full = sum(len(waiter[3]) for waiter in self.waiting.values()) > MAX_WAITING_BYTES
-
-    # Proposing to Raft.
 
     @property
     def queued(self) -> int:
         return len(self._queued)
 
     def is_due(self, raft: Raft) -> bool:
-        """Whether there is something to hand over to the current leader."""
+        """Whether there is a leader, and something to propose to it."""
         return bool(raft.leader) and (
             bool(self._queued)
             or self.session == NO_SESSION
@@ -161,8 +158,7 @@ class Proposals:
     def hand_over(self, raft: Raft, reaches: Callable[[int], bool], now: float) -> bool:
         """Propose one batch of queued requests. Returns True if more can follow.
 
-        Args:
-            reaches: whether the connection to a member can take a message.
+        `reaches` returns whether the connection to a member can take a message.
         """
         if raft.leader != raft.id and not reaches(raft.leader):
             return False
@@ -211,7 +207,7 @@ class Proposals:
         if sum(map(len, queued)) > max_bytes:
             count = bisect_right(list(accumulate(map(len, queued))), max_bytes) or 1
         if count and _number(queued[count - 1]) >= self._oldest + DEDUP_WINDOW:
-            # A request that falls out of the deduplication window could not be retried.
+            # Limit the batch, so that the oldest request stays within the deduplication window.
             pending_numbers = (n for n, w in self.waiting.items() if w[3] and not _is_cancelled(w))
             self._oldest = next(pending_numbers, self._next)
             count = min(
@@ -231,22 +227,20 @@ class Proposals:
         """Note that requests to the leader may have been lost, and must be proposed again."""
         self._proposed_to = (0, 0)
 
-    # This process's session.
-
     def follow(self, begun: tuple[int, DedupWindow] | None) -> None:
-        """Follow the replicated state: this process's session has begun, or another start has ended
-        it. Requests handed over in an ended session are never repeated."""
+        """Switch to the session `begun`, or to none if another start of this member has ended it.
+        Requests that were proposed in an ended session are never retried."""
         session = begun[0] if begun is not None else NO_SESSION
         if session == self.session:
             return
         self.session = session
         self._proposed_to = (0, 0)
-        for number, (done, deadline, since, entry, is_cancelled) in list(self.waiting.items()):
+        for number, (done, deadline, arrival, entry, is_cancelled) in list(self.waiting.items()):
             if number < self._unsent:
                 entry = b""
             elif entry:
                 entry = encode(entry[0], entry[HEADER_SIZE:], session, number)
-            self.waiting[number] = (done, deadline, since, entry, is_cancelled)
+            self.waiting[number] = (done, deadline, arrival, entry, is_cancelled)
         self._queued = [waiter[3] for waiter in self.waiting.values() if waiter[3]]
 
     def installed(self, begun: tuple[int, DedupWindow] | None) -> None:
@@ -258,8 +252,6 @@ class Proposals:
                 self.fail(number, OUTCOME_UNKNOWN)
         self.follow(begun)
 
-    # Responses.
-
     def fail(self, number: int, status: Status) -> None:
         waiter = self.waiting.pop(number, None)
         if waiter is not None:
@@ -267,23 +259,23 @@ class Proposals:
             waiter[0](status)
 
     def listen(self, number: int, done: Done, now: float) -> None:
-        """Wait for a request without a time-out. It is not handed over again."""
+        """Wait for a request's result without a timeout, and without proposing it again."""
         self.waiting[number] = (done, math.inf, now, b"", None)
 
     def leader_lost(self, now: float) -> None:
-        """Note that the leader was lost, which explains time-outs that follow."""
+        """Record when the leader was lost, so that later timeouts can name that cause."""
         self._lead_lost_at = now
 
     def expire(self, now: float, *, has_leader: bool) -> None:
         """Fail requests past their deadline. `waiting` is ordered by deadline."""
         self.parsed = {n: request for n, request in self.parsed.items() if n in self.waiting}
         expired: dict[int, float] = {}
-        for number, (_, deadline, since, _, _) in self.waiting.items():
+        for number, (_, deadline, arrival, _, _) in self.waiting.items():
             if deadline == math.inf:
-                continue  # see `listen`
+                continue  # added by `listen`, and never expires
             if deadline > now:
                 break
-            expired[number] = since
+            expired[number] = arrival
         self._time_out(expired, has_leader)
 
     def _drop_cancelled(self, first: int) -> None:
@@ -292,16 +284,16 @@ class Proposals:
         self._time_out(cancelled, has_leader=True)
 
     def _time_out(self, expired: dict[int, float], has_leader: bool) -> None:
-        """Fail requests, given as number -> time of the request."""
+        """Fail the requests in `expired` (request number -> arrival time) with a timeout."""
         if not expired:
             return
         self._queued = [entry for entry in self._queued if _number(entry) not in expired]
-        for number, since in expired.items():
+        for number, arrival in expired.items():
             # If Raft has never seen the request, the plain gRPC deadline code is safe (GEN-11).
             if number >= self._unsent:
                 self.fail(number, CONTEXT_DEADLINE_EXCEEDED)
             else:
-                self.fail(number, self._timeout_status(since, has_leader))
+                self.fail(number, self._timeout_status(arrival, has_leader))
 
     def _timeout_status(self, since: float, has_leader: bool) -> Status:
         """Return the time-out error that names the likely cause (RFT-06)."""

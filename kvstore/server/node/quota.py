@@ -1,4 +1,4 @@
-"""The quota of this member's backend: two checks, and the alarm that both raise (MNT-13..17).
+"""Checks writes against the backend's quota, and raises the NOSPACE alarm (MNT-13..17).
 
 The relevant size is the most that the backend's file has needed since it was created or
 defragmented (`Backend.size`), so compaction alone frees nothing. Writes waiting for the next commit
@@ -27,18 +27,14 @@ Propose = Callable[[Kind, bytes, Callable[[bytes | Status], None]], object]
 
 
 class Quota:
-    """Checks writes against the quota.
-
-    Attributes:
-        limit: in bytes; without a quota, the backend's capacity.
-    """
+    """Checks writes against `limit`: the quota in bytes, or else the backend's capacity."""
 
     __slots__ = ("_alarms", "_backend", "_member_id", "_propose", "_waiting", "limit", "size")
 
     def __init__(
         self, limit: int, backend: Backend, alarms: Alarms, member_id: int, propose: Propose
     ) -> None:
-        """Set up the quota. `limit` is in bytes, 0 for no limit."""
+        """A `limit` of 0 means no quota."""
         self.limit = min(limit or UNLIMITED, backend.capacity)
         self._backend = backend
         self._alarms = alarms
@@ -56,20 +52,18 @@ class Quota:
         self.size = max(0, self._backend.size() - discount)
 
     def exceeded(self, cost: int) -> bool:
-        """Return whether a write of `cost` bytes would reach the quota (MNT-13). 0 never does."""
+        """Return whether a write's `cost` is nonzero and would reach the quota (MNT-13)."""
         return self.size + self._backend.uncommitted_bytes + cost >= self.limit and cost > 0
 
     def near(self, size: int) -> bool:
-        """Return whether a request of `size` bytes might reach the quota. A cheap estimate that
-        never returns False by mistake."""
-        worst = MAX_COST_PER_BYTE * size
-        return self.size + self._backend.uncommitted_bytes + worst >= self.limit
+        """Cheaply test if a request of `size` bytes might reach the quota; no false negatives."""
+        max_cost = MAX_COST_PER_BYTE * size
+        return self.size + self._backend.uncommitted_bytes + max_cost >= self.limit
 
     def exceeded_by_entry(self, kind: int, entry: bytes, txn: rpc_pb2.TxnRequest | None) -> bool:
         """Return `exceeded` for an entry that is about to be applied. Raises UNREADABLE_ENTRY.
 
-        Args:
-            txn: the entry's request, if that is a transaction.
+        `txn` is the parsed request if the entry is a transaction.
         """
         if kind == Kind.PUT:
             return self.exceeded(put_cost(read(rpc_pb2.PutRequest.FromString, entry[HEADER_SIZE:])))

@@ -15,8 +15,8 @@ from kvstore.api.errors import TIMEOUT, Status
 from raft import Raft, ReadIndexDropped
 
 STEP_READS = 64
-"""Reads to serve between two checks of the time slice. Once it has ended, expensive reads only move
-to the `Reader`'s queue. They must get there soon, because only that queue is fair to all
+"""Reads to serve between two checks of the time slice. Once the slice has ended, expensive reads
+only move to the `Reader`'s queue. They must get there soon, because only that queue is fair to all
 clients."""
 RETRY_S = 0.5
 """Time after which a round without a response is sent again (RFT-03)."""
@@ -48,7 +48,7 @@ class ReadQueue:
     )
 
     def __init__(self, first_context: int = 0) -> None:
-        """`first_context` keeps the rounds of two queues on one Raft apart."""
+        """Queues that share a Raft need distant `first_context`s, to tell their rounds apart."""
         self.waiting: _Waiting = []
         self._round: _Waiting = []
         self._ready: deque[tuple[int, _Waiting]] = deque()
@@ -88,14 +88,13 @@ class ReadQueue:
         # Accept a response to any resend of this round: all its reads predate the first send.
         if not self._round or not self._first <= context <= self._context:
             return
-        served, self._round = self._round, []
+        reads, self._round = self._round, []
         if index <= applied:
-            self.servable.extend(served)
+            self.servable.extend(reads)
             return
-        self._ready.append((index, served))
+        self._ready.append((index, reads))
         if len(self._ready) > 1 and self._ready[-2][0] > index:
-            # Only a faulty leader returns an index that is never reached. Sorting keeps it from
-            # blocking others.
+            # Keep the queue sorted, so that a faulty leader's unreachable index blocks no others.
             self._ready = deque(sorted(self._ready, key=itemgetter(0)))
 
     def applied(self, index: int) -> None:
@@ -105,10 +104,7 @@ class ReadQueue:
             self.servable.extend(ready.popleft()[1])
 
     def serve(self, has_time: Callable[[], bool] = lambda: True) -> bool:
-        """Serve the reads whose index is applied, until the time slice ends.
-
-        Returns whether some are left.
-        """
+        """Serve ready reads until the time slice ends. Return whether any are left."""
         servable = self.servable
         while servable:
             servable.popleft()[0](None)
@@ -132,8 +128,8 @@ class ReadQueue:
         waiting, in_flight = self._expire(self.waiting, now), self._expire(self._round, now)
         self.failed += len(waiting) < len(self.waiting) or len(in_flight) < len(self._round)
         self.waiting, self._round = waiting, in_flight
-        left = ((index, self._expire(waiting, now)) for index, waiting in self._ready)
-        self._ready = deque((index, waiting) for index, waiting in left if waiting)
+        unexpired = ((index, self._expire(waiting, now)) for index, waiting in self._ready)
+        self._ready = deque((index, waiting) for index, waiting in unexpired if waiting)
         if self._round and now - self._sent_at >= RETRY_S:
             self.slow += 1
             self._send(raft, now)

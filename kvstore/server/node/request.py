@@ -31,8 +31,8 @@ LEVEL_AT: Final = 1
 """Position of the level in the header. It stays there in all versions of the format."""
 
 MAX_REQUEST_BYTES: Final = 128 * 1024 * 1024
-"""Highest request limit that a member can be configured with. Every member accepts entries of this
-size from the others, whatever its own limit: an entry accepted by one member must reach all."""
+"""Upper bound on ``--max-request-bytes``. Every member accepts entries up to this size from its
+peers, whatever its own limit, because an entry accepted by one member must reach all."""
 
 
 class Kind(IntEnum):
@@ -51,7 +51,7 @@ class Kind(IntEnum):
     LEASE_CHECKPOINT = 12
     """Replaces kind 10, an older format that did not identify the lease's grant."""
     BEGIN_SESSION = 13
-    """The proposer starts to number its requests (`apply.sessions`)."""
+    """Begins the proposer's deduplication session (`apply.sessions`)."""
     CLUSTER_LEVEL = 14
     """Replaces kind 8, the cluster version, which now follows from the level."""
     MIGRATED_LEASE_GRANT = 15
@@ -66,7 +66,7 @@ class Kind(IntEnum):
     AS_USER = 21
     """Wraps another request together with its user (`node.as_user`)."""
     DIR_INCARNATION = 22
-    """A start of a member's data directory (`identity.values`)."""
+    """Records a new incarnation of a member's data directory (`identity.values`)."""
 
 
 NEEDS: Final[dict[int, int]] = {
@@ -88,12 +88,12 @@ def encode(
 
 
 def level_of(data: bytes) -> int:
-    """Return the cluster level that the data of a log entry needs, 0 if they have no header."""
+    """Return the cluster level that an entry needs, or 0 if it has no header."""
     return data[LEVEL_AT] if len(data) >= HEADER_SIZE else 0
 
 
 def first_change_id(member_id: int, random: RandomBits) -> int:
-    """Return the first number of a conf change after a start.
+    """Return the request id for this process's first conf change.
 
     It has 16 bits of the member's id, 0, and 47 random bits, so a change that is still in the log
     does not answer a caller of the next start. Random bits are used instead of the time, because a

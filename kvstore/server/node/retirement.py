@@ -19,7 +19,7 @@ from collections.abc import Collection
 STAY_S = 1.0
 """Seconds that a member stays after applying its removal, so that callers get their responses."""
 STAY_LIMIT_S = 30.0
-"""Maximum seconds to wait for the other voters, once one has refused this member."""
+"""Maximum wait for a majority to confirm the removal, from the first voter's confirmation."""
 REFUSED_LIMIT_S = 5.0
 """Like STAY_LIMIT_S, for a member that was told of its removal but has not applied it. Its member
 list may be stale, so it may be waiting for members that no longer exist."""
@@ -44,13 +44,13 @@ class Retirement:
             self._applied_at = now
 
     def refused_by(self, by: int, now: float) -> None:
-        """Note that a voter durably refuses this member as removed."""
+        """Record that voter `by` has stored this member's removal, and so refuses it."""
         self._refusing_voters.add(by)
         if self._refused_at is None:
             self._refused_at = now
 
     def note_leader(self, leader: int, voters: Collection[int]) -> None:
-        """Ignore a minority's report of this member's removal while another leader serves it.
+        """Forget a minority's report of the removal while the leader still accepts this member.
 
         After a rollback, the removal may be on a discarded fork. A true report will be repeated.
         """
@@ -61,15 +61,11 @@ class Retirement:
         return len(self._refusing_voters.intersection(voters)) > len(voters) // 2
 
     def serves(self, now: float) -> bool:
-        """Whether clients are still served. A member that stays longer only votes."""
+        """Whether to serve clients. From `STAY_S` after its removal, a member only votes."""
         return self._applied_at is None or now - self._applied_at < STAY_S
 
     def due(self, voters: Collection[int], now: float) -> bool:
-        """Whether to end the process now.
-
-        Args:
-            voters: the remaining voters, as far as this member knows.
-        """
+        """Whether to exit now. `voters` are the remaining voters known to this member."""
         if self._refused_at is None:
             return False
         limit_s = REFUSED_LIMIT_S if self._applied_at is None else STAY_LIMIT_S

@@ -17,8 +17,8 @@ from kvstore.server.storage.errors import CodecError
 from raft import ConfState, Message, MessageKind, SnapshotMeta
 
 MAX_FRAME_BYTES = MAX_REQUEST_BYTES + 4 * 1024 * 1024
-"""Longest frame accepted, bytes. It fits one entry of the largest size that a member may accept, or
-for as many as Raft's max_message_bytes (1 MiB) allows, each with a length and a term."""
+"""Maximum frame size. It fits one entry of the largest allowed size, or Raft's `max_message_bytes`
+(1 MiB) of small entries with their lengths and terms."""
 MAX_NUMBER = (1 << 63) - 1
 """Highest term and index accepted, so that their successors still fit in 64 bits."""
 MIN_PROGRESS_BYTES = 256 * 1024
@@ -33,9 +33,9 @@ _REJECT, _SNAPSHOT, _ENTRIES = 1, 2, 4
 _KINDS = {int(kind): kind for kind in MessageKind}
 
 PING = 0
-"""The call that the transport answers itself, without content, to measure the round trip."""
+"""Method id of an empty call that the transport answers itself, to measure round trips."""
 CANCEL = 255
-"""Cancels the call with the same id. Older versions answer with an error, which is ignored."""
+"""Method id that cancels the call with the same id. An older peer's error reply is ignored."""
 
 
 class FrameType(IntEnum):
@@ -43,7 +43,7 @@ class FrameType(IntEnum):
     CALL = 2
     REPLY = 3
     DIAL_BACK = 4
-    """Sent in the direction of replies, without a body: see `peer.dialback`."""
+    """Asks the dialing side to open another connection (`peer.dialback`). It has no body."""
 
 
 def encode_message(message: Message) -> bytes:
@@ -162,10 +162,7 @@ def decode_reply(body: memoryview) -> tuple[int, int, bytes]:
 
 
 class FrameReader:
-    """Cuts a byte stream into frames.
-
-    ``feed`` returns the complete frames and keeps an incomplete rest for the next input.
-    """
+    """Splits a byte stream into frames, and buffers an incomplete frame until more arrives."""
 
     __slots__ = ("_complete", "_rest", "_seen")
 

@@ -81,7 +81,7 @@ async def connect(
 async def _secure(
     plain: asyncio.Transport, protocol: P, context: SSLContext | None, host: str
 ) -> tuple[asyncio.Transport, P]:
-    """Go on with TLS if there is a context for it. Raises OSError."""
+    """Upgrade the connection to TLS, unless `context` is None. Raises OSError."""
     if context is None:
         return plain, protocol
     try:

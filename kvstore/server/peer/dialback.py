@@ -45,7 +45,7 @@ class DialBack:
         self._connect = connect
         self._tls = tls
         self._waiting: dict[asyncio.Future[_Opened | None], int] = {}
-        """Request -> member that was asked, oldest first."""
+        """Pending dial-back request -> id of the peer that was asked, oldest first."""
         self._dialing: list[int] = []
 
     # The side that cannot dial.
@@ -83,7 +83,7 @@ class DialBack:
         waiters[0].set_result((transport, protocol))
 
     def interrupt(self, peer: int) -> None:
-        """Stop waiting for a member that may have died or restarted, so failover is not delayed."""
+        """Abort the requests to a peer that may have died or restarted, to keep failover fast."""
         for waiter in self._waiters(peer):
             waiter.set_result(None)
 
@@ -93,7 +93,7 @@ class DialBack:
     # The side that dials back.
 
     def serve(self, peer: int, url: str) -> None:
-        """Open a connection for the member that was reached at `url`."""
+        """Handle a peer's DIAL_BACK request by dialing `url` again."""
         if self._dialing.count(peer) < MAX_DIALS:
             self._dialing.append(peer)
             self._owner.keep(asyncio.ensure_future(self._dial(peer, url)))
@@ -119,7 +119,7 @@ class DialBack:
             protocol.connection_made(transport)
 
     def hang_up(self, peer: int) -> None:
-        """Close the streams that were opened for a member whose URLs have changed."""
+        """Close the dialed-back streams of a peer whose URLs have changed."""
         for stream in self._owner.guard.streams_from(peer):
             protocol = stream.get_protocol()
             if isinstance(protocol, Incoming) and protocol.dialed:

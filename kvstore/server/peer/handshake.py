@@ -38,7 +38,7 @@ _MAX_TEXT_BYTES = 1000
 
 NOT_OUR_PROTOCOL = "this is not the protocol of a peer port"
 PEER_PROTOCOL_HEADER = "X-Kvstore-Peer-Protocol"
-"""Header of the response to ``/members``. It marks our members: etcd's cannot be joined."""
+"""Response header of ``/members`` that tells kvstore from etcd, which cannot be joined."""
 CLUSTER_LEVEL_HEADER = "X-Kvstore-Cluster-Level"
 """Header of ``/members`` with the cluster level that a joining member must support."""
 CLUSTER_INCARNATION_HEADER = "X-Kvstore-History"
@@ -71,13 +71,13 @@ class Introducer(Protocol):
     """Decides by their introductions which members may connect (`main.identities`)."""
 
     def introduce(self, peer: int) -> bytes:
-        """Return this member's introduction to another."""
+        """Return this member's encoded introduction for `peer`."""
 
     def meet(self, peer: int, introduction: bytes, *, listed: bool) -> str:
         """Check a peer's introduction. Return why it may not connect, or "" if it may.
 
         Args:
-            introduction: empty if its release has none.
+            introduction: empty if the peer's release sends none.
             listed: it has answered at a URL of the member list.
         """
 
@@ -87,7 +87,7 @@ class Standing(Enum):
 
     MEMBER = "member"
     STRANGER = "stranger"
-    """Unknown. It may have been added while this member was away, so it is accepted."""
+    """Not in the member list. It is accepted, because this member may have missed its addition."""
     BARRED = "barred"
     """Removed, but this member may not report the removal (yet); see `node.retirement`."""
     REMOVED = "removed"
@@ -96,7 +96,7 @@ class Standing(Enum):
 class Support(NamedTuple):
     oldest: int
     newest: int
-    """Minor versions of the peer protocol, both inclusive."""
+    """`oldest` and `newest` are the supported minor versions of the peer protocol, inclusive."""
     level: int
     """Highest cluster level (`formats`)."""
 
@@ -157,8 +157,8 @@ def take_handshake(data: bytes) -> tuple[Handshake, int] | None:
         urls = data[_HEAD.size : end].decode()
     except UnicodeDecodeError:
         raise CodecError("the peer URLs of a handshake are not UTF-8") from None
-    known = tuple(urls.split("\n")) if urls else ()
-    shake = Handshake(version, purpose, cluster_id, from_id, to_id, known, Support(*support))
+    peer_urls = tuple(urls.split("\n")) if urls else ()
+    shake = Handshake(version, purpose, cluster_id, from_id, to_id, peer_urls, Support(*support))
     return shake, end
 
 
@@ -190,7 +190,7 @@ class HandshakeResponse(NamedTuple):
 def take_response(data: bytes) -> HandshakeResponse | None:
     """Parse the response at the start of `data`; return None while it is incomplete.
 
-    Raises CodecError if it accepts without the versions.
+    Raises CodecError if an acceptance lacks the supported versions.
     """
     if len(data) < _RESPONSE.size:
         return None
@@ -209,7 +209,7 @@ def take_response(data: bytes) -> HandshakeResponse | None:
 
 
 def problem_with(member_id: int, support: Support, level: int) -> str:
-    """Return why another member cannot work with this one, "" if it can. Both log the text.
+    """Return why a peer's versions are incompatible, or "" if they are not. Both sides log it.
 
     Args:
         support: what that member supports.

@@ -32,7 +32,7 @@ class Page:
 
 
 Pages = Mapping[str, Callable[[], Awaitable[Page]]]
-"""Path -> function that makes the document."""
+"""URL path -> function that renders its page."""
 
 
 @dataclass(frozen=True, slots=True)

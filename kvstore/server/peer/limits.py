@@ -27,8 +27,8 @@ MAX_STREAMS = 8
 """Maximum incoming streams from one member. A further stream evicts the oldest, which is probably
 left over from a network failure that this side has not noticed yet."""
 MAX_HELD_BYTES = codec.MAX_FRAME_BYTES + 64 * 1024 * 1024
-"""Maximum number of bytes of unfinished frames on all connections together. Above that, the
-connection that holds the most is closed."""
+"""Maximum total size of the incomplete frames buffered for all connections. Above it, the
+connection that buffers the most is closed."""
 STALL_S = 10.0
 """How often to check for frames that have stopped growing, seconds."""
 
@@ -48,11 +48,11 @@ class PeerLimits:
         if len(self.incoming) >= limit:
             if self.problems.is_due("too many connections"):
                 log.warning("too many connections on the peer port", extra={"limit": limit})
-            silent = next((other for other, peer in self.incoming.items() if not peer), None)
-            if silent is None:
+            anonymous = next((other for other, peer in self.incoming.items() if not peer), None)
+            if anonymous is None:
                 return False
-            del self.incoming[silent]
-            silent.abort()
+            del self.incoming[anonymous]
+            anonymous.abort()
         self.incoming[transport] = 0
         return True
 
@@ -72,7 +72,7 @@ class PeerLimits:
         ]
 
     def bound_held_bytes(self) -> None:
-        """Close the connection that holds the most bytes if all together hold too many."""
+        """Close the connection with the largest buffer if the total exceeds `MAX_HELD_BYTES`."""
         held = {connection: connection.reader.held for connection in self.connections}
         if sum(held.values()) > MAX_HELD_BYTES:
             worst = max(held, key=held.__getitem__)

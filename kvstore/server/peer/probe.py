@@ -13,7 +13,7 @@ from typing import Final
 
 PROBE_INTERVAL_S: Final = 1.0
 PROBE_TIMEOUT_S: Final = 5.0
-"""A member that does not answer a probe for this long counts as gone, whatever its kernel says."""
+"""Seconds after which a ping counts as unanswered, even if TCP still considers the peer alive."""
 
 
 async def measure_round_trips(

@@ -34,7 +34,7 @@ if TYPE_CHECKING:
 log = logging.getLogger("peer")
 
 CLOSE_S = 5.0
-"""Time allowed for the other end to confirm that a connection ends."""
+"""How long a rejected peer has to close its end before the connection is aborted."""
 
 
 def without_idle_auto(settings: TlsSettings) -> TlsSettings:
@@ -43,7 +43,7 @@ def without_idle_auto(settings: TlsSettings) -> TlsSettings:
 
 
 class PeerTls:
-    """The TLS of one member's connections to the others. Files are read at the first use."""
+    """TLS configuration and checks for peer connections. Files are read on first use."""
 
     def __init__(self, settings: TlsSettings, resolver: Resolver) -> None:
         self._settings = settings
@@ -60,15 +60,11 @@ class PeerTls:
         return ClientTls(self._settings)
 
     def load(self) -> None:
-        """Read all files now, so that a fault in them ends the start. Raises TlsError."""
+        """Load the certificates now, so that a bad file fails the start. Raises TlsError."""
         _ = self.server, self.client
 
     async def check(self, chain: Sequence[bytes], host: str) -> None:
-        """Check the certificate of a peer that connects from `host`. Raises Refused.
-
-        Args:
-            chain: the peer's certificate chain (`contexts.peer_chain`).
-        """
+        """Check the certificate chain of a peer that connects from `host`. Raises Refused."""
         self.server.check(chain, host)
         if not chain or self._settings.skip_client_san:
             return
@@ -81,12 +77,12 @@ class PeerTls:
     def check_dialed(self, transport: asyncio.Transport) -> None:
         """Check a dialed peer's certificate as for an incoming connection. Raises Refused.
 
-        Otherwise a peer that may not call would get in by asking to be dialed back.
+        Otherwise a peer that may not connect would get in by asking to be dialed back.
         """
         session = transport.get_extra_info("ssl_object")
         if session is not None and self._settings.cert_file:
-            verified = [] if self._settings.auto else peer_chain(session)
-            self.server.check(verified, None)
+            chain = [] if self._settings.auto else peer_chain(session)
+            self.server.check(chain, None)
 
     async def _matches_address(self, identity: Identity, names: Iterable[str], host: str) -> bool:
         """Return whether any DNS name in a certificate belongs to the address `host`.
@@ -119,7 +115,7 @@ class PeerTls:
 
 
 class IncomingTls(asyncio.Protocol):
-    """An incoming connection until its other end has proved who it is."""
+    """Handles an incoming connection until its TLS handshake and certificate check are done."""
 
     def __init__(self, owner: PeerTransport, tls: PeerTls) -> None:
         self._owner = owner
@@ -143,7 +139,7 @@ class IncomingTls(asyncio.Protocol):
             tls.open(Incoming(self._owner))
         except (OSError, Refused) as error:
             self._report(address, error)
-            # Closing at once could reset the connection before the other end has read why.
+            # Linger: an immediate close could reset the connection before the peer reads why.
             with contextlib.suppress(OSError):
                 if isinstance(error, Refused):
                     tls.open(_Rejected())

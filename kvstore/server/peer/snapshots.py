@@ -19,7 +19,7 @@ from kvstore.server.storage.errors import CodecError, StorageError
 from raft import Message, MessageKind
 
 BUFFER_BYTES = 512 * 1024
-"""Bytes that may wait on the connection before the sender reads more of the snapshot."""
+"""Size to which the write buffer must drain before the sender reads the next chunk."""
 MAX_CHUNK_BYTES = codec.MAX_FRAME_BYTES + 64 * 1024
 """Longest chunk, bytes. A chunk holds at least one value, which may be as long as a frame."""
 MAX_MESSAGE_BYTES = 32 * 1024 * 1024
@@ -65,7 +65,7 @@ class Chunks(Protocol):
 
 
 class SnapshotReader:
-    """`Chunks` from a connection.
+    """Reads the `Chunks` of a snapshot from a connection.
 
     Attributes:
         size: size of the content on disk as the sender reports it, bytes.
@@ -75,7 +75,7 @@ class SnapshotReader:
     def __init__(
         self, reader: asyncio.StreamReader, size: int, begin: Callable[[], None] = lambda: None
     ) -> None:
-        """Args: begin: called before the first read; the sender sends nothing until then."""
+        """`begin` is called before the first read, to tell the sender to start."""
         self._reader = reader
         self._begin: Callable[[], None] | None = begin
         self.size = size
@@ -104,11 +104,7 @@ Receive = Callable[[Message, Chunks], Awaitable[None]]
 
 
 def take_over(transport: asyncio.Transport, rest: bytes = b"") -> asyncio.StreamReader:
-    """Continue to read an open connection as a stream.
-
-    Args:
-        rest: bytes that were read already.
-    """
+    """Return a stream reader for an open connection, starting with the already read `rest`."""
     loop = asyncio.get_running_loop()
     reader = asyncio.StreamReader(limit=BUFFER_BYTES, loop=loop)
     protocol = asyncio.StreamReaderProtocol(reader, loop=loop)
@@ -148,13 +144,13 @@ async def send_snapshot(
     """
     transport.write(source.size.to_bytes(8, "big") + codec.encode_message(message))
     await _expect_line(reader, _READY)
-    kept = asyncio.ensure_future(_expect_line(reader, _KEPT))
+    confirmation = asyncio.ensure_future(_expect_line(reader, _KEPT))
     try:
-        sent = await _send_chunks(source, transport, kept)
-        await kept
+        sent = await _send_chunks(source, transport, confirmation)
+        await confirmation
     finally:
-        if not kept.cancel() and not kept.cancelled():
-            kept.exception()  # mark it as retrieved: an earlier error is being raised
+        if not confirmation.cancel() and not confirmation.cancelled():
+            confirmation.exception()  # mark it as retrieved: an earlier error is being raised
     return sent
 
 
@@ -194,13 +190,13 @@ async def _send_chunks(
 async def _drained(transport: asyncio.Transport, outcome: asyncio.Future[None]) -> None:
     """Wait until the write buffer has drained to `BUFFER_BYTES`. Raises TimeoutError."""
     clock = asyncio.get_running_loop().time
-    waiting, progress_at = transport.get_write_buffer_size(), clock()
-    while waiting > BUFFER_BYTES and not outcome.done():
+    buffered, progress_at = transport.get_write_buffer_size(), clock()
+    while buffered > BUFFER_BYTES and not outcome.done():
         if clock() > progress_at + IDLE_S:
             raise TimeoutError(f"the receiver has read nothing for {IDLE_S:g} s")
         await asyncio.sleep(0.002)
-        before, waiting = waiting, transport.get_write_buffer_size()
-        if waiting < before:
+        before, buffered = buffered, transport.get_write_buffer_size()
+        if buffered < before:
             progress_at = clock()
 
 
@@ -222,7 +218,7 @@ async def receive_snapshot(
     if message.kind != MessageKind.SNAPSHOT or message.snapshot is None:
         raise CodecError("not a snapshot message")
     chunks = SnapshotReader(reader, size, lambda: transport.write(_READY))
-    busy = asyncio.ensure_future(_send_busy(transport))
+    busy_task = asyncio.ensure_future(_send_busy(transport))
     try:
         await receive(message, chunks)
     except (StorageError, OSError) as error:
@@ -230,7 +226,7 @@ async def receive_snapshot(
         transport.write(reason + b"\n")
         raise
     finally:
-        busy.cancel()
+        busy_task.cancel()
     transport.write(_KEPT)
     return chunks.received
 

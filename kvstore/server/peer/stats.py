@@ -14,7 +14,7 @@ SNAPSHOT_S = exponential(0.1, 2, 10)
 """Buckets of etcd_network_peer_round_trip_time_… and etcd_network_snapshot_…_duration, seconds."""
 
 REFUSED_S = 2.0
-"""How long a refusal is reported. A refused member that still runs tries again much sooner."""
+"""How long a refusal stays in the metrics. A refused peer that still runs retries much sooner."""
 MAX_REFUSED = 64
 """Maximum number of refusals to remember, because any caller can make up member ids."""
 
@@ -64,7 +64,7 @@ class Stats:
     processes: dict[int, int] = field(default_factory=dict)
     """Peer -> the nonce of its process that was accepted last (`identity.processes`)."""
     ended: set[int] = field(default_factory=set)
-    """Peers whose addresses have all refused a connection since their process was accepted."""
+    """Peers whose process has exited, as shown by all their addresses refusing connections."""
     _refused: dict[tuple[int, str], float] = field(default_factory=dict)
     disconnects: _Count = field(default_factory=Counter)
     round_trips: dict[int, Histogram] = field(default_factory=dict)
@@ -100,12 +100,12 @@ class Stats:
     def forget(self, peer: int) -> None:
         """Drop the counters of a non-member that has disconnected, to bound the memory."""
         snapshots = (self.snapshots_sent, self.snapshots_received)
-        for figures in (
+        for counters in (
             *(self.sent, self.received, self.send_failures, self.receive_failures),
             *(self.disconnects, self.round_trips, self.processes),
             *(part for s in snapshots for part in (s.successes, s.failures, s.inflight, s.seconds)),
         ):
-            figures.pop(peer, None)
+            counters.pop(peer, None)
         self.ended.discard(peer)
 
     def round_trip(self, peer: int, seconds: float) -> None:

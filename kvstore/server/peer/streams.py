@@ -44,8 +44,8 @@ CALL_WINDOW = 512
 the caller, so they never reach `MAX_CALLS`, and a flood of one method does not delay lease
 renewals."""
 KEEPALIVE_S = 2.0
-"""Time without a probe after which the receiver of a backlog reports that it is still reading. On a
-slow link, the sender's probe waits behind that backlog."""
+"""Seconds without a ping after which a receiver that is in the middle of a frame sends a
+keep-alive. On a slow link, the sender's ping may be queued behind that frame."""
 
 
 class Removed(ConnectionRefusedError):
@@ -82,7 +82,7 @@ class Connection(asyncio.Protocol):
         _tune(self._transport, self._owner.options)
 
     def connection_lost(self, exc: Exception | None) -> None:
-        self.reader = codec.FrameReader()  # release an unfinished frame from the shared limit
+        self.reader = codec.FrameReader()  # stop counting buffered bytes towards the limit
 
     def feed(self, data: bytes) -> list[tuple[int, memoryview]]:
         """Return the frames that `data` completes. Raises CodecError."""
@@ -103,17 +103,17 @@ class Incoming(Connection):
     """A connection dialed by the other side: a handshake, then frames; or one HTTP request."""
 
     def __init__(self, owner: PeerTransport, dialed: int = 0) -> None:
-        """Args: dialed: the member that was dialed back; only it may use the connection."""
+        """If `dialed` is nonzero, this is a dial-back connection that only that member may use."""
         super().__init__(owner, 0)
         self.dialed = dialed
         self._probed_at = 0.0
         self._head = b""
         self._handshake: Handshake | None = None
-        """Set while the other end has yet to introduce itself."""
+        """The peer's handshake, kept while its introduction is awaited."""
         self._timer: asyncio.TimerHandle | None = None
         self._calls: dict[int, asyncio.Future[None]] = {}
         self._blocked = False
-        """Whether the other end does not read its responses."""
+        """Whether the write buffer is full, because the peer is not reading its responses."""
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         super().connection_made(transport)
@@ -146,14 +146,14 @@ class Incoming(Connection):
             if not self._peer:
                 return
         try:
-            arrived = self.feed(data)
+            frames = self.feed(data)
         except CodecError as error:
             self.give_up(error)
             return
         self._owner.stats.received[self._peer] += len(data)
         if self.reader.held:
             self._keep_alive()
-        self._owner.gather(partial(self._dispatch_all, arrived))
+        self._owner.gather(partial(self._dispatch_all, frames))
 
     def _dispatch_all(self, frames: list[tuple[int, memoryview]]) -> None:
         try:
@@ -193,11 +193,11 @@ class Incoming(Connection):
         self._update_reading()
 
     def _read_handshake(self) -> bytes:
-        """Find out the purpose of the connection; return the bytes after the handshake."""
+        """Handle the buffered handshake or HTTP request; return the bytes after a handshake."""
         assert self._transport is not None
         head = self._head
         try:
-            taken = take_handshake(head)
+            parsed = take_handshake(head)
         except CodecError as error:
             if self.dialed or not http.may_begin(head):
                 self._refuse(Verdict.REFUSED, str(error))
@@ -205,9 +205,9 @@ class Incoming(Connection):
                 self._cancel_handshake_timer()
                 self._owner.keep(asyncio.ensure_future(self._serve_http(request)))
             return b""
-        if taken is None:
+        if parsed is None:
             return b""
-        handshake, end = taken
+        handshake, end = parsed
         self._head = head[end:]
         problem = self._owner.mismatch(handshake)
         if self.dialed not in (0, handshake.from_id):
@@ -405,8 +405,7 @@ class Outgoing(Connection):
             self.give_up(error)
 
     def _reply_to_introduction(self, response: HandshakeResponse) -> bool:
-        """If the response carries the peer's introduction, send ours, even when refusing the peer.
-        Return whether it did."""
+        """Answer the peer's introduction, if any, even when refusing it. Return whether we did."""
         introducer = self._owner.introducer
         if introducer is None or self._introduction or not response.introduction:
             return False

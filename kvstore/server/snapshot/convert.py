@@ -26,22 +26,22 @@ from kvstore.server.storage.errors import StorageError
 
 OPENED: Final = b"open\n"
 _NICENESS: Final = 10
-"""Runs with lower priority than the server, which keeps working meanwhile."""
+"""The converter's niceness, so that the running server has priority."""
 
 
 def main(source: str, target: str) -> int:
     os.nice(_NICENESS)
-    where = int(target) if target.isdecimal() else target
+    path_or_fd = int(target) if target.isdecimal() else target
     try:
         tables = LmdbFile(source)
         sys.stdout.buffer.write(OPENED)
         sys.stdout.flush()
-        with open(where, "wb") as file:
+        with open(path_or_fd, "wb") as file:
             if file.seekable():
                 size = export(tables, file)
                 file.flush()
                 _report(size=size)
-                with open(where, "rb", closefd=isinstance(where, str)) as written:
+                with open(path_or_fd, "rb", closefd=isinstance(path_or_fd, str)) as written:
                     digest = sha256_of(written, size)
             else:
                 stream = DatabaseStream(tables)

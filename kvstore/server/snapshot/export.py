@@ -45,7 +45,7 @@ def export(tables: Readable, file: Output) -> int:
 
 
 def buckets(tables: Readable) -> dict[bytes, Iterable[Pair]]:
-    """Return the content of each of etcd's buckets, to be read once, `key` before `meta`."""
+    """Return bucket name -> pairs. Iterate over each only once, and over `key` before `meta`."""
     newest = 0
 
     def revisions() -> Iterator[Pair]:
@@ -104,8 +104,8 @@ def _meta(tables: Readable, newest: int) -> dict[bytes, bytes]:
     finished = load_meta(tables, META_FINISHED, NEVER)
     if newest < scheduled:
         # A restore raised the revision. Every release of etcd learns the store's revision from the
-        # finished compaction, but not every one from the scheduled. So call it finished: any
-        # removals that are left only cost etcd space until its next compaction.
+        # finished compaction, but not every one from the scheduled. So mark the compaction as
+        # finished: any removals that are left only cost etcd space until its next compaction.
         finished = scheduled
     if scheduled != NEVER:
         meta[schema.SCHEDULED_COMPACT] = schema.etcd_revision(scheduled)

@@ -71,7 +71,7 @@ def open_snapshot(
         SnapshotError: the file is refused or is not a database; the text names it.
         OSError: the file cannot be read.
     """
-    with open(path, "rb") as file, ExitStack() as held:
+    with open(path, "rb") as file, ExitStack() as cleanup:
         size = os.fstat(file.fileno()).st_size
         if not size:
             raise SnapshotError(f"{path}: the file is empty")
@@ -90,7 +90,7 @@ def open_snapshot(
             )
         file.seek(0)
         ours = is_lmdb(file.read(SECTOR_BYTES))
-        source = held.enter_context(exported(path, scratch, progress)) if ours else file
+        source = cleanup.enter_context(exported(path, scratch, progress)) if ours else file
         with mmap.mmap(source.fileno(), 0, access=mmap.ACCESS_READ) as data:
             try:
                 database = Database(data)

@@ -35,7 +35,7 @@ from kvstore.server.storage.backend.contract import AUTH, LEASES, MAX_KEY_BYTES,
 COMMIT_BYTES: Final = 8 << 20
 """Bytes written between two commits. This limits memory, whatever the size of the snapshot."""
 
-_KEY_FIRST: Final = b"\n"
+_KEY_TAG: Final = b"\n"
 """The tag of a KeyValue's first field. All other code assumes that the key comes first."""
 
 Load = Callable[[Backend, bytes, bytes], None]
@@ -44,7 +44,7 @@ Load = Callable[[Backend, bytes, bytes], None]
 class Loaded(NamedTuple):
     revision: int
     compact_revision: int
-    """-1 if never compacted."""
+    """The last compacted revision; -1 if never compacted."""
 
 
 def load(
@@ -82,8 +82,8 @@ def load(
     if bump:
         compacted = revision
     if compacted != NEVER:
-        # Without META_FINISHED, the first compaction examines everything once. So nothing is
-        # assumed about what etcd has already removed.
+        # Leave META_FINISHED unset, so that the first compaction scans everything instead of
+        # trusting what etcd has already removed.
         save_meta(backend, META_SCHEDULED, compacted)
     alarms = Alarms(backend)
 
@@ -140,7 +140,7 @@ def _key_value(key: bytes, main: int, value: bytes) -> bytes:
         return encode_tombstone(message.key, mod_revision_field(main))
     if message.mod_revision != main:
         raise ValueError(f"the KeyValue says mod_revision {message.mod_revision}")
-    if value.startswith(_KEY_FIRST):
+    if value.startswith(_KEY_TAG):
         return value
     reencoded: bytes = message.SerializeToString()
     return reencoded

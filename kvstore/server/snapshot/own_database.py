@@ -18,7 +18,7 @@ from kvstore.server.storage.errors import StorageError
 from kvstore.system.posix import fcntl
 
 
-class _Reporting:
+class _ProgressFile:
     def __init__(self, file: BinaryIO, progress: Progress) -> None:
         self._file = file
         self._progress = progress
@@ -45,7 +45,7 @@ def exported(path: str, scratch: str | None, progress: Progress = unreported) ->
     progress("Converting", 0, 0)
     with tempfile.TemporaryFile(dir=scratch) as file:
         with opened(path) as tables:
-            export(tables, _Reporting(file, progress))
+            export(tables, _ProgressFile(file, progress))
         yield file
 
 
@@ -62,11 +62,11 @@ def opened(path: str) -> Iterator[Readable]:
     try:
         check_pages(path)
         with closing(LmdbFile(path)) as tables:
-            # The first format has no number, and differs in nothing that is exported.
+            # Format 1 stored no version, and can be exported like the current one.
             version = load_format(tables) or 0
             if version > DATABASE.newest:
                 raise SnapshotError(f"{path} {DATABASE.problem(version)}")
-            for _ in tables.scan(META, b"", None):  # only a scan notices a lost write
+            for _ in tables.scan(META, b"", None):  # a scan detects lost writes
                 pass
             yield tables
     except StorageError as error:
@@ -77,7 +77,7 @@ def _refuse_in_use(path: str) -> None:
     """Refuse the file of a running member, whose commits would overwrite pages being read."""
     with suppress(OSError), open(f"{path}-lock", "rb") as lock:
         try:
-            # Each of LMDB's readers locks one byte. Asking this way works on a read-only mount.
+            # A shared lock conflicts with LMDB's per-reader locks, and works on a read-only mount.
             fcntl.lockf(lock, fcntl.LOCK_SH | fcntl.LOCK_NB)
         except (BlockingIOError, PermissionError):
             raise SnapshotError(

@@ -5,8 +5,8 @@ from __future__ import annotations
 from collections.abc import Callable
 
 Progress = Callable[[str, int, int], None]
-"""Gets the name of the current step, its bytes done, and its total (0: unknown). Must be cheap."""
+"""A callback for (step name, bytes done, total bytes or 0 if unknown). It must be cheap."""
 
 
 def unreported(step: str, done: int, total: int) -> None:
-    """Ignore the progress."""
+    """The default `Progress` callback, which reports nothing."""

@@ -40,7 +40,7 @@ SCHEDULED_COMPACT: Final = b"scheduledCompactRev"
 FINISHED_COMPACT: Final = b"finishedCompactRev"
 
 AUTH_ENABLED: Final = (b"auth", b"authEnabled", b"\x01")
-"""Bucket, key and value that mean that a cluster authenticates its clients."""
+"""The (bucket, key, value) that etcd stores while authentication is enabled."""
 
 MAX_REVISION: Final = (1 << 63) - 1
 

@@ -112,12 +112,12 @@ def _update_live_keys(elements: list[LeafElement], live: set[bytes], revision: i
     """Update the set of live keys with a page of revisions; return the newest revision."""
     for stored, value, _ in elements:
         try:
-            own = schema.own_revision_key(stored)
+            revision_key = schema.own_revision_key(stored)
             key = KeyValue.FromString(value).key
         except (ValueError, DecodeError) as error:
             raise SnapshotError(f"bucket 'key', key {stored.hex()}: {error}") from error
-        revision = decode_revision_key(own)[0]
-        if len(own) == TOMBSTONE_KEY_SIZE:
+        revision = decode_revision_key(revision_key)[0]
+        if len(revision_key) == TOMBSTONE_KEY_SIZE:
             live.discard(key)
         else:
             live.add(key)

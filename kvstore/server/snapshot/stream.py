@@ -1,7 +1,7 @@
-"""Write an etcd database from front to back, for a reader that takes it as it is made.
+"""Write an etcd database sequentially, for an output that cannot seek, such as a pipe.
 
-Its first pages contain the position of the tree's root and the number of pages, which are known
-only at the end. So the database is made twice from the same state: first for these pages alone,
+A database's first pages hold the position of the tree's root and the number of pages, which are
+known only at the end. So it is generated twice from the same state: first for these pages alone,
 then in full. The trade-off: this takes twice the CPU time, but no disk space.
 """
 
@@ -35,7 +35,7 @@ class _HeadCapture:
 
 
 class _BodyWriter:
-    """Passes on everything written after the beginning of a file."""
+    """An output file that writes `head` first, and drops the later write at offset 0."""
 
     def __init__(self, head: bytes, to: BinaryIO) -> None:
         self.digest = hashlib.sha256()
@@ -58,14 +58,10 @@ class _BodyWriter:
 
 
 class DatabaseStream:
-    """An etcd database that is made while it is written.
-
-    Attributes:
-        size: its size in bytes, whole pages.
-    """
+    """An etcd database of `size` bytes that is generated while it is streamed."""
 
     def __init__(self, tables: Readable) -> None:
-        """Determine the size. Args and errors as for `export`."""
+        """Run a dry `export` to find the size and the first pages. Raises CorruptBackend."""
         head = _HeadCapture()
         self.size = export(tables, head)
         self._head = head.content
@@ -73,6 +69,6 @@ class DatabaseStream:
 
     def write(self, to: BinaryIO) -> bytes:
         """Write the database; return its SHA-256. Raises CorruptBackend, OSError."""
-        rest = _BodyWriter(self._head, to)
-        export(self._tables, rest)
-        return rest.digest.digest()
+        writer = _BodyWriter(self._head, to)
+        export(self._tables, writer)
+        return writer.digest.digest()

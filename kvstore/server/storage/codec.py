@@ -24,7 +24,7 @@ from raft import Entry, EntryTerm
 
 _HEAD = struct.Struct("<QII")
 _RUN = struct.Struct("<QI")
-_ONE = struct.Struct("<QII QI I B")
+_SINGLE_ENTRY = struct.Struct("<QII QI I B")
 
 
 def encode_entries(first_index: int, entries: Sequence[Entry]) -> bytes:
@@ -36,7 +36,7 @@ def encode_entries(first_index: int, entries: Sequence[Entry]) -> bytes:
     count = len(entries)
     if count == 1:  # fast path for a lone client's writes
         ((term, kind, data),) = entries
-        return _ONE.pack(first_index, 1, 1, term, 1, len(data), kind) + data
+        return _SINGLE_ENTRY.pack(first_index, 1, 1, term, 1, len(data), kind) + data
     if not count:
         return _HEAD.pack(first_index, 0, 0)
     terms, kinds, datas = zip(*entries, strict=True)
@@ -66,10 +66,10 @@ class Blocks:
         self._known[id(entries)] = entries, first_index, block
 
     def encode(self, first_index: int, entries: Sequence[Entry]) -> bytes:
-        """Return `encode_entries` for a batch, from memory if possible."""
-        known = self._known.get(id(entries))
-        if known is not None and known[1] == first_index:
-            return known[2]
+        """Return the result of `encode_entries`, cached if this list was encoded before."""
+        cached = self._known.get(id(entries))
+        if cached is not None and cached[1] == first_index:
+            return cached[2]
         block = encode_entries(first_index, entries)
         self._known[id(entries)] = entries, first_index, block
         return block

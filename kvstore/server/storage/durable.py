@@ -23,7 +23,7 @@ __all__ = [
 
 
 def write_all(fd: int, data: bytes, offset: int) -> None:
-    """Write at an offset. A short write is continued, which completes it or reveals the error."""
+    """Write all of `data` at `offset`. Retrying a short write completes it or raises its cause."""
     while data:
         written = os.pwrite(fd, data, offset)
         if not written:

@@ -1,4 +1,4 @@
-"""All errors of the storage package, in one tree.
+"""The storage package's exceptions.
 
 The server distinguishes them by class: "refuse to start" (corrupt), "end the process" (failed) and
 "answer with an error" (copy failed). None of these texts reaches a client; the server maps them.

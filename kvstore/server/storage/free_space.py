@@ -17,7 +17,7 @@ SPARE_BYTES = SEGMENT_BYTES + COMMITS_BYTES
 """Space for the log's next segment (allocated as a whole) and some commits. A disk with less is
 nearly full."""
 MARGIN_BYTES = 256 << 10
-"""Space that a copy always leaves free, for a lock file and the file system's own records."""
+"""Space that a database copy must leave free, for a lock file and file system metadata."""
 
 
 def free_bytes(directory: str | os.PathLike[str]) -> int:

@@ -23,7 +23,7 @@ from typing import Final
 from kvstore.system.procfs import may_try_io_uring
 
 _SETUP, _ENTER = 425, 426
-"""Numbers of the system calls."""
+"""System call numbers of io_uring_setup and io_uring_enter."""
 
 _NATIVE_WORKERS: Final = 1 << 9
 """Feature flag of Linux 5.12 and later. It means that io_uring's workers are threads of this
@@ -63,12 +63,7 @@ class Ring:
     """
 
     def __init__(self, capacity: int) -> None:
-        """Args:
-        capacity: maximum bytes of a write.
-
-        Raises:
-            OSError: the kernel refuses, or is too old.
-        """
+        """Allow writes of up to `capacity` bytes. Raises OSError if io_uring is unavailable."""
         settings = (ctypes.c_uint32 * 30)()
         self._fd = _call(_SETUP, 1, ctypes.addressof(settings))
         self._busy = False
@@ -96,11 +91,11 @@ class Ring:
 
     @property
     def busy(self) -> bool:
-        """Whether a write was started whose `result` nobody has taken."""
+        """Whether a write has been started and its `result` is not collected yet."""
         return self._busy
 
     def start(self, fd: int, parts: Sequence[bytes], offset: int) -> None:
-        """Write the parts one after the other to a file, and make them durable.
+        """Start a durable write of the concatenated `parts` to `fd` at `offset`.
 
         Raises:
             OSError: the kernel refuses the call, and nothing is written.
@@ -163,7 +158,7 @@ class Ring:
 
 
 def open_ring(capacity: int) -> Ring | None:
-    """Return a `Ring`, or None if the system does not give this process one."""
+    """Return a `Ring`, or None if io_uring is unavailable or forbidden."""
     try:
         return Ring(capacity) if may_try_io_uring() else None
     except OSError:

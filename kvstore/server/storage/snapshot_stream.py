@@ -1,5 +1,4 @@
-"""Send a commit of a member's backend as a stream of chunks, and write it to a file on another
-member.
+"""Stream a backend commit in chunks, and write it to a file on the receiving member.
 
 A chunk holds one or more pairs of one table, ascending::
 
@@ -40,20 +39,20 @@ def decode_chunk(chunk: bytes) -> tuple[str, Pairs]:
     try:
         number, count = _HEAD.unpack_from(chunk)
         sizes = struct.Struct(f">{count}H{count}I")
-        cuts = list(
+        offsets = list(
             accumulate(sizes.unpack_from(chunk, _HEAD.size), initial=_HEAD.size + sizes.size)
         )
         table = TABLES[number]
     except (struct.error, IndexError, MemoryError, OverflowError) as error:
         raise ValueError(f"not a chunk of pairs: {error}") from None
-    if cuts[-1] != len(chunk):
-        raise ValueError(f"a chunk of {len(chunk)} bytes instead of {cuts[-1]}")
-    parts = [chunk[start:end] for start, end in pairwise(cuts)]
+    if offsets[-1] != len(chunk):
+        raise ValueError(f"a chunk of {len(chunk)} bytes instead of {offsets[-1]}")
+    parts = [chunk[start:end] for start, end in pairwise(offsets)]
     return table, list(zip(parts[:count], parts[count:], strict=True))
 
 
 class OutgoingSnapshot:
-    """A commit while it is sent: `read` all chunks, then `digest`. Always `close` it.
+    """A snapshot being sent: `read` all chunks, then `digest`. Always `close` it.
 
     Attributes:
         size: approximate bytes that the content takes on a disk.
@@ -110,7 +109,7 @@ def _chunks(commit: Commit, chunk_bytes: int) -> Iterator[bytes]:
 
 
 class IncomingSnapshot:
-    """A snapshot while it arrives: `write` all chunks, then `finish`. Failures remove the file."""
+    """A snapshot being received: `write` all chunks, then `finish`. Failures remove the file."""
 
     def __init__(self, file: NewFile) -> None:
         self._file = file

@@ -14,23 +14,23 @@ from typing import Final
 from sortedcontainers import SortedList
 
 PART_KEYS: Final = 40_000
-"""Once the last dict has this many keys, higher keys go into a new dict."""
+"""Number of keys in the last dict at which a new dict is started for higher keys."""
 
 Part = dict[bytes, bytes | None]
 
 
 def in_order(changes: Part, known: SortedList[bytes]) -> SortedList[bytes]:
-    """Return the sorted keys of `changes`, by adding new keys to the last result, `known`."""
+    """Add the new keys of `changes` to the sorted cache `known`, and return the cache."""
     if len(known) < len(changes):
         known.update(islice(reversed(changes), len(changes) - len(known)))
     return known
 
 
 class ManyChanges(MutableMapping[bytes, bytes | None]):
-    """Changes in parts, each for one interval of keys. Keys cannot be removed."""
+    """A mapping that is split into one dict per key range. Keys cannot be removed."""
 
     def __init__(self, first: Part, known: SortedList[bytes]) -> None:
-        """Start with the changes in `first`. For `known`, see `in_order`."""
+        """Start with the changes in `first`, whose sorted keys are cached in `known`."""
         self._starts = [b""]
         self._parts = [first]
         self._known = [known]
@@ -55,8 +55,8 @@ class ManyChanges(MutableMapping[bytes, bytes | None]):
             self._starts.append(max(self._parts[-1]) + b"\0")
             self._parts.append({})
             self._known.append(SortedList())
-        last = min(keys, default=b"") >= self._starts[-1]
-        (self._parts[-1] if last else self).update(zip(keys, values, strict=True))
+        all_in_last = min(keys, default=b"") >= self._starts[-1]
+        (self._parts[-1] if all_in_last else self).update(zip(keys, values, strict=True))
 
     def ascending(self, start: bytes, end: bytes | None) -> Iterator[bytes]:
         """Iterate over the keys of [start, end). Only the parts that it reaches get sorted."""

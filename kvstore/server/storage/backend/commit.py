@@ -19,17 +19,13 @@ Table: TypeAlias = "tuple[lmdb._Database, int]"
 """A table's handle, and the CRC-32 of its name."""
 
 SORTED_KEYS = 20_000
-"""Keys that are sorted at a time. Sorting holds the GIL, and so stops the event loop."""
+"""How many keys to sort at a time. Sorting holds the GIL, and so stops the event loop."""
 
 
 def write_changes(
     txn: lmdb.Transaction[bytes], tables: Mapping[str, Table], writes: Writes
 ) -> None:
-    """Write changes, and the sums that belong to them.
-
-    Args:
-        tables: all tables, including `SUMS`.
-    """
+    """Write each table's changes and update its CRC sum. `tables` must include `SUMS`."""
     for table, changes in writes.items():
         if changes:
             write_with_sum(txn, tables, table, changes)
@@ -41,7 +37,7 @@ def write_with_sum(
     table: str,
     changes: Mapping[bytes, bytes | None],
 ) -> None:
-    """Write the changes of one table, which may be none, and its sum."""
+    """Write one table's changes, if any, and store its new CRC sum."""
     (sums, seed), key = tables[SUMS], table.encode()
     total = SUM.pack(_write_table(txn, tables[table], changes, read_sum(txn, sums, table)))
     txn.put(key, CRC.pack(crc32(total, crc32(key, seed))) + total, db=sums)
@@ -61,14 +57,14 @@ def _write_table(
     with txn.cursor(db) as cursor:
         if total is None:  # a new table, or one from before sums were stored
             total = sum(CRC.unpack_from(raw)[0] for raw in cursor.iternext(keys=False))
-        rest = iter(changes)
-        while keys := sorted(islice(rest, SORTED_KEYS)):
+        remaining_keys = iter(changes)
+        while keys := sorted(islice(remaining_keys, SORTED_KEYS)):
             last = cursor.key() if cursor.last() else b""
             appended: list[tuple[bytes, bytes]] = []
             for key in keys:
                 value = changes[key]
                 if value is None:
-                    before = cursor.pop(key)
+                    old_value = cursor.pop(key)
                 else:
                     crc = crc32(value, crc32(key, seed))
                     total += crc
@@ -76,8 +72,8 @@ def _write_table(
                     if key > last:  # a new key, as all revisions are: no old CRC to subtract
                         appended.append((key, stored))
                         continue
-                    before = cursor.replace(key, stored)
-                if before is not None:
-                    total -= CRC.unpack_from(before)[0]
+                    old_value = cursor.replace(key, stored)
+                if old_value is not None:
+                    total -= CRC.unpack_from(old_value)[0]
             cursor.putmulti(appended, append=True)
     return total

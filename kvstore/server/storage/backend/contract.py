@@ -30,7 +30,7 @@ META: Final = "meta"
 AUTH: Final = "auth"
 TABLES: Final = (REVISIONS, LEASES, MEMBERS, ALARMS, META, AUTH)
 
-_FORMAT = b"format"
+_FORMAT_KEY = b"format"
 
 MAX_KEY_BYTES = 511
 """Maximum length of a table's key: LMDB's limit. User keys are never table keys and may be
@@ -38,7 +38,7 @@ longer."""
 
 Changes = dict[bytes, bytes | None] | ManyChanges
 Writes = dict[str, Changes]
-"""Changes by table and key; None deletes."""
+"""Table -> key -> new value, or None for a deletion."""
 
 
 def never() -> bool:
@@ -65,8 +65,8 @@ class Readable(Protocol):
 
 
 def load_format(tables: Readable) -> int | None:
-    """Read which version of the tables' format was written, None if these are not our tables."""
-    raw = tables.get(META, _FORMAT)
+    """Return the stored format version, or None if there is none."""
+    raw = tables.get(META, _FORMAT_KEY)
     return None if raw is None else int(raw)
 
 
@@ -101,7 +101,7 @@ class NewFile(Protocol):
 
 
 class OldFile(Protocol):
-    """The file that a backend used before `replace` or `switch`. It no longer has a name."""
+    """The file that a backend used before `replace` or `switch`. It is already unlinked."""
 
     @property
     def in_use(self) -> bool:
@@ -124,7 +124,7 @@ class Backend(Readable, Protocol):
     def scan(
         self, table: str, start: bytes, end: bytes | None, limit: int | None = None
     ) -> Iterator[tuple[bytes, bytes]]:
-        """Do the same as `Readable.scan`, for at most `limit` pairs.
+        """Like `Readable.scan`, but yield at most `limit` pairs.
 
         Uncommitted writes are copied, and while commits are delayed there may be very many. So pass
         a limit when reading a slice of a table.
@@ -139,13 +139,13 @@ class Backend(Readable, Protocol):
         """Number of puts and deletes since the last commit or freeze."""
 
     def get_many(self, table: str, keys: Sequence[bytes]) -> list[bytes | None]:
-        """Return `get` for each key, in order, but faster. Raises `CorruptBackend`."""
+        """Like `get` for each key in order, but faster. Raises `CorruptBackend`."""
 
     def put(self, table: str, key: bytes, value: bytes) -> None:
         """Set a value. Raises `ValueError` unless the key has 1 to `MAX_KEY_BYTES` bytes."""
 
     def put_many(self, table: str, keys: Sequence[bytes], values: Sequence[bytes]) -> None:
-        """Do the same as `put` for each key and its value, but faster."""
+        """Like `put` for each key and value, but faster."""
 
     def delete(self, table: str, key: bytes) -> None:
         """Remove a key. Does nothing if it is missing."""
@@ -179,7 +179,7 @@ class Backend(Readable, Protocol):
 
     @property
     def capacity(self) -> int:
-        """Size beyond which the file should take no more data until the next start."""
+        """Maximum size in bytes that the file should reach before the member is restarted."""
 
     def last_commit(self) -> Commit:
         """Return the state of the last completed commit."""
@@ -204,7 +204,7 @@ class Backend(Readable, Protocol):
         """Switch to the packed copy."""
 
     def open_reads(self) -> int:
-        """Return the number of open reads, each of which keeps an old commit."""
+        """Return the number of open reads, each of which pins a commit."""
 
     def pinned_file(self) -> AbstractContextManager[int]:
         """Pin the last commit's pages, and yield a descriptor for another process to read."""
@@ -214,8 +214,8 @@ class Backend(Readable, Protocol):
 
 
 def store_format(backend: Backend) -> None:
-    """Write which version of the tables' format this program writes."""
-    backend.put(META, _FORMAT, str(DATABASE.newest).encode())
+    """Store the current format version."""
+    backend.put(META, _FORMAT_KEY, str(DATABASE.newest).encode())
 
 
 class WriteBuffer:

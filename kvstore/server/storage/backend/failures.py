@@ -1,4 +1,4 @@
-"""Name the true cause of an error of LMDB.
+"""Classify LMDB's errors as damage, I/O failure or lack of space.
 
 The difference matters: damage raises the CORRUPT alarm and has the operator replace the member, an
 input/output error has them replace the disk, and a full disk only needs space.
@@ -32,7 +32,7 @@ _DAMAGED_TREE: Final = (lmdb.CursorFullError, lmdb.IncompatibleError, lmdb.BadTx
 """Errors for a cyclic tree, a table that is not a tree, or a transaction that hit damage before."""
 
 PROBE_BYTES: Final = 4 << 20
-"""Size of a trial write. After a short write, a file system may still accept a small one."""
+"""Size of the trial write. It is large, because a nearly full disk may still accept a small one."""
 
 _LIMITS: Final = (errno.ENOSPC, errno.EDQUOT, errno.EFBIG)
 

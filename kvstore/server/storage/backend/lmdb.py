@@ -75,7 +75,7 @@ _OVERHEAD_PAGES = 16
 """Pages of an empty backend: one for each table, plus the copies that commits make."""
 
 MAX_READS = 126
-"""Reads that may be open at once, LMDB's default. One more raises `BackendFailed`."""
+"""Maximum concurrent read transactions (LMDB's default). One more raises `BackendFailed`."""
 
 _LOCK_BYTES = 8192
 """Size of LMDB's lock file for `MAX_READS`."""
@@ -85,7 +85,7 @@ PACKED_SUFFIX = ".packed"
 
 
 class LmdbBackend:
-    """See `backend.Backend`. Use one instance per file and process, and never after a fork."""
+    """A `Backend` on LMDB. Use one instance per file and process, and never after a fork."""
 
     def __init__(self, path: str | os.PathLike[str], map_size: int = MAP_BYTES) -> None:
         """Open or create the file. LMDB keeps a lock file next to it (`path` + `-lock`).
@@ -143,7 +143,7 @@ class LmdbBackend:
         return ReadTransaction(begin_read(self._env, self._path))
 
     def _complete_sums(self) -> None:
-        """Durably give every table a sum, before the first commit without a sync."""
+        """Durably store a CRC sum for every table, before the first commit without a sync."""
         with self._env.begin(write=True) as txn:
             if txn.get(ALL_SUMS):
                 return
@@ -160,7 +160,7 @@ class LmdbBackend:
         """
         map_size = int(self._env.info()["map_size"])
         self._end_snapshot()
-        self._env.close()  # the binding takes this option only when it opens a file
+        self._env.close()  # py-lmdb can only turn syncs off when it opens a file
         self._syncs = False
         self._open(map_size, min(map_size, MIN_MAP_BYTES))
 
@@ -211,7 +211,7 @@ class LmdbBackend:
                 pairs = cursor.getmulti(keys)
         except lmdb.Error:
             pairs = []
-        if len(pairs) != len(keys):  # `get` handles missing and long keys, and names a damaged key
+        if len(pairs) != len(keys):  # let `get` deal with a missing, overlong or damaged key
             return [self.get(table, key) for key in keys]
         raws = [raw for _, raw in pairs]
         values: list[bytes | None] = [raw[CRC_BYTES:] for raw in raws]
@@ -233,7 +233,7 @@ class LmdbBackend:
     def scan(
         self, table: str, start: bytes, end: bytes | None, limit: int | None = None
     ) -> Iterator[tuple[bytes, bytes]]:
-        # Read the overlay first: writes committed in between are then in both.
+        # Copy the buffered writes before opening the read, so that a commit in between hides none.
         overlay = self._buffer.overlay(table, start, end, limit)
         db, _ = self._tables[table]
         sums, _ = self._tables[SUMS]
@@ -303,18 +303,18 @@ class LmdbBackend:
         at any point, the member finds either the old or the new file, with the same content.
 
         Args:
-            stop: called now and then; True ends the copy with `CopyFailed`.
+            stop: polled regularly; True aborts the copy with `CopyFailed`.
 
         Raises:
             CopyFailed, CorruptBackend: nothing has changed, and the old file stays in use.
             BackendFailed: a power cut could leave either file, so the process must end.
         """
-        partial = self._path + PACKED_SUFFIX
-        write_packed(self._env, self._tables, partial, self.size_in_use(), stop)
+        packed_path = self._path + PACKED_SUFFIX
+        write_packed(self._env, self._tables, packed_path, self.size_in_use(), stop)
         try:
-            os.replace(partial, self._path)
+            os.replace(packed_path, self._path)
         except OSError as error:
-            os.unlink(partial)
+            os.unlink(packed_path)
             raise CopyFailed(self._path, error) from error
         self._packed = True
         try:
@@ -344,7 +344,7 @@ class LmdbBackend:
             try:
                 yield descriptor
             finally:
-                os.close(descriptor)  # before the pin ends, so that this never frees an old file
+                os.close(descriptor)  # close while pinned: the last close of an old file is slow
 
     def replace(self, path: str | os.PathLike[str]) -> OldLmdbFile:
         """Replace this backend's file by another one, durably, and continue with its content.
@@ -361,8 +361,7 @@ class LmdbBackend:
         """Open the new file at the backend's path, and return the old file."""
         map_size = int(self._env.info()["map_size"])
         self._end_snapshot()
-        # The old file keeps its lock file, but without a name, because the two files must not share
-        # a lock.
+        # Unlink the old lock file, because the old and the new database must not share one.
         with suppress(FileNotFoundError):
             os.unlink(self._path + "-lock")
         old = OldLmdbFile(self._env, self._tables)
@@ -394,7 +393,7 @@ class LmdbBackend:
 
 
 class OldLmdbFile:
-    """See `backend.OldFile`. As long as this object holds the file, no reader frees it."""
+    """An `OldFile` for LMDB. Holding it keeps the file's last reader from having to free it."""
 
     def __init__(self, env: lmdb.Environment, tables: dict[str, Table]) -> None:
         self._env: lmdb.Environment | None = env
@@ -414,12 +413,12 @@ class OldLmdbFile:
 
 def _open(path: str, map_size: int, least: int, *, syncs: bool) -> lmdb.Environment:
     """Open the environment with a map of `least` bytes or more, in which the file can grow."""
-    used = os.path.getsize(path) if os.path.exists(path) else 0
-    while used * _MAX_MAP_SHARE > map_size:
+    file_size = os.path.getsize(path) if os.path.exists(path) else 0
+    while file_size * _MAX_MAP_SHARE > map_size:
         map_size *= 2
     # An existing file keeps its format.
-    version: dict[str, Any] = {} if used else {"lib_version": LIB_VERSION}
-    # LMDB writes its lock file through a map. On a full disk, that would end in SIGBUS.
+    version: dict[str, Any] = {} if file_size else {"lib_version": LIB_VERSION}
+    # Preallocate the lock file: LMDB writes it through mmap, which gets SIGBUS on a full disk.
     lock = os.open(f"{path}-lock", os.O_RDWR | os.O_CREAT, 0o600)
     try:
         preallocate(lock, _LOCK_BYTES)
@@ -428,7 +427,7 @@ def _open(path: str, map_size: int, least: int, *, syncs: bool) -> lmdb.Environm
     return lmdb.open(
         os.fsencode(path),  # py-lmdb accepts a `str` path only if it is valid UTF-8
         subdir=False,
-        map_size=fitting_map(map_size, max(least, used + used // 4)),
+        map_size=fitting_map(map_size, max(least, file_size + file_size // 4)),
         max_dbs=len(SEEDS) + 1,  # one more for `ALL_SUMS`
         max_readers=MAX_READS,
         mode=0o600,
@@ -452,7 +451,7 @@ def _scan_and_end(
     end: bytes | None,
     sums: lmdb._Database,
 ) -> Iterator[tuple[bytes, bytes]]:
-    """Run `scan_pairs` on a read transaction of its own, and end the transaction."""
+    """Yield from `scan_pairs`, then close `txn`."""
     try:
         yield from scan_pairs(txn, db, table, start, end, sums)
     finally:

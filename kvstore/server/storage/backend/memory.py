@@ -128,7 +128,7 @@ class MemoryBackend:
         return MemoryFile(self.files, path)
 
     def replace(self, path: str | PathLike[str]) -> NoFile:
-        """Continue with the content of one of the `files`, given its path.
+        """Replace this backend's content with that of `files[path]`.
 
         Pending writes are dropped. No commit may be in progress. The file at `path` is moved.
         """
@@ -153,7 +153,7 @@ class MemoryBackend:
             raise CopyFailed("db", "no space left on device")
 
     def switch(self) -> NoFile:
-        """Forget the peak; packing has changed nothing else. See `LmdbBackend.switch`."""
+        """Reset `peak_bytes`, the only effect that packing has here. See `LmdbBackend.switch`."""
         self.peak_bytes = self.peak_bytes and 0
         return NoFile()
 
@@ -174,9 +174,9 @@ class MemoryBackend:
         for table, changes in frozen.items():
             stored = self._tables[table]
             for key, value in changes.items():
-                before = stored.get(key)
-                if before is not None:
-                    self._bytes -= len(key) + len(before)
+                old_value = stored.get(key)
+                if old_value is not None:
+                    self._bytes -= len(key) + len(old_value)
                 if value is None:
                     stored.pop(key, None)
                 else:

@@ -1,4 +1,4 @@
-"""New LMDB files that are written in one go: packed copies, and snapshots from other members.
+"""Write new LMDB files sequentially: defragmented copies, and snapshots from other members.
 
 Pairs are appended in order, which fills the pages completely and leaves none free. LMDB's own
 compacting copy only omits free pages, and keeps the holes that deletions leave in the others. For
@@ -38,7 +38,7 @@ from kvstore.server.storage.errors import CopyFailed, CorruptBackend
 from kvstore.server.storage.free_space import MARGIN_BYTES, fits, free_bytes, require_free_space
 
 CHUNK_BYTES = 4 << 20
-"""Bytes of values that are read, and then written in one transaction."""
+"""How many bytes of values are copied per write transaction."""
 
 _PAGE_HEAD_BYTES = 16
 _NODE_BYTES = 10
@@ -155,7 +155,7 @@ def write_packed(
         tables: handle of each table, and the CRC-32 of its name.
         need: bytes of the pages in use. If these do not fit, the pairs are measured first: after a
             compaction, they may need a fraction of that.
-        stop: called now and then; True ends the copy with `CopyFailed`.
+        stop: polled regularly; True aborts the copy with `CopyFailed`.
 
     Raises:
         CopyFailed: no space, or another failure; nothing is left at `path`.
@@ -176,16 +176,16 @@ def write_packed(
     directory = os.path.dirname(path) or "."
     if not fits(directory, need):
         most, need = need + MARGIN_BYTES, 0
-        with closing(chunks()) as reading:
-            for _, chunk in reading:
+        with closing(chunks()) as all_chunks:
+            for _, chunk in all_chunks:
                 need += _packed_bytes(chunk)
                 if not fits(directory, need):  # read no further: commits are waiting
                     free = f"{free_bytes(directory)} bytes are free"
                     raise CopyFailed(path, f"no space left on device: {free}, up to {most} needed")
     target = PackedFile(path, need, int(source.info()["map_size"]))
     try:
-        with closing(chunks()) as reading:
-            for name, chunk in reading:
+        with closing(chunks()) as all_chunks:
+            for name, chunk in all_chunks:
                 target.append_stored(name, chunk)
         target.finish().close()
     except BaseException:
@@ -194,7 +194,7 @@ def write_packed(
 
 
 def _packed_bytes(pairs: Pairs) -> int:
-    """Return the least space that pairs in stored form take. Large values fill whole pages."""
+    """Return a lower bound on the disk space for `pairs`. Large values take whole pages."""
     page = mmap.PAGESIZE
     large = (len(raw) + _PAGE_HEAD_BYTES for _, raw in pairs if len(raw) > page // 2)
     padding = sum(-size % page for size in large)

@@ -42,16 +42,15 @@ _MAGIC: Final = 0xBEEFC0DE
 _VERSION: Final = 1
 _META_PAGES: Final = 2
 _NO_PAGE: Final = 2**64 - 1
-"""Root of an empty tree."""
+"""The root page number of an empty tree."""
 _BRANCH, _LEAF, _OVERFLOW = 1, 2, 4
 _BIG, _TABLE = 1, 2
-"""Flags of a node: its value is in overflow pages; its value is the tree of a table."""
+"""Node flags: `_BIG` if the value is in overflow pages, `_TABLE` if it is a table's tree."""
 _ORDERS: Final = 0x7F
-"""Flags of a tree that describe the order of its entries; 0 means by the keys' bytes."""
+"""Mask of the tree flags that set the key order. With none set, keys are compared as bytes."""
 _NUMBERS: Final = 8
-"""The order of the tree of free pages: its keys are numbers."""
+"""The tree flag for integer keys, which the tree of free pages has."""
 _AFTER_ALL_KEYS: Final = b"\xff" * 512
-"""Sorts after every key."""
 
 
 class _Tree(NamedTuple):
@@ -66,7 +65,7 @@ class _Tree(NamedTuple):
 
 
 class _Meta(NamedTuple):
-    """The last commit."""
+    """The content of a meta page, which describes one commit."""
 
     free: _Tree
     tables: _Tree
@@ -134,7 +133,7 @@ class _Walk:
     """
 
     def __init__(self, path: str, content: memoryview, words: memoryview[int], meta: _Meta) -> None:
-        """Set up the walk. `words` is the content as 16-bit numbers."""
+        """`words` is a view of `content` as 16-bit integers."""
         self._path = path
         self._content = content
         self._words = words
@@ -142,7 +141,7 @@ class _Walk:
         self._page_bytes = meta.free.page_bytes
         if not self._page_bytes:
             raise self._damaged(0, "its page size is 0")
-        # The last pages may be free and never written, but that cannot be most of the file.
+        # Free pages at the end may be missing from the file, but never more than half of all pages.
         if meta.last_page * self._page_bytes > 2 * len(content):
             raise IndexError("last page")
         self._visited = bytearray(meta.last_page + 1)
@@ -177,9 +176,7 @@ class _Walk:
     def _check_tree(self, tree: _Tree, *, ordered: bool = True) -> list[int]:
         """Check a tree and return its leaves in order.
 
-        Args:
-            ordered: whether the keys are ordered by their bytes; only the tree of free pages is
-                not.
+        `ordered` means that keys sort as bytes, as they do in all but the tree of free pages.
         """
         if tree.flags & _ORDERS != (0 if ordered else _NUMBERS):
             raise self._damaged(tree.root, f"the tree below it has the flags {tree.flags}")
@@ -196,10 +193,9 @@ class _Walk:
     def _check_branches(
         self, pages: list[int], bounds: list[bytes]
     ) -> tuple[list[int], list[bytes]]:
-        """Check one level of a tree. Return the pages of the next one and the bounds of their keys.
+        """Check one level of branch pages. Return their children and the children's key bounds.
 
-        Args:
-            bounds: the keys of page `i` are in [bounds[i], bounds[i + 1]).
+        The keys of `pages[i]` are in [bounds[i], bounds[i + 1]).
         """
         children: list[int] = []
         starts: list[bytes] = []

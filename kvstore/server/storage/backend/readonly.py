@@ -30,7 +30,7 @@ from kvstore.server.storage.errors import BackendError, BackendFailed, CorruptBa
 CRC: Final = struct.Struct(">I")
 CRC_BYTES: Final = CRC.size
 SUMS: Final = "sums"
-"""An additional table. It has the sum of each other table's CRCs under its name, u64 big-endian."""
+"""The table that maps each other table's name to the sum of its CRCs (u64, big-endian)."""
 SUM: Final = struct.Struct(">Q")
 SEEDS: Final = {table: crc32(table.encode()) for table in (*TABLES, SUMS)}
 """The CRC-32 of each table's name: the start value for the CRCs in that table."""
@@ -39,7 +39,7 @@ ALL_SUMS: Final = b"all sums"
 at its first write, and stale pages that hide both data and sum would look like an unwritten table.
 Stale pages cannot hide the marker, because LMDB's meta page counts the tables."""
 LIB_VERSION: Final = 0
-"""New files get the format of LMDB 0.9, which `pages` can check, whatever the environment says."""
+"""Pins new files to LMDB 0.9's format, which `pages` checks, overriding environment variables."""
 _MISMATCH: Final = "the value does not match its checksum"
 _Transaction: TypeAlias = "lmdb.Transaction[bytes] | ReadTransaction"
 
@@ -54,7 +54,7 @@ class LmdbCommit:
         sums: lmdb._Database | None,
         page_bytes: int,
     ) -> None:
-        """Read through a transaction. `close` ends it."""
+        """Take ownership of `txn`, which `close` ends."""
         self._txn = ReadTransaction(txn)
         self._tables = tables
         self._sums = sums
@@ -105,7 +105,7 @@ class LmdbFile(LmdbCommit):
         txn = self._env.begin()
         try:
             tables = {table: self._open(table, txn) for table in TABLES}
-            # Files from other programs may lack this table: then nothing is compared.
+            # A file from another program may lack this table, so its sums are not checked.
             sums = self._open(SUMS, txn) if txn.get(SUMS.encode()) else None
             if sums is not None:
                 check_sums(txn, sums)
@@ -155,7 +155,7 @@ def scan_pairs(
                 crc = crc32(value, crc32(key, seed))
                 if crc != unpack_from(raw)[0]:
                     raise CorruptBackend(table, key, _MISMATCH)
-                if key <= previous:  # a torn page can have new values in the order of the old ones
+                if key <= previous:  # a torn page can combine new values with old offsets
                     raise CorruptBackend(table, key, "the key is out of order")
                 previous = key
                 total += crc

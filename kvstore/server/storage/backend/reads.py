@@ -21,7 +21,7 @@ def begin_read(env: lmdb.Environment, path: str) -> lmdb.Transaction[bytes]:
 
 
 class ReadTransaction:
-    """Owns a read transaction. Its reads are py-lmdb's, and raise `lmdb.Error` after `close`."""
+    """Wraps a py-lmdb read transaction. Reads raise `lmdb.Error` after `close`."""
 
     __slots__ = ("_txn",)
 

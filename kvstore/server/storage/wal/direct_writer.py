@@ -9,15 +9,15 @@ from kvstore.server.storage.wal.log import Batch
 from kvstore.server.storage.wal.loop_writer import LoopWriter
 
 LOOP_BYTES = 1 << 20
-"""Maximum bytes of entries that the event loop writes itself. It takes a millisecond or two."""
+"""Largest batch that the event loop writes itself, which blocks it for a millisecond or two."""
 
 
 class DirectWriter(LoopWriter):
-    """See `LoopWriter`. Its `Wal` must have stopped syncing."""
+    """A `LoopWriter` that writes small batches synchronously. Its `Wal` must not be syncing."""
 
     def submit(self, token: int, batch: Batch) -> bool | None:
         """Write a batch and return True, or queue it for the thread and for `on_done`."""
-        # Queue a snapshot too: it is installed once written, which must be a separate event.
+        # Never write a snapshot inline: its installation follows, and must be a separate event.
         if self._busy or batch.size > LOOP_BYTES or batch.snapshot is not None:
             return super().submit(token, batch)
         try:

@@ -34,10 +34,10 @@ SECTOR_BYTES = 512
 HEADER_BYTES = 24
 ALIGNMENT = 8
 SEAL_BYTES = HEADER_BYTES + ALIGNMENT
-"""Size of a frame without payload."""
+"""Size of a SEAL frame, which has no payload."""
 
 SEGMENT, BATCH, SEAL = 1, 2, 3
-"""Kinds: a segment's first frame, a group of batches, the end of a segment with a successor."""
+"""Frame kinds: a segment's header, a group of batches, and the end marker of a full segment."""
 
 _PLAIN, _STUFFED = 0, 1
 _MAGIC = 0x57A5
@@ -114,7 +114,7 @@ def read_frame(
     if head is None:
         if is_zero(data, offset, len(data)):
             return None
-        torn = _header_is_torn(data, offset) and not _finds_frame(data, offset + ALIGNMENT, salt)
+        torn = _header_is_torn(data, offset) and not _has_frame(data, offset + ALIGNMENT, salt)
         return Broken("the frame's header is damaged", torn)
     kind, form, length, payload_crc, found_number, found_previous, crc = head
     if found_number != number or found_previous != previous:
@@ -169,7 +169,7 @@ def _unstuff(payload: bytes) -> bytes:
 
 
 def _extent_is_torn(data: Content, offset: int, end: int) -> bool:
-    """Return whether the frame's part of some sector never reached the disk."""
+    """Return whether the frame is all zeros within some sector, as after a torn write."""
     while offset < end:
         stop = min(offset - offset % SECTOR_BYTES + SECTOR_BYTES, end)
         if is_zero(data, offset, stop):
@@ -179,9 +179,11 @@ def _extent_is_torn(data: Content, offset: int, end: int) -> bool:
 
 
 def _header_is_torn(data: Content, offset: int) -> bool:
-    """Return whether a sector with a part of the header is all zero from the frame's start on.
+    """Return whether a torn write explains the invalid header at `offset`.
 
-    The frame's end is not known here, but after a frame in flight there are only zeros.
+    The header spans one or two sectors, and a sector that was not written is all zeros from
+    `offset` on. The frame's length is unknown, so each sector is checked to its end. That is safe,
+    because only zeros follow the last frame.
     """
     first_end = offset - offset % SECTOR_BYTES + SECTOR_BYTES
     if is_zero(data, offset, min(first_end, len(data))):
@@ -192,8 +194,8 @@ def _header_is_torn(data: Content, offset: int) -> bool:
     )
 
 
-def _finds_frame(data: Content, offset: int, salt: int) -> bool:
-    """Return whether a frame of this segment starts at or after `offset`, by its header's crc."""
+def _has_frame(data: Content, offset: int, salt: int) -> bool:
+    """Return whether a valid frame header exists at or after `offset`."""
     # Frames and blocks are both aligned, so no magic number lies across two blocks.
     for start in range(offset, last_used(data, offset), len(_ZERO_BLOCK)):
         block = data[start : start + len(_ZERO_BLOCK)]

@@ -69,14 +69,14 @@ SEGMENT_BYTES = 64 << 20
 """Size of a segment file. A group of batches that needs more gets a larger segment."""
 
 UNSYNCED_SEGMENT_BYTES = 4 << 20
-"""The same for a log without syncs. It starts a segment cheaply, and is often on a small tmpfs."""
+"""Segment size without syncs. Small, because rotation is then cheap and the disk often a tmpfs."""
 
 ZERO_AHEAD_BYTES = 256 << 10
 """How far zeros are written ahead of the frames. On ext4 with frames of 4 KB, a mean append takes
 139 µs without them and 90 µs with them. Larger values gain nothing more."""
 
 LARGE_FRAME_BYTES = 128 << 10
-"""From this frame size on, no zeros are written ahead, as they would cost more than they save."""
+"""Frame size from which no zeros are written ahead, as they would cost more than they save."""
 
 MAX_PAYLOAD_BYTES = 1 << 30
 """Maximum bytes of encoded batches in one `append`."""
@@ -84,8 +84,8 @@ MAX_PAYLOAD_BYTES = 1 << 30
 _TEMPORARY = ".tmp"
 _NAME = re.compile(r"[0-9a-f]{16}-[0-9a-f]{16}\.wal")
 _ZEROS = bytes(ZERO_AHEAD_BYTES)
-_NEW = HardState()
-_EMPTY = SnapshotMeta()
+_INITIAL_STATE = HardState()
+_NO_SNAPSHOT = SnapshotMeta()
 
 
 class Appended(NamedTuple):
@@ -111,7 +111,7 @@ class _Tail:
 
 
 class Write(NamedTuple):
-    """A frame that goes to the tail's offset, and the log's state once it is durable."""
+    """A frame prepared for writing at the tail, and the log's state once it is durable."""
 
     tail: _Tail
     parts: tuple[bytes, ...]
@@ -146,7 +146,7 @@ class Wal:
         self._failed = False
         self._syncs = True
         self.make_room: Callable[[], None] | None = None
-        """Called on the writing thread if a new segment does not fit, before a second attempt."""
+        """Frees disk space. The writing thread calls it before retrying a segment creation."""
 
     @staticmethod
     def exists(directory: str | os.PathLike[str]) -> bool:
@@ -160,8 +160,8 @@ class Wal:
         directory: str | os.PathLike[str],
         metadata: bytes,
         *,
-        hard_state: HardState = _NEW,
-        snapshot: SnapshotMeta = _EMPTY,
+        hard_state: HardState = _INITIAL_STATE,
+        snapshot: SnapshotMeta = _NO_SNAPSHOT,
         segment_bytes: int = SEGMENT_BYTES,
     ) -> Wal:
         """Create a log (and its directory), durable on return. `open` returns `metadata` again.
@@ -255,7 +255,7 @@ class Wal:
         return appended
 
     def append_if_it_fits(self, batches: Sequence[Batch]) -> Appended | None:
-        """Do `append`, or return None if that would need a new segment."""
+        """Like `append`, but return None instead of starting a new segment."""
         tail = self._writable()
         state, payload = self._encode(batches)
         if not _fits(tail, payload):
@@ -265,7 +265,7 @@ class Wal:
         return appended
 
     def begin(self, batches: Sequence[Batch]) -> Write | None:
-        """Prepare an `append` whose write and sync the caller does, and then calls `finish`.
+        """Prepare an append. The caller writes and syncs the frame, then calls `finish`.
 
         Nothing else may use the log until then. Returns None if it needs a new segment: only
         `append` makes one. Raises as `append` does.
@@ -275,7 +275,7 @@ class Wal:
         return self._prepare(tail, BATCH, payload, state) if _fits(tail, payload) else None
 
     def finish(self, write: Write, result: Callable[[], int]) -> None:
-        """Continue after the write of `begin`. Raises `WalFailed`, as `append` does.
+        """Complete the append that `begin` prepared. Raises `WalFailed`, as `append` does.
 
         Args:
             result: returns the number of bytes that are durable, or raises OSError. Any other
@@ -380,10 +380,10 @@ class Wal:
             written = write_parts(tail.fd, write.parts, tail.offset)
         except OSError as error:
             raise self._fail("write", tail.path, error) from error
-        between = perf_counter()
+        written_at = perf_counter()
         self._advance(write, written)
         self._sync(tail)
-        return Appended(write.size, between - started, perf_counter() - between)
+        return Appended(write.size, written_at - started, perf_counter() - written_at)
 
     def _write_unsynced(self, tail: _Tail, kind: int, payload: bytes) -> Appended:
         """Write one frame at the tail. No zeros follow it, because they only make syncs cheaper."""
@@ -411,13 +411,13 @@ class Wal:
         the frame before the seal. So a crash between the two steps loses nothing, and `open` adds
         the seal.
         """
-        fresh = self._new_segment(full.previous, frame_size)
-        self._tail = fresh
+        new_tail = self._new_segment(full.previous, frame_size)
+        self._tail = new_tail
         try:
             self._write_frame(full, SEAL, b"")
         finally:
             os.close(full.fd)
-        return fresh
+        return new_tail
 
     def _new_segment(self, previous: int, frame_size: int, *, is_retry: bool = False) -> _Tail:
         """Create the next segment under a temporary name. Rename it once it is durable."""
@@ -470,7 +470,7 @@ class Wal:
         return _Tail(fd, path, size, salt, len(frame), 2, crc, len(frame))
 
     def _resume(self, log: Replay) -> None:
-        """Make the replayed log durable, clean its end, and continue in the last segment."""
+        """Sync the replayed log, erase a torn write, and open the last segment for appending."""
         try:
             sync_directory(self._directory)  # a kill may have come right after a segment's rename
         except OSError as error:
@@ -480,11 +480,11 @@ class Wal:
         last = log.segments[-1]
         self._sequence = last.header.sequence
         if last.empty and len(log.segments) > 1:
-            before = self._clean(log.segments[-2])
+            previous_tail = self._clean(log.segments[-2])
             try:
-                self._write_frame(before, SEAL, b"")
+                self._write_frame(previous_tail, SEAL, b"")
             finally:
-                os.close(before.fd)
+                os.close(previous_tail.fd)
         self._tail = self._clean(last)
         try:
             write_all(self._tail.fd, log.last_frame, last.last_frame)

@@ -55,7 +55,7 @@ class Batch:
 
 @dataclass(frozen=True, slots=True)
 class SegmentHeader:
-    """The content of a segment's first frame. It makes all older segments removable.
+    """A segment's first frame. It repeats the log's state, so older segments can be removed.
 
     `last_index` and `last_term` describe the log's last entry when the segment was created.
     `hard_state` and `conf_state` (of the last snapshot) are also from that time.

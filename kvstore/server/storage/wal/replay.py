@@ -35,10 +35,10 @@ HEADER_SALT = 0
 SUFFIX = ".wal"
 
 APPLIED_BYTES = 8 << 20
-"""Bytes of applied entries that a start keeps. They only spare a lagging follower a snapshot."""
+"""Bytes of applied entries kept at startup, so that a lagging follower may not need a snapshot."""
 
 TRIM_BYTES = 1 << 20
-"""Bytes of frames after which applied entries are dropped again."""
+"""How many bytes are replayed between two calls of `Replay.trim`."""
 
 _ETCD_MAGIC_AT = 8
 _ETCD_MAGIC = b"\x08\x04\x10"
@@ -269,13 +269,13 @@ def _join(log: Replay, segment: Segment) -> None:
         log.base_index, log.base_term = header.last_index, header.last_term
         log.state = _state(header)
         return
-    before = log.segments[-1]
-    if header.sequence != before.header.sequence + 1:
-        missing = segment_name(before.header.sequence + 1, log.state.last_index + 1)
+    previous = log.segments[-1]
+    if header.sequence != previous.header.sequence + 1:
+        missing = segment_name(previous.header.sequence + 1, log.state.last_index + 1)
         raise WalCorrupt(f"{directory}/{missing}", 0, "the segment is missing")
-    if segment.chained_to != before.crc:
-        raise WalCorrupt(before.path, before.end, "the end of the segment is missing")
-    if _state(header) != log.state or header.metadata != before.header.metadata:
+    if segment.chained_to != previous.crc:
+        raise WalCorrupt(previous.path, previous.end, "the end of the segment is missing")
+    if _state(header) != log.state or header.metadata != previous.header.metadata:
         raise WalCorrupt(path, 0, "the segment's header contradicts the segments before it")
 
 

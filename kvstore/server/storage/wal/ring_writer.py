@@ -20,7 +20,7 @@ from kvstore.server.storage.wal.writer import GROUP_BYTES
 log = logging.getLogger("server")
 
 LOOP_BYTES = 256 << 10
-"""Maximum bytes of entries that the event loop prepares. It takes about 0.1 ms for them."""
+"""Largest group of entries that the event loop encodes itself, which takes about 0.1 ms."""
 FRAME_BYTES = 2 * LOOP_BYTES
 """Maximum size of a frame in the ring. Only a group of very many tiny entries exceeds it."""
 CAPACITY = FRAME_BYTES + ZERO_AHEAD_BYTES
@@ -28,7 +28,7 @@ CAPACITY = FRAME_BYTES + ZERO_AHEAD_BYTES
 
 
 class RingWriter(LoopWriter):
-    """See `LoopWriter`. The kernel writes and syncs in one go, which counts as the sync."""
+    """A `LoopWriter` on io_uring. Its combined write and sync is measured as sync time."""
 
     def __init__(
         self,
@@ -46,7 +46,7 @@ class RingWriter(LoopWriter):
         self._refused = False
         """Whether the kernel has ever refused a write; only the first time is logged."""
         self._has_workers = True
-        """False from the first `NoWorker` on, because the kernel takes 45 ms to give up."""
+        """Cleared for good by the first `NoWorker`, because each failed attempt costs 45 ms."""
         self._writing: tuple[int, list[Batch], Write, float, float] | None = None
         """The write in flight: last token, batches, frame, start of encoding, start of I/O."""
         self._loop.add_reader(ring, self._written)

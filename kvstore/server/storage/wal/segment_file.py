@@ -1,4 +1,4 @@
-"""Segment files as `wal.frame.Content`: each slice is read when it is taken.
+"""Segment files as `wal.frame.Content`, read lazily, slice by slice.
 
 They are not mapped, because a bad sector would then end the process with SIGBUS, and not with an
 error that names the file.
@@ -32,7 +32,7 @@ class SegmentFile:
 
 
 def segment_files(paths: Iterable[str]) -> Generator[tuple[str, SegmentFile], None, None]:
-    """Yield each path with its file, which is open until the next one. Raises `WalFailed`."""
+    """Yield (path, open file), closing each file before the next. Raises `WalFailed`."""
     for path in paths:
         try:
             with open(path, "rb") as file:

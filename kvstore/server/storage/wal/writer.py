@@ -81,20 +81,20 @@ class WalWriter:
         queue = self._queue
         batches: list[Batch] = []
         token, size = 0, 0
-        work = queue.get()
-        while isinstance(work, tuple):
-            token, batch = work
+        item = queue.get()
+        while isinstance(item, tuple):
+            token, batch = item
             batches.append(batch)
             size += batch.size
             if size >= self._group_bytes or queue.empty():
                 self._write(token, batches)
                 return True
-            work = queue.get()
+            item = queue.get()
         if batches:
             self._write(token, batches)
-        if work is None:
+        if item is None:
             return False
-        self._wal.release(work)
+        self._wal.release(item)
         return True
 
     def _write(self, token: int, batches: list[Batch]) -> None:
