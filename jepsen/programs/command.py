@@ -39,7 +39,7 @@ from kvstore.text.words import printable
 
 LAST_LINES: Final = 10
 MAX_SPELLED: Final = 60
-"""The command that repeats a run with more steps than this has only its seed."""
+"""Most steps listed in the printed command that repeats a run. A longer run gets only its seed."""
 OTHER_FAULTS: Final = (
     "The default faults change between releases. If an earlier one printed this seed, it now means"
     " other faults."
@@ -67,7 +67,6 @@ def require_programs(command: Sequence[str], **shell_commands: str | None) -> No
 
 
 def plan_of(invocation: Invocation) -> Plan:
-    """Return the settings that a command line means."""
     options = invocation.options
     return Plan(
         command=invocation.command,
@@ -165,15 +164,15 @@ def _shrink(
         progress.phase(f"shrinking, run {number}: {names}")
         smaller = replace(plan, steps=steps, directory=directory)
         outcome = run_trial(smaller, LinesOnly(lambda _: None))
-        again, _ = judge(smaller, outcome)
-        invalid = again.validity is Validity.INVALID
-        progress.say(f"  run {number}: {printable(_problem(again)) if invalid else 'passed'}")
+        rerun, _ = judge(smaller, outcome)
+        invalid = rerun.validity is Validity.INVALID
+        progress.say(f"  run {number}: {printable(_problem(rerun)) if invalid else 'passed'}")
         if verdict.failed_check:
-            return verdict.failed_check in again.errors
+            return verdict.failed_check in rerun.errors
         return invalid and _failure_kind(outcome) == _failure_kind(first)
 
-    pointed_to = [found.first.fault for found in verdict.found]
-    suspects = [step for step, fault in first.hits if fault in pointed_to]
+    blamed = [found.first.fault for found in verdict.found]
+    suspects = [step for step, fault in first.hits if fault in blamed]
     fewest, failures = shrink.shrink([step for step, _ in first.hits], fails, suspects)
     command = invocation.repeat(steps=spell(fewest), **changes)
     return Shrunk([str(step) for step in fewest], failures, shrink.CONFIRMATIONS, command)
@@ -191,26 +190,26 @@ def _problem(verdict: Verdict) -> str:
 
 
 def _with_fewest(run: ProgramRun, verdict: Verdict, shrunk: Shrunk) -> str:
-    """Return the verdict with the faults that shrinking has left, if they failed again."""
+    """Return the verdict's sentence, naming the minimal faults if they reproduced the failure."""
     if not shrunk.failures:
         return run.sentence
     faults = f"with only {', '.join(shrunk.faults)}" if shrunk.faults else "without any fault"
-    again = f"It failed in {shrunk.failures} of {shrunk.runs} runs {faults}."
-    return printable(f"Invalid: {_problem(verdict)}. {again}")
+    failure_rate = f"It failed in {shrunk.failures} of {shrunk.runs} runs {faults}."
+    return printable(f"Invalid: {_problem(verdict)}. {failure_rate}")
 
 
 def _report(
     invocation: Invocation, plan: Plan, outcome: Outcome, verdict: Verdict, sentence: str
 ) -> ProgramRun:
     steps = [step for step, _ in outcome.steps]
-    is_drawn = 0 < len(steps) <= MAX_SPELLED and not plan.sweeps
-    drawn = {"steps": spell(steps)} if is_drawn else {}
+    lists_steps = 0 < len(steps) <= MAX_SPELLED and not plan.sweeps
+    overrides = {"steps": spell(steps)} if lists_steps else {}
     return ProgramRun(
         recording=outcome.recording,
         validity=verdict.validity,
         sentence=printable(sentence, 2000),
         program=shlex.join(invocation.command),
-        repeat=invocation.repeat(shrink=None, **drawn),
+        repeat=invocation.repeat(shrink=None, **overrides),
         found=verdict.found,
         coverage=outcome.coverage,
         shows_values=plan.shows_values,
@@ -230,7 +229,7 @@ def _save(run: ProgramRun, directory: Path, progress: Progress) -> None:
 
 
 def _write(invocation: Invocation, run: ProgramRun) -> None:
-    """Write the report, which may be passed on, without the password of --user."""
+    """Write the report. Mask the password of --user, since reports get shared."""
     if user := invocation.options.user:
         hidden = f"{user.partition(':')[0]}:PASSWORD"
 

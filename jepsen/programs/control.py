@@ -50,7 +50,7 @@ class Control:
         if replace(plan, control=outcome.control).judge(outcome.recording).errors:
             return outcome
         progress.say("The control run has cleared the program, so the faults start over.")
-        return self.trial(plan, progress)  # only once: with a control, no suspicion ends a run
+        return self.trial(plan, progress)  # recurses only once, as the control run now exists
 
     def _run_control(
         self, plan: Plan, progress: Progress, outcome: Outcome, verdict: Verdict
@@ -72,7 +72,7 @@ class Control:
             file.save(self._recording, directory)
 
     async def _observe(self, verdict: Verdict, run: Run) -> None:
-        """Record the program until a suspicion is confirmed, or can no longer be."""
+        """Record the control run until it confirms a suspicion, or has run long enough."""
         if not (await run.first_call() and await run.is_ready()):
             return
         end = run.now() + verdict.control_ns

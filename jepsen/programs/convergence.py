@@ -18,7 +18,7 @@ from kvstore.testing.recording.run import Change
 
 IDLE_S: Final = 5.0
 KUBERNETES_IDLE_S: Final = 12.0
-"""A state has settled after this long without a change. Controllers often requeue after 10 s."""
+"""How long a state must stay unchanged to count as settled. Controllers often requeue at 10 s."""
 _READ_EVERY_S: Final = 0.5
 _OF_KUBE_APISERVER: Final = tuple(
     f"api-priority-and-fairness-config-{role}-v1" for role in ("producer", "consumer")
@@ -28,11 +28,7 @@ _PAGE: Final = 500
 
 
 class NotSettled(Exception):
-    """The state could not be read, or kept changing. The text is a clause.
-
-    Attributes:
-        state: the last state that was read, if any.
-    """
+    """The state could not be read, or kept changing. `state` is the last one read, if any."""
 
     def __init__(self, text: str, state: State | None = None) -> None:
         super().__init__(text)
@@ -40,8 +36,6 @@ class NotSettled(Exception):
 
 
 class Convergence:
-    """Reads the store's state during one trial."""
-
     def __init__(
         self,
         plan: Plan,
@@ -59,7 +53,6 @@ class Convergence:
         self.idle_s = min(KUBERNETES_IDLE_S if plane else IDLE_S, plan.patience_s)
 
     def change(self, change: Change) -> None:
-        """Handle an event of the store."""
         self._reader.change(change)
         self.has_changes |= not change.key.startswith(BOOKKEEPING) and not change.lease
 
@@ -69,11 +62,11 @@ class Convergence:
         is_over: Callable[[], Awaitable[bool]],
         limit_s: float,
     ) -> State:
-        """Return the last state. Raises Restless after `limit_s`.
+        """Wait for the state to settle, and return it. Raises NotSettled after `limit_s`.
 
         Args:
-            rest_s: returns how long a state must last. Rest is not convergence, as a client may be
-                backing off, so infinity waits out the plan's patience.
+            rest_s: returns how long a state must stay unchanged. Infinity means the plan's
+                whole patience, for a program that may only be backing off.
             is_over: returns whether nothing can change the state any more, or nobody needs it.
         """
         began = changed = time.monotonic()
@@ -81,7 +74,7 @@ class Convergence:
         while (now := time.monotonic()) < began + limit_s:
             has_had_time = now >= max(began + self._plan.patience_s, changed + self.idle_s)
             was_over, is_due = await is_over(), has_had_time or now >= changed + needed_s
-            # The store's events can come late, so only a read can end the wait.
+            # Watch events can lag, so confirm with a read before ending the wait.
             needs_read = self.has_changes or is_due or was_over
             if needs_read and (latest := await self.read()) is not None:
                 if was_over or (is_due and latest == state):
@@ -113,7 +106,7 @@ class Convergence:
 
 
 def last_change(earlier: State, later: State, limit_s: float) -> str:
-    """Name something that has changed, as --ignore takes it."""
+    """Return a message that names a changing key or field, in the form that --ignore accepts."""
     old, new = ({each.key: each for each in state.entries} for state in (earlier, later))
     key = min(key for key in old.keys() | new.keys() if old.get(key) != new.get(key))
     what = f"the {(new.get(key) or old[key]).title}"

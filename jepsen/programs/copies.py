@@ -1,4 +1,4 @@
-"""A running copy of the user's program, or of the check: its output, its exits and its end."""
+"""One process of the user's program or of a shell command, with its output and exits."""
 
 from __future__ import annotations
 
@@ -18,17 +18,17 @@ from jepsen.programs.output import Panics
 from kvstore.testing.recording.run import Exit, Line
 
 MAX_LINES: Final = 100_000
-"""The newest lines of each process stay in memory, for the report."""
+"""How many of each process's newest output lines are kept in memory for the report."""
 LINE_BYTES: Final = 4096
-"""Longer lines are truncated in the report, but not in the log file."""
+"""The length at which the report truncates a line. The log file has it in full."""
 LOG_BYTES: Final = 100 * 1024 * 1024
-"""Output after this is not written to the log file."""
+"""The size at which a process's log file stops growing."""
 MAX_NOT_FOUND: Final = 20
 """After this many "command not found" lines, chaos stops waiting for the program's first call."""
 _NOT_FOUND: Final = re.compile(rb"(?:\d|sh): (\S+): (?:command )?not found$")
-"""A shell puts its name or a line's number first. A server's "error: not found" must not match."""
+"""Matches a shell's "not found" message, but not a server's "error: not found"."""
 _LINES_AT_ONCE: Final = 2000
-"""Only the last lines of one read are kept, so that a flood cannot delay the faults."""
+"""Most lines kept from one pipe read, so that a flood of output cannot delay the faults."""
 _DRAIN_S: Final = 1.0
 _SUPERVISOR: Final = (sys.executable, "-P", "-m", "jepsen.programs.supervisor")
 
@@ -38,7 +38,7 @@ class CannotStart(Exception):
 
 
 class Copy:
-    """One command over all its starts.
+    """A command that may be restarted, with the output and exits of all its runs.
 
     Attributes:
         lines: the number of output lines, including the lines that `output` has dropped.
@@ -127,8 +127,8 @@ class Copy:
         """Return the commands that the shell reported as not found in the latest output."""
         output = self.output
         last = (output[-n].text for n in range(min(len(output), 5 * MAX_NOT_FOUND), 0, -1))
-        found = (_NOT_FOUND.search(line[-200:]) for line in last if isinstance(line, bytes))
-        return [each[1] for each in found if each]
+        matches = (_NOT_FOUND.search(line[-200:]) for line in last if isinstance(line, bytes))
+        return [each[1] for each in matches if each]
 
     def write(self, data: bytes, lines: Sequence[bytes], *, stderr: bool) -> None:
         """Record output, and the lines that it completes."""

@@ -42,7 +42,7 @@ async def wait_for_exits(run: Run, seconds: float, *, is_reference: bool = False
 async def probe(run: Run) -> None:
     """Run the user's --ready and --check."""
     plan = run.plan
-    # A start after kill-copy must become ready too. `_stays_up` handles --supervised.
+    # Wait for a copy that kill-copy has restarted. With --supervised, `_stays_up` does that.
     if plan.ready and not plan.supervised and run.readiness.is_awaited:
         await run.is_ready()
     if plan.check and run.outcome.culprit is None:
@@ -82,7 +82,7 @@ async def _run_without_faults(run: Run, healing: int) -> None:
     plan = run.plan
     if not (plan.strict or plan.supervised) and run.outcome.culprit is None:
         run.passed_at = run.now()
-    # Kubernetes' patience is too long to wait for findings that cannot change the verdict.
+    # Unless the run is strict, findings cannot fail it, so skip Kubernetes' longer patience.
     patience_s = PATIENCE_S if plan.kubernetes and not plan.strict else plan.patience_s
     may_take_s = 0 if plan.check or plan.compare else plan.may_take_s
     waits = after_healing.waits(
@@ -94,8 +94,8 @@ async def _run_without_faults(run: Run, healing: int) -> None:
     while not run.over.is_set() and (wait_s := await asyncio.to_thread(next, waits, 0.0)):
         run.progress.phase("waiting without faults", wait_s)
         await run.wait(wait_s)
-    ran_on = not run.over.is_set() and not run.incidents.failed
-    if plan.strict and not (plan.check or plan.compare or plan.supervised) and ran_on:
+    alive = not run.over.is_set() and not run.incidents.failed
+    if plan.strict and not (plan.check or plan.compare or plan.supervised) and alive:
         run.outcome.notes.append(
             "The program still ran, and was stopped. To wait for its exit, pass --timeout."
         )

@@ -1,7 +1,7 @@
 """Finds a program's routine calls, so that a strict run can skip faults that would hit nothing.
 
-A call of its start or of a recovery does not count: it will not come again while, say, `fail` is in
-force. The faults that aim at a recovery are there for such calls.
+Calls made during startup or recovery are not routine, since they will not recur while a fault is
+active. Separate faults target the calls of a recovery.
 """
 
 from __future__ import annotations
@@ -19,21 +19,21 @@ from kvstore.testing.recording.causes import Periods
 from kvstore.testing.recording.records import NS_PER_S
 
 JUDGED: Final = (Need.CALL, Need.WRITE, Need.RELEASE, Need.EVENT, Need.WATCH, Need.LEASE)
-"""The needs of faults that `last_met` reports on."""
+"""The preconditions of faults (`Need`) that `last_met` can detect."""
 _AFTERMATH_NS: Final = NS_PER_S
-"""Time after a step of a recovery in which a call still belongs to it."""
+"""How long after a recovery a call still counts as part of it."""
 _START_NS: Final = 2 * NS_PER_S
-"""Time after the first call of a restart in which most programs have set themselves up."""
+"""How long a restarted program is assumed to be starting up, counted from its first call."""
 _LONGEST_NS: Final = 10 * NS_PER_S
-"""A recovery that takes longer than this counts as abandoned."""
+"""The longest that a recovery is assumed to take. After that, it counts as abandoned."""
 _RECENT_NS: Final = 5 * NS_PER_S
-"""A program that has had a watch or a lease so recently may have the next one soon."""
+"""How long an ended watch or lease still counts, since the program may soon open another."""
 
 
 def last_met(run: Run, started: int, *, loops: bool = False) -> dict[Need, int]:
-    """Return when the program has last met each need, after its start had ended at `started`.
+    """Return when a routine call last met each need, ignoring everything up to `started`.
 
-    If it `loops`, its later starts are its work. Otherwise they are recoveries.
+    With `loops`, the calls just after a restart are routine too. Otherwise they count as recovery.
     """
     met, now = dict[Need, int](), run.recording.end
     for copy in run.incarnations:
@@ -56,9 +56,9 @@ def last_met(run: Run, started: int, *, loops: bool = False) -> dict[Need, int]:
 def _of_calls(copy: Incarnation) -> Iterator[tuple[int, Need]]:
     for call in copy.calls:
         yield from ((renewal.time, Need.CALL) for renewal in call.renewals[-1:] if renewal.ttl)
-        # Plain HTTP and health checks pass the proxy without faults.
-        is_etcds = call.method != "Check" and not call.method.startswith("/")
-        if call.answered and is_etcds and not (call.watches or call.renewals):
+        # Skip plain HTTP and health checks, into which the proxy injects no faults.
+        is_etcd_rpc = call.method != "Check" and not call.method.startswith("/")
+        if call.answered and is_etcd_rpc and not (call.watches or call.renewals):
             yield from ((call.start, need) for need in _needs(call))
 
 
@@ -81,10 +81,10 @@ def _of_events(run: Run, copy: Incarnation) -> Iterator[tuple[int, Need]]:
 
 def _recoveries(copy: Incarnation) -> Iterator[tuple[int, int]]:
     """Yield the periods from each incident until the process has recovered."""
-    watched = Times(watch.start for watch, _ in copy.watches if watch.first)
-    leased = Times(call.start for call in copy.calls if call.answered and call.leases())
-    losses = [(watch.end, watched) for watch, _ in copy.watches if watch.broken]
-    losses += [(copy.notified_at(lease), leased) for lease in copy.renewals]
+    watch_times = Times(watch.start for watch, _ in copy.watches if watch.first)
+    lease_times = Times(call.start for call in copy.calls if call.answered and call.leases())
+    losses = [(watch.end, watch_times) for watch, _ in copy.watches if watch.broken]
+    losses += [(copy.notified_at(lease), lease_times) for lease in copy.renewals]
     for time, resumptions in losses:
         yield time, min(resumptions.after(time), time + _LONGEST_NS) + _AFTERMATH_NS
     # A retry does not count as routine. A routine call will come again anyway.

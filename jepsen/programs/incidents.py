@@ -20,7 +20,7 @@ from kvstore.testing.recording.run import Recording
 
 _POLL_S: Final = 0.25
 _PAUSE_FACTOR: Final = 4
-"""The checks slow the proxy down, so they pause for this multiple of their own duration."""
+"""The pause between checks, as a multiple of their duration, since they slow the fault proxy."""
 
 
 class Incidents:
@@ -54,8 +54,8 @@ class Incidents:
         if not self._plan.strict or may_skip:
             return True
         began, timed_out = time.monotonic(), False
-        # Kubernetes' patience is most of a run, so there the faults go on meanwhile. On etcd, a
-        # process may first need a long time to learn that its lease has ended.
+        # Do not wait on Kubernetes, where the patience would take up most of the run. On etcd, wait
+        # twice as long, since a process may be slow to learn that its lease has ended.
         longest_s = (
             0 if self._plan.kubernetes else 2 * after_healing.longest_wait_s(self._plan.patience_s)
         )

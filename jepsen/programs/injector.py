@@ -28,12 +28,12 @@ from kvstore.testing.kube import faults as request_faults
 from kvstore.testing.kube.control_plane import ControlPlane
 
 CLOSING_SHARE: Final = 0.25
-"""The largest share of a run that is reserved for the closing faults."""
+"""The largest fraction of a run reserved for its final faults (see `schedule.closing`)."""
 _POLL_S: Final = 0.1
 
 
 class Injector:
-    """Fills in the outcome's `steps` and `unfelt`. It stops when the nemesis does."""
+    """Injects faults until the nemesis stops, recording injected and skipped ones in `outcome`."""
 
     def __init__(
         self,
@@ -49,25 +49,22 @@ class Injector:
         self._activity, self._copies, self._outcome = activity, copies, outcome
         self._end = 0.0
         self._met: Mapping[Need, int] | None = None
-        """In a strict run on etcd, when a routine call of the program last met each need."""
+        """Need -> when a routine call last met it. None except in a strict run on etcd."""
         self._missed: dict[Need, int] = {}
-        """For each need, the end of the last fault that had it and hit nothing."""
+        """Need -> when a fault with that need last ended without hitting anything."""
         self._settling = Settling(request_faults.proxy(plane), activity) if plane else None
         self._closing_due: float | None = None
-        """When the last of the other faults ended, on the monotonic clock."""
+        """When the regular faults ended and the closing faults became due (monotonic time)."""
 
     def learn(self, met: Mapping[Need, int]) -> None:
-        """Update the program's routine calls, which decide the faults to skip."""
         self._met = met
 
     async def run(
         self, end: float, progress: Progress, ready: Callable[[], Awaitable[float]]
     ) -> None:
-        """Inject faults until a time on the monotonic clock, or the steps that the plan names.
+        """Inject the plan's explicit steps, or else faults until the monotonic time `end`.
 
-        Args:
-            ready: waits until the program can take the next fault, and returns the seconds by
-                which that puts the end off.
+        `ready` waits until the next fault may start, and returns the seconds to add to `end`.
         """
         plan, over, catalogue = self._plan, self._nemesis.stop, self._plan.catalogue
         progress.phase("injecting faults", None if plan.steps else plan.seconds or None)
@@ -90,9 +87,9 @@ class Injector:
             if not paused:
                 with contextlib.suppress(TimeoutError):
                     await asyncio.wait_for(over.wait(), each.pause_s)
-                later_s = min(await ready(), latest_end - self._end)
-                self._end += later_s
-                progress.extend(later_s)
+                extra_s = min(await ready(), latest_end - self._end)
+                self._end += extra_s
+                progress.extend(extra_s)
             if self._closing_due is not None:
                 await self.settle(self._closing_due, progress)
             if over.is_set():
@@ -106,7 +103,7 @@ class Injector:
                     self._settling.note_thaw()
                 if not record.effect and (kind := kind_of(catalogue[each.name])):
                     self._missed[kind.needs] = record.end
-                if record.effect or not over.is_set():  # or it had no time to hit anything
+                if record.effect or not over.is_set():  # omit a fault cut short by the run's end
                     self._outcome.steps.append((each.step, record))
 
     def _unspent_s(self, following: Timed) -> float:
@@ -117,7 +114,7 @@ class Injector:
         return sum(s.number >= following.number for s in plan.steps) * (plan.pause_s + plan.fault_s)
 
     async def settle(self, since: float, progress: Progress) -> None:
-        """Wait until no new list and no new leader is due, as either would repair the next fault.
+        """Wait for any pending relist or election, which would undo the next fault's damage.
 
         Each closing fault waits, because the one before it can break a connection.
         """
@@ -138,7 +135,7 @@ class Injector:
         progress.fault("")
 
     def _repeat(self, chosen: Sequence[Timed]) -> Iterator[Timed]:
-        """Yield named steps. Closing faults wait as they did in the run that is repeated."""
+        """Yield the steps of --steps, making the closing faults wait as in the original run."""
         start = schedule.closing_start([each.name for each in chosen], self._plan.catalogue)
         yield from chosen[:start]
         if chosen[start:]:
@@ -151,8 +148,8 @@ class Injector:
         named = set(plan.named_faults).intersection(names)
         displaced: list[str] = []
         while names:
-            felt = [kind for kind in closing if not kind.lacking(self._activity)]
-            kept_s = min(len(felt) * (plan.pause_s + plan.fault_s), CLOSING_SHARE * plan.seconds)
+            usable = [kind for kind in closing if not kind.lacking(self._activity)]
+            kept_s = min(len(usable) * (plan.pause_s + plan.fault_s), CLOSING_SHARE * plan.seconds)
             if time.monotonic() >= self._end - (0 if named else kept_s):
                 break
             each = next(endless)
@@ -165,7 +162,7 @@ class Injector:
             if name in names and not self._was_injected(name):
                 yield next(endless)._replace(name=name)
         self._closing_due = time.monotonic()
-        # On Kubernetes one fault can take a whole Lease, so named ones are often left over.
+        # On Kubernetes, close even if named faults remain: one can last a whole Lease duration.
         for kind in () if named and not plan.kubernetes else closing:
             if not kind.lacking(self._activity):
                 yield next(endless)._replace(name=kind.name)

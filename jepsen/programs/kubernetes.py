@@ -45,7 +45,7 @@ def control_plane(plan: Plan, cluster: Cluster, progress: Progress) -> Iterator[
 
 
 class Deployment:
-    """Decides when a copy starts again, and keeps faults away while it sets itself up."""
+    """Like a Kubernetes Deployment, times each copy's restart. Faults wait during its startup."""
 
     def __init__(
         self,
@@ -63,7 +63,7 @@ class Deployment:
 
     @property
     def is_starting(self) -> bool:
-        """Whether a copy is not at work yet."""
+        """Whether any copy is still starting up."""
         return self._starting > 0
 
     def has_lost_lease(self, copy: Copy, healing: int | None) -> bool:
@@ -80,7 +80,7 @@ class Deployment:
         return leadership.has_lost_lease(calls, outages, now, now if healing is None else healing)
 
     async def before_start(self, copy: Copy) -> None:
-        """Wait for the end of the present fault. The next one waits until the copy is at work."""
+        """Wait for the current fault to end, and hold back the next until the copy has started."""
         self._starting += 1
         while self._nemesis.current is not None:
             await asyncio.sleep(_POLL_S)
@@ -101,7 +101,6 @@ class Deployment:
         self._starting -= 1
 
     async def at_work(self) -> None:
-        """Wait until no copy is starting."""
         await self._until(lambda: not self._starting, float("inf"))
 
     async def _until(self, condition: Callable[[], object], seconds: float) -> None:

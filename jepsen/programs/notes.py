@@ -23,17 +23,16 @@ from kvstore.text.words import count, printable
 MAX_RESTARTS: Final = 5
 MAX_FAILING_KINDS: Final = 3
 _OUTPUT_NS: Final = NS_PER_S // 4
-"""Time after an exit in which its last output arrives."""
+"""How long after a process's exit its last output may still arrive."""
 
 
 def of(plan: Plan, outcome: Outcome, verdict: Verdict) -> list[str]:
-    """Return all notes on a trial."""
-    is_by_the_clock = plan.steps is None and (not plan.sweeps or plan.has_seconds)
-    own = _notes(outcome, verdict.validity, plan.faults if is_by_the_clock else ())
+    is_timed = plan.steps is None and (not plan.sweeps or plan.has_seconds)
+    general = _notes(outcome, verdict.validity, plan.faults if is_timed else ())
     doubts = [*_failing_requests(outcome.recording, verdict), *_panics(outcome)]
     if "two-leaders" not in plan.allowed:
         doubts += _election(outcome.recording)
-    return [*verdict.notes, *doubts, *_advice(plan, outcome, verdict), *own]
+    return [*verdict.notes, *doubts, *_advice(plan, outcome, verdict), *general]
 
 
 def _failing_requests(recording: Recording, verdict: Verdict) -> Iterator[str]:
@@ -43,7 +42,7 @@ def _failing_requests(recording: Recording, verdict: Verdict) -> Iterator[str]:
 
 
 def _panics(outcome: Outcome) -> Iterator[str]:
-    """controller-runtime recovers from a reconciler's panic, so no exit shows it."""
+    """Yield notes on Go panics that controller-runtime recovered from, which cause no exit."""
     for copy in outcome.processes:
         if (panics := copy.panics).count:
             yield (
@@ -53,7 +52,7 @@ def _panics(outcome: Outcome) -> Iterator[str]:
 
 
 def _election(recording: Recording) -> Iterator[str]:
-    """Yield a note if several copies worked, and no election could have kept them apart."""
+    """Yield a note if several copies wrote objects without a working leader election."""
     copies = [each for each in recording.processes if each.role is Role.PROGRAM]
     leases = terms.leases(call for copy in copies for call in copy.calls)
     writers = [
@@ -78,16 +77,16 @@ def _election(recording: Recording) -> Iterator[str]:
 
 def _advice(plan: Plan, outcome: Outcome, verdict: Verdict) -> Iterator[str]:
     """Yield advice on the options that could change the verdict."""
-    of_checks = [name for name in verdict.errors if name not in set(How)]
+    checks = [name for name in verdict.errors if name not in set(How)]
     if (outcome.differences or outcome.found) and outcome.still_ran:
         yield (
             f"The program had {plan.patience_s:g} s to repair that. If it needs"
             " longer on purpose, raise --patience."
         )
-    elif replace(verdict, errors=of_checks).needs_patience:
+    elif replace(verdict, errors=checks).needs_patience:
         yield (
             f"A process has {plan.patience_s:g} s to answer an incident. If yours waits longer on"
-            f" purpose, raise --patience; if it need not answer, pass --allow {of_checks[0]}."
+            f" purpose, raise --patience; if it need not answer, pass --allow {checks[0]}."
         )
     if verdict.failure and not outcome.untested:
         yield from _advice_on_exit(plan, outcome)
@@ -126,7 +125,7 @@ def _notes(outcome: Outcome, validity: Validity, faults: Sequence[str]) -> list[
         hit = {fault.name for _, fault in outcome.steps if fault.effect}
         missed = {name: outcome.with_need(name) for name in outcome.missed}
         missed |= {n: f"{n} (needs {need})" for n, need in outcome.unfelt.items() if n not in hit}
-        # An incident that did not happen had no recovery either.
+        # Omit a combined fault such as "a+b" if "a" is listed already.
         if listed := [
             v for n, v in missed.items() if "+" not in n or n.split("+")[0] not in missed
         ]:

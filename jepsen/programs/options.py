@@ -205,7 +205,7 @@ def complete(options: argparse.Namespace) -> None:
 
 
 def _default_size(options: argparse.Namespace) -> int:
-    """A sweep is faster on one member, if neither a fault nor a check could tell."""
+    """Return the default cluster size: 1 for a sweep that needs no more, since that is faster."""
     sweeps = options.kubernetes and options.compare and not options.load
     may_use_members = options.faults or options.steps or options.seconds or options.check
     return 1 if sweeps and not may_use_members else SIZE
@@ -228,10 +228,10 @@ def _choose_ports(parser: argparse.ArgumentParser, options: argparse.Namespace) 
 def _check_kubernetes(
     parser: argparse.ArgumentParser, options: argparse.Namespace, faults: Sequence[str]
 ) -> None:
-    needing = [f"the fault {name}" for name in faults if name in ONLY_KUBERNETES]
-    needing += [f"--{name}" for name in ("apply", "nodes") if getattr(options, name)]
-    if needing and not options.kubernetes:
-        parser.error(f"{needing[0]} works only with --kubernetes")
+    dependents = [f"the fault {name}" for name in faults if name in ONLY_KUBERNETES]
+    dependents += [f"--{name}" for name in ("apply", "nodes") if getattr(options, name)]
+    if dependents and not options.kubernetes:
+        parser.error(f"{dependents[0]} works only with --kubernetes")
     if options.kubernetes and options.user:
         parser.error("--user does not work with --kubernetes: kube-apiserver sends no password")
 
@@ -258,12 +258,12 @@ def _check_compare(
 def _check_updates(parser: argparse.ArgumentParser, options: argparse.Namespace) -> None:
     if options.update and (options.load or not (options.kubernetes and options.compare)):
         parser.error("--update works only with --kubernetes --compare, and without --load")
-    known = samples.among(options.apply or ())
+    applied = samples.among(options.apply or ())
     for update in options.update or ():
-        if not any(samples.is_same_object(update, each) for each in known):
+        if not any(samples.is_same_object(update, each) for each in applied):
             parser.error(
                 f"--update: {update} is not a version of a sample. Keep the apiVersion, kind,"
-                f" namespace and name of one in --apply, such as {known[0]}"
+                f" namespace and name of one in --apply, such as {applied[0]}"
             )
 
 

@@ -25,7 +25,7 @@ from kvstore.text.words import count
 
 
 class Untested(Exception):
-    """The run says nothing about the program. The text says why, as a clause."""
+    """The run could not test the program. The message is a clause that says why."""
 
 
 @dataclass(slots=True)
@@ -102,8 +102,8 @@ def judge(plan: Plan, outcome: Outcome) -> tuple[Verdict, str]:
     if judged.validity is Validity.INVALID:
         return judged, f"Invalid: {judged.reason}."
     why = _unproven(outcome, named, judged) or _closing_fault_missed(plan, outcome)
-    if away := _absence(plan, outcome, judged):
-        why = f"{away.fact}, and {why}" if why else f"{away.fact}; {away.advice}"
+    if absent := _absence(plan, outcome, judged):
+        why = f"{absent.fact}, and {why}" if why else f"{absent.fact}; {absent.advice}"
     if not why and plan.strict and plan.load and not plan.compare:
         why = untested.load_missed(judged.run)
     if why:
@@ -148,7 +148,7 @@ def _with_errors(judged: Verdict, found: Sequence[Found], reason: str) -> Verdic
 
 
 def _closing_fault_missed(plan: Plan, outcome: Outcome) -> str:
-    """Return a clause if the closing fault hit no write. Earlier damage may have been repaired."""
+    """Return a reason if the closing fault hit no write. Earlier faults may have left no trace."""
     is_default = plan.compare and plan.kubernetes and not plan.named_faults and plan.steps is None
     last = [fault for _, fault in outcome.steps[-1:] if fault.name == failing_writes.NAME]
     if plan.sweeps or not is_default or any(fault.effect for fault in last):
@@ -167,7 +167,7 @@ def _unproven(outcome: Outcome, named: Sequence[str], judged: Verdict) -> str:
         kind = outcome.catalogue[name]
         if name in outcome.errors:
             return f"{name} did not work: {outcome.errors[name]}"
-        # A default fault may find nothing to hit in a program, but never nothing in the cluster.
+        # A miss is acceptable for a default fault that needs the program to do something.
         if (name in named or not kind.needs) and not kind.may_miss:
             return f"{outcome.with_need(name)} had no effect"
     if impossible := [name for name in named if name in outcome.left_out]:

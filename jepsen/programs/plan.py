@@ -1,4 +1,4 @@
-"""The settings of one trial, and the variables and arguments that they give the program."""
+"""The settings of one trial, and the command line and environment that the program gets."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ LOAD: Final = "load"
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Plan:
-    """``kvstore chaos --help`` explains the settings.
+    """The settings of one trial. ``kvstore chaos --help`` explains those not listed here.
 
     Attributes:
         ports: the client ports of --base-port.
@@ -79,7 +79,6 @@ class Plan:
     control: Recording | None = None
 
     def judge(self, recording: Recording) -> verdict.Verdict:
-        """Apply the checks to a recording."""
         return verdict.judge(
             recording,
             strict=self.strict,
@@ -90,12 +89,11 @@ class Plan:
 
     @property
     def scheme(self) -> str:
-        """The scheme of the URLs that the program gets."""
         return "https" if self.cluster.get("tls") else "http"
 
     @property
     def is_service(self) -> bool:
-        """Whether the run has a verdict without the program's exit."""
+        """Whether the program can be judged without waiting for it to exit."""
         return bool(self.check or self.strict or self.supervised)
 
     @property
@@ -104,22 +102,19 @@ class Plan:
         return self.compare and self.kubernetes and not self.load
 
     def cluster_options(self) -> dict[str, Any]:
-        """Return all arguments for `Cluster`."""
         name, _, password = self.user.partition(":")
         options = self.cluster | {"call_faults": True, "users": {name: password} if name else None}
         options["_client_ports"] = self.ports
-        if self.kubernetes:  # the members hold its Secrets, and any local user can dial them
+        if self.kubernetes:  # require TLS, or any local user could read Secrets from the members
             options |= {"tls": "mutual", "peer_tls": True, "_own_user": OwnUser(self.scheme)}
         return options
 
     @property
     def catalogue(self) -> Mapping[str, type[Fault]]:
-        """All faults by name."""
         return FOR_CONTROLLERS if self.kubernetes else FOR_PROGRAMS
 
     @property
     def names(self) -> list[str]:
-        """The names of the copies."""
         return [f"copy {n}" for n in range(1, self.copies + 1)] if self.copies > 1 else [PROGRAM]
 
     def numbered(self, name: str, number: int) -> str:
@@ -134,11 +129,7 @@ class Plan:
         number: int,
         more: Mapping[str, str],
     ) -> tuple[Sequence[str], dict[str, str]]:
-        """Return a process's command with its placeholders filled in, and its environment.
-
-        Args:
-            more: variables in addition to etcdctl's.
-        """
+        """Return a command with its placeholders filled in, and its environment plus `more`."""
         urls = [f"{self.scheme}://{endpoint}" for endpoint in endpoints]
         values = {"endpoints": ",".join(endpoints), "urls": ",".join(urls), "copy": str(number)}
         for placeholder, value in values.items():
@@ -153,5 +144,5 @@ class Plan:
         environment = child_environment(given, under_test=True)
         environment.setdefault("PYTHONUNBUFFERED", "1")  # or output would reach the timeline late
         if re.search(r"\betcdctl\b.*--endpoints", " ".join(command)):
-            del environment["ETCDCTL_ENDPOINTS"]  # etcdctl refuses a flag with its variable
+            del environment["ETCDCTL_ENDPOINTS"]  # etcdctl refuses the flag and variable together
         return command, environment

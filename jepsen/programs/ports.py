@@ -36,8 +36,8 @@ def advice(ports: Sequence[int], size: int) -> str:
     given = "ETCDCTL_ENDPOINTS, or {endpoints} in its arguments"
     if ports:
         return f"it must use {HOST}:{ports[0]}, {given}"
-    taken = [port for port in client_ports(size, DEFAULT_BASE_PORT) if _listen_error(port)]
-    first = f"stop the server on port {taken[0]}, which it may have used, and " if taken else ""
+    in_use = [port for port in client_ports(size, DEFAULT_BASE_PORT) if _listen_error(port)]
+    first = f"stop the server on port {in_use[0]}, which it may have used, and " if in_use else ""
     return (
         f"it must use {given}. If its address is fixed, {first}pass --base-port {DEFAULT_BASE_PORT}"
     )
@@ -52,5 +52,5 @@ def _listen_error(port: int) -> int:
     try:  # clients try IPv6 first for the name localhost
         socket.create_server(("::1", port), family=socket.AF_INET6).close()
     except OSError as error:
-        return errno.EADDRINUSE * (error.errno == errno.EADDRINUSE)  # or there is no IPv6
+        return errno.EADDRINUSE * (error.errno == errno.EADDRINUSE)  # other errors mean no IPv6
     return 0

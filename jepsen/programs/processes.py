@@ -1,4 +1,4 @@
-"""All processes that a trial starts: the copies of the program, and the commands beside them."""
+"""The processes of a trial: the program's copies, and shell commands such as --load."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ from kvstore.testing.recording.run import Process, Role
 
 CHECK: Final = "check"
 _READ_ATTEMPTS: Final = 3
-"""The kernel's table is read in pieces, and a line may be missed while others come and go."""
+"""How many times the kernel's TCP table is read, since a read can miss a line while it changes."""
 
 
 class Processes:
@@ -45,18 +45,18 @@ class Processes:
     def shell(
         self, name: str, text: str, role: Role = Role.LOAD, *, number: int = 0, ports_of: str = ""
     ) -> Copy:
-        """Return a shell command, with ports of its own or with those of a copy."""
+        """Create a shell command's process. It gets its own proxy ports, or those of `ports_of`."""
         return self._add(name, role, ["/bin/sh", "-c", text], number, ports_of or name)
 
     def _add(self, name: str, role: Role, words: Sequence[str], number: int, caller: str) -> Copy:
-        more = {}
+        env = {}
         if (plane := self._plane) and role is Role.PROGRAM:
-            more = plane.environment_of(name)
+            env = plane.environment_of(name)
         elif plane:
-            more = plane.environment | {"KUBECONFIG": str(plane.direct_kubeconfig)}
+            env = plane.environment | {"KUBECONFIG": str(plane.direct_kubeconfig)}
         # Separate ports identify each caller. A single program gets the advertised ports.
         endpoints = self._cluster.endpoints if caller == PROGRAM else self._own_endpoints(caller)
-        command, environment = self._plan.connect(self._cluster, endpoints, words, number, more)
+        command, environment = self._plan.connect(self._cluster, endpoints, words, number, env)
         log = self._plan.directory / f"{name.replace(' ', '-')}.log"
         copy = Copy(name, command, environment, log, self._now)
         self.roles[name] = role
@@ -65,8 +65,8 @@ class Processes:
 
     def owner(self, client: Address, port: Address) -> str:
         """Return the name of the process that has dialed a port, or "". Any thread may call it."""
-        listed = (each for _ in range(_READ_ATTEMPTS) for each in procfs.tcp_sockets(client[1]))
-        if sock := next((s for s in listed if (s.local, s.remote) == (client, port)), None):
+        sockets = (each for _ in range(_READ_ATTEMPTS) for each in procfs.tcp_sockets(client[1]))
+        if sock := next((s for s in sockets if (s.local, s.remote) == (client, port)), None):
             for copy in [copy for copy in self._outcome.processes if copy.pid]:
                 if any(procfs.holds(pid, sock) for pid in procfs.descendants(copy.pid)):
                     return copy.name

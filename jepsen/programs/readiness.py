@@ -16,18 +16,16 @@ from kvstore.testing.recording.calls import Call
 from kvstore.testing.recording.key_history import key_shape
 
 IDLE_S: Final = 1.0
-"""Time without a new kind of call after which a start is over."""
+"""How long a copy must make no new kind of call for its startup to count as finished."""
 LONGEST_S: Final = 10.0
-"""The longest wait for a start. A program whose keys all differ never stops making new kinds."""
+"""The longest wait for a startup, since a program with ever new keys never looks finished."""
 _DEPTH: Final = 2
-"""Calls are of one kind if their keys share this many leading folders."""
+"""How many leading path components of a key determine the kind of a call."""
 _POLL_S: Final = 0.05
 _PROBE_AGAIN_S: Final = 0.3
 
 
 class Readiness:
-    """Tracks the copies that are starting."""
-
     def __init__(
         self,
         calls_of: Callable[[str, int], Sequence[Call]],
@@ -35,21 +33,17 @@ class Readiness:
         timeout_s: float,
         over: asyncio.Event,
     ) -> None:
-        """Args:
-        calls_of: returns the calls that a copy has begun since a moment.
-        probes: the command of ``--ready`` for each copy, if there is one.
-        """
+        """`calls_of(name, since)` returns a copy's calls. `probes` are the --ready commands."""
         self._calls_of, self._probes = calls_of, probes
         self._timeout_s, self._over = timeout_s, over
         self._starting: dict[Copy, int] = {}
         """The number of exits that each starting copy had before this start."""
 
     def expect(self, copy: Copy) -> None:
-        """Note that a copy is about to start."""
         self._starting[copy] = len(copy.exits)
 
     async def wait(self) -> Copy | None:
-        """Wait until each start is over, in any way. Return a probe that has never succeeded."""
+        """Wait until each starting copy is ready or has exited. Return any probe that timed out."""
         starts, self._starting = self._starting, {}
         wait = self._probe if self._probes else self._settle
         results = await asyncio.gather(*(wait(copy, exits) for copy, exits in starts.items()))

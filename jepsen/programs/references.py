@@ -16,9 +16,9 @@ from jepsen.programs.work import Goal
 from kvstore.text.words import count
 
 MIN_S: Final = 10.0
-"""Faults last this long even after a shorter load, since the program has yet to act on it."""
+"""Minimum duration of the faults, since the program may still be working after a short load."""
 CLOSING_S: Final = 45.0
-"""On Kubernetes, time for a last fault that outlasts a Lease, and then for the closing ones."""
+"""Time reserved on Kubernetes for the closing faults, and a Lease-long fault before them."""
 
 Run = Callable[[Plan, Progress, Goal], Outcome]
 
@@ -31,7 +31,7 @@ class _Unusable(Exception):
 
 
 class Comparison:
-    """The references of one command line. They run when the first trial needs them."""
+    """Compares trials with fault-free reference runs, which are made on first use and shared."""
 
     def __init__(self, plan: Plan, run: Run) -> None:
         self._plan, self._run = plan, run
@@ -55,9 +55,9 @@ class Comparison:
         return outcome
 
     def _seconds(self, plan: Plan) -> float:
-        """Return a time for the faults with which all of them come while --load runs."""
+        """Return how long to inject faults, so that all of them occur while --load runs."""
         if plan.kubernetes and not plan.named_faults:
-            return max(self._work_s - CLOSING_S, 0.0)  # the closing faults find most
+            return max(self._work_s - CLOSING_S, 0.0)  # the closing faults find the most bugs
         return max(self._work_s, MIN_S)
 
     def _learn(self, progress: Progress) -> Expected:
@@ -85,7 +85,7 @@ class Comparison:
         directory = plan.directory / f"reference-{self._count}"
         directory.mkdir(exist_ok=True)
         progress.say(f"reference {self._count}, without faults")
-        size = 1 if plan.kubernetes else plan.size  # a controller cannot tell, and it is faster
+        size = 1 if plan.kubernetes else plan.size  # one member is faster, and looks the same
         plan = replace(plan, steps=(), faults=(), check="", size=size, directory=directory)
         outcome = self._run(plan, progress, goal)
         if outcome.state is None or outcome.untested or outcome.culprit:
@@ -97,8 +97,8 @@ class Comparison:
     def _compare(self, outcome: Outcome, state: State, progress: Progress) -> None:
         assert self._expected is not None
         expected, differences = self._expected, self._expected.differences(state)
-        # A program that takes its next step after half a minute was at rest in the references.
-        # That would show in all similar entries, so an isolated difference is certain.
+        # The references may have ended before a delayed step of the program. That would affect all
+        # similar entries, so trust only isolated differences, or else rerun the references.
         if differences and outcome.still_ran and not self._is_patient:
             differences = [each for each in differences if each.is_isolated]
             if not differences:

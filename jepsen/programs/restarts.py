@@ -18,13 +18,13 @@ from kvstore.testing.recording.records import NS_PER_S
 from kvstore.testing.recording.run import Exit
 
 STABLE_S: Final = 10.0
-"""A supervised copy has recovered once it has run for this long after healing."""
+"""How long a supervised copy must stay up after healing to count as recovered."""
 CRASH_LOOP: Final = 3
-"""This many exits after healing are a crash loop, if the last start came after the patience."""
+"""How many exits after healing are a crash loop, if --patience ran out before the last start."""
 MAX_LEASE_S: Final = 60
-"""The longest TTL to wait for. A leased key from before a restart can keep a copy from working."""
+"""Cap on the time allowed for an old lease to expire, as its keys may block a restarted copy."""
 _REPEAT_NS: Final = 2 * NS_PER_S
-"""An exit this soon after the last gets no line of its own, or a loop would fill the screen."""
+"""An exit this soon after the previous one is not printed, so a crash loop cannot flood stdout."""
 
 
 class Restarts:
@@ -69,7 +69,7 @@ class Restarts:
         """Return whether a controller has exited because it had lost its Lease."""
         plan = self._plan
         if not (code or plan.is_service or plan.compare):
-            return False  # the run waits for just this exit
+            return False  # a successful exit is how such a run normally ends
         if not (self._deployment and self._deployment.has_lost_lease(copy, self.healing)):
             return False
         self._excuse(copy, " after it had lost its Lease", noted=bool(code))
@@ -77,8 +77,8 @@ class Restarts:
 
     def _is_supervised(self, copy: Copy, code: int) -> bool:
         plan, nemesis = self._plan, self._nemesis
-        is_the_work = plan.compare and not (plan.load or plan.kubernetes)
-        has_finished = not code and (plan.loop or is_the_work)
+        must_exit = plan.compare and not (plan.load or plan.kubernetes)
+        has_finished = not code and (plan.loop or must_exit)
         after_a_fault = nemesis.current or any(fault.effect for fault in nemesis.injected)
         if not plan.supervised or has_finished or not after_a_fault:
             return False
@@ -89,7 +89,7 @@ class Restarts:
         times = f"{exits} exits after healing"
         if code:
             copy.exits[-1] = replace(end, text=f"{end.text} in a crash loop of {times}")
-        else:  # by its calls, a service that gives up looks like a job that is done
+        else:  # exit code 0 could be a finished job or a service that gave up
             self._fail(
                 copy, f"the program kept exiting with code 0 ({times}); for a job, add --loop"
             )

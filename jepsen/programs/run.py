@@ -95,7 +95,7 @@ class Run:
         self.running = len(self.copies)
         self._ready_at = 0
         self.passed_at = math.inf
-        """After this the program runs only for the checks, so its exit changes nothing."""
+        """When the program passed. It then runs on only for the checks, so exits are ignored."""
 
     def calls_of(self, name: str, since: int) -> Sequence[Call]:
         return self._proxy.recorded(lambda recorder: recorder.calls_of(name, since))
@@ -114,11 +114,11 @@ class Run:
     def _follow(self) -> None:
         """Record all calls from now on, and aim no fault at the load or the probes."""
         plan, proxy, roles = self.plan, self._proxy, self.processes.roles
-        # What kube-apiserver does in the store says nothing about the program.
+        # On Kubernetes, discard etcd activity: it is kube-apiserver's and not the program's.
         proxy.follow(self._recorder, Activity() if self.plane else self.activity)
         for name in (name for name, role in roles.items() if role is Role.LOAD):
             proxy.spare(name)
-        # With a fixed address or a config file, several processes may dial the same port.
+        # With a fixed address or a config file, callers may share a port, so identify them by pid.
         if (plan.ports or plan.setup) and (len(roles) > 1 or plan.check):
             proxy.identify = self.processes.owner
 
@@ -176,7 +176,7 @@ class Run:
         """Return the run so far, without the processes' output."""
         outcome, processes = self.outcome, list(self.processes.recorded(self.passed_at))
         processes += [Process(APISERVER, role=Role.SERVER)] if self.plane else []
-        # Both at one moment, or the verdict could count a call that the report lacks.
+        # Read the calls and their count atomically, so that the verdict and the report agree.
         calls, outcome.call_count = self._proxy.recorded(lambda r: (r.calls(), self._call_count()))
         return self._recorder.recording(
             calls,
@@ -194,7 +194,7 @@ class Run:
         return sum(number for caller, number in counts.items() if caller not in others)
 
     def require_load(self) -> None:
-        """Fail the run if the load lacks a command. A shell loop with a typo would never exit."""
+        """Fail if --load reports "command not found", as a shell loop with a typo never exits."""
         if self.load and LOAD not in self._recorder.counts and (missing := self.load.not_found()):
             self.fail(self.load, f"the load cannot find the command {printable(missing[-1], 80)}")
 
@@ -220,7 +220,7 @@ class Run:
                 code = await copy.run()
                 (request_faults.proxy(self.plane) if self.plane else self._proxy).forget(copy.name)
                 if self.restarts.follows(copy, code):
-                    # A start after kill-copy is part of the test, unless --ready protects it.
+                    # Faults may hit a restarting copy, unless --ready or --supervised delays them.
                     if self.plan.ready or (self.plan.supervised and not deployment):
                         self.readiness.expect(copy)
                     if deployment:
@@ -243,7 +243,7 @@ class Run:
         self.over.set()
 
     async def wait(self, seconds: float, *others: Awaitable[object]) -> None:
-        """Wait until the time or the run is over, or one of the others is done."""
+        """Wait for `seconds`, or until the run ends or one of `others` completes."""
         tasks = [asyncio.ensure_future(each) for each in (self.over.wait(), *others)]
         try:
             await asyncio.wait(tasks, timeout=seconds, return_when=asyncio.FIRST_COMPLETED)
@@ -252,7 +252,6 @@ class Run:
                 task.cancel()
 
     async def inject(self, plan: Plan) -> Injector:
-        """Inject the faults of a plan on their schedule."""
         parts = (self.cluster, self.plane, self.nemesis, self.activity, self._targets)
         injector = Injector(plan, *parts, self.outcome)
         end = time.monotonic() + plan.seconds
@@ -260,7 +259,7 @@ class Run:
         return injector
 
     async def heal(self) -> int:
-        """End all faults, and return when all members served again. Raises Untested."""
+        """End all faults, and return the time at which all members served. Raises Untested."""
         self.progress.phase("healing")
         for verdict in await self.nemesis.recover():
             if verdict.validity is not Validity.VALID:

@@ -20,11 +20,11 @@ _SET_UP: Final = (
     *("Role", "RoleBinding", "ClusterRole", "ClusterRoleBinding"),
     *("MutatingWebhookConfiguration", "ValidatingWebhookConfiguration"),
 )
-"""The kinds that prepare the cluster for a controller, and give it no work."""
+"""Kubernetes kinds that only prepare the cluster for a controller, and so are never samples."""
 
 
 class Action(Enum):
-    """A request on an instance of a sample."""
+    """What a sweep does to an instance of a sample."""
 
     CREATE = "created"
     UPDATE = "updated"
@@ -32,11 +32,7 @@ class Action(Enum):
 
 
 class Stage(NamedTuple):
-    """One action in the lifecycle of an instance, and the program's work on it.
-
-    Attributes:
-        words: complete "the instance is ...".
-    """
+    """One step in an instance's lifecycle. `words` names it in messages, as in "created again"."""
 
     action: Action
     words: str
@@ -47,7 +43,7 @@ class Sample:
     """One object of --apply.
 
     Attributes:
-        versions: as it was applied, and after each update. Their indexes are those of `stages`.
+        versions: the object as applied, and after each update, indexed like `stages`.
         others: the names of other objects in --apply, to which it may refer.
     """
 
@@ -71,11 +67,9 @@ class Sample:
         return f"{self.manifest.kind} {self.manifest.name}"
 
     def name(self, number: int) -> str:
-        """Return the name of an instance."""
         return f"{self.manifest.name}-{number:03}"
 
     def body(self, number: int, version: int = 0) -> Object:
-        """Return the manifest of an instance."""
         whole, name = self.versions[version], self.name(number)
         kept = {k: v for k, v in whole["metadata"].items() if k in ("labels", "annotations")}
         body = {k: v for k, v in whole.items() if k not in ("metadata", "status")}
@@ -84,7 +78,7 @@ class Sample:
 
 
 class Refused(Exception):
-    """A request has failed. The text is a clause, and `may_pass` says that a retry can help."""
+    """A request to kube-apiserver has failed. `may_pass` is true if a retry can help."""
 
     def __init__(self, what: str, kind: str, error: ApiError) -> None:
         may_quote_secret = kind == "Secret" and error.status
@@ -93,12 +87,12 @@ class Refused(Exception):
 
 
 def among(applied: Sequence[Manifest]) -> list[Manifest]:
-    """Return the custom resources, or without any, the other objects that can be copied."""
+    """Return the samples in --apply: the custom resources, or without a CRD, the other objects."""
     definitions = (each for each in applied if each.kind == "CustomResourceDefinition")
     groups = {each.name.partition(".")[2] for each in definitions}
     named = [each for each in applied if each.name and each.kind not in _SET_UP]
     custom = [each for each in named if each.api_version.partition("/")[0] in groups]
-    # A controller that brings definitions works on their kinds, and the rest only supports it.
+    # If CRDs were applied, the controller works on those kinds, and other objects only support it.
     return custom if groups else named
 
 
@@ -136,7 +130,7 @@ def read(
             with _refusal(f"An instance of {manifest} was refused", manifest.kind):
                 api.request("POST", f"{collection}?dryRun=All", sample.body(1))
         except Refused as refused:
-            if not refused.may_pass:  # such as the only allowed object of its kind
+            if not refused.may_pass:  # for example, the kind allows only one object
                 notes.append(f"{refused}.")
                 continue
         samples.append(sample)
@@ -144,7 +138,7 @@ def read(
 
 
 def act(api: Api, sample: Sample, number: int, stage: int) -> None:
-    """Take an instance into a stage. It is safe to repeat. Raises Refused."""
+    """Create, update or delete an instance, as `stage` requires. Idempotent. Raises Refused."""
     kind, name, action = sample.manifest.kind, sample.name(number), sample.stages[stage].action
     path = f"{sample.collection}/{quote(name, safe='')}"
     with _refusal(f"the {kind} {name} cannot be {action.value}", kind):
@@ -157,14 +151,14 @@ def act(api: Api, sample: Sample, number: int, stage: int) -> None:
         else:
             with _done_if(HTTPStatus.NOT_FOUND):
                 version = api.request("GET", path)["metadata"]["resourceVersion"]
-                # Without it, kube-apiserver can delete an object that has just got a finalizer
-                # (kubernetes#77988), and a correct controller leaks.
+                # Without this precondition, kube-apiserver can delete an object that has just got a
+                # finalizer (kubernetes#77988), and a correct controller would leak its children.
                 unchanged = {"preconditions": {"resourceVersion": version}}
                 api.request("DELETE", path, {**unchanged, "propagationPolicy": "Background"})
 
 
 def merge_patch(old: Object, new: Object) -> Object:
-    """Return the change between two versions. It keeps whatever a controller has added since."""
+    """Return a JSON merge patch from `old` to `new`, which keeps fields that a controller added."""
     patch = {}
     for name in old.keys() | new.keys():
         before, after = old.get(name), new.get(name)
@@ -177,9 +171,9 @@ def merge_patch(old: Object, new: Object) -> Object:
 
 
 def _renamed(value: Any, old: str, new: str, others: Collection[str], key: str = "") -> Any:
-    """Rename what a sample names after itself, or all its instances would compete for one child.
+    """Replace the sample's name in fields like ``secretName``, so that instances share no child.
 
-    `others` are the names of objects in --apply, to which it may refer.
+    Names in `others` refer to other objects of --apply, and are kept.
     """
     if isinstance(value, dict):
         return {name: _renamed(each, old, new, others, name) for name, each in value.items()}

@@ -18,20 +18,20 @@ from kvstore.testing.kinds.steps import Step
 
 Catalogue = Mapping[str, type[Fault]]
 AIMED_EVERY: Final = 3
-"""The number of other faults between two aimed faults of one kind."""
+"""How many ordinary faults come between two repeats of a fault that is aimed at a call site."""
 EARLY: Final = 0.25
-"""Share of the faults on members and links that come among those on calls, watches and leases."""
+"""The early fraction of each round, into which faults on calls, watches and leases are shuffled."""
 FIRST: Final = (
     *("cut-watch", "compact-watch", "fail-release", "expire-lease"),
     *("lose-answer", "fail-reload", "expire-lease+fail", "expire-tokens", "fail"),
     *("cut-watch+fail", "expire-tokens+fail", "kill"),
 )
-"""The default faults that find most bugs. Of the faults on members, only `kill` often finds
-one. A compaction can end a watch for good, so the cut comes before it."""
+"""The default faults that find the most bugs, which run first. Of the member faults, only `kill`
+often finds one. `cut-watch` precedes `compact-watch`, which can end a watch permanently."""
 
 
 class Timed(NamedTuple):
-    """A step after a pause. `usual_s` is the time that a fault of the usual length lasts."""
+    """A scheduled fault, with the pause before it and its base duration `usual_s`."""
 
     number: int
     name: str
@@ -53,10 +53,9 @@ def steps(
 ) -> Iterator[Timed]:
     """Yield steps without end, numbered from 1.
 
-    Every kind comes once before any is repeated. Only the aimed ones come more often, since each
-    tries one call site. Faults that hit calls, watches and leases tend to come early:
-    the others often leave a program untouched. Those in front of kube-apiserver always do,
-    and so do those in `first`.
+    Each round has every fault once, but aimed faults more often, since each tries one call site.
+    Faults in `first` and on kube-apiserver's requests come first. Those on calls, watches and
+    leases tend to follow, since the rest often leave a program untouched.
     """
     random, numbers = Random(seed), itertools.count(1)
     aimed = [kind.name for kind in _kinds(names, catalogue) if kind.aimed]
@@ -81,21 +80,21 @@ def steps(
 
 
 def chosen(all_steps: Iterable[Timed], wanted: Sequence[Step]) -> list[Timed]:
-    """Return the steps with these numbers. A named step keeps its kind of fault in any release."""
+    """Return the wanted steps. A step's explicit name overrides the fault that the seed drew."""
     names = dict(wanted)
     first = itertools.islice(all_steps, max(names, default=0))
     return [s._replace(name=names[s.number] or s.name) for s in first if s.number in names]
 
 
 def closing(names: Sequence[str], catalogue: Catalogue = FOR_PROGRAMS) -> list[Kind]:
-    """Return the kinds that come once more at the end, in an order in which none repairs another.
+    """Return the faults that are repeated at the end, ordered so that none undoes another.
 
-    What they break can last for good, and a check can only say so if no later fault mends it.
+    Their damage can be permanent, but a check sees that only if no later fault repairs it.
     """
     kinds = _kinds(names, catalogue)
     last = sorted((kind for kind in kinds if kind.closing), key=lambda kind: kind.closing)
     if catalogue is FOR_CONTROLLERS:
-        # Any fault can cost a controller a watch or its Lease, and so make it start afresh.
+        # Any other fault can make a controller relist or restart, which would repair the damage.
         return (
             [kind for kind in last if kind.name in kubernetes_kinds.KINDS]
             if len(set(names)) > 1
@@ -114,5 +113,5 @@ def closing_start(names: Sequence[str], catalogue: Catalogue) -> int:
 
 
 def _kinds(names: Iterable[str], catalogue: Catalogue) -> list[Kind]:
-    """Leave out the faults that are made for testing the server."""
+    """Return the `Kind` of each fault, skipping the server-testing faults, which have none."""
     return [kind for name in names if (kind := kind_of(catalogue[name]))]

@@ -23,8 +23,7 @@ def shrink(
 ) -> tuple[Sequence[T], int]:
     """Return the fewest faults that failed, and how many of the confirming runs failed too.
 
-    Args:
-        suspects: the faults that a finding points to. Each is tried alone first.
+    Each of the `suspects`, the faults that a finding blames, is first tried alone.
     """
     smaller = partial(_smaller, suspects)
     fewest = steps.shrink(

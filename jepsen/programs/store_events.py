@@ -1,4 +1,4 @@
-"""Follows all keys of the cluster, for the aimed faults and for the report."""
+"""Watches all keys of the cluster, to aim faults and to fill the report."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ RETRY_S: Final = 0.2
 
 
 async def follow(cluster: Cluster, now: Callable[[], int], take: Callable[[Change], None]) -> None:
-    """Pass on every event until cancelled. The watch bypasses the proxy, so no fault selects it."""
+    """Call `take` with each event until cancelled. The watch bypasses the fault proxy."""
     endpoints = [cluster.members[number].own_endpoint for number in cluster.numbers]
     revision = 1
     async with cluster.async_client(endpoints=endpoints) as client:

@@ -83,7 +83,6 @@ def _reply(line: str) -> None:
 
 
 def main(command: Sequence[str]) -> None:
-    """Supervise the command."""
     signal.signal(signal.SIGTERM, lambda *_: sys.exit())
     try:
         tree = _ProcessTree(command)

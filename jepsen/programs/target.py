@@ -1,4 +1,4 @@
-"""A copy of the program under test, as the catalogue's faults hit it."""
+"""Adapts a copy of the program to the interface that faults use to pause, kill or isolate it."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from kvstore.testing.calls.proxy import CallProxy
 
 @dataclass(frozen=True, slots=True)
 class Target:
-    """See `kvstore.testing.faults.backend.Copy`. Any thread may call it."""
+    """Implements `kvstore.testing.faults.backend.Copy`. Any thread may call its methods."""
 
     copy: Copy
     proxy: CallProxy

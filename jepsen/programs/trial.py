@@ -29,14 +29,14 @@ from kvstore.testing.access.security import ROOT
 from kvstore.testing.kube.programs import APISERVER, ControlPlaneError, require
 
 EARLY_S: Final = 2.0
-"""An exit this long before the end of the faults is worth a note."""
+"""How long before the end of the faults a program must exit to get a note about it."""
 _Phases = Callable[[Run], Awaitable[None]]
 
 
 def run(
     plan: Plan, progress: Progress, goal: Goal | None = None, phases: _Phases | None = None
 ) -> Outcome:
-    """Run a trial, which has a `goal` if other runs are its references. No process outlives it.
+    """Run a trial, and end all its processes. `goal` is given only with --compare.
 
     `phases` replaces the usual phases. Raises NotStarted, CannotStart, ControlPlaneError.
     """
@@ -57,7 +57,7 @@ def _run(plan: Plan, progress: Progress, phases: _Phases) -> Outcome:
     kinds = [plan.catalogue[name] for name in dict.fromkeys(names)]
     options = plan.cluster_options()
     with start_cluster(plan.size, plan.directory / "members", kinds, **options) as cluster:
-        # A program may enable authentication itself. Faults log in only once they have to.
+        # Set root's password in case the program enables authentication. It is unused until then.
         cluster.root_password = cluster.root_password or ROOT
         try:
             with contextlib.ExitStack() as stack:
@@ -66,7 +66,7 @@ def _run(plan: Plan, progress: Progress, phases: _Phases) -> Outcome:
                     plane = stack.enter_context(control_plane(plan, cluster, progress))
                 return asyncio.run(_trial(Run(plan, cluster, progress, plane), phases))
         except (CannotStart, ControlPlaneError) as error:
-            refusal = error  # raised outside, or the cluster would print its logs
+            refusal = error  # raise after the `with`, or the cluster would print its logs
     raise refusal
 
 
@@ -104,7 +104,7 @@ async def _phases(run: Run, goal: Goal | None) -> None:
     if work:
         await work.complete(end)
     elif plan.loop or not plan.is_service:
-        end = max(end, run.restarts.last_at + plan.seconds)  # its time may have begun anew
+        end = max(end, run.restarts.last_at + plan.seconds)  # a restart may have reset its timer
         await ending.wait_for_exits(run, max(0.0, end - time.monotonic()) + plan.timeout_s)
     await ending.probe(run)
     await ending.run_on(run, healing)

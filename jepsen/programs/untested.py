@@ -21,7 +21,7 @@ def no_call_succeeded(recording: Recording) -> str:
     calls = [call for call in _calls(recording) if call.method not in (*PROBES, "Authenticate")]
     worked = {call.method for call in calls if _has_succeeded(call)}
     failed = [call for call in calls if call.method not in worked and call.code != OPEN]
-    # Plain HTTP requests, such as /version, have their path as their method, and are no work.
+    # Plain HTTP requests such as /version, whose method is their path, do not count as work.
     if not failed or any(not method.startswith("/") for method in worked) or recording.whole_from:
         return ""
     [((method, error), times)] = Counter(
@@ -38,7 +38,7 @@ def load_missed(run: Run) -> str:
     changed = [each.change.key for each in versions if each.writer == LOAD]
     spans = list(dict.fromkeys(span for call in calls for span in _inputs(call)))
     if not any(process.calls for process in run.recording.processes if process.name == LOAD):
-        # Such a load may work through kube-apiserver, or through the program's own API.
+        # A load that makes no etcd calls may write through kube-apiserver or the program itself.
         changed = [each.change.key for each in versions]
         if not any(call.watches for call in calls):
             return ""
@@ -61,7 +61,7 @@ def _calls(recording: Recording) -> list[Call]:
 def _has_succeeded(call: Call) -> bool:
     if call.watches:
         return any(watch.first for watch in call.watches)
-    # Only from kube-apiserver is 404 a result. From etcd, it means an unknown path.
+    # A 404 from kube-apiserver is a valid result, but from etcd it means an unknown path.
     return call.code == OK or bool(call.heard) or (call.method in VERBS and call.answered)
 
 

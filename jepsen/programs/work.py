@@ -38,7 +38,7 @@ class Goal(NamedTuple):
 
 
 class Work:
-    """Follows the work. The methods raise Untested, and return early once the run has failed."""
+    """Waits for a trial's work to end. Methods raise Untested, or return if the run has failed."""
 
     def __init__(self, run: Run, goal: Goal) -> None:
         self._run, self._goal, self.is_reference = run, goal, goal.expected is None
@@ -48,16 +48,12 @@ class Work:
         run.on_change = self._convergence.change
 
     async def prepare(self) -> None:
-        """Let a controller begin. After a short load, the faults on writes come at once."""
+        """Wait for a controller's first write, since faults on writes may start immediately."""
         if self._run.plan.kubernetes:
             await self._until(self._run.has_written, self._run.plan.timeout_s)
 
     async def complete(self, end: float) -> None:
-        """Wait for the end of the work, and keep the state that it has led to.
-
-        Args:
-            end: the end of the faults, on the monotonic clock.
-        """
+        """Wait for the work to end, and record the state. The faults end at the monotonic `end`."""
         run, extra_s = self._run, self._run.plan.timeout_s + self._goal.work_s
         if (load := run.load) is None:
             left_s = max(0.0, end - time.monotonic())
@@ -81,7 +77,7 @@ class Work:
         run.outcome.state, run.outcome.still_ran = state, bool(run.running)
 
     async def _last_state(self) -> State:
-        """Wait until the state is as expected, or has had its time."""
+        """Return the state once it has settled as expected, or once time is up."""
         run, plan, (expected, work_s, is_patient) = self._run, self._run.plan, self._goal
 
         async def is_over() -> bool:
@@ -106,7 +102,7 @@ class Work:
         except NotSettled as unsettled:
             if expected is None or unsettled.state is None:
                 raise Untested(str(unsettled)) from None
-            return unsettled.state  # the references came to rest in less time
+            return unsettled.state  # compare it anyway: the references settled in less time
 
     async def _until(self, condition: Callable[[], bool], seconds: float) -> bool:
         """Wait until `condition` holds or the run fails. Return False on timeout."""

@@ -49,8 +49,6 @@ class Failed(Exception):
 
 
 class BadArguments(Failed):
-    """The arguments do not make a valid request."""
-
     def __init__(self, text: str) -> None:
         super().__init__(text, EXIT_BAD_ARGUMENTS)
 
@@ -99,8 +97,7 @@ class Invocation(contextlib.ExitStack):
     ) -> None:
         """Print a result in the ``--write-out`` format, or `text` if that format is unavailable.
 
-        Args:
-            record: the value to print as JSON. A protobuf response also supplies the `fields`.
+        `record` is the value to print as JSON. A protobuf response also supplies the `fields`.
         """
         if fields is None and isinstance(record, Message):
             fields = field_output.of_response(record)
@@ -123,7 +120,7 @@ class Action:
     """A command such as "member add".
 
     Attributes:
-        operands: as the usage shows them. Their number follows from [brackets] and "...".
+        operands: the usage text. Its [brackets] and "..." determine how many are allowed.
         operand_count_error: the error for a wrong number of operands, where etcdctl's text matters.
         long_running: whether ``--command-timeout`` defaults to `global_flags.LONG_TIMEOUT`.
         formats: whether the command has ``--write-out`` and ``--hex``.
@@ -157,11 +154,11 @@ def option(*names: str, text: str, **keywords: Any) -> Flag:
 
 
 def number(text: str, what: str, *, base: int = 10, signed: bool = True) -> int:
-    """Parse an operand of 64 bits. Raises BadArguments."""
+    """Parse an operand as a 64-bit integer. Raises BadArguments."""
     with contextlib.suppress(ValueError):
         lowest = -(2**63) if signed else 0
-        if lowest <= (found := int(text.encode("ascii"), base)) < lowest + 2**64:
-            return found
+        if lowest <= (value := int(text.encode("ascii"), base)) < lowest + 2**64:
+            return value
         raise BadArguments(f"{what} {text!r} is out of range")
     raise BadArguments(f"{what} must be a {'hexadecimal ' * (base == 16)}number, not {text!r}")
 
@@ -244,7 +241,7 @@ def run(
 
 @contextlib.contextmanager
 def failing_as(code: int, endpoints: str, template: str = "{}") -> Iterator[None]:
-    """Give the client's errors another exit code or text, where etcdctl does."""
+    """Re-raise client errors with the given exit code and message template, to match etcdctl."""
     try:
         yield
     except InvalidSetting:

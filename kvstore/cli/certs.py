@@ -41,12 +41,11 @@ _HOST_NAME: Final = re.compile(r"(\*\.)?[a-z0-9_]([\w-]*[a-z0-9])?(\.[a-z0-9_]([
 
 
 def main(arguments: Sequence[str]) -> int:
-    """Run ``kvstore certs`` with ``arguments``; return the exit code."""
     options = parser().parse_args(arguments)
     folder, now = Folder(options.dir), datetime.now(UTC)
-    known = folder.hosts()
-    members = _members(options.hosts or (() if known else DEFAULT_HOSTS))
-    hosts = [*dict.fromkeys([*(options.hosts or known or DEFAULT_HOSTS), *options.aliases])]
+    old_hosts = folder.hosts()
+    members = _members(options.hosts or (() if old_hosts else DEFAULT_HOSTS))
+    hosts = [*dict.fromkeys([*(options.hosts or old_hosts or DEFAULT_HOSTS), *options.aliases])]
     try:
         entries = make_certificates(
             folder, hosts, options.clients, now, years=options.years, force=options.force
@@ -82,7 +81,7 @@ Keep {AUTHORITY}.key to yourself: whoever has it can make certificates.
 
 
 def _members(hosts: Sequence[str]) -> list[str]:
-    """Return the hosts that run a member. Prefer non-loopback hosts, which peers reach."""
+    """Return the hosts that run a member, preferring those that are not loopback addresses."""
     named = [host for host in hosts if not host.startswith("*")]
     return [host for host in named if not _is_loopback(host)] or named[:1]
 
@@ -113,7 +112,7 @@ def _server_flags(folder: Folder, host: str, members: Sequence[str]) -> list[str
 def _commands(
     folder: Folder, members: Sequence[str], hosts: Sequence[str], users: Sequence[str]
 ) -> str:
-    """Return the commands that start and reach the members; only the flags if none is known."""
+    """Return the commands that start and reach the members, or just flags if there are none."""
     parts = [
         (f"On {host}:", _shell_command(_server_flags(folder, host, members), "kvstore server"))
         for host in members
@@ -131,7 +130,6 @@ def _commands(
 
 
 def _shell_command(flags: Sequence[str], command: str = "") -> str:
-    """Return a command and its flags for a shell, each flag on its own line."""
     return " \\\n    ".join([*filter(None, [command]), *map(shlex.quote, flags)])
 
 

@@ -15,21 +15,23 @@ SIGNALS: Final = (signal.SIGINT, signal.SIGTERM)
 CHECK_S: Final = 0.2
 """Time between two checks for signals while a command runs."""
 EXIT_BY_SIGNAL: Final = 128
-"""Plus the signal's number, as shells report it."""
+"""Shells report death by a signal as this number plus the signal's."""
 
 
 @contextlib.contextmanager
 def on_signals(handler: Callable[[int], None], numbers: Iterable[int] = SIGNALS) -> Iterator[None]:
-    before = {each: signal.signal(each, lambda number, _: handler(number)) for each in numbers}
+    old_handlers = {
+        each: signal.signal(each, lambda number, _: handler(number)) for each in numbers
+    }
     try:
         yield
     finally:
-        for number, old in before.items():
+        for number, old in old_handlers.items():
             signal.signal(number, old)
 
 
 def start(command: Sequence[str], variables: Mapping[str, bytes]) -> subprocess.Popen[bytes]:
-    """Start a command with further variables, and without standard input. Raises OSError."""
+    """Start a command with extra environment variables and no standard input. Raises OSError."""
     decoded = {name: decode_word(value) for name, value in variables.items()}
     return subprocess.Popen(command, stdin=subprocess.DEVNULL, env=os.environ | decoded)
 

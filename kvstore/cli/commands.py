@@ -18,7 +18,7 @@ class Command:
     """One word after ``kvstore``.
 
     Attributes:
-        module: in this package; "" for a command that `main` runs itself.
+        module: its module in this package, or "" if `main` runs the command itself.
         connects: it takes the `global_flags`, which may also come before it.
         synonyms: what other programs call it. These are suggested, not accepted.
     """
@@ -97,11 +97,10 @@ IN_ETCDCTL: Final = (
     *("help", "lease", "lock", "member", "move-leader", "put", "role", "snapshot", "txn", "user"),
     *("version", "watch", *ONLY_IN_ETCDCTL),
 )
-"""etcdctl's commands. They may be shortened, and ours must not change what a prefix means."""
+"""etcdctl's commands, the only ones that may be abbreviated, so that a prefix means the same."""
 
 
 def usage() -> str:
-    """Return the list of commands."""
     lines = ["Usage: kvstore COMMAND [options]. COMMAND --help shows the options."]
     for heading, group in GROUPS.items():
         lines += ["", f"{heading}:"]

@@ -44,8 +44,8 @@ def parser_of(name: str) -> Parser:
             flags_only.add_argument(word, action="store" if value else "store_true")
     elif command.module:
         module = command.load()
-        own = getattr(module, "ACTIONS", None)
-        return actions.parser_of(name, own, {}) if own else module.parser()
+        action_table = getattr(module, "ACTIONS", None)
+        return actions.parser_of(name, action_table, {}) if action_table else module.parser()
     return flags_only
 
 
@@ -61,13 +61,12 @@ def _enable_file_completion(parser: Parser) -> None:
 
 
 def main(arguments: Sequence[str]) -> int:
-    """Run ``kvstore completion`` with ``arguments``; return the exit code."""
-    shell, top = parser().parse_args(arguments).shell, argparse.ArgumentParser("kvstore")
-    commands = top.add_subparsers()
+    shell, root = parser().parse_args(arguments).shell, argparse.ArgumentParser("kvstore")
+    commands = root.add_subparsers()
     for name, command in COMMANDS.items():
         commands.add_parser(name, help=command.summary)
-        _enable_file_completion(own := parser_of(name))
-        own.description = command.summary
-        commands.choices[name] = own
-    print(shtab.complete(top, shell))
+        _enable_file_completion(subparser := parser_of(name))
+        subparser.description = command.summary
+        commands.choices[name] = subparser
+    print(shtab.complete(root, shell))
     return 0

@@ -9,7 +9,7 @@ import os
 import sys
 from typing import Final
 
-# gRPC prints each refused handshake. Our error message already names the cause.
+# Silence gRPC, which would log each refused handshake. Our own error already names the cause.
 os.environ.setdefault("GRPC_VERBOSITY", "NONE")
 
 import grpc
@@ -21,17 +21,13 @@ from kvstore.client.settings import Settings
 from kvstore.dashboard.monitor.silence import explain_silence
 
 MIN_KEEPALIVE_S: Final = 10
-"""As in Go's gRPC: servers close a connection that pings too often."""
+"""Minimum ping interval, as in Go's gRPC. Servers close a connection that pings too often."""
 _MAX_OPTION: Final = 2**31 - 1
 _ALWAYS_VERIFIED: Final = "gRPC for Python always verifies a server; pass its CA as --cacert"
 
 
 def settings_of(options: argparse.Namespace) -> Settings:
-    """Return a client's settings. It asks for a password if there is a user without one.
-
-    Raises:
-        InvalidSetting: a flag cannot be honoured.
-    """
+    """Return a client's settings, prompting for a missing password. Raises InvalidSetting."""
     if options.debug:
         _start_debugging(options)
     if options.discovery_srv:
@@ -40,7 +36,7 @@ def settings_of(options: argparse.Namespace) -> Settings:
         raise InvalidSetting("--auth-jwt-token is refused: the client logs in itself; use --user")
     check_transport(options, options.endpoints)
     for name in ("cacert", "cert", "key"):
-        if name in options.given and not getattr(options, name):  # perhaps an unset variable
+        if name in options.given and not getattr(options, name):  # an unset shell variable?
             sys.stderr.write(f"Warning: --{name} is empty, and so ignored\n")
     if options.insecure_skip_tls_verify and _has_tls(options, options.endpoints):
         variable = "ETCDCTL_INSECURE_SKIP_TLS_VERIFY"  # only warn: etcdctl may need the variable
@@ -109,7 +105,6 @@ def _start_debugging(options: argparse.Namespace) -> None:
 
 
 def connect(settings: Settings, endpoints: str | None = None) -> Client:
-    """Return a client with these settings, perhaps for other endpoints."""
     return Client(
         settings.endpoints if endpoints is None else endpoints,
         tls=settings.tls,

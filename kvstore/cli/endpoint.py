@@ -37,7 +37,7 @@ def _query_each(
 
     endpoints = call.endpoints(all_members=call.options.cluster)
     threads = ThreadPoolExecutor(max(len(endpoints), 1))
-    call.callback(threads.shutdown)  # after the clients have closed, which ends their calls
+    call.callback(threads.shutdown)  # runs after the clients close, which ends their calls
     return list(zip(endpoints, threads.map(attempt, map(call.client_of, endpoints)), strict=True))
 
 

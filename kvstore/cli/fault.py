@@ -142,7 +142,7 @@ def _confirm_rollback(data_dir: Path, snapshot: Path) -> None:
 
 
 def _root_password(options: argparse.Namespace) -> str:
-    """Return "" for other users: the variable may be meant for the user's program."""
+    """Return root's password, or "" for another user, who may be set for some other program."""
     user, colon, password = options.user.partition(":")
     if user != ROOT:
         return ""
@@ -170,7 +170,6 @@ def _send(options: argparse.Namespace) -> Response:
 
 
 def main(arguments: Sequence[str]) -> int:
-    """Run ``kvstore fault`` with ``arguments``; return the exit code."""
     options = parser().parse_args(arguments or ["--help"])
     try:
         response = _send(options)

@@ -23,7 +23,7 @@ _SYNTAX: Final = {
     "Target": "A name, leader or follower.",
     "Iterable[Target]": "Commas separate the members of a group: infra1,infra2 or leader,follower.",
 }
-"""Added to the help of parameters with these annotations."""
+"""Parameter annotation -> a syntax hint to append to the parameter's help."""
 
 
 def _lease(text: str) -> int:
@@ -49,17 +49,14 @@ _TYPES: Final[Mapping[str, Callable[[str], object]]] = {
 
 
 def summary(fault: Fault) -> str:
-    """Return the first line of a fault's docstring."""
     return (inspect.getdoc(fault) or "").partition("\n")[0]
 
 
 def description(fault: Fault) -> str:
-    """Return a fault's docstring up to its arguments."""
     return (inspect.getdoc(fault) or "").partition("\nArgs:\n")[0]
 
 
 def add_parameters(parser: argparse.ArgumentParser, fault: Fault) -> None:
-    """Add an argument for each parameter of a fault."""
     texts = _parameter_texts(fault)
     for parameter in _parameters(fault):
         name, annotation = parameter.name, parameter.annotation.partition(" | ")[0]
@@ -75,7 +72,7 @@ def add_parameters(parser: argparse.ArgumentParser, fault: Fault) -> None:
             "help": f"{text} {syntax}".replace("%", "%%"),
         }
         if parameter.kind is Parameter.VAR_POSITIONAL:
-            # A forgotten target must not hit all members.
+            # Require at least one target, so that forgetting it does not hit all members.
             options |= {"nargs": "+"} if "Target" in annotation else {"nargs": "*", "default": []}
         if parameter.default is Parameter.empty:
             parser.add_argument(name, **options)

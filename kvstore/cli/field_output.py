@@ -15,7 +15,6 @@ class _Unquoted(str):
 
 
 def lines(**fields: str | bytes | int) -> Iterator[str]:
-    """Yield a line for each argument."""
     for name, value in fields.items():
         if isinstance(value, bool):
             value = boolean(value)

@@ -53,17 +53,17 @@ def command_first(
     Only `names` may be shortened. It is not known yet whether a command's own flag takes a value,
     so both readings are tried: ``--rev 5 get`` and ``--prefix get``.
     """
-    found = {at: words[at] for at in islice(operand_positions(words), 1)}
+    candidates = {at: words[at] for at in islice(operand_positions(words), 1)}
     for at in islice(operand_positions(words, _may_take_value), 1):
-        found[at] = completed(words[at], names)
-    match [(at, name) for at, name in found.items() if name in names or name in exact]:
+        candidates[at] = completed(words[at], names)
+    match [(at, name) for at, name in candidates.items() if name in names or name in exact]:
         case [(at, name)]:
             return [name, *words[:at], *words[at + 1 :]]
     return None
 
 
 class FlagParser(Parser):
-    """Parses as pflag does. String defaults may come from variables, so they are validated too."""
+    """Parses like Go's pflag. It also validates string defaults, which the environment may set."""
 
     def read(self, words: Sequence[str]) -> argparse.Namespace:
         """Return the options, or exit with the help or an error.
@@ -106,7 +106,7 @@ class FlagParser(Parser):
         self.error(f"expected a command before {words[0]!r}")
 
     def _is_operand(self, word: str) -> bool:
-        """Also accept negative numbers and text with spaces, which etcdctl refuses as flags."""
+        """Unlike in etcdctl, a negative number or a dashed text with spaces is an operand too."""
         if word == "-" or not word.startswith("-") or _NEGATIVE_NUMBER.fullmatch(word):
             return True
         return " " in word and word.partition("=")[0] not in self._option_string_actions

@@ -31,7 +31,7 @@ def integer(text: str) -> int:
 
 
 def byte_count(text: str) -> int:
-    """Parse a size of etcdctl, which has no unit."""
+    """Parse a number of bytes, without a unit as in etcdctl."""
     try:
         return parse_int(text)
     except ValueSyntaxError:
@@ -91,9 +91,9 @@ FLAGS: Final[Mapping[str, GlobalFlag]] = {
     "insecure-discovery": GlobalFlag("true", "no effect without --discovery-srv", boolean),
 }
 CHANNEL_FLAGS: Final = tuple(name for name in FLAGS if name.startswith(("keepalive-", "max-")))
-"""``status`` and ``ui`` lack these, because the monitor configures its own channels."""
+"""Flags that ``status`` and ``ui`` omit, because their monitor configures its own channels."""
 LONG_TIMEOUT: Final = "10m"
-"""The ``--command-timeout`` of commands whose time grows with the database."""
+"""The default ``--command-timeout`` of commands that take longer on a larger database."""
 
 SWITCHES: Final = frozenset(
     {"-h", "--help", "--hex", "--cluster", *(f"--{n}" for n in FLAGS if FLAGS[n].kind is boolean)}

@@ -23,7 +23,6 @@ REPLAY_S: Final = 30.0
 
 
 def main(arguments: Sequence[str], environment: Mapping[str, str] = os.environ) -> int:
-    """Run ``kvstore history`` with ``arguments``; return the exit code."""
     options = parser(environment).read(arguments)
     plain = environment.get("NO_COLOR") or environment.get("TERM") == "dumb"
     options.colour = sys.stdout.isatty() and not plain
@@ -42,7 +41,7 @@ def _print_history(call: Invocation) -> None:
             history, options.limit, colour=options.colour, secrets=options.show_secrets
         )
     for line in lines:
-        # On a terminal with another encoding, bytes of UTF-8 can be control characters.
+        # Use stdout's own encoding: another terminal could read UTF-8 bytes as control codes.
         sys.stdout.buffer.write(f"{line}\n".encode(sys.stdout.encoding, "backslashreplace"))
     sys.stdout.buffer.flush()
 

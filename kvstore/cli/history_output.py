@@ -17,13 +17,11 @@ MAX_LINES: Final = 200
 """Most lines that are printed for one change."""
 _HEADING: Final = "1"
 _STYLES: Final = {"-": "31", "+": "32", "~": "33", " ": "", "note": "2"}
-"""Parameters of ANSI's "select graphic rendition", by a diff line's sign."""
+"""A diff line's sign -> its ANSI colour code."""
 
 
 @dataclass(frozen=True, slots=True)
 class Change:
-    """A put or a deletion."""
-
     revision: int
     version: int
     """1 for a creation, 0 for a deletion."""
@@ -40,7 +38,7 @@ class History:
     key: bytes
     changes: Sequence[Change]
     compact_revision: int
-    """The oldest revision that can be read; 0 if none is lost."""
+    """The oldest readable revision, or 0 if nothing has been compacted."""
 
 
 def as_json(history: History, limit: int) -> str:
@@ -77,15 +75,15 @@ def text_lines(
     for number, change in enumerate(shown):
         if number:
             yield ""
-        found = compare(history.key, change.previous, change.value, secrets=secrets)
-        by = (
-            f" by {printable(found.writer)}"
-            if found and found.writer and _is_previous_known(change)
+        diff = compare(history.key, change.previous, change.value, secrets=secrets)
+        byline = (
+            f" by {printable(diff.writer)}"
+            if diff and diff.writer and _is_previous_known(change)
             else ""
         )
-        yield styled(f"revision {change.revision}: {_what_happened(change)}{by}", _HEADING)
-        lines = list(_diff(change) if found is None else _object_diff(change, found))
-        hidden |= found is not None and found.hidden
+        yield styled(f"revision {change.revision}: {_what_happened(change)}{byline}", _HEADING)
+        lines = list(_diff(change) if diff is None else _object_diff(change, diff))
+        hidden |= diff is not None and diff.hidden
         if (cut := len(lines) - MAX_LINES) > 1:
             lines[MAX_LINES:] = [Line("note", f"{cut} more lines; -w json has the whole values")]
         for sign, text in lines:
@@ -101,12 +99,11 @@ def text_lines(
 def _what_happened(change: Change) -> str:
     if change.version <= 1:
         return "created" if change.version else "deleted"
-    known = change.previous is not None
-    return f"{'changed' if known else 'oldest value left'} (version {change.version})"
+    has_previous = change.previous is not None
+    return f"{'changed' if has_previous else 'oldest value left'} (version {change.version})"
 
 
 def _is_previous_known(change: Change) -> bool:
-    """Return whether the state before a change is known."""
     return change.previous is not None or change.version <= 1
 
 

@@ -30,7 +30,7 @@ def _parse(text: str) -> Any:
     return json.loads(
         text.encode().decode(),  # refuses bytes that were not UTF-8
         object_pairs_hook=_object,
-        # Python would round numbers, and take 1, 1.0 and true for equal.
+        # Keep numbers as text: Python would round them, and treat 1, 1.0 and true as equal.
         parse_int=Verbatim,
         parse_float=Verbatim,
         parse_constant=Verbatim,

@@ -17,7 +17,7 @@ DECODE_FLAGS: Final = (switch("--decode", text="show Kubernetes' objects as YAML
 
 
 def check_decoding(options: argparse.Namespace) -> None:
-    """Raise BadArguments if another flag would undo ``--decode``, and so reveal Secrets."""
+    """Raise BadArguments if another flag would override ``--decode``, and so reveal Secrets."""
     if options.decode and (options.hex or options.write_out in ("json", "fields")):
         raise BadArguments("--decode prints YAML, so it cannot be used with --hex, json or fields")
 
@@ -95,16 +95,16 @@ def _shows_previous(event: Any, options: argparse.Namespace) -> bool:
 
 
 def _changes(event: Any, secrets: bool) -> list[bytes]:
-    """Return the lines for a change of an object's fields; none for any other event."""
+    """Return the diff lines if the event changes a Kubernetes object's fields, or else []."""
     from kvstore.text.kube.changes import compare
 
     if event.type or not event.HasField("prev_kv"):
         return []
-    found = compare(event.kv.key, event.prev_kv.value, event.kv.value, secrets=secrets)
-    lines = [text for sign, text in found.lines if sign == "~"] if found else []
-    by = [f"by {found.writer}"] if found and found.writer else []
+    diff = compare(event.kv.key, event.prev_kv.value, event.kv.value, secrets=secrets)
+    lines = [text for sign, text in diff.lines if sign == "~"] if diff else []
+    byline = [f"by {diff.writer}"] if diff and diff.writer else []
     return (
-        [_printable(event.kv.key), *(printable(line).encode() for line in by + lines)]
+        [_printable(event.kv.key), *(printable(line).encode() for line in byline + lines)]
         if lines
         else []
     )

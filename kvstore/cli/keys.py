@@ -30,7 +30,6 @@ def put_fields(options: argparse.Namespace) -> dict[str, Any]:
 
 
 def get_fields(options: argparse.Namespace) -> dict[str, Any]:
-    """Return the fields of a read."""
     bounds: dict[str, int] = {}
     for kind in ("create", "mod"):
         least, most = (max(getattr(options, f"{end}_{kind}_rev"), 0) for end in ("min", "max"))
@@ -53,12 +52,11 @@ def get_fields(options: argparse.Namespace) -> dict[str, Any]:
 
 
 def delete_fields(options: argparse.Namespace) -> dict[str, Any]:
-    """Return the fields of a deletion."""
     return key_range(options, options.words) | {"prev_kv": options.prev_kv}
 
 
 def key_range(options: argparse.Namespace, operands: list[str]) -> dict[str, Any]:
-    """Return the fields ``key`` and ``range_end``, by one or two operands and `RANGE_FLAGS`."""
+    """Return ``key`` and ``range_end``, computed from the operands and `RANGE_FLAGS`."""
     words = [encode_word(word) for word in operands]
     if options.prefix and options.from_key:
         raise BadArguments("`--prefix` and `--from-key` cannot be set at the same time, choose one")

@@ -1,4 +1,4 @@
-"""``kvstore lease``. Its JSON has the names that Go's client gives to leases."""
+"""``kvstore lease``. Its JSON output uses the field names of etcd's Go client."""
 
 from __future__ import annotations
 
@@ -89,7 +89,7 @@ def _keep_alive(call: Invocation) -> None:
 
 
 def _renew_after_outage(call: Invocation, lease_id: int) -> rpc_pb2.LeaseKeepAliveResponse:
-    """Try until the cluster answers: a new leader resets every lease to its full TTL."""
+    """Retry without limit. The lease can outlast an outage, since a new leader resets its TTL."""
     while True:
         try:
             return call.client.renew_lease(lease_id)

@@ -53,7 +53,7 @@ from kvstore.testing.launch.environment import child_environment
 
 DEFAULT_SIZE: Final = 3
 MAX_SIZE: Final = 9
-"""More voters would not make a cluster safer in practice, only the machine slower."""
+"""Most members of a local cluster. More would only slow the machine, with no practical gain."""
 
 
 def parser() -> Parser:
@@ -107,7 +107,7 @@ def parser() -> Parser:
         action="store_true",
         help="add the proxies that kvstore fault needs for faults on links and calls (slower)",
     )
-    # Before there was --flags, this abbreviation was not ambiguous.
+    # Keep accepting --f, which abbreviated --faults before --flags made it ambiguous.
     parser.add_argument("--f", dest="faults", action="store_true", help=argparse.SUPPRESS)
     parser.add_argument(
         "--flags",
@@ -161,9 +161,9 @@ def _arguments(arguments: Sequence[str]) -> argparse.Namespace:
 
 def _make_certificates(folder: Folder, client_address: str) -> None:
     """Make the missing certificates. If they lack a host, the same authority issues them again."""
-    known = folder.hosts()
-    hosts = list(dict.fromkeys([*known, *client_hosts(client_address)]))
-    lacks_host = 0 < len(known) < len(hosts)
+    old_hosts = folder.hosts()
+    hosts = list(dict.fromkeys([*old_hosts, *client_hosts(client_address)]))
+    lacks_host = 0 < len(old_hosts) < len(hosts)
     make_certificates(folder, hosts, [ROOT], datetime.now(UTC), years=MAX_YEARS, force=lacks_host)
 
 
@@ -222,7 +222,6 @@ def _run(options: argparse.Namespace, printer: Printer, to_repair: str) -> None:
 
 
 def main(arguments: Sequence[str]) -> int:
-    """Run ``kvstore local`` with ``arguments``; return the exit code."""
     options = _arguments(arguments)
     printer = Printer(sys.stdout, len(member_name(options.size - 1)), os.environ)
     to_repair = repair_command(arguments)
@@ -230,8 +229,8 @@ def main(arguments: Sequence[str]) -> int:
         _run(options, printer, to_repair)
     except (CertsError, ControlPlaneError, LocalError, OSError) as error:
         can_repair = isinstance(error, Damaged) and not options.ephemeral
-        step = f". To go on with the newest data:\n  {to_repair}" if can_repair else ""
-        sys.stderr.write(f"kvstore local: {error}{step}\n")
+        advice = f". To go on with the newest data:\n  {to_repair}" if can_repair else ""
+        sys.stderr.write(f"kvstore local: {error}{advice}\n")
         return 1
     kept = "nothing is kept" if options.ephemeral else f"data and logs are in {options.data_dir}"
     printer.write(f"\nStopped; {kept}. The same command starts the cluster again.\n")

@@ -64,12 +64,12 @@ def _run(command: list[str], variables: dict[str, bytes], lock: Lock) -> int:
     """Run a command to its end, and return its exit code. Warn if it goes on without the lock."""
     signals: list[int] = []
     warned = False
-    # The handlers come first: a signal during the start must not release the lock.
+    # Install the handlers first, so that a signal during the start cannot release the lock.
     with child.on_signals(signals.append):
         process = child.start(command, variables)
         while True:
             while signals:
-                # Ctrl-C reaches the command by itself. A container's stop signal does not.
+                # Forward stop signals. The terminal already sends Ctrl-C to the command.
                 number = signals.pop()
                 if number == signal.SIGTERM or (os.getpid() == 1 and not os.isatty(0)):
                     process.send_signal(number)

@@ -28,7 +28,7 @@ from kvstore.system import WINDOWS, needs_posix
 from kvstore.text.spelling import did_you_mean, meant
 
 GC_OBJECTS: Final = 150_000
-"""New objects between two collections: more than startup allocates. With the default of 700,
+"""The garbage collector's threshold, set above what startup allocates. With the default of 700,
 collections take a fifth of the startup time."""
 
 EXIT_USAGE: Final = 2
@@ -58,12 +58,12 @@ def _takes_value_in_server(word: str) -> bool:
 
 
 def _command_first(words: list[str]) -> list[str]:
-    """Find the command: etcdctl's documentation writes ``--endpoints=... compact``."""
+    """Move the command to the front, since etcdctl allows ``--endpoints=... compact``."""
     if not words or words[0] in COMMANDS:
         return words
     from kvstore.cli.flag_parser import command_first, operand_positions
 
-    # Launchers made for etcd give no subcommand. But --data-dir may also precede snapshot restore.
+    # Scripts written for etcd pass only flags, so assume "server" unless a command follows them.
     as_server = ["server", *words] if _is_server_flag(words[0]) else []
     if as_server and not [*operand_positions(words, _takes_value_in_server)]:
         return as_server
@@ -120,14 +120,13 @@ def _help_or_refusal(name: str, words: list[str], environment: Mapping[str, str]
         import subprocess
 
         return subprocess.call([sys.executable, *_JEPSEN, name, "--help"])
-    # The server would take --help for the value of a flag before it.
+    # Pass the server only --help, which it could otherwise parse as a preceding flag's value.
     return _run(name, ["--help"] if name == "server" else words, environment)
 
 
 def main(
     arguments: Sequence[str] | None = None, environment: Mapping[str, str] = os.environ
 ) -> int:
-    """Run the command; return its exit code."""
     if arguments is None:  # run as a program, not called as a function
         collect_rarely()
         if WINDOWS:
@@ -150,7 +149,7 @@ def main(
         run_with_signals = signals.run_server if command == "server" else signals.run_command
         return run_with_signals(lambda: _run(command, rest, environment))
     if command == "chaos":
-        # Run as a separate program: the server must not depend on the code that breaks it.
+        # Use exec rather than import, because kvstore must not depend on jepsen.
         signals.hold()
         os.execv(sys.executable, [sys.executable, *_JEPSEN, *words])
     if command in ("version", "--version", "-version") or words == ["-v"]:

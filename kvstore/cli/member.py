@@ -92,7 +92,7 @@ def _remove(call: Invocation) -> None:
 
 
 def _move_leader(call: Invocation) -> None:
-    """Only the leader can do it. If no given endpoint leads, look among the advertised ones."""
+    """Send MoveLeader to the leader, looking among the given and then the advertised endpoints."""
     call.refuse_fields()
     target = _id(call)
     for all_members in (False, True):

@@ -23,11 +23,7 @@ _UNITS: Final = ("B", "kB", "MB", "GB", "TB", "PB", "EB")
 
 @contextmanager
 def progress_on(stream: TextIO | None, unit: str = "") -> Iterator[Progress]:
-    """Yield a function that shows progress on `stream` if that is a terminal, and else nothing.
-
-    Args:
-        unit: what is counted, such as "keys"; by default bytes.
-    """
+    """Yield a function that shows progress, in `unit` or else bytes, if `stream` is a terminal."""
     if stream is None or not stream.isatty():
         yield unreported
         return
@@ -60,7 +56,7 @@ class _Meter:
 
     def _draw(self, line: str, end: str = "") -> None:
         with suppress(OSError):  # a closed terminal must not end a backup
-            # A line that wraps cannot be overwritten.
+            # Truncate to the terminal's width, since a wrapped line cannot be overwritten.
             width = (os.get_terminal_size(self._descriptor).columns or _DEFAULT_COLUMNS) - 1
             # Record the width first, so that `erase` covers the line even after Ctrl-C.
             self._columns_used = max(self._columns_used, len(line))

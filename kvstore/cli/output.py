@@ -32,12 +32,12 @@ def write(text: str | bytes) -> None:
 
 
 def ignore_unstarted_calls() -> None:
-    """Call this after Ctrl-C, which may come between making a coroutine and starting it."""
+    """Silence "never awaited" warnings, which Ctrl-C causes just after a coroutine is created."""
     warnings.filterwarnings("ignore", "coroutine .* was never awaited", RuntimeWarning)
 
 
 def drop_unwritten() -> None:
-    """After an error, give up on output that cannot be written, or the exit would fail again."""
+    """Discard output that cannot be written, so that the flush at exit does not fail again."""
     try:
         sys.stdout.flush()
     except OSError:
@@ -45,7 +45,7 @@ def drop_unwritten() -> None:
 
 
 def as_json(record: object) -> str:
-    """Return one line. Messages have only the fields that are set, and bytes are in base64."""
+    """Return one line of JSON, without unset protobuf fields and with bytes in base64."""
     return json.dumps(record, separators=(",", ":"), default=_plain)
 
 
@@ -67,7 +67,6 @@ def as_lines(table: Table) -> str:
 
 
 def as_table(table: Table) -> str:
-    """Return a table with its frame."""
     widths = [max(map(len, column)) for column in zip(table.header, *table.rows, strict=True)]
     line = "+".join(["", *("-" * (width + 2) for width in widths), ""])
     rows = [
@@ -95,7 +94,7 @@ def _escaped(character: str) -> str:
     if character.isprintable():
         return character
     code = ord(character)
-    if code < 0x80 or 0xDC80 <= code <= 0xDCFF:  # the latter stand for bytes that are not UTF-8
+    if code < 0x80 or 0xDC80 <= code <= 0xDCFF:  # these surrogates stand for non-UTF-8 bytes
         return f"\\x{code & 0xFF:02x}"
     return f"\\u{code:04x}" if code <= 0xFFFF else f"\\U{code:08x}"
 

@@ -21,7 +21,6 @@ class Parser(argparse.ArgumentParser):
     _words: Sequence[str] = ()
 
     def parse_known_args(self, args: Iterable[str] | None = None, namespace: Any = None) -> Any:
-        """Parse as argparse does."""
         return super().parse_known_args(self._remember(args), namespace)
 
     def error(self, message: str) -> NoReturn:
@@ -48,10 +47,10 @@ class Parser(argparse.ArgumentParser):
 
     def _suggested_flags(self, words: Sequence[str]) -> Iterator[str]:
         commands = self.commands()
-        own = list(takewhile(lambda word: word != "--" and word not in commands, words))
-        command, *rest = words[len(own) :] or [""]
+        own_words = list(takewhile(lambda word: word != "--" and word not in commands, words))
+        command, *rest = words[len(own_words) :] or [""]
         subparser = commands.get(command)
-        for flag in filter(self._is_unknown_flag, (word.partition("=")[0] for word in own)):
+        for flag in filter(self._is_unknown_flag, (word.partition("=")[0] for word in own_words)):
             if similar := meant(flag, self._documented_flags()):
                 yield similar
             elif subparser and (similar := meant(flag, subparser._documented_flags())):
@@ -60,7 +59,6 @@ class Parser(argparse.ArgumentParser):
             yield from subparser._suggested_flags(rest)
 
     def commands(self) -> dict[str, Parser]:
-        """Return the subparsers by name."""
         return {
             name: parser
             for action in self._actions

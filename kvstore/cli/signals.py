@@ -19,12 +19,12 @@ from typing import Final, NoReturn
 from kvstore.system import WINDOWS
 
 CLEANUP_S: Final = 2.0
-"""Time for an interrupted command to end by itself, seconds."""
+"""How long an interrupted command may clean up before the process is forced to exit."""
 
 _REPEAT_S: Final = 0.05
 _SIGNALS: Final = frozenset((signal.SIGINT, signal.SIGTERM))
 _EXIT_BY_SIGNAL: Final = 128
-"""Plus the signal's number, as shells report it."""
+"""Shells report death by a signal as this number plus the signal's."""
 
 _Handler = Callable[[int, FrameType | None], None]
 
@@ -39,7 +39,7 @@ def _release() -> None:
 
 
 def run_server(run: Callable[[], int]) -> int:
-    """Call `run`, and exit with 0 at once on a signal: a start survives a crash at any point."""
+    """Call `run`. On a signal, exit with 0 immediately, since server startup is crash-safe."""
     if _caller_handles_signals():
         _release()
         return run()
@@ -56,8 +56,7 @@ def _exit_with_0(_number: int, _frame: FrameType | None) -> None:
 def run_command(run: Callable[[], int], cleanup_s: float | None = CLEANUP_S) -> int:
     """Call `run`, and interrupt it on SIGTERM as on Ctrl-C. After SIGTERM, die by that signal.
 
-    Args:
-        cleanup_s: time after a signal at which the process exits regardless; None for never.
+    The process exits at the latest `cleanup_s` after a signal, unless that is None.
     """
     if WINDOWS:  # Windows has only Ctrl-C, and cannot block it
         try:
@@ -98,7 +97,7 @@ def run_command(run: Callable[[], int], cleanup_s: float | None = CLEANUP_S) -> 
     except KeyboardInterrupt:
         _die(signal.SIGTERM if terminated else signal.SIGINT)
     except RuntimeError as error:
-        # Python 3.11 wraps an interrupt in this while it creates a class, as in an import.
+        # Python 3.11 wraps an interrupt during class creation, as in an import, in RuntimeError.
         if isinstance(error.__cause__, KeyboardInterrupt):
             _die(signal.SIGTERM if terminated else signal.SIGINT)
         raise
@@ -133,17 +132,16 @@ def _handling(
 ) -> Iterator[None]:
     """Install the handlers, except for a signal that the parent ignores; then unblock the signals.
 
-    Args:
-        final_action: the action for signals between the end of the context and the exit.
+    `final_action` handles signals between the end of the context and the process's exit.
     """
     was_blocked = signal.SIGTERM in signal.pthread_sigmask(signal.SIG_BLOCK, _SIGNALS)
     with ExitStack() as undo:
         for number, handler in handlers.items():
-            before = signal.getsignal(number)
-            if before is not signal.SIG_IGN:
+            old_handler = signal.getsignal(number)
+            if old_handler is not signal.SIG_IGN:
                 signal.signal(number, handler)
             if not was_blocked:  # an embedding program needs its handlers back
-                undo.callback(signal.signal, number, before)
+                undo.callback(signal.signal, number, old_handler)
             elif final_action is not None:
                 undo.callback(signal.signal, number, final_action)
         if cleanup_s is not None:
@@ -154,7 +152,7 @@ def _handling(
 
 @contextmanager
 def _deadline(exit_code: Callable[[int], int], cleanup_s: float) -> Iterator[None]:
-    """Exit from a thread after a signal, because Python runs no handler during a call into C."""
+    """Force an exit `cleanup_s` after a signal. It uses a thread, as C calls delay handlers."""
     own_handler = signal.getsignal(signal.SIGTERM)
     source, sink = os.pipe()
     ended = False
@@ -168,12 +166,12 @@ def _deadline(exit_code: Callable[[int], int], cleanup_s: float) -> Iterator[Non
                         os._exit(exit_code(received[0]))
 
     os.set_blocking(sink, False)
-    before = signal.set_wakeup_fd(sink, warn_on_full_buffer=False)
+    old_wakeup_fd = signal.set_wakeup_fd(sink, warn_on_full_buffer=False)
     with suppress(RuntimeError):  # at the thread limit, go on without a deadline
         threading.Thread(target=watch, name="signals", daemon=True).start()
     try:
         yield
     finally:
         ended = True
-        signal.set_wakeup_fd(before)
+        signal.set_wakeup_fd(old_wakeup_fd)
         os.close(sink)

@@ -45,7 +45,6 @@ def parser(environment: Mapping[str, str] = os.environ) -> FlagParser:
 
 
 def main(arguments: Sequence[str], environment: Mapping[str, str] = os.environ) -> int:
-    """Run ``kvstore status`` with ``arguments``; return the exit code."""
     options = parser(environment).read(arguments)
     try:
         settings = settings_of(options)

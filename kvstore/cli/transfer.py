@@ -18,12 +18,12 @@ from kvstore.system.console import encode_word, is_closed_pipe
 from kvstore.text.words import count
 
 _EXIT_CLOSED_PIPE: Final = 141
-"""As shells report a program whose reader has gone: 128 + SIGPIPE."""
+"""The exit code that shells report after a broken pipe: 128 + SIGPIPE."""
 
 
 def _export(call: Invocation) -> None:
     prefix, total = encode_word("".join(call.words)), 0
-    revision = max(call.options.rev, 0)  # as for get, 0 or less is the newest
+    revision = max(call.options.rev, 0)  # as with `get`, 0 or less means the newest revision
 
     def lines(progress: Callable[[str, int, int], None]) -> Iterator[bytes]:
         nonlocal revision, total

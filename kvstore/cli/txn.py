@@ -59,12 +59,12 @@ def _unquoted(word: str) -> bytes:
 
 
 def _compare(line: str) -> Compare:
-    if not (found := _COMPARE.fullmatch(line)):
+    if not (match := _COMPARE.fullmatch(line)):
         raise ValueError('expected the form mod("key") > "0", with both quotes and =, !=, < or >')
-    if found[1] not in _TARGETS:
+    if match[1] not in _TARGETS:
         raise ValueError('expected value, version, create, mod or lease, as in mod("key") > "0"')
-    (target, field), operand = _TARGETS[found[1]], _unquoted(found[4])
-    compare = Compare(key=_unquoted(found[2]), target=target, result=_RESULTS[found[3]])
+    (target, field), operand = _TARGETS[match[1]], _unquoted(match[4])
+    compare = Compare(key=_unquoted(match[2]), target=target, result=_RESULTS[match[3]])
     base = 16 if field == "lease" else 10
     value = operand if field == "value" else actions.number(decode_word(operand), field, base=base)
     setattr(compare, field, value)

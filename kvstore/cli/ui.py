@@ -47,7 +47,7 @@ def parser(environment: Mapping[str, str] = os.environ) -> FlagParser:
         metavar="DIR",
         help="data directory of a running kvstore local, to inject faults (needs --write)",
     )
-    # See `local_cluster.dashboard`.
+    # The descriptor of a listening socket that ``kvstore local`` has opened for us.
     parser.add_argument("--inherit", type=int, help=argparse.SUPPRESS)
     add_flags(parser, environment, channel=False)
     return parser
@@ -76,7 +76,7 @@ def _send_fault(name: str, arguments: list[object]) -> tuple[str, str]:
 
 
 def _enter_data_dir(data_dir: Path, settings: Settings) -> tuple[Faults, Settings]:
-    """Work in the directory: its path may be too long for a socket's address."""
+    """Change into the data directory, whose path may be too long for a Unix socket's address."""
     command = f"kvstore fault --data-dir={shell_word(str(data_dir.absolute()))}"
     if tls := settings.tls:
         files = (path and os.path.abspath(path) for path in (tls.cacert, tls.cert, tls.key))
@@ -105,7 +105,7 @@ async def _run(options: argparse.Namespace, settings: Settings) -> None:
         if not token:
             return
         loop.add_reader(sys.stdin, stop.set)  # the pipe closes when the parent ends
-    if not WINDOWS:  # there, asyncio.run cancels this task on Ctrl-C
+    if not WINDOWS:  # on Windows, asyncio.run cancels this task on Ctrl-C
         for number in stop_signals():
             loop.add_signal_handler(number, stop.set)
     async with serving(listener, token, settings, write=options.write, faults=faults):
@@ -120,7 +120,6 @@ async def _run(options: argparse.Namespace, settings: Settings) -> None:
 
 
 def main(arguments: Sequence[str], environment: Mapping[str, str] = os.environ) -> int:
-    """Run ``kvstore ui`` with ``arguments``; return the exit code."""
     options = _arguments(arguments, environment)
     try:
         asyncio.run(_run(options, settings_of(options)))

@@ -18,7 +18,7 @@ from kvstore.system.console import decode_word, encode_word
 
 
 def _simple_command(method: Callable[..., object], text: str) -> Callable[[Invocation], None]:
-    """Return a command that passes its operands to a method of the client, and to `text`."""
+    """Return a command that calls `method` with its operands and prints the template `text`."""
     return lambda call: call.show(text.format(*call.words), method(call.client, *call.words))
 
 
@@ -107,7 +107,7 @@ def _keys(key: bytes, range_end: bytes) -> str:
 
 
 def _permission_range(call: Invocation, operands: list[str]) -> dict[str, Any]:
-    if not operands[0] and any(operands[1:]):  # etcdctl drops the end, and so means only one key
+    if not operands[0] and any(operands[1:]):  # etcdctl would silently ignore the range's end
         raise BadArguments("an empty key cannot start a range: use --prefix for all keys")
     keys = key_range(call.options, operands)
     return keys | {"key": keys["key"] or FROM_KEY}

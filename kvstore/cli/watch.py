@@ -105,7 +105,7 @@ def _run(command: Sequence[str], variables: Mapping[str, bytes]) -> int:
         process = child.start(command, variables)
         while not signals and not _ends_within(process, child.CHECK_S):
             pass
-        # Ctrl-C reaches the command by itself, so it first gets a moment to end.
+        # The terminal sends Ctrl-C to the command too, so give it a moment to exit by itself.
         if signals and not _ends_within(process, child.CHECK_S):
             process.terminate()
             if not _ends_within(process, GRACE_S):

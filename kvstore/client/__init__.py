@@ -62,7 +62,7 @@ from kvstore.client.values import Entry, Event, prefix_end
 from kvstore.client.watcher import AsyncWatcher
 
 FOREVER_S: Final = float("inf")
-"""A `timeout_s` that never passes."""
+"""A `timeout_s` that never expires."""
 
 __all__ = [
     "DIAL_TIMEOUT_S",

@@ -87,7 +87,7 @@ class AsyncAdmin(AsyncKV):
         """Shrink the connected member's database file. By default, there is no time limit."""
         connection = self._connection
         send: Any = partial(connection.unary, "Maintenance/Defragment", pb.DefragmentRequest())
-        await self._send("Maintenance/Status", pb.StatusRequest())  # a silent member fails in time
+        await self._send("Maintenance/Status", pb.StatusRequest())  # detects a hung member
         response: pb.DefragmentResponse = await connection.fail_over(
             send, OTHER, timeout_s or math.inf
         )

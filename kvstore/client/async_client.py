@@ -208,7 +208,7 @@ class AsyncClient(AsyncAdmin, AsyncUsers, Resource):
         Raises:
             Unavailable: the history was not complete after `timeout_s`.
         """
-        # On an old server this watches all keys, which a namespace would prevent.
+        # On an old server, `read_history` watches all keys, so it must bypass any namespace.
         connection, whole_key = self._connection.outermost(encode(key))
         events = await read_history(connection, decode(whole_key, key), timeout_s)
         return [replace(event, key=key) for event in events] if self._outer else events
@@ -259,7 +259,7 @@ class AsyncClient(AsyncAdmin, AsyncUsers, Resource):
         await barrier.wait(self, name, parties, party, ttl, timeout_s)
 
     def queue(self, name: AnyStr, *, ttl: float = TTL_S) -> AsyncQueue[AnyStr]:
-        """Return a queue of jobs. The job of a worker that dies returns after `ttl` seconds."""
+        """Return a job queue. If a worker dies, its job is requeued after `ttl` seconds."""
         dump = partial(encode, what="payload")
         return AsyncQueue(self, name, ttl, lambda _, data: decode(data, name), dump)
 
@@ -267,7 +267,7 @@ class AsyncClient(AsyncAdmin, AsyncUsers, Resource):
     async def register(
         self, key: Data, value: Data = b"", *, ttl: float = TTL_S
     ) -> AsyncRegistration:
-        """Write a key that exists until this is closed, or until `ttl` seconds after a crash."""
+        """Keep a key until the registration is closed, or until `ttl` seconds after a crash."""
         return await AsyncRegistration(self, key, value, ttl)._start()
 
     async def status(self) -> rpc_pb2.StatusResponse:
@@ -319,7 +319,7 @@ class AsyncClient(AsyncAdmin, AsyncUsers, Resource):
 
 
 class AsyncClientJson(AsyncJson):
-    """The methods of a client whose values are JSON."""
+    """A client's `json` attribute, which encodes and decodes values as JSON."""
 
     _kv: AsyncClient
 
@@ -332,5 +332,5 @@ class AsyncClientJson(AsyncJson):
         return mirror
 
     def queue(self, name: Data, *, ttl: float = TTL_S) -> AsyncQueue[Any]:
-        """Return a queue of jobs. The job of a worker that dies returns after `ttl` seconds."""
+        """Return a job queue. If a worker dies, its job is requeued after `ttl` seconds."""
         return AsyncQueue(self._kv, name, ttl, json_values.load, json_values.dump)

@@ -58,7 +58,7 @@ def _iterating(
 
 
 def _iterate(items: AsyncGenerator[T, None]) -> Generator[T, None, None]:
-    # An event loop in this thread would adopt the generator, and close it when the loop ends.
+    # Disable the hooks, or this thread's event loop would close the generator at its shutdown.
     hooks = sys.get_asyncgen_hooks()
     sys.set_asyncgen_hooks(None, None)
     step = items.asend(None)
@@ -74,7 +74,7 @@ def _iterate(items: AsyncGenerator[T, None]) -> Generator[T, None, None]:
 
 
 def _acquire(wrap: Callable[[R], T], opening: Coroutine[Any, Any, R]) -> T:
-    """Return a resource. If the call is interrupted, revoke the leases that it obtained."""
+    """Run `opening` and wrap its result. If interrupted, revoke the leases that it obtained."""
     granted: list[AsyncLease] = []
     context = contextvars.copy_context()
     context.run(GRANTED.set, granted)
@@ -96,7 +96,7 @@ class _Resource:
     def __enter__(self) -> Self:
         try:
             run(self._async.__aenter__())
-        except RuntimeError:  # another block has entered it, and still needs it
+        except RuntimeError:  # another `with` block holds the resource, so do not release it
             raise
         except BaseException:
             self._async._abandon()
@@ -220,7 +220,7 @@ class Job(Lock, Generic[T]):
 
     Attributes:
         number: the job's position in the queue, from 0.
-        attempt: how often the job has been claimed, including cancelled claims. A job that always
+        attempt: the number of claims of this job, including cancelled claims. A job that always
             fails returns forever, so complete it yourself when this number gets too high.
     """
 
@@ -509,7 +509,7 @@ class Client(KV, _Resource):
         new client ends only its own leases and watches.
         """
         inner = copy.copy(self)
-        vars(inner).pop("call", None)  # a patched one would send the keys without the prefix
+        vars(inner).pop("call", None)  # a patched `call` would send keys without the prefix
         inner._async = self._async.namespace(prefix)
         inner._async.client = weakref.ref(inner)
         return inner

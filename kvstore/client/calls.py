@@ -1,4 +1,4 @@
-"""Adapt grpcio's blocking calls to the worker. All use of their private attributes is here."""
+"""Make grpcio's blocking calls cancellable in the worker thread, using grpcio's private API."""
 
 from __future__ import annotations
 
@@ -57,7 +57,7 @@ def read_next(call: Any) -> Any:
     """Return a stream's next response, or None at its end."""
     try:
         return next(call, None)
-    except grpc._channel._Rendezvous as error:  # it is the call itself, whose methods take a lock
+    except grpc._channel._Rendezvous as error:  # copy the error: it is the call, whose methods lock
         failure = grpc._channel._InactiveRpcError(error.with_traceback(None)._state)
     del call  # a traceback would keep its connection open
     raise failure
@@ -80,7 +80,7 @@ def _subclass_without_finalizer(kind: type) -> type:
 
 
 def shielded(call: Any, keep_worker: Callable[[], bool]) -> Any:
-    """Make a stream that the program reads itself use the worker. An interrupt cancels it."""
+    """Run the methods of a raw grpcio stream in the worker thread. An interrupt cancels it."""
     if isinstance(call, grpc._channel._Rendezvous):
         call._keep_worker, call.__class__ = keep_worker, _shielded_subclass(call.__class__)
     return call

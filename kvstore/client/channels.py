@@ -73,7 +73,7 @@ def open_channel(endpoint: str, tls: Tls | None = None, options: Options = OPTIO
 
 def dial(api: Any, target: str, credentials: Any, options: Options) -> Any:
     """Return a channel of `api`, which is ``grpc`` or ``grpc.aio``."""
-    if target.startswith("unix:"):  # the name that a certificate is checked against
+    if target.startswith("unix:"):  # a socket has no host name to check the certificate against
         options = (*options, ("grpc.default_authority", "localhost"))
     if credentials is None:
         return api.insecure_channel(target, options=options)
@@ -81,5 +81,4 @@ def dial(api: Any, target: str, credentials: Any, options: Options) -> Any:
 
 
 def uses_tls(endpoint: Endpoint, tls: Tls | None) -> bool:
-    """Return whether an endpoint is reached over TLS."""
     return bool(endpoint.secure or (tls and endpoint.secure is None))

@@ -33,14 +33,14 @@ T = TypeVar("T")
 log: Final = logging.getLogger("kvstore.client")
 
 MAX_LOGINS: Final = 4
-"""Logins per call. Each change of users or roles invalidates a JWT, so one may not be enough."""
+"""Most logins per call. One may not suffice, as each change of users or roles invalidates JWTs."""
 _CHECK: Final = "grpc.health.v1.Health/Check"
 _CHECK_REQUEST: Final = health_pb2.HealthCheckRequest()
 _NEEDS_LEADER: Final = (("hasleader", "true"),)
 
 
 class _Token:
-    """The metadata of calls with one token, or with none."""
+    """Prebuilt call metadata that carries an auth token, if there is one."""
 
     def __init__(self, runtime: Runtime, text: str = "") -> None:
         pairs = (("token", text),) if text else ()
@@ -72,7 +72,7 @@ class Connection:
         self._check_s = min(settings.dial_timeout_s or DIAL_TIMEOUT_S, MAX_ATTEMPT_S)
         self._logging_in = threading.Lock()
         self._token = None if settings.user else _Token(runtime)
-        """None while a login is due."""
+        """None if the next call must log in first."""
         self._changed = runtime.condition()
         self.closed = False
         self._closers: dict[Callable[[], None], None] = {}
@@ -81,7 +81,7 @@ class Connection:
 
     @property
     def inherited(self) -> bool:
-        """Whether this process is a forked child of the one that may use this connection."""
+        """Whether this connection was inherited through a fork, and so must not be used."""
         return self._pid != os.getpid()
 
     def in_this_process(self) -> Connection:
@@ -119,7 +119,7 @@ class Connection:
         timeout_s: float | None,
         attempt_s: float,
     ) -> T:
-        # Every call passes here, so `Retries` exists only after a failure.
+        # This is the hot path, so `Retries` is created only after a failure.
         retries, logins, extra_s = None, 0, 0.0
         timeout_s = timeout_s or self.settings.timeout_s
         limit_s = timeout_s if timeout_s < attempt_s else attempt_s
@@ -153,7 +153,7 @@ class Connection:
                 if timed_out := error.code() is grpc.StatusCode.DEADLINE_EXCEEDED:
                     attempt_s *= 1.25
                     if sent and retries.time_left() <= MIN_ATTEMPT_S:
-                        self._drop_token(token)  # a restored cluster waits for its index (AUT-13)
+                        self._drop_token(token)  # a restored cluster hangs on old tokens (AUT-13)
                 if errors.is_transient(error):
                     self._leave(dialer, member, error)
                 self._raise_if_final(error, dialer, wrote=sent and not policy.repeatable)
@@ -163,7 +163,7 @@ class Connection:
                 reached = dialer.has_responded if silent else not errors.never_sent(error)
                 refund_s = 0 if sent and retries.failures else monotonic() - began
                 if timed_out and read_s < limit_s and not self._has_alternatives:
-                    extra_s = read_s  # if the endpoint answers again, the read was only slow
+                    extra_s = read_s  # the read may just be slow, so allow it more time
                 elif sent:
                     extra_s = 0
                 pause_s = retries.failed(error, refund_s, reached=reached, secure=dialer.secure)
@@ -224,18 +224,18 @@ class Connection:
     # A `Namespace` overrides the next four methods.
 
     def require_confined(self, name: str) -> None:
-        """Raise ValueError for an RPC whose keys cannot be confined."""
+        """Raise ValueError if a namespace cannot add its prefix to this RPC's keys."""
 
     def outermost(self, key: bytes) -> tuple[Connection, bytes]:
         """Return the connection outside all namespaces, and the key with their prefixes."""
         return self, key
 
     def to_server(self, request: T) -> T:
-        """Return a request of a stream as it is sent."""
+        """Return a stream's request with any namespace prefix added."""
         return request
 
     def from_server(self, response: T) -> T:
-        """Return a response of a stream as the caller sees it."""
+        """Return a stream's response with any namespace prefix removed."""
         return response
 
     async def check(self, member: Member, timeout_s: float) -> None:
@@ -246,7 +246,7 @@ class Connection:
             if self._has_alternatives:
                 learner = error.details() == NOT_SUPPORTED_FOR_LEARNER.message
                 failed = errors.is_transient(error) and not learner
-            else:  # the request itself gets the more specific error
+            else:  # ignore other errors: the real request will get a more specific one
                 timed_out = error.code() is grpc.StatusCode.DEADLINE_EXCEEDED
                 failed = timed_out or errors.never_sent(error)
             if failed:
@@ -291,7 +291,7 @@ class Connection:
         self.require_open()
 
     def require_open(self) -> None:
-        """Raise Closed if the client is closed, or if this is a forked child's copy."""
+        """Raise Closed if the client is closed, or was inherited through a fork."""
         if self.inherited:
             raise Closed(f"this object cannot be used: {INHERITED}") from None
         if self.closed:

@@ -26,7 +26,7 @@ class TlsFiles:
         self._pem = self._rejected = [_read_pem(path) for path in paths]
         if bool(tls.cert) != bool(tls.key):  # grpcio would abort the process
             raise InvalidSetting("a client certificate needs both files: cert and key")
-        # A daemon changes its directory. A pipe can be read only once.
+        # Keep absolute paths, since a daemon may chdir. Skip pipes, which cannot be read again.
         self._paths = [os.path.abspath(p) if p and os.path.isfile(p) else "" for p in paths]
         self._credentials = grpc.ssl_channel_credentials(*self._pem)
 

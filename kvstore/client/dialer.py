@@ -26,15 +26,15 @@ from kvstore.client.settings import DIAL_TIMEOUT_S, Settings
 PAUSE_S: Final = 0.05
 """Pause after all endpoints have failed, before they are tried again."""
 FRESH_S: Final = 1.0
-"""A member that has not answered for this long is checked before it gets a request."""
+"""How long after its last response a member is used without a health check."""
 MIN_AGE_S: Final = 0.5
-"""A younger channel is not replaced, or an election would cause a storm of handshakes."""
+"""Minimum age of a channel before it is replaced, so that elections cause no handshake storm."""
 PARALLEL: Final = 5
 """Connection attempts per dial timeout, while the only endpoint does not respond."""
 CONNECTING_S: Final = 1.0
 HANDOVER_S: Final = 0.02
-"""A fork lets a new channel connect and get its first call within these times. Otherwise a series
-of forks could keep leases from being renewed."""
+"""How long a process fork waits for a new channel to connect, and then to get its first call.
+Otherwise a series of forks could keep leases from being renewed."""
 
 
 class NoResponse(Unavailable):
@@ -50,7 +50,7 @@ class Member:
         self.rpcs: Rpcs | None = Rpcs(channel)
         """None once the channel is closed."""
         self._holds: list[None] = [None]
-        """An item for each user of the channel. Unlike a counter, a list needs no lock."""
+        """The channel's reference count, kept as a list because `append` and `pop` need no lock."""
         self.opened_at, self.under_gevent = monotonic(), green.under_gevent()
         self.keep_open_until = self.opened_at + CONNECTING_S
         self.fresh_until = self.current_at = -math.inf
@@ -58,7 +58,7 @@ class Member:
         self.orders_progress: bool | None = None
         """See `watch.orders_progress`."""
         self.watches: dict[object, Callable[[], None]] = {}
-        """For the stream of each watch, a function that makes it register again."""
+        """Watch stream -> a function that interrupts it, so that the watch reconnects."""
 
     @property
     def held(self) -> bool:
@@ -107,16 +107,14 @@ class Dialer:
         *,
         parallel: bool,
     ) -> None:
-        """Args:
-        parallel: open further connections while the first is silent, and use the quickest.
-        """
+        """With `parallel`, open more connections while the first hangs, and use the fastest."""
         self.target, self.runtime, self._tls = target, runtime, tls
         self.secure, self.has_responded = tls is not None, False
         self._options = settings.channel_options()
         self._slow_s = settings.dial_timeout_s / 2 or math.inf
         attempt_s = settings.dial_timeout_s or DIAL_TIMEOUT_S
         self._gap_s = attempt_s / PARALLEL if parallel else 2 * attempt_s
-        """Time from one attempt to the next, if the first has not ended."""
+        """How long a connection attempt may stay pending before another one starts."""
         self._lock, self._changed = threading.RLock(), runtime.condition()
         self.member: Member | None = None
         """The channel for the next call."""
@@ -141,14 +139,14 @@ class Dialer:
 
     async def connect(self, check: Callable[[Member], Awaitable[None]], timeout_s: float) -> Member:
         """Hold and return a member that has passed the check. Raises grpc.RpcError."""
-        deadline, recent = monotonic() + timeout_s, monotonic() - PAUSE_S / 2
+        deadline, recent_cutoff = monotonic() + timeout_s, monotonic() - PAUSE_S / 2
         while (member := self.take()) is None:
             worker.raise_if_cancelled()
             if self._closed:
                 raise Closed("the client is closed")
             if self._pid != os.getpid():  # greenlets survive a fork
                 raise Closed(INHERITED)
-            if self._failed_at > recent:
+            if self._failed_at > recent_cutoff:
                 raise self._failure()
             if monotonic() >= deadline:
                 raise deadline_exceeded()
@@ -161,7 +159,7 @@ class Dialer:
                 await self._changed.wait_for(lambda: self._closed, POLL_S)
                 continue
             await self._changed.wait_for(
-                lambda: self.member or not self._pending or self._failed_at > recent,
+                lambda: self.member or not self._pending or self._failed_at > recent_cutoff,
                 min(deadline, self._next_at) - monotonic(),
             )
         return member
@@ -178,7 +176,7 @@ class Dialer:
             FORKS.add(member)
             if member.asynchronous:
                 FORKS.async_clients.add(self)
-            # A proxy may accept any number of connections for a member that stays silent.
+            # Back off, since a proxy may accept any number of connections for a hung member.
             self._next_at = monotonic() + self._gap_s * 2 ** max(len(self._pending) - PARALLEL, 0)
             return member
 

@@ -22,8 +22,6 @@ _ADDRESS: Final = re.compile(r"(\[[^\]]+\]|[\w.-]*)(?::([^:]*))?")
 
 @dataclass(frozen=True, slots=True)
 class Endpoint:
-    """The address of one member."""
-
     target: str
     """In gRPC's syntax: ``host:port`` or ``unix:path``."""
     secure: bool | None

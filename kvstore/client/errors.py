@@ -1,4 +1,4 @@
-"""The client's exceptions, and what an error says about the request that caused it."""
+"""The client's exceptions, and functions that classify gRPC errors."""
 
 from __future__ import annotations
 
@@ -145,14 +145,14 @@ def _texts(*statuses: etcd.Status) -> frozenset[str]:
 NEEDS_LOGIN: Final = _texts(etcd.INVALID_AUTH_TOKEN, etcd.AUTH_OLD_REVISION, etcd.USER_EMPTY) | {
     "auth: revision in header is old"  # AUTH_OLD_REVISION in early 3.5 releases
 }
-"""The request had no effect, and may succeed with a new token (AUT-20)."""
+"""Messages meaning that the request had no effect, and may succeed with a new token (AUT-20)."""
 NOT_PROPOSED: Final = _texts(
     etcd.NO_LEADER,
     etcd.RAFT_PROPOSAL_DROPPED,
     etcd.REQUEST_TOO_MANY_REQUESTS,
     etcd.NOT_SUPPORTED_FOR_LEARNER,
 )
-"""The member refused the request before it entered the log (GEN-09, 12, 15, 18)."""
+"""Messages meaning that the request was refused before it entered the log (GEN-09, 12, 15, 18)."""
 
 _NEVER_SENT: Final = (
     "failed to connect to all addresses",
@@ -209,7 +209,6 @@ _CLASSES: Final[dict[str, type[ClientError]]] = {
 
 
 def deadline_exceeded() -> Unavailable:
-    """Return the error of a call that has reached its deadline."""
     return Unavailable("Deadline Exceeded", StatusCode.DEADLINE_EXCEEDED)
 
 
@@ -238,16 +237,16 @@ def may_have_applied(error: grpc.RpcError) -> bool:
 
 def port_hint(error: grpc.RpcError) -> str:
     """Return advice if the server answered in another protocol than gRPC, or ""."""
-    signs = ("Expected SETTINGS frame", "Trying to connect an http1.x server")
-    if not any(sign in str(error.details()) for sign in signs):
+    symptoms = ("Expected SETTINGS frame", "Trying to connect an http1.x server")
+    if not any(sign in str(error.details()) for sign in symptoms):
         return ""
     return "this is not a client port; use the port of --listen-client-urls, not the peer port"
 
 
 def tls_hint(error: grpc.RpcError, secure: bool) -> str:
     """Return a likely cause if the server hung up while the client connected, or ""."""
-    signs = ("Socket closed", "Unwrap failed", "TSI_DATA_CORRUPTED")
-    if not never_sent(error) or not any(sign in error.details() for sign in signs):
+    symptoms = ("Socket closed", "Unwrap failed", "TSI_DATA_CORRUPTED")
+    if not never_sent(error) or not any(sign in error.details() for sign in symptoms):
         return ""
     return f"; the server may require {'a valid client certificate' if secure else 'TLS'}"
 

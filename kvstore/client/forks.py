@@ -30,7 +30,7 @@ BRIEF_S: Final = 0.02
 """Replaces `DRAIN_S` or `ENDING_S` where waiting is unlikely to help."""
 POLL_S: Final = 0.001
 _RESTARTS: Final = tuple(map(int, grpc.__version__.split(".")[:2])) >= (1, 56)
-"""An older grpcio can crash after it has shut down and started again, so it is kept running."""
+"""Whether grpcio can safely shut down and restart. Older ones can crash, so are kept running."""
 _ASYNC: Final = "was using AsyncClient or grpc.aio: fork before its first call or after closing it"
 _BUSY: Final = "had a gRPC call or stream under way: fork before it starts or after it ends"
 _DISABLED: Final = "had a gRPC channel open with GRPC_ENABLE_FORK_SUPPORT off: unset that variable"
@@ -45,18 +45,18 @@ class Channel(Protocol):
 
     @property
     def active(self) -> bool:
-        """Whether it is open, or a thread is still using it."""
+        """Whether the channel is open, or a thread is still using it."""
 
     @property
     def held(self) -> bool:
         """Whether a call or stream is under way."""
 
     def wind_down(self) -> None:
-        """Close it once its calls have ended. Its watches move to the next channel."""
+        """Close the channel once its calls have ended. Its watches move to the next channel."""
 
 
 class Forks:
-    """The channels of all clients in this process."""
+    """The fork hooks, which track the channels of all clients in this process."""
 
     def __init__(self) -> None:
         self._forking: set[int] = set()
@@ -103,9 +103,9 @@ class Forks:
                 f" {self._parents_obstacle}, or use multiprocessing's start method 'spawn'"
             )
         if not self._spare:
-            # Under gevent, a channel that outlasts a fork makes the child hang when it exits.
-            lasting = not _RESTARTS and green.under_gevent()
-            self._spare.append(grpc.server(None) if lasting else grpc.insecure_channel("unix:-"))
+            # Under gevent, a channel kept across a fork hangs the child at exit, so use a server.
+            use_server = not _RESTARTS and green.under_gevent()
+            self._spare.append(grpc.server(None) if use_server else grpc.insecure_channel("unix:-"))
             _register_after_grpcio()
 
     def before(self) -> None:
@@ -168,8 +168,8 @@ class Forks:
         green.wait_for_helper()
         if _pollers() and not self._used_elsewhere:
             gc.collect()  # grpc.aio's poller runs until the last of its objects is freed
-        in_vain = self._used_elsewhere or not _RESTARTS
-        deadline = time.monotonic() + (BRIEF_S if in_vain else ENDING_S)
+        stays_running = self._used_elsewhere or not _RESTARTS
+        deadline = time.monotonic() + (BRIEF_S if stays_running else ENDING_S)
         while (running := bool(_pollers()) or _core_is_running()) and time.monotonic() < deadline:
             time.sleep(POLL_S)
         self._used_elsewhere = running
@@ -189,7 +189,7 @@ def _pollers() -> list[str]:
 
 @functools.cache
 def _register_after_grpcio() -> None:
-    """Register again: the last hook runs first, and grpcio's own would freeze the calls."""
+    """Register our fork hook again, so that it runs before grpcio's, which freezes all calls."""
     _register()
 
 

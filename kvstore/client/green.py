@@ -14,10 +14,10 @@ from time import monotonic
 from typing import Any, Final, Protocol
 
 POOL_THREADS: Final = 1024
-"""Each busy channel takes a thread from gevent's pool, which by default has only ten."""
+"""Minimum size of gevent's thread pool. Each busy channel needs a thread; the default is ten."""
 POLL_S: Final = 0.005
 BLOCK_S: Final = 0.005
-"""Most calls end within this time, and polling would slow them down."""
+"""How long to block on a lock before polling it. Most calls end sooner, and polling is slower."""
 STARTING_S: Final = 1.0
 """Longest wait for a thread to start."""
 _NAME: Final = "kvstore.client"
@@ -30,24 +30,22 @@ class Joinable(Protocol):
 
 
 def under_gevent() -> bool:
-    """Return whether gevent has replaced threads with greenlets."""
     monkey = sys.modules.get("gevent.monkey")
     return monkey is not None and bool(monkey.is_module_patched("threading"))
 
 
 def under_eventlet() -> bool:
-    """Return whether eventlet has replaced threads with greenlets."""
     patcher = sys.modules.get("eventlet.patcher")
     return patcher is not None and bool(patcher.is_monkey_patched("thread"))
 
 
 def in_greenlet() -> bool:
-    """Return whether gevent has replaced threads, and this is not a real one, as in its pool."""
+    """Return whether gevent has patched threads and the caller is in the main OS thread."""
     return under_gevent() and bool(sys.modules["gevent"].get_hub().main_hub)
 
 
 def blocks_greenlets() -> bool:
-    """Return whether a thread's wait would stop others, as after ``patch_all(thread=False)``."""
+    """Return whether blocking here would stall greenlets, as after ``patch_all(thread=False)``."""
     monkey = sys.modules.get("gevent.monkey")
     if monkey is None or under_gevent() or not monkey.is_module_patched("socket"):
         return False
@@ -55,7 +53,7 @@ def blocks_greenlets() -> bool:
 
 
 def interruptible() -> bool:
-    """Return whether signal handlers run in this thread, and a real thread can work for it."""
+    """Return whether signal handlers run in this thread, and it can delegate to a real thread."""
     if threading.get_ident() != threading.main_thread().ident:
         return False
     return not (under_gevent() or under_eventlet() or sys.is_finalizing())
@@ -65,17 +63,17 @@ def acquire(lock: threading.Lock, timeout_s: float) -> bool:
     """Acquire a lock of real threads. During a long wait, other greenlets keep running."""
     if not blocks_greenlets():
         return lock.acquire(timeout=timeout_s)
-    # The hub handles signals, so a longer wait does no harm, and it blocks less often.
+    # Ignore `timeout_s`: gevent's hub handles signals while we poll, and each retry would block.
     return lock.acquire(timeout=BLOCK_S) or poll(lambda: lock.acquire(blocking=False), 1)
 
 
 def new_queue() -> queue.SimpleQueue[Any]:
-    """Return a queue for `spawn`'s kind of thread. gevent may have patched only the queue."""
+    """Return a queue that suits `spawn`, even if gevent has patched queues but not threads."""
     monkey = sys.modules.get("gevent.monkey")
     if monkey is None or under_gevent():
         return queue.SimpleQueue()
-    made: queue.SimpleQueue[Any] = monkey.get_original("queue", "SimpleQueue")()
-    return made
+    unpatched: queue.SimpleQueue[Any] = monkey.get_original("queue", "SimpleQueue")()
+    return unpatched
 
 
 def poll(predicate: Callable[[], object], timeout_s: float | None) -> bool:
@@ -117,7 +115,7 @@ def spawn(function: Callable[[], None], name: str = _NAME) -> None:
 
 
 def _spawn_indirectly(function: Callable[[], None], name: str) -> None:
-    """Leave `Thread.start` to a bare thread, because it takes a lock that all new threads need."""
+    """Call `Thread.start` from a raw thread: an interrupt here could leave its global lock held."""
     started = threading.Lock()
     started.acquire()
 
@@ -141,12 +139,11 @@ def _spawn_indirectly(function: Callable[[], None], name: str) -> None:
 
 
 def is_out_of_threads(error: BaseException) -> bool:
-    """Tell a failure of `spawn`, as in Python 3.12's atexit, from a signal handler's error."""
+    """Return whether the error means that no thread can start, as in Python 3.12's atexit."""
     return isinstance(error, RuntimeError) and "new thread" in str(error)
 
 
 def current() -> Joinable:
-    """Return the thread or greenlet that is running."""
     return sys.modules["gevent"].getcurrent() if under_gevent() else threading.current_thread()
 
 

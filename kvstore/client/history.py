@@ -1,4 +1,4 @@
-"""The history of a key, which etcd offers only as a watch that never says when it has caught up."""
+"""Read a key's history by replaying a watch, which does not itself say when it has caught up."""
 
 from __future__ import annotations
 
@@ -15,9 +15,9 @@ from kvstore.client.watch import Watch, checked, orders_progress
 from kvstore.pb import kv_pb2
 
 PROGRESS_S: Final = 0.02
-"""Time until the first request for progress."""
+"""How long a replay's watch is idle before it first requests a progress notification."""
 REPLAY_OPTIONS: Final = (("grpc.http2.bdp_probe", 0), ("grpc.http2.lookahead_bytes", 1 << 20))
-"""A fixed window. Otherwise gRPC buffers the events that the reader cannot keep up with."""
+"""A fixed flow-control window, so that gRPC does not buffer ever more events for a slow reader."""
 
 
 async def read_history(
@@ -26,15 +26,15 @@ async def read_history(
     """Return the key's value at the last compaction, if it had one, and every later change."""
     kv, oldest = AsyncKV(connection), 1
     while True:
-        now = await kv.get(key)
-        last = now.kvs[0].mod_revision if now.kvs else now.header.revision
+        latest = await kv.get(key)
+        last = latest.kvs[0].mod_revision if latest.kvs else latest.header.revision
         if last <= oldest:
-            return [event_of(kv_pb2.Event(kv=current), key) for current in now.kvs]
+            return [event_of(kv_pb2.Event(kv=current), key) for current in latest.kvs]
         # A missing key has no known last event. Without progress reports, watch all keys instead.
-        narrow = bool(now.kvs) or await connection.fail_over(
+        key_only = bool(latest.kvs) or await connection.fail_over(
             partial(orders_progress, connection), LOCAL_READ
         )
-        keys = with_range(key if narrow else b"", not narrow, {})
+        keys = with_range(key if key_only else b"", not key_only, {})
         watch = Watch(connection, PROGRESS_S, start_revision=oldest + 1, **keys)
         try:
             events = await _replay(connection, watch, encode(key), last, timeout_s)
@@ -76,7 +76,7 @@ async def replay(
         return
     if await connection.fail_over(partial(orders_progress, connection), LOCAL_READ):
         fields = with_range(key, prefix, fields)
-    else:  # only an event shows that such a server has reached `until`
+    else:  # without reliable progress notifications, only an event shows that `until` is reached
         fields = with_range(b"", True, fields | {"filters": None})
     watch = Watch(connection, PROGRESS_S, start_revision=after + 1, **fields)
     try:

@@ -1,4 +1,4 @@
-"""Values as JSON."""
+"""Encode and decode stored values as JSON."""
 
 from __future__ import annotations
 
@@ -27,7 +27,7 @@ def load(key: Data, value: Data) -> Any:
 
 
 class AsyncJson:
-    """The methods of a client or lock whose values are JSON."""
+    """The `json` attribute of a client or lock, which encodes and decodes values as JSON."""
 
     def __init__(self, kv: AsyncKV) -> None:
         self._kv = kv

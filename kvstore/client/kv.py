@@ -33,7 +33,7 @@ T = TypeVar("T")
 FIRST_PAGE_KEYS: Final = 64
 MAX_PAGE_KEYS: Final = 10_000
 PAGE_BYTES: Final = 4 << 20
-"""Pages grow towards this size, because the server counts all remaining keys for each page."""
+"""Target size of a page. It is large because the server counts all remaining keys for each page."""
 FIRST_BACKOFF_S: Final = 0.002
 MAX_BACKOFF_S: Final = 0.1
 _JITTER: Final = random.SystemRandom()
@@ -61,7 +61,7 @@ class AsyncKV:
         return connection.fail_over(attempt, policy_of(name, request))
 
     def _unary(self, name: str, request: Any, _: type[T]) -> Awaitable[T]:
-        """Like `_send`, with the type of the response."""
+        """Like `_send`. The last argument only tells the type checker the response's type."""
         return self._send(name, request)
 
     async def put(
@@ -268,6 +268,6 @@ class Pages:
         self.revision, self.more = self.revision or page.header.revision, page.more
         if page.more:
             self._key = page.kvs[-1].key + b"\0"
-            fitting = 1 + len(page.kvs) * PAGE_BYTES // page.ByteSize()
-            self._limit = self._page_size or min(fitting, 4 * self._limit, MAX_PAGE_KEYS)
+            keys_that_fit = 1 + len(page.kvs) * PAGE_BYTES // page.ByteSize()
+            self._limit = self._page_size or min(keys_that_fit, 4 * self._limit, MAX_PAGE_KEYS)
         return page

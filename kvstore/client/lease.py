@@ -41,11 +41,12 @@ TRUSTED: Final = 0.9
 """Share of the TTL that the client relies on. The rest covers clock drift and time to react."""
 RENEW_AFTER: Final = 1 / 4
 ATTEMPT: Final = 1 / 10
-"""Fractions of the TTL, small enough to allow for an election and for trying several members."""
+"""The renewal interval and each attempt's timeout, as fractions of the TTL. Both are small enough
+to allow for an election and for trying several members."""
 WAKE_S: Final = 1.0
 """Waiters check the deadline this often, because timers stand still while a machine sleeps."""
 GRANTED: Final[ContextVar[list[AsyncLease]]] = ContextVar("granted")
-"""The renewed leases that the current call of a `Client` has obtained."""
+"""The self-renewing leases granted during the current `Client` call, to revoke on an interrupt."""
 _RENEW: Final = "Lease/LeaseKeepAlive"
 
 
@@ -68,7 +69,7 @@ class AsyncLoss:
         self._deadline = deadline
         self._changed = connection.runtime.condition()
         self._reasons: list[str] = []
-        """Only the first counts. A list needs no lock, on which a signal handler could hang."""
+        """The first reason wins. A list needs no lock, which could deadlock a signal handler."""
         self._renewer: Connection | None = None
         """The connection that renews the lease. A forked child does not renew it."""
 
@@ -187,8 +188,8 @@ class Leases:
         connection, request = self.connection, rpc_pb2.LeaseGrantRequest(TTL=math.ceil(ttl))
         sent_at, granted = await self._timed(partial(connection.unary, "Lease/LeaseGrant", request))
         if uptime() > sent_at + RENEW_AFTER * granted.TTL:  # a slow grant, as in an election
-            again = rpc_pb2.LeaseKeepAliveRequest(ID=granted.ID)
-            attempt = partial(first_response, connection, _RENEW, again)
+            keep_alive = rpc_pb2.LeaseKeepAliveRequest(ID=granted.ID)
+            attempt = partial(first_response, connection, _RENEW, keep_alive)
             sent_at, renewal = await self._timed(attempt)
             sent_at = sent_at if renewal.TTL > 0 else -math.inf
         lease = AsyncLease(self, granted.ID, granted.TTL, sent_at)
@@ -226,7 +227,7 @@ class Leases:
                     stream.send(request)
                 response = await stream.start(timeout_s, time_out, timeout_s)
                 while response is not None:
-                    # etcd's proxy may reorder the responses.
+                    # etcd's grpc-proxy may reorder the responses, so match them by ID.
                     if lease := next((x for x in pending if x.id == response.ID), None):
                         pending.remove(lease)
                         lease.lost._renewed(sent_at, response.TTL)
@@ -296,7 +297,7 @@ class Leases:
         with self._lock:
             self._closed = True
             held = [x for group in self._renewing.values() for x in group if not x.lost]
-            self._revoking.update(dict.fromkeys(held))  # a second `close` may overtake this one
+            self._revoking.update(dict.fromkeys(held))  # so a concurrent `close` revokes them too
         for lease in held:
             lease.lost._set("the client was closed")
         with contextlib.suppress(ClientError):

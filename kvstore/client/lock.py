@@ -35,7 +35,7 @@ from kvstore.client.watcher import wait_for_event
 from kvstore.pb import kv_pb2, rpc_pb2
 
 UNWATCHED_S: Final = 0.1
-"""A holder starts watching its own key after this time, so a brief hold costs no watch."""
+"""Delay before a holder starts watching its own key, so that a brief hold needs no watch."""
 _OPERATIONS: Final = {"KV/Put": "put", "KV/DeleteRange": "delete_range", "KV/Txn": "txn"}
 
 
@@ -53,14 +53,14 @@ async def find_contender(
 
     Every key under the name counts, as in etcd: a leader may move its key to another lease or none.
     """
-    found = await AsyncKV(connection).get(
+    response = await AsyncKV(connection).get(
         encode(name) + b"/", prefix=True, sort_target="CREATE", sort_order=order, limit=1, **fields
     )
-    return found.kvs[0] if found.kvs else None, found.header.revision
+    return response.kvs[0] if response.kvs else None, response.header.revision
 
 
 class AsyncLock(AsyncKV, Resource):
-    """A lock that is held. Writes through it are applied only while it is, or raise LockLost."""
+    """A held lock. Writes through it are fenced: once the lock is lost, they raise LockLost."""
 
     def __init__(self, connection: Connection, name: Data, lease: AsyncLease) -> None:
         super().__init__(connection)
@@ -143,7 +143,7 @@ class AsyncLock(AsyncKV, Resource):
                     undo.push_async_callback(lock.release)
                     if await lock._wait_in_line(value, deadline):
                         connection.runtime.spawn(lock._watch_own_key())
-                        undo.pop_all()  # last: Ctrl-C may come while a thread starts
+                        undo.pop_all()  # only now, since Ctrl-C may interrupt `spawn`
                         return lock
             except (Unavailable, OutcomeUnknown, LeaseLost):
                 if lock is None:  # it never reached the cluster: the endpoints may be wrong
@@ -180,10 +180,10 @@ class AsyncLock(AsyncKV, Resource):
 
     async def _check_own_key(self) -> int:
         """Set `lost` if the key is gone. Return the revision of the read."""
-        found = await self.get(self.key)
-        if not found.kvs or found.kvs[0].create_revision != self.revision:
+        response = await self.get(self.key)
+        if not response.kvs or response.kvs[0].create_revision != self.revision:
             self.lost._set("its key was deleted")
-        return found.header.revision
+        return response.header.revision
 
     async def _wait_for_deletion(self, key: bytes, revision: int, deadline: float) -> None:
         """Return when the key may be gone, when the lease is lost, or at the deadline."""

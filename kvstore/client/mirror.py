@@ -28,7 +28,7 @@ class MirrorBase(Mapping[AnyStr, AnyStr]):
 
     @property
     def revision(self) -> int:
-        """The contents equal the cluster's at this revision."""
+        """The cluster revision that the contents reflect."""
         return self._own().revision
 
     @property

@@ -15,7 +15,7 @@ from kvstore.client.values import prefix_end
 
 _WITH_KEYS: Final = ("KV/Range", "KV/Put", "KV/DeleteRange", "KV/Txn", "Lease/LeaseTimeToLive")
 _UNCONFINED: Final = ("v3lockpb.", "v3electionpb.", "Watch/", "KV/RangeStream")
-"""RPCs with keys, for which the client has methods of its own."""
+"""RPCs that a namespace's `call` refuses, because it cannot add the prefix to their keys."""
 
 
 class Namespace(Connection):
@@ -36,9 +36,9 @@ class Namespace(Connection):
     def in_this_process(self) -> Connection:
         if (outer := self._outer.in_this_process()) is self._outer:
             return self
-        own = self._for_children.setdefault(outer, Namespace(outer, self._prefix))
-        own._closed |= self._closed
-        return own
+        namespace = self._for_children.setdefault(outer, Namespace(outer, self._prefix))
+        namespace._closed |= self._closed
+        return namespace
 
     async def fail_over(self, *args: Any, **kwargs: Any) -> Any:
         self.require_open()
@@ -79,7 +79,7 @@ class Namespace(Connection):
             if end:
                 part.range_end = prefix_end(self._prefix) if end == b"\0" else self._prefix + end
             if part.key or end or part.DESCRIPTOR.name == "WatchCreateRequest":
-                part.key = self._prefix + (part.key or b"\0")  # or else the server refuses it
+                part.key = self._prefix + (part.key or b"\0")  # other empty keys must stay invalid
         return request
 
     def _stripped(self, response: Any) -> Any:
@@ -106,7 +106,7 @@ class Namespace(Connection):
 
 
 def _with_keys(message: Any) -> Iterator[Any]:
-    """Yield the message and those within it, if they have a key."""
+    """Yield each message that has a `key` field, searching nested messages too."""
     if "key" in message.DESCRIPTOR.fields_by_name:
         yield message
         return

@@ -13,9 +13,9 @@ class Policy:
     """How a request fails over."""
 
     repeatable: bool
-    """It may be sent again after an unknown outcome."""
+    """Whether the request may be sent again after an unknown outcome."""
     needs_leader: bool
-    """A member without a leader refuses it at once instead of holding it (GEN-12)."""
+    """Whether a leaderless member should refuse the request instead of waiting (GEN-12)."""
 
 
 READ: Final = Policy(repeatable=True, needs_leader=True)

@@ -28,7 +28,7 @@ class Replica(Generic[AnyStr]):
         self.values: dict[AnyStr, AnyStr] = {}
         self._lock, self._changed = threading.RLock(), connection.runtime.condition()
         self._sequence = 0
-        """Rises before and after each change of `values`, so it is odd during one."""
+        """A seqlock counter: incremented before and after each change, so odd during one."""
         self.watch = Watch(connection)
         self.error: Exception | None = None
         self._started = self.closed = False
@@ -38,9 +38,9 @@ class Replica(Generic[AnyStr]):
     async def in_this_process(self) -> Replica[AnyStr]:
         """Return the replica that replaces this one in a forked child. Raises ClientError."""
         connection = self.connection.in_this_process()
-        own = self._in_children.setdefault(connection, Replica(connection, self._prefix))
-        await connection.runtime.shield(own._start_once)
-        return own
+        replica = self._in_children.setdefault(connection, Replica(connection, self._prefix))
+        await connection.runtime.shield(replica._start_once)
+        return replica
 
     async def _start_once(self) -> None:
         with self._lock:

@@ -1,4 +1,4 @@
-"""The base of leases, locks, watchers and mirrors, which start at once and end with their block."""
+"""Support for ``async with`` on leases, locks, watchers and mirrors."""
 
 from __future__ import annotations
 

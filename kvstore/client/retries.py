@@ -13,7 +13,7 @@ from kvstore.client.errors import Unavailable, Unreachable, port_hint, tls_hint
 
 MAX_PAUSE_S: Final = 0.5
 MIN_ATTEMPT_S: Final = 0.5
-"""A write that is sent with less time left would needlessly end with an unknown outcome."""
+"""Minimum timeout of an attempt. With less, a write could needlessly have an unknown outcome."""
 MAX_ATTEMPT_S: Final = 1e8
 """Stands for no limit, because grpcio treats an infinite timeout as already expired."""
 

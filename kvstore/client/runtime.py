@@ -25,8 +25,8 @@ T = TypeVar("T")
 Metadata = Iterable[tuple[str, str]]
 
 CLOSING_S: Final = 0.01
-"""grpc.aio finishes cancelled calls later, offers no way to wait for that, and logs an error if
-their loop has ended by then."""
+"""How long `close` sleeps so that grpc.aio can finish its cancelled calls. It offers no way to wait
+for them, and logs an error if their loop has ended by then."""
 
 
 class Condition(Protocol):
@@ -40,10 +40,10 @@ class Condition(Protocol):
 
 
 class Runtime(Protocol):
-    """Calls, background tasks and waiting."""
+    """How the client makes RPCs, runs background tasks and waits."""
 
     api: Any
-    """The module that makes channels."""
+    """Either `grpc` or `grpc.aio`."""
 
     def metadata(self, *pairs: tuple[str, str]) -> Metadata:
         """Return metadata in the form that grpcio need not convert for each call."""
@@ -55,10 +55,10 @@ class Runtime(Protocol):
         """Get ready to open a channel. Raises RuntimeError where grpcio cannot work."""
 
     def shield(self, function: Callable[..., Coroutine[Any, Any, T]], *args: Any) -> Awaitable[T]:
-        """Call a function where no signal handler runs. All use of grpcio or a lock needs this."""
+        """Call a function out of reach of signal handlers, as any use of grpcio or a lock must."""
 
     def call(self, function: Callable[[], None]) -> None:
-        """Call a function from any thread: at once if that is safe, else in the right thread."""
+        """Call a function immediately if this thread may, or else schedule it in the right one."""
 
     def condition(self) -> Condition: ...
 
@@ -66,7 +66,7 @@ class Runtime(Protocol):
         """Run a task in the background. It must end once the client is closed."""
 
     def start(self, task: Coroutine[Any, Any, None]) -> None:
-        """Like `spawn`, for a short task. If no thread can be started, it is run at once."""
+        """Like `spawn`, for a short task, which runs inline if no thread can be started."""
 
     def requests(self) -> tuple[Callable[[Any], None], Any]:
         """Return a function that sends a request (None ends), and the iterator for grpcio."""
@@ -173,7 +173,7 @@ class Threads:
             channel.close()
             then()
 
-        self.start(close())  # it waits for grpcio's thread, which may be the caller
+        self.start(close())  # closing waits for grpcio's thread, which may be this one
 
     def spawn(self, task: Coroutine[Any, Any, None]) -> None:
         def main() -> None:
@@ -205,7 +205,7 @@ class Threads:
         for channel in channels:
             channel.close()
         for thread in self._threads.copy() - {green.current()}:
-            thread.join(worker.ENDING_S)  # it may need a lock of the program, such as logging's
+            thread.join(worker.ENDING_S)  # bounded: it may need a lock that our caller holds
         worker.stop()
 
 

@@ -19,15 +19,13 @@ UNSET: Final[Any] = ...
 """Marks an argument that was not given."""
 
 _KEEPALIVE: Final = (("grpc.keepalive_time_ms", 30_000), ("grpc.http2.max_pings_without_data", 0))
-"""Replaces a connection that the network has dropped without a reset."""
+"""Keepalive pings, which detect a connection that the network has dropped without a reset."""
 _SHUFFLE: Final = '{"loadBalancingConfig": [{"pick_first": {"shuffleAddressList": true}}]}'
 """Without shuffling, each new channel picks the first address of a name, even a cut-off one."""
 
 
 @dataclass(frozen=True, slots=True)
 class Settings:
-    """The arguments of a client."""
-
     endpoints: str | Sequence[str]
     tls: Tls | None = None
     user: str = ""

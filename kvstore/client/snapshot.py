@@ -20,7 +20,7 @@ IDLE_S: Final = 1.0
 
 
 async def read_snapshot(connection: Connection) -> AsyncGenerator[rpc_pb2.SnapshotResponse, None]:
-    """Yield the parts. A large store takes long to prepare, so only a silent member times out."""
+    """Yield a snapshot's chunks. Preparing one can be slow, so only a hung member times out."""
 
     async def check(stream: Stream, _: int) -> None:
         await connection.check(stream.member, min(connection.settings.timeout_s, MAX_ATTEMPT_S))

@@ -21,7 +21,7 @@ from kvstore.client.runtime import Metadata
 
 
 class Stream:
-    """One call, made and started in an attempt of `fail_over`. Its methods raise grpc.RpcError."""
+    """A streaming call, created within one `fail_over` attempt. Its methods raise grpc.RpcError."""
 
     def __init__(
         self, connection: Connection, name: str, request: Any, member: Member, metadata: Metadata
@@ -111,7 +111,6 @@ class Stream:
         self.close()
 
     def close(self) -> None:
-        """Cancel the call."""
         if self._connection.inherited:  # the parent is still using it
             return
         if sys.is_finalizing():  # see `without_finalizer`
@@ -160,7 +159,6 @@ class Stream:
 
 
 async def time_out(*_: object) -> None:
-    """Fail as a call does at its deadline."""
     raise deadline_exceeded()
 
 

@@ -29,7 +29,7 @@ from kvstore.pb.rpc_pb2 import Compare, RequestOp
 if TYPE_CHECKING:
     from typing_extensions import TypeVar
 
-    # With a default, annotations need not name it.
+    # The default lets annotations omit the type parameter.
     R = TypeVar("R", covariant=True, default=Any)
 else:
     from typing import TypeVar
@@ -122,7 +122,7 @@ def put_request(
 
 
 class Operation(ABC, Generic[R]):
-    """A part of a transaction, with the type of its result."""
+    """An operation in a transaction. `R` is the type of its result."""
 
     request: RequestOp
 

@@ -68,7 +68,7 @@ def encode(data: Data, what: str = "key") -> bytes:
 
 
 def decode(data: bytes, like: AnyStr) -> AnyStr:
-    """Return bytes in the type of `like`."""
+    """Decode `data` if `like` is a str, and otherwise return it unchanged."""
     if isinstance(like, str):
         return data.decode("utf-8", "surrogateescape")
     return data
@@ -87,7 +87,7 @@ def event_of(event: kv_pb2.Event, like: AnyStr, last_in_revision: bool = True) -
 
 
 def with_revision_ends(events: Sequence[kv_pb2.Event]) -> list[tuple[kv_pb2.Event, bool]]:
-    """Pair each event of whole revisions with whether it is the last of its revision."""
+    """Pair each event with whether it is the last of its revision. Pass only whole revisions."""
     revisions = [*(event.kv.mod_revision for event in events), 0]
     return [(event, revisions[i] != revisions[i + 1]) for i, event in enumerate(events)]
 

@@ -32,13 +32,13 @@ from kvstore.client.stream import Stream
 from kvstore.pb import rpc_pb2
 
 IDLE_S: Final = 1.0
-"""A member is checked after one or two such periods of silence."""
+"""Interval of a watch's idle timer. After a whole interval of silence, the member is checked."""
 CHECK_S: Final = 2.0
-"""Time allowed for the check."""
+"""Timeout of the linearizable read that checks an idle watch's member."""
 RESUME_S: Final = 60.0
-"""Time after which the search for a member starts over with short attempts."""
+"""How long a watch tries to reconnect before its growing per-attempt timeout is reset."""
 CATCH_UP_S: Final = 0.3
-"""Time for missed events to arrive: etcd looks for them every 0.1 s."""
+"""Time allowed for missed events to arrive after a reconnect. etcd sends them every 0.1 s."""
 ORDERED_PROGRESS_SINCE: Final = (3, 5, 13)
 _PROGRESS: Final = rpc_pb2.WatchRequest(progress_request=rpc_pb2.WatchProgressRequest())
 
@@ -46,23 +46,23 @@ _PROGRESS: Final = rpc_pb2.WatchRequest(progress_request=rpc_pb2.WatchProgressRe
 async def orders_progress(
     connection: Connection, member: Member, metadata: Metadata, timeout_s: float
 ) -> bool:
-    """Return whether a member sends requested progress only after all earlier events (WCH-32)."""
-    known = member.orders_progress
-    if known is None:
+    """Return whether a member answers a progress request only after earlier events (WCH-32)."""
+    ordered = member.orders_progress
+    if ordered is None:
         get_status = partial(connection.unary, "Maintenance/Status", rpc_pb2.StatusRequest())
         try:
             version = (await get_status(member, metadata, timeout_s)).version
-            known = tuple(map(int, re.findall(r"\d+", version))) >= ORDERED_PROGRESS_SINCE
+            ordered = tuple(map(int, re.findall(r"\d+", version))) >= ORDERED_PROGRESS_SINCE
         except grpc.RpcError as error:
             if is_transient(error):
                 raise
-            known = error.code() is not grpc.StatusCode.UNIMPLEMENTED  # only new servers need auth
-        member.orders_progress = known
-    return known
+            ordered = error.code() is not grpc.StatusCode.UNIMPLEMENTED  # only new ones need auth
+        member.orders_progress = ordered
+    return ordered
 
 
 class Watch:
-    """The responses of one watcher. One task reads them; any may close it."""
+    """The responses of one watch. One task reads them, but any task may close the watch."""
 
     def __init__(self, connection: Connection, idle_s: float = IDLE_S, **fields: Any) -> None:
         self._connection, self._idle_s = connection, idle_s
@@ -75,7 +75,7 @@ class Watch:
 
     @property
     def revision(self) -> int:
-        """All events up to this revision have been read."""
+        """The revision up to which all events have been read."""
         return self._create.start_revision - 1
 
     @property
@@ -124,14 +124,14 @@ class Watch:
                 return
             if error.code() is grpc.StatusCode.RESOURCE_EXHAUSTED and "larger" in error.details():
                 raise refusal(error) from error
-            # For any other cause, registering again shows whether it is final.
+            # Reconnect after any other error. If it is permanent, registering will raise it.
             log.info("a watch leaves %s: %s", stream.member.target, error.details())
             self._connection.leave(stream.member, error)
             await self._connection.sleep(PAUSE_S)
             return
         self._fragments.append(self._connection.from_server(response))
         if not response.fragment and not response.canceled:
-            events = response.events  # while catching up, the header is ahead of them (WCH-24)
+            events = response.events  # the header's revision can be ahead of the events (WCH-24)
             seen = events[-1].kv.mod_revision if events else response.header.revision
             self._create.start_revision = max(self._create.start_revision, seen + 1)
             self._newest_revision = max(self._newest_revision, seen)
@@ -146,7 +146,7 @@ class Watch:
         created: rpc_pb2.WatchResponse = await stream.start(timeout_s, self._check, self._idle_s)
         if created.canceled:
             stream.close()
-            # Old servers report a token that has just expired as a missing permission.
+            # Verify again: old servers report a just-expired token as a missing permission.
             await self._verify(member, metadata, timeout_s)
             return created
         self._create.start_revision = self._create.start_revision or created.header.revision + 1
@@ -164,7 +164,7 @@ class Watch:
             stream.interrupt()
 
     async def _verify(self, member: Member, metadata: Metadata, timeout_s: float) -> None:
-        """Raise unless the member is current, accepts the token, and continues the same history."""
+        """Raise if the member is stale or rejects the token, or the cluster was rolled back."""
         try:
             header = await self._read_header(member, metadata, timeout_s)
         except grpc.RpcError as error:
@@ -200,7 +200,8 @@ class Watch:
             except grpc.RpcError as error:
                 if is_transient(error):
                     raise
-        # Progress keeps an idle watch ahead of compactions. etcd's proxy never answers: back off.
+        # Request progress, so that an idle watch's resume revision is not compacted. Back off
+        # exponentially, because etcd's grpc-proxy never answers.
         due = periods.bit_count() == 1
         if due and await orders_progress(self._connection, member, stream.metadata, CHECK_S):
             stream.send(_PROGRESS)

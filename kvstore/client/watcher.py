@@ -14,7 +14,7 @@ from kvstore.client.watch import Watch, checked
 from kvstore.pb import kv_pb2
 
 READ_AHEAD: Final = 64
-"""Reading pauses above this many unread events. The server keeps the rest."""
+"""How many unread events are buffered before reading pauses. The server keeps the rest."""
 
 
 class _Buffer:
@@ -115,7 +115,7 @@ class AsyncWatcher(Resource, Generic[AnyStr]):
         """End the watch, and any loop over it."""
         self._closed = True
         self._buffer.close()
-        self._finalizer.detach()  # Python would lose a Ctrl-C that comes while it runs
+        self._finalizer.detach()  # Python would swallow a Ctrl-C that arrives in a finalizer
 
 
 async def open_watcher(connection: Connection, like: AnyStr, **fields: Any) -> AsyncWatcher[AnyStr]:

@@ -25,8 +25,8 @@ T = TypeVar("T")
 
 NAME: Final = "kvstore.client.worker"
 SIGNAL_S: Final = 0.1
-"""Longest wait of the main thread. A signal that arrives just before a wait, or in another thread,
-does not end it, and its handler runs only afterwards."""
+"""How often a waiting main thread wakes up to run signal handlers. A signal does not itself end the
+wait if it arrives just before it, or in another thread."""
 ENDING_S: Final = 1.0
 """Longest wait for a job or a thread that has been told to end."""
 
@@ -52,7 +52,6 @@ class Job(Generic[T]):
         self.logs: deque[Callable[[], None]] = deque()
 
     def start(self) -> None:
-        """Hand the job to a worker."""
         if worker := _take_idle():
             worker.inbox.put((self, worker))
             return
@@ -81,7 +80,7 @@ class Job(Generic[T]):
             if self._begun and self._pid == os.getpid():
                 Job(self._cancel, self._keep_worker).start()
                 if not self._results and not self._errors:
-                    # Otherwise a write that is just being sent could follow the caller's next one.
+                    # Wait for the job, or its write could be sent after the caller's next one.
                     self._ended.acquire(timeout=ENDING_S)
             raise
         self.cancellers.clear()
@@ -98,7 +97,7 @@ class Job(Generic[T]):
                 raise Cancelled
             self._results.append(self._context.run(self._function))
         except Cancelled:
-            self._errors.append(Cancelled())  # its traceback would keep a connection open
+            self._errors.append(Cancelled())  # the original's traceback keeps a connection open
         except BaseException as error:
             self._errors.append(error)
         del self._function
@@ -160,13 +159,13 @@ def _take_idle() -> _Worker | None:
 
 
 def _join(thread: threading.Thread) -> None:
-    if thread.name == NAME:  # or else `spawn` had only a bare thread, which cannot be joined
+    if thread.name == NAME:  # otherwise it is a raw `_thread` thread, which cannot be joined
         thread.join(ENDING_S)
 
 
 def stop() -> None:
     """End the idle worker, if there is one. The next job starts another."""
-    # Under gevent, a thread from before the patching would end with a traceback.
+    # Not under gevent, where ending a thread that predates monkey-patching prints a traceback.
     if not (green.under_gevent() or sys.is_finalizing()) and (worker := _take_idle()):
         worker.inbox.put(None)
         _join(worker.thread)
@@ -191,7 +190,7 @@ def raise_if_cancelled() -> None:
 
 
 def log_in_caller(write: Callable[..., None], *args: object) -> None:
-    """Log in this job's caller, which in a signal handler may be holding logging's lock."""
+    """Defer logging to the job's caller, which may hold logging's lock if in a signal handler."""
     if (job := CURRENT.job) is None:
         write(*args)
     else:

@@ -12,7 +12,7 @@ from typing import Final, NamedTuple
 from jepsen.programs.compare.state import TIME, Entry, Fields, Path, State
 
 _WORD: Final = re.compile(r"[0-9a-fA-F]{8}(?:-[0-9a-fA-F]{4}){3}-[0-9a-fA-F]{12}|[^\W_]{5,}")
-"""Matches the parts of a name that can be random. Shorter parts would often agree by chance."""
+"""Matches a possibly random word in a name: a UUID, or a word too long to match by chance."""
 _NUMBER: Final = re.compile(r"\d+")
 _CONDITIONS: Final = (".status", ".conditions")
 
@@ -93,7 +93,7 @@ class Expected:
 
     @property
     def differ_only_by_chance(self) -> bool:
-        """Whether the references differ only in values that are different in every entry."""
+        """Whether the references differ only in fields that are random in every entry."""
         return not (self.disagreements or self._optional or self.random & self._equal_somewhere)
 
     @property
@@ -129,14 +129,14 @@ class Expected:
         as for a pod, and may show its last error until then. `with_unknown` compares these
         conditions too.
         """
-        groups, found = self.grouped(state), []
+        groups, mismatches = self.grouped(state), []
         agreeing = set()
         for name in sorted(self._groups.keys() | groups.keys()):
             if difference := self._compare(name, groups.get(name, ()), with_unknown=with_unknown):
-                found.append(difference)
+                mismatches.append(difference)
             else:
                 agreeing.add(_shape(name))
-        return [replace(each, is_isolated=_shape(each.name) in agreeing) for each in found]
+        return [replace(each, is_isolated=_shape(each.name) in agreeing) for each in mismatches]
 
     def _name(self, entry: Entry) -> Name:
         def masked(word: re.Match[str]) -> str:
@@ -163,7 +163,7 @@ class Expected:
                 self._equal_somewhere.add((kind, path))
             if len(first.get(path, ())) != len(second.get(path, ())):
                 self._optional.add((kind, path))
-        # If both references have unique keys in the same map, that map's keys are random.
+        # If each reference has keys in a map that the other lacks, that map's keys are random.
         maps = _maps_with_extra_keys(first, second) & _maps_with_extra_keys(second, first)
         self._with_random_keys.update((kind, path) for path in maps)
         self._rotated.update((kind, path) for entry in (*one, *two) for path in entry.replaced)
@@ -234,11 +234,11 @@ def _is_in_unknown_condition(
 def _values(entries: Sequence[Entry]) -> Fields:
     if len(entries) == 1:
         return entries[0].fields
-    found: dict[Path, list[str]] = defaultdict(list)
+    merged: dict[Path, list[str]] = defaultdict(list)
     for entry in entries:
         for path, values in entry.fields.items():
-            found[path] += values
-    return {path: tuple(sorted(values)) for path, values in found.items()}
+            merged[path] += values
+    return {path: tuple(sorted(values)) for path, values in merged.items()}
 
 
 def _maps_with_extra_keys(own: Mapping[Path, object], other: Mapping[Path, object]) -> set[Path]:

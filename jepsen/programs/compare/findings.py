@@ -35,10 +35,10 @@ ADVICE: Final = {
 GUESS: Final = "That cause is a guess."
 MAX_LISTED: Final = 5
 _ALWAYS_RANDOM: Final = (".uid", ".name")
-"""The last path elements of identifying fields, which nobody expects to be compared."""
+"""Metadata fields that are so obviously random that the "Not compared" note omits them."""
 _MAX_VALUE: Final = 100
 _MAX_EXPLAINED: Final = 50
-"""How many differences of one kind are searched for the best example."""
+"""How many differences of one kind are examined to pick the best example for the report."""
 _PLAIN: Final = re.compile(rf'[^"[{{].*|"({"|".join(FIXED_WORDS)})"')
 """Matches a JSON value that is not free text, and so is safe to print."""
 
@@ -107,7 +107,6 @@ def _listed(values: Sequence[str]) -> str:
 
 
 def sentence(clause: str) -> str:
-    """Turn a clause from `describe` into a sentence."""
     return f"T{clause[1:]}." if clause.startswith("the ") else f"The field {clause}."
 
 
@@ -168,15 +167,15 @@ class _Explainer:
     def _cause_for_key(self, difference: Difference, entry: Entry) -> _Cause:
         keys = {each.key for each in (*difference.expected, *difference.actual)}
         on_keys = [each for each in self._failed_calls if _writes(each.call, keys)]
-        if not on_keys and "*" in difference.name.text:  # a failed write used another random name
+        if not on_keys and "*" in difference.name.text:  # its random name may differ in this run
             shape = re.compile(".*".join(map(re.escape, difference.name.text.split("*"))).encode())
             on_keys = [t for t in self._failed_calls if any(map(shape.fullmatch, _written(t.call)))]
         expected, actual = (
             sum(e.writes for e in g) for g in (difference.expected, difference.actual)
         )
         # Extra writes suggest a failed call that was applied; missing writes, a call that was not.
-        fitting = [each for each in on_keys if (each.call in self._applied) == (actual > expected)]
-        if suspects := fitting or on_keys:
+        likely = [each for each in on_keys if (each.call in self._applied) == (actual > expected)]
+        if suspects := likely or on_keys:
             return self._blame(suspects[0])
         return self._at_last_write(entry)
 
@@ -185,15 +184,15 @@ class _Explainer:
         versions = self._history.versions[source] if source else []
         deletion = _deletion(versions)
         is_duplicate = difference.how is How.LEFT_OVER and bool(difference.expected)
-        # A leak is caused after the owner's deletion, and a duplicate before its own creation.
+        # A leak's cause follows the owner's deletion. A duplicate's cause precedes its creation.
         since = deletion.time if deletion and not is_duplicate else 0
         is_last_write = is_duplicate or difference.is_replaced
         until = self._at_last_write(entry).time if is_last_write else self._recording.end
-        during = [each for each in self._failed_calls if since <= each.call.start <= until]
-        during = [each for each in during if not self._was_throttled(each.call)]
-        own = [each for each in during if _writes_object(each.call, entry)]
-        related = [t for t in during if source and self._input_of(_name(t.call)) == source]
-        suspects = (own if difference.how is not How.DIFFERENT else None) or related or own
+        failures = [each for each in self._failed_calls if since <= each.call.start <= until]
+        failures = [each for each in failures if not self._was_throttled(each.call)]
+        direct = [each for each in failures if _writes_object(each.call, entry)]
+        related = [t for t in failures if source and self._input_of(_name(t.call)) == source]
+        suspects = (direct if difference.how is not How.DIFFERENT else None) or related or direct
         if suspects and not difference.is_replaced:
             # If the program stopped working on the object, blame its last error. If it continued,
             # blame the first error: a retry skipped a step, and later errors came too late to cause
@@ -212,11 +211,11 @@ class _Explainer:
         return _Cause(change.time, f"The {title} was {verb} {when(change.time, fault)}.", fault)
 
     def _was_throttled(self, call: Call) -> bool:
-        """client-go repeats a request after 429, so its caller never sees that error."""
-        same = (
+        """Return whether a call got 429 and then succeeded, as client-go's hidden retries do."""
+        same_calls = (
             each for each in self._accepted if (each.method, each.key) == (call.method, call.key)
         )
-        return call.code.startswith("429") and any(each.start > call.end for each in same)
+        return call.code.startswith("429") and any(each.start > call.end for each in same_calls)
 
     def _blame(self, failure: _FailedCall) -> _Cause:
         who, call, fault = failure
@@ -244,7 +243,7 @@ class _Explainer:
         return next((fault for fault in reversed(self._faults) if fault.start <= time), None)
 
     def _input_of(self, *names: str) -> bytes | None:
-        """Return the key of the input after which an object is named, such as its owner's."""
+        """Return the key of the input object, often an owner, whose name occurs in `names`."""
         keys = filter(None, map(self._input_in, names))
         return max(keys, key=lambda key: len(key.rpartition(b"/")[2]), default=None)
 

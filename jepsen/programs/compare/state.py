@@ -23,7 +23,7 @@ from kvstore.text.kube.objects import Stored, decode
 Path = tuple[str, ...]
 """The path to a field, as it is printed: (".status", ".conditions", "[Ready]", ".status")."""
 Fields = Mapping[Path, tuple[str, ...]]
-"""The sorted values of each field. The order of a list often depends on timing."""
+"""Field path -> its values, sorted because the order of a list often depends on timing."""
 
 TIME: Final = "(time)"
 _DATE: Final = re.compile(r"\d{4}-\d\d-\d\d[T ]\d\d:\d\d(:\d\d([.,]\d+)?)?(Z|[+-]\d\d:?\d\d)?")
@@ -36,11 +36,11 @@ BOOKKEEPING: Final = (
 )
 """Prefixes of the keys that the fault injector and Kubernetes use internally."""
 _LOCK: Final = "control-plane.alpha.kubernetes.io/leader"
-"""The annotation with which older elections use a ConfigMap as their Lease."""
+"""The annotation that marks a ConfigMap as a leader election lock, from before Leases."""
 _COUNTER: Final = re.compile(
     r'(?<!observed)generation$|resourceVersion$|kubernetes\.io/revision(-history)?"$', re.IGNORECASE
 )
-"""Fields that depend on how many changes a controller happened to see at once."""
+"""Matches counter fields, which depend on how a controller happened to batch its changes."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True, repr=False)
@@ -51,7 +51,7 @@ class Entry:
         kind: the Kubernetes kind; "" for a plain key.
         name: "default/web", or the key. A generated name ends with "*" instead of its suffix.
         title: how messages name it.
-        writes: how often it has been written.
+        writes: how many times it has been written.
         created: the revision at which it was created.
         mentions: the names of its owners, and the values of its labels.
         replaced: the fields of a Secret that do not have their first value.
@@ -108,7 +108,7 @@ class State:
 
 @dataclass(frozen=True, slots=True, repr=False)
 class _Parsed:
-    """One version of a key. It has an `entry` if it is compared, and an `address` until deleted."""
+    """One version of a key. `entry` is None if it is not compared, `address` if being deleted."""
 
     entry: Entry | None
     uid: str = ""
@@ -120,10 +120,7 @@ class Reader:
     """Builds `State` objects from the keys of one run's store."""
 
     def __init__(self, ignored: Iterable[str] = (), background: Collection[str] = ()) -> None:
-        """Args:
-        ignored: the patterns of --ignore.
-        background: the field managers that belong to the control plane, and not to the program.
-        """
+        """`ignored` has the --ignore patterns, and `background` Kubernetes' own field managers."""
         self._ignored = {each: _compiled(each) for each in ignored}
         self._unused = set(self._ignored)
         self._background = background
@@ -131,7 +128,7 @@ class Reader:
         self._first_data: defaultdict[tuple[bytes, tuple[str, ...]], dict[str, str]] = defaultdict(
             dict
         )
-        """The first values of each Secret, by key and owners: a recreated owner gets a new one."""
+        """(key, owner uids) -> a Secret's first data. A recreated owner may get a new Secret."""
 
     def change(self, change: Change) -> None:
         """Learn the first values of Secrets from the store's events."""
@@ -143,10 +140,10 @@ class Reader:
 
     def state(self, pairs: Iterable[KeyValue], deleted: tuple[bytes, ...] = ()) -> State:
         """Build the state from all key-value pairs of a store."""
-        known = self._parsed
+        cache = self._parsed
         # Skip leased keys: they show which process is alive, and not what work was done.
         versions = {(p.key, p.mod_revision): p for p in pairs if not p.lease}
-        self._parsed = {each: known.get(each) or self._parse(p) for each, p in versions.items()}
+        self._parsed = {each: cache.get(each) or self._parse(p) for each, p in versions.items()}
         kept = _without_garbage(list(self._parsed.values()))
         entries, background = list[Entry](), list[Entry]()
         for entry in filter(None, (each.entry for each in kept)):
@@ -230,10 +227,10 @@ class Reader:
         return bool(matching)
 
     def _fields(self, value: Any) -> Fields:
-        found = defaultdict(list)
+        by_path = defaultdict(list)
         for path, leaf in self._leaves(value, ()):
-            found[path].append(without_times(json_text(leaf)))
-        return {path: tuple(sorted(values)) for path, values in found.items()}
+            by_path[path].append(without_times(json_text(leaf)))
+        return {path: tuple(sorted(values)) for path, values in by_path.items()}
 
     def _leaves(self, value: Any, path: Path) -> Iterator[tuple[Path, Any]]:
         if value is None or (path and self._ignores("".join(path))):
@@ -302,7 +299,7 @@ def _owners(manifest: dict[str, Any]) -> tuple[str, ...]:
 
 
 def _without_garbage(parsed: list[_Parsed]) -> list[_Parsed]:
-    """Drop the objects whose owners are all gone. The garbage collector is late or does not run."""
+    """Drop objects whose owners are all gone, since Kubernetes' collector may be late or absent."""
     while True:
         alive = {each.uid for each in parsed}
         kept = [each for each in parsed if not each.owners or not alive.isdisjoint(each.owners)]

@@ -19,7 +19,7 @@ from jepsen.programs.sweep.workload import MATCHED_SETTLE_S, Workload
 
 REFERENCES: Final = 3
 _SETTLE_FACTOR: Final = 1.5
-"""The settle time is this multiple of the longest pause that the program has made in its work."""
+"""The settle time, as a multiple of the longest pause seen in the program's work."""
 
 
 class Baseline:
@@ -107,7 +107,7 @@ class Baseline:
 async def learn(
     work: Workload, samples: Sequence[Sample]
 ) -> tuple[list[Baseline], Remainder | None]:
-    """Return the baselines, and the remainder if deletion works. Raises like `Workload`."""
+    """Return the baselines, and the `Remainder` unless a finalizer blocked a deletion."""
     baselines = [Baseline([work.instances.add(s) for _ in range(REFERENCES)]) for s in samples]
     await _create(work, baselines, work.run.plan.timeout_s)
     work.writes.anonymous.clear()  # these writes came from the program's start-up
@@ -136,7 +136,6 @@ async def learn(
 
 
 def disagreement(instance: Instance, difference: Difference, *, shows_values: bool) -> str:
-    """Return the message for references that differ from each other."""
     return (
         f"instances of the {instance.sample.title} end differently without any fault:"
         f" in one that was {instance.sample.stages[instance.stage].words},"
@@ -201,7 +200,7 @@ def _settle_s(work: Workload, baseline: Baseline) -> float:
         return work.run.plan.patience_s
     if baseline.differs_from_first_pass:  # Kubernetes may still be cleaning up
         return work.long_settle_s
-    # Changes to the remainder are not timed, so anonymous writes need the full settle time.
+    # We do not track when ownerless objects change, so writes to them need the full settle time.
     if baseline.repeats_first_pass and not work.writes.anonymous:
         return MATCHED_SETTLE_S
     return work.settle_s if expected.differ_only_by_chance else work.long_settle_s

@@ -60,7 +60,7 @@ class Cohort:
 
     @property
     def has_late_writes(self) -> bool:
-        """Whether the program went on with its work after the baseline had ended this stage."""
+        """Whether the references got writes that came too late for the baseline to record."""
         baseline, first = self.baseline, self.references[0]
         counts = baseline.count(self.references, first.stage)
         common = {write for write, instances in counts.items() if instances == len(self.references)}
@@ -109,8 +109,8 @@ class Cohort:
         )
         result.unknown_conditions = expected.unknown_conditions
         for instance in (each for each in checked if each.stage >= self.stage):
-            found = (*expected.differences(instance.state), *passwords.differences(instance.state))
-            if differences := [d for d in found if d.name not in unstable]:
+            diffs = (*expected.differences(instance.state), *passwords.differences(instance.state))
+            if differences := [d for d in diffs if d.name not in unstable]:
                 result.wrong[instance] = differences
         return result
 

@@ -34,7 +34,8 @@ from kvstore.testing.recording.records import NS_PER_S, Fault
 from kvstore.text.words import count
 
 _HIT_WAIT_S: Final = 0.15
-"""Longest pause between two instances. Without pauses, queued retries would miss the fault."""
+"""How long to wait for one instance's fault to hit before starting the next. Without this pause,
+retries would queue up and miss the fault."""
 
 
 def aimed(plan: Plan) -> list[str]:
@@ -44,11 +45,7 @@ def aimed(plan: Plan) -> list[str]:
 
 
 class Round:
-    """One round of faults. Its coroutines raise ProgramEnded and Untested.
-
-    Attributes:
-        cells: the instance for each write and fault.
-    """
+    """One round of faults, with an instance for each cell. Raises ProgramEnded and Untested."""
 
     def __init__(
         self, work: Workload, baselines: Sequence[Baseline], passed: Collection[Cell]
@@ -66,7 +63,7 @@ class Round:
         self.cells: dict[Cell, Instance] = {}
 
     async def inject(self) -> None:
-        """Inject all but the stale caches. Errors and lost responses stay armed for late writes."""
+        """Inject every fault but stale caches. Errors and lost responses stay armed afterwards."""
         work = self._work
         if CRASH in aimed(self._run.plan):
             await self._crash()
@@ -89,7 +86,7 @@ class Round:
         )
 
     async def lag(self) -> None:
-        """Inject the stale caches, using the time spent waiting for late damage from the errors."""
+        """Inject the stale-cache faults, while earlier errors have time to show delayed damage."""
         work = self._work
         lagging = [each for cell, each in self.cells.items() if cell.fault == STALE_CACHE]
         self._begin(STALE_CACHE)
@@ -120,7 +117,7 @@ class Round:
             began = time.monotonic()
             while not work.is_overdue(began):
                 await work.next_state()
-                # Only waiting shows that Kubernetes has created all of an instance's objects.
+                # Nothing signals that Kubernetes has created all its objects, so wait longer then.
                 waits_for_kubernetes = any(baselines[c.sample].has_foreign_objects for c in behind)
                 is_certain = all(each.has_matched for each in behind) and not waits_for_kubernetes
                 is_done = all(baselines[each.sample].is_done(each) for each in behind)

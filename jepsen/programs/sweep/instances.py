@@ -23,10 +23,10 @@ PLACEHOLDER: Final = "NNN"
 """Placeholder for an instance's number, so that instances can be compared."""
 WORD: Final = re.compile(r"[^\W_]+")
 MAX_ORDINAL: Final = 8
-"""Further identical writes to one object in one stage count as a heartbeat, and are ignored."""
+"""Most identical writes to one object tracked per stage. Any more are ignored as a heartbeat."""
 _UID: Final = re.compile(r"[0-9a-f]{8}(?:-[0-9a-f]{4}){3}-[0-9a-f]{12}")
 _TIMESTAMP: Final = re.compile(r"\b\d{6,}\b")
-"""Matches a possible timestamp in a name, on which simultaneous references would agree."""
+"""Matches a possible timestamp in a name. References created together would share it by chance."""
 
 
 class Write(NamedTuple):
@@ -96,7 +96,7 @@ class Instance:
             previous stage.
         stage_writes: the successful writes of each stage, with whole names and without ordinals.
         has_matched: its state has equalled the baseline at some time in this stage.
-        lists: how often the program had listed its resource at `changed_at`.
+        lists: how many times the program had listed its resource at `changed_at`.
     """
 
     sample: Sample
@@ -137,11 +137,7 @@ class Instance:
 
 
 class Instances:
-    """All instances of a run. The proxy's thread may look them up.
-
-    Attributes:
-        by_uid: the instance to which each object belongs.
-    """
+    """All instances of a run, by number and by their objects' uids. Read by the proxy's thread."""
 
     def __init__(self, samples: Sequence[Sample]) -> None:
         self.by_number: dict[int, Instance] = {}

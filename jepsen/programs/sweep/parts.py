@@ -22,7 +22,7 @@ _Piece = tuple[Instance | None, Entry]
 
 
 class Parts:
-    """`unstable` names the shared fields that mention only some instances, such as the last."""
+    """Splits states. It drops `unstable` shared fields, such as one naming the latest instance."""
 
     def __init__(self, instances: Instances) -> None:
         self._instances = instances
@@ -36,10 +36,10 @@ class Parts:
         entries = {each: list[Entry]() for each in owners}
         background = {each: list[Entry]() for each in owners}
         in_background = {each.key for each in state.background}
-        known, self._known = self._known, {}
+        cache, self._known = self._known, {}
         # Oldest first, so that the uid of an owner is known before its children come.
         for entry in sorted((*state.entries, *state.background), key=lambda each: each.created):
-            last, pieces = known.get(entry.key, (None, []))
+            last, pieces = cache.get(entry.key, (None, []))
             pieces = pieces if last is entry else list(self._pieces(entry))
             self._known[entry.key] = entry, pieces
             for instance, piece in pieces:

@@ -16,7 +16,7 @@ from jepsen.programs.compare.expected import Difference, Expected, How, Name
 from jepsen.programs.compare.state import Entry, Path, State
 
 _MIN_LENGTH: Final = 8
-"""A shorter value could occur inside another value by chance."""
+"""Minimum length of a password. A shorter value could occur inside another one by chance."""
 _Field = tuple[Name, Path]
 
 

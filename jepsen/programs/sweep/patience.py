@@ -17,7 +17,7 @@ from jepsen.programs.sweep.workload import SETTLE_S, Workload
 from kvstore.testing.recording.records import NS_PER_S
 
 MORE_REFERENCES: Final = 8
-"""References added before a difference is reported. Three often agree on a random choice."""
+"""Extra references made before a difference is reported, since three often agree by chance."""
 _Results = Mapping[Cohort, Comparison]
 
 
@@ -67,7 +67,7 @@ class Patience:
                 return {cohort: cohort.compare(more.get(cohort, ())) for cohort in cohorts}
 
     async def _await_pause(self, cohorts: Sequence[Cohort], began: float) -> float:
-        """Return the time without changes. Comparing sooner would only slow the program down."""
+        """Wait for a lull and return its length. Comparing sooner would only slow the program."""
         work = self._work
         while True:
             await work.next_state()
@@ -109,7 +109,7 @@ class Patience:
         """Return whether the instances have been unchanged long enough to rule out late damage."""
         if not all(each.has_matched for cohort in cohorts for each in cohort.references):
             seconds = self._work.long_settle_s  # a reference may be waiting for Kubernetes
-        # A cache that has caught up leaves no retry pending that could do damage later.
+        # Exclude stale-cache faults: once the cache has caught up, no retry is left to do damage.
         at_risk = (i for i in _instances(cohorts) if not (i.aim and i.aim.fault == STALE_CACHE))
         return all(self._work.read_at >= each.changed_at + seconds for each in at_risk)
 
@@ -123,7 +123,7 @@ class Patience:
         return max(self._shed_load_at, self._work.restarted_at, *times) + self._run.plan.patience_s
 
     async def _shed_load(self, compared: _Results) -> None:
-        """Delete the instances that passed. In a priority queue, they can starve relisted ones."""
+        """Delete the passed instances, which can starve others in a controller's priority queue."""
         self._run.progress.say(
             "The program is never idle, so the instances that have passed are deleted."
         )

@@ -35,18 +35,18 @@ async def sweep(run: Run) -> None:
     """Fill in the run's outcome. Raises Untested, ControlPlaneError."""
     assert run.plane is not None
     try:  # these calls block the event loop, so the program cannot start meanwhile
-        found, notes = samples.read(run.plane._api, run.plan.manifests, run.plan.updates)
+        usable, notes = samples.read(run.plane._api, run.plan.manifests, run.plan.updates)
         nodes.enlarge(run.plane._api, run.plan.nodes)  # so that the pods of all instances fit
     except (Refused, ApiError) as refused:
         raise ControlPlaneError(str(refused)) from None
-    if not found:
+    if not usable:
         advice = "the samples cannot be copied into a load, so pass your own with --load"
         raise Untested(f"{advice}. {notes[0].removesuffix('.')}")
     run.outcome.notes += notes
-    work = Workload(run, found)
+    work = Workload(run, usable)
     try:
         if await run.first_call() and await run.is_ready():
-            await _Sweep(work, found).run()
+            await _Sweep(work, usable).run()
     except ProgramEnded:
         if not run.has_failed():
             raise Untested("the program exited with code 0 before its work was done") from None
@@ -150,7 +150,7 @@ class _Sweep:
         """Compare the cohorts in their present stage, and record the results."""
         run, compared = self._run, await self._patience.wait(round_, cohorts, settle_s)
         wrong = {
-            instance: own for each in compared.values() for instance, own in each.wrong.items()
+            instance: diffs for each in compared.values() for instance, diffs in each.wrong.items()
         }
         disagreements = [
             (c.references[0], each.disagreements[0])

@@ -40,7 +40,6 @@ _ADVICE: Final = {
 
 
 def describe(instance: Instance, differences: Sequence[Difference], *, shows_values: bool) -> str:
-    """Describe how an instance differs, and why."""
     worst = _most_severe(differences)
     what = findings.sentence(findings.describe(worst, shows_values=shows_values))
     is_certain = _has_one_fault(instance) and worst.name.kind != SHARED
@@ -120,7 +119,7 @@ def hidden_values(plan: Plan, differences: Iterable[Sequence[Difference]]) -> It
 
 
 def anonymous_note(writes: Iterable[str], *, is_tracked: bool) -> str:
-    """Return the note on how far the baseline's writes that name no instance are tested."""
+    """Return the note that writes belonging to no instance are only partly tested."""
     compared = "compared only once all instances are deleted" if is_tracked else "not compared"
     return (
         "These writes name no instance, so faults hit them only by the clock:"
@@ -181,5 +180,5 @@ def _has_one_fault(instance: Instance) -> bool:
 
 
 def _rank(instance: Instance) -> tuple[bool, bool, int]:
-    """Rank instances as examples. A bystander comes first: it shows that no write is to blame."""
+    """Sort key for the best example. An idle instance wins: it shows that no write is to blame."""
     return not instance.is_bystander, not _has_one_fault(instance), instance.number

@@ -26,7 +26,7 @@ _MAX_TIMED: Final = 300
 _MAX_SPARES: Final = 20
 """Limits per cohort: instances created during timed faults, and instances prepared for them."""
 _RECENT_WRITE_S: Final = 3.0
-"""If two processes have written within this time, both may believe that they lead."""
+"""The window in which writes from two processes suggest that both believe they lead."""
 _SECONDS_PER_SPARE: Final = 10
 _POLL_S: Final = 0.5
 
@@ -43,7 +43,7 @@ def timed_plan(plan: Plan, *, has_lease: bool, has_anonymous_writes: bool) -> Pl
     if names and has_lease and plan.copies > 1:
         names.insert(0, "cut-copy")
     names += (n for n in (LOST_RESPONSE, ERROR) if has_anonymous_writes and n in plan.faults)
-    # The other faults need not be required: every run of several faults ends with them.
+    # The remaining faults are closing faults, which any run with several faults injects anyway.
     required = [n for n in names if n in ("cut-copy", "compact-watch") or not names[1:]]
     return replace(plan, faults=names, owed=required, seconds=0, pause_s=0) if names else None
 
@@ -106,7 +106,7 @@ async def _keep_busy(
         return nemesis.has_begun and nemesis.current is not last
 
     def is_due() -> bool:
-        """A fault such as pause-holder begins only once the program is working."""
+        """Return whether to give the program more work, which faults like pause-holder wait for."""
         keeps_up = (
             not newest or any(each.stage_writes[0] for each in newest) or work.writes.anonymous
         )

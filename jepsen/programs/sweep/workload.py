@@ -25,13 +25,13 @@ from kvstore.testing.kube.api import ApiError, Object
 from kvstore.testing.recording import requests
 
 SETTLE_S: Final = 1.5
-"""An instance that is unchanged for this long has settled, and goes on to its next stage."""
+"""How long an instance must stay unchanged before it goes on to its next stage."""
 MATCHED_SETTLE_S: Final = 0.3
 """The shorter settle time for an instance whose state already matches the baseline."""
 _POLL_S: Final = 0.03
 _READ_EVERY_S: Final = 0.2
 _IDLE_READ_S: Final = 0.5
-"""The store's events can come late, so only a read shows that nothing has changed."""
+"""How often the state is read while no events arrive, since events can lag behind changes."""
 _RETRY_S: Final = 0.3
 _CHECK_EVERY_S: Final = 15.0
 """Interval between the checks of a strict run. It is long, as they reread all calls each time."""
@@ -73,7 +73,6 @@ class Workload:
         self._previous: dict[Instance, tuple[State, State]] = {}
 
     async def advance(self, *instances: Instance) -> None:
-        """Advance each instance to its next stage."""
         for result in await asyncio.gather(*map(self._advance, instances), return_exceptions=True):
             if result is not None:
                 raise result
@@ -124,13 +123,12 @@ class Workload:
         return True
 
     async def next_state(self) -> None:
-        """Wait until the state has been read again."""
         began, plan = time.monotonic(), self.run.plan
         if not await self.until(lambda: self.read_at > began, plan.patience_s + plan.timeout_s):
             raise Untested("the cluster's keys could not be read")
 
     def unchanged_s(self, instances: Iterable[Instance]) -> float:
-        """Return how long all these instances have been unchanged while the program was free."""
+        """Return how long the instances have been unchanged since the program was last busy."""
 
         def seconds_of(instance: Instance) -> float:
             # While the program works on other instances, this one may be waiting in its queue.

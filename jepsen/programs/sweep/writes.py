@@ -24,8 +24,8 @@ from kvstore.text.kube.objects import decode
 
 LAG: Final = 0.35
 LONG_LAG: Final = 2.0
-"""Cache lags, as multiples of a fault's usual duration. The long lag is for creating an object with
-a random name: nothing refuses such a duplicate, so the lag must outlast a program's short wait."""
+"""How long a cache is kept stale, as multiples of a fault's usual duration. `LONG_LAG` is for a
+create with a random name, where the program may wait briefly before it creates a duplicate."""
 MAX_WRITES: Final = 500
 """Most writes recorded for one instance in one stage. A program that makes more is in a loop."""
 _PAUSE_S: Final = 2.0
@@ -71,7 +71,8 @@ class Writes(WriteRule):
             is_first = is_aimed_at and not aim.call
             if is_first and (aim.fault != STALE_CACHE or self._lag(aim, attempt)):
                 _hit(aim, instance, attempt)
-            # Failing all of an instance's writes until the restart imitates a crash at the first.
+            # Imitate a crash at the target write by failing the instance's writes until the
+            # restart.
             has_crashed = aim.fault == CRASH and aim.call
             fails = (
                 aim.fault == ERROR
@@ -84,22 +85,22 @@ class Writes(WriteRule):
 
     def loses(self, attempt: Attempt, response: bytes) -> bool:
         request, facts = attempt.request, bodies.facts(response)
-        place = request.full_resource, request.namespace, request.name or facts.name
-        earlier = self._revisions.get(place), bodies.facts(attempt.body).revision
+        object_id = request.full_resource, request.namespace, request.name or facts.name
+        earlier = self._revisions.get(object_id), bodies.facts(attempt.body).revision
         is_a_change = bool(attempt.call.revision) and facts.revision not in earlier
         is_a_change |= request.verb == "delete" and not facts.revision
         instances, is_lost = self._instances_of(attempt), False
-        self._revisions[place] = facts.revision
+        self._revisions[object_id] = facts.revision
         if not self._named(attempt):
             mentions = self._in_body(response)
-            instances = mentions ^ self._mentions.get(place, set()) or instances
-            self._mentions[place] = mentions
-            self._all_mentions[place] |= mentions
+            instances = mentions ^ self._mentions.get(object_id, set()) or instances
+            self._mentions[object_id] = mentions
+            self._all_mentions[object_id] |= mentions
         if not instances and is_a_change and not self._instances.names_a_sample(attempt.name):
             self.anonymous.add(f"{request.verb} {request.resource} {attempt.name}")
         for instance in instances:
             write, recorded = self._write(instance, attempt), instance.stage_writes[instance.stage]
-            # How often a program repeats a write that changes nothing depends on timing.
+            # Ignore repeated no-op writes, since their number depends on timing.
             if write in recorded and not is_a_change:
                 continue
             aim = None if instance.is_hit else instance.aim
@@ -116,13 +117,13 @@ class Writes(WriteRule):
         if named := self._named(attempt):
             return named
         request = attempt.request
-        place = request.full_resource, request.namespace, attempt.name
+        object_id = request.full_resource, request.namespace, attempt.name
         sent = self._in_body(attempt.body)
-        if len(only := sent | self._all_mentions.get(place, set())) == 1:
-            return only
+        if len(owners := sent | self._all_mentions.get(object_id, set())) == 1:
+            return owners
         # A write to a shared object is for the instances that it adds or removes.
         is_whole = request.verb == "update" or len(sent) > 1
-        return sent ^ self._mentions.get(place, set()) if is_whole else sent
+        return sent ^ self._mentions.get(object_id, set()) if is_whole else sent
 
     def _named(self, attempt: Attempt) -> set[Instance]:
         request = attempt.request

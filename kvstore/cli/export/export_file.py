@@ -50,7 +50,7 @@ class _Output:
         self._raw, self._pending = raw, bytearray()
         self._file = _rewritable(raw, cleanup)
         self._start: int | None = None
-        """The offset of `UNFINISHED_SENTINEL`."""
+        """The file offset at which `UNFINISHED_SENTINEL` was written."""
 
     def add(self, line: bytes) -> None:
         pending = self._pending

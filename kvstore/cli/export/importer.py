@@ -17,7 +17,7 @@ from kvstore.client.txn import Operations, R
 from kvstore.text.words import count, quoted
 
 BATCH_KEYS: Final = 128
-"""The default of ``--max-txn-ops``. A batch that a server refuses as too large is halved."""
+"""Initial batch size: the default of ``--max-txn-ops``. It is halved if the server refuses it."""
 BATCH_BYTES: Final = 1 << 19
 ATTEMPTS: Final = 10
 """Most attempts for a batch whose keys keep changing, or whose responses keep getting lost."""
@@ -25,7 +25,7 @@ MAX_KEYS_IN_MESSAGE: Final = 5
 
 
 class Conflict(Exception):
-    """Keys have other values in the cluster; the text names some."""
+    """The cluster has different values for some imported keys. The message names a few."""
 
 
 class _Row(NamedTuple):
@@ -37,7 +37,7 @@ class _Row(NamedTuple):
 
 
 class Importer:
-    """One import.
+    """The state and counters of one ``kvstore import``.
 
     Attributes:
         total: the keys to import, which are `new`, `different` or `equal` in the cluster.
@@ -71,9 +71,13 @@ class Importer:
                 self.total += 1
                 self._progress("Reading", self.total, 0)
             else:
-                first, at = self._run("select value, line from rows where key = ?", key).fetchone()
+                first, first_line = self._run(
+                    "select value, line from rows where key = ?", key
+                ).fetchone()
                 if first != value:
-                    raise BadFile(f"line {line}: {quoted(key)} has another value in line {at}")
+                    raise BadFile(
+                        f"line {line}: {quoted(key)} has another value in line {first_line}"
+                    )
 
     def _run(self, statement: str, *values: object) -> sqlite3.Cursor:
         try:
@@ -120,7 +124,7 @@ class Importer:
                 )
 
     def _changed(self, client: Client, batch: list[_Row]) -> list[_Row]:
-        """Return the rows that the cluster lacks. Unexecuted puts check the write permission."""
+        """Return the rows that are new or differ, and check write permission with a dry run."""
         puts, gets = [Put(row.key) for row in batch], [Get(row.key) for row in batch]
         entries = _dry_run(client, batch[0].key, puts, gets)
         return [
@@ -130,7 +134,6 @@ class Importer:
         ]
 
     def conflicts(self) -> str:
-        """Say which keys have other values."""
         names = ", ".join(map(quoted, self._differing)) + ", ..." * (
             self.different > MAX_KEYS_IN_MESSAGE
         )
@@ -189,7 +192,7 @@ class Importer:
 
 
 def _dry_run(client: Client, key: bytes, puts: Operations[R], gets: Operations[R]) -> list[R]:
-    """Return the results of the reads, from a transaction whose condition cannot hold."""
+    """Run `gets` and return their results. The server validates `puts` but never applies them."""
     for _ in range(ATTEMPTS - 1):
         with contextlib.suppress(OutcomeUnknown):
             return client.txn(Key(key).version == -1, then=puts, otherwise=gets).results

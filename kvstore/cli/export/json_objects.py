@@ -15,7 +15,7 @@ from typing import Any, BinaryIO, Final
 
 CHUNK_BYTES: Final = 1 << 18
 MAX_RECORD_CHARACTERS: Final = 1 << 30
-"""Six characters for each byte of the largest value that a server can be made to accept."""
+"""Longest record: the largest value that a server can accept, at six JSON characters per byte."""
 UNFINISHED_SENTINEL: Final = "!"
 """Replaces the first brace of a file while an export writes it."""
 FAILED_RECORD: Final = '{"error": "the export failed, so keys are missing"}'
@@ -33,14 +33,14 @@ class BadFile(Exception):
 
 
 def _reject_duplicates(pairs: list[tuple[str, Any]]) -> dict[str, Any]:
-    found = dict(pairs)
-    if len(found) < len(pairs):
+    fields = dict(pairs)
+    if len(fields) < len(pairs):
         raise ValueError("a field occurs twice")
-    return found
+    return fields
 
 
 class Reader:
-    """A file in UTF-8, UTF-16 or UTF-32."""
+    """An incremental reader of a JSON file in UTF-8, UTF-16 or UTF-32."""
 
     def __init__(self, file: BinaryIO) -> None:
         self._file, self._json = file, json.JSONDecoder(object_pairs_hook=_reject_duplicates)
@@ -51,7 +51,7 @@ class Reader:
         self._decode(first)
 
     def at_end(self) -> bool:
-        """Return whether only space is left. Raises BadFile."""
+        """Return whether only whitespace is left. Raises BadFile."""
         return not self._peek()
 
     def records(self) -> Iterator[tuple[int, int, Any]]:
@@ -132,7 +132,7 @@ class Reader:
             return line, value
 
     def _peek(self) -> str:
-        """Skip space, and return the next character; "" at the end."""
+        """Skip whitespace, and return the next character, or "" at the end of the file."""
         while True:
             if space := _SPACE.match(self._text, self._position):
                 self._advance(space.end())

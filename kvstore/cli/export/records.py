@@ -3,8 +3,8 @@
     {"key": "greeting", "value": "hello"}
     {"key": "logo", "value_base64": "iVBORw==", "lease": "694d7a3b1c0e"}
 
-Bytes that are not UTF-8 are in base64, under the longer name. A record of ``etcdctl get -w json``
-has revisions, and there both are always in base64.
+Bytes that are not UTF-8 are in base64, in a field ending in ``_base64``. Records from ``etcdctl get
+-w json`` are recognised by their revision fields, and always use base64.
 """
 
 from __future__ import annotations
@@ -28,7 +28,7 @@ _READABLE: Final = json.JSONEncoder(ensure_ascii=False).encode
 
 
 class Record(NamedTuple):
-    """A key of a file.
+    """One key and value read from an export file.
 
     Attributes:
         omitted: etcdctl printed no value. It is empty, or ``--keys-only`` was given.
@@ -44,7 +44,6 @@ class Record(NamedTuple):
 
 
 def line_of(entry: Entry[bytes]) -> bytes:
-    """Return the line of a key."""
     record = {}
     for name, data in (("key", entry.key), ("value", entry.value)):
         try:
@@ -54,7 +53,7 @@ def line_of(entry: Entry[bytes]) -> bytes:
     if entry.lease:
         record["lease"] = f"{entry.lease:x}"
     line = _READABLE(record)
-    if not line.isprintable():  # editors break lines at some of these, and terminals obey others
+    if not line.isprintable():  # escape characters that editors or terminals would interpret
         line = "".join(each if each.isprintable() else json.dumps(each)[1:-1] for each in line)
     return f"{line}\n".encode()
 
@@ -67,12 +66,12 @@ def read_records(file: BinaryIO, *, allow_empty: bool = True) -> Iterator[Record
             "it is empty, as after an export that failed. If there were no keys to export, pass"
             " --allow-empty"
         )
-    for listing, line, found in reader.records():
+    for listing, line, fields in reader.records():
         try:
-            converted = _converted(found)
+            converted = _converted(fields)
         except ValueError as error:
             raise BadFile(f"line {line}: {error}") from None
-        yield Record(*converted, line, not found.keys() & {"value", "value_base64"}, listing)
+        yield Record(*converted, line, not fields.keys() & {"value", "value_base64"}, listing)
 
 
 def _converted(found: Any) -> tuple[bytes, bytes, bool]:

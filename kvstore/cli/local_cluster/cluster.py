@@ -40,21 +40,21 @@ SERVED_FILE: Final = "served"
 """File in the data directory that names the cluster incarnation that served last. Once it exists,
 a member without data joins the others. It must never begin a cluster of its own."""
 PEER_PORT_TIMEOUT_S: Final = 20.0
-"""Time for a member to open its peer port, seconds: it loads its data first."""
+"""How long to wait for a member to open its peer port, which it does after loading its data."""
 LAST_LINES: Final = 20
-"""Log lines in which a member that ends may have said that it was removed."""
+"""How many lines at the end of a member's log are searched for the cause of its exit."""
 REMOVAL_S: Final = 1.0
-"""Time for an ``rm -r`` to finish, which might otherwise delete the rescued files too."""
+"""How long a rescue waits for a running ``rm -r``, which could delete the rescued files too."""
 _TAIL_BYTES: Final = 64 << 10
 _REMOVED: Final = "permanently removed"
 _REFUSED: Final = re.compile(
     "will never accept this directory|than the members that serve at|each side may have writes"
 )
-"""Phrases of `server.identity.advice` for a member that waits in vain."""
+"""Log phrases from `server.identity.advice` which mean that a member's peers refuse it."""
 _NOT_DAMAGE: Final = re.compile(
     r"No space left|quota exceeded|Permission denied|Read-only|is in use|by an? \w+ kvstore|levels"
 )
-"""Errors that name a data directory although its files are sound."""
+"""Errors that mention a data directory although its files are intact."""
 
 
 def blames_data(log: str, data_dir: Path) -> bool:
@@ -64,7 +64,7 @@ def blames_data(log: str, data_dir: Path) -> bool:
 
 
 def check_log_is_inside(member: Member) -> None:
-    """Raise LocalError for a member that has inherited ``ETCD_WAL_DIR``, as they did up to 0.6.0.
+    """Raise LocalError if a member's log may be in ``ETCD_WAL_DIR``, which applied up to 0.6.0.
 
     The user has to copy the log, because the variable may now name a real server's log.
     """
@@ -88,7 +88,7 @@ class LocalCluster(Cluster):
         user_flags: the words of ``--flags``.
     """
 
-    _sets_no_proxy = False  # the greeting prints the exports that the user's shell lacks
+    _sets_no_proxy = False  # the greeting tells the user how to set no_proxy instead
 
     def __init__(
         self,
@@ -127,7 +127,7 @@ class LocalCluster(Cluster):
         return f"{self._layout.scheme}://{member.endpoint.replace(HOST, self.client_address)}"
 
     def command(self, number: int) -> list[str]:
-        """Return the full command line of a member. The last of two equal flags counts."""
+        """Return a member's full command line. If a flag is repeated, the last one wins."""
         member, scheme = self.members[number], self._layout.scheme
         command = [*super().command(number), *self._join_flags]
         if self.client_address != HOST:
@@ -135,7 +135,7 @@ class LocalCluster(Cluster):
             command.append(f"--advertise-client-urls={url}")
             if self.calls is None:
                 command.append(f"--listen-client-urls={scheme}://{member.own_endpoint},{url}")
-        # A page in the developer's browser reaches these ports, too, and must not write there.
+        # Restrict origins and hosts, so that a web page in the user's browser cannot write keys.
         return [
             *command,
             extended_list("cors", [f"{scheme}://{member.endpoint}"], self.user_flags),
@@ -204,7 +204,7 @@ class LocalCluster(Cluster):
                 files.save()
             files.close()
             self._watched.discard(member.name)
-        if lost:  # the same command may have reached other members meanwhile
+        if lost:  # the same `rm -r` may have reached other members' directories meanwhile
             self.rescue()
 
     def watch_directories(self) -> None:
@@ -223,11 +223,11 @@ class LocalCluster(Cluster):
         return ""
 
     def record_serving(self, number: int) -> None:
-        """Record that a member serves. Its quorum has all writes, so rescued data is a backup."""
+        """Record that a member serves. A quorum then has all writes, so archive rescued data."""
         member = self.members[number]
         incarnation = cluster_incarnation(member.data_dir)
         superseded = rescued(self.directory)
-        self.watch_directories()  # kills the member if that directory was not its own any more
+        self.watch_directories()  # kills the member if its directory has been replaced
         if incarnation and member.running:
             (self.directory / SERVED_FILE).write_text(incarnation)
             move_aside(superseded, self.directory)
@@ -238,7 +238,7 @@ class LocalCluster(Cluster):
         return 2 * sum(member.running for member in self.members) > len(self.members) - removed
 
     def damage(self, member: Member) -> str:
-        """Return why a member needs a repair, to follow its name; "" if a restart may do."""
+        """Return why a member needs a repair, such as "has no data", or "" if it needs none."""
         if member.running:
             return "has other data than its peers" if self.is_refused(member) else ""
         if member.name in self._lost_directory:
@@ -254,7 +254,7 @@ class LocalCluster(Cluster):
         return ""
 
     def may_restart(self, member: Member) -> bool:
-        """Return False for a removed member, and for one that could bypass rescued data."""
+        """Return False for a removed member, or one whose rescued data a restart would ignore."""
         if self.was_removed(member) and has_data(member.data_dir):
             return False
         return not any(path.stem == member.name for path in rescued(self.directory))
@@ -265,7 +265,6 @@ class LocalCluster(Cluster):
         return bool(_REFUSED.search(log.rpartition(" elected leader ")[2]))
 
     def close(self) -> None:
-        """Kill all running members and close everything."""
         super().close()
         for files in self._open_files.values():
             files.close()
@@ -279,13 +278,12 @@ class LocalCluster(Cluster):
         return []
 
     def was_removed(self, member: Member) -> bool:
-        """Return whether a member has ended, in this run or an earlier one, on its removal."""
+        """Return whether a member has exited, in this run or an earlier one, on being removed."""
         if member.running:
             return False
         return any(_REMOVED in line for line in self.last_lines(member, LAST_LINES))
 
 
 def _peer_listens_or_none_runs(members: Sequence[Member]) -> bool:
-    """Return whether one of the members listens for peers, or none runs."""
     running = [member for member in members if member.running]
     return not running or any(has_listener(HOST, member.place.peer_port) for member in running)

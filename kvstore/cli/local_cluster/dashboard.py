@@ -23,14 +23,14 @@ from kvstore.testing.launch.environment import child_environment
 
 LOG_FILE: Final = "dashboard.log"
 STOP_S: Final = 3.0
-"""Time for the dashboard to remove its probe's keys, seconds."""
+"""How long the dashboard gets after SIGTERM to delete its probe keys."""
 
 
 class LocalDashboard:
     """The dashboard's process. Its port opens at once, and is served after `start`."""
 
     def __init__(self, cluster: LocalCluster, port: int, *, faults: bool) -> None:
-        """Raises OSError if the port is taken. With `faults`, the cluster takes fault requests."""
+        """Raises OSError if the port is in use. With `faults`, the dashboard can inject faults."""
         self._cluster, self._faults = cluster, faults
         self._socket = _listen(cluster, port)
         self._url = f"http://{HOST}:{self._socket.getsockname()[1]}/"
@@ -74,7 +74,6 @@ class LocalDashboard:
         return f"The dashboard has ended (see {log}). kvstore ui starts another.\n"
 
     def close(self) -> None:
-        """End the process, and wait for it."""
         self._socket.close()
         if (process := self._process) is None:
             return

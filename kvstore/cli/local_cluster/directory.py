@@ -17,7 +17,6 @@ from kvstore.testing.launch.watchdog import WATCHDOG
 OPTIONS_FILE: Final = "local.json"
 """File in the data directory that records the options it was made with."""
 CERTS_DIR: Final = "certs"
-"""Where in the data directory the certificates of ``--tls`` are."""
 
 
 def prepare_data_dir(data_dir: Path, size: int, base_port: int, *, tls: bool = False) -> None:
@@ -56,7 +55,7 @@ def prepare_data_dir(data_dir: Path, size: int, base_port: int, *, tls: bool = F
 
 @contextlib.contextmanager
 def locked(data_dir: Path) -> Iterator[None]:
-    """Keep other runs out of a directory. Free ports prove nothing: all members may be down."""
+    """Lock a directory against other runs. Checking ports would miss one whose members are down."""
     with (data_dir / OPTIONS_FILE).open("r+") as settings:
         try:
             fcntl.flock(settings, fcntl.LOCK_EX | fcntl.LOCK_NB)

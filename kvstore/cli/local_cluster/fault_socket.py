@@ -24,19 +24,18 @@ from typing import Any, Final
 
 DEFAULT_DATA_DIR: Final = Path(".kvstore", "local")
 DEFAULT_TLS_DIR: Final = Path(".kvstore", "tls")
-"""The default with ``--tls``: a cluster cannot switch between TLS and plain text."""
+"""The default directory with ``--tls``, separate because a cluster cannot switch to or from TLS."""
 SOCKET_FILE: Final = "fault.sock"
 FALLBACK_ROOT: Final = Path("/tmp")
 """Parent of the fallback sockets. It is not TMPDIR, which may differ between two shells."""
 MAX_ADDRESS_BYTES: Final = 100
 GREETING_S: Final = 30.0
-"""Longest wait for the server's greeting, seconds."""
 _POLL_S: Final = 0.1
 
 
 @dataclass(frozen=True, slots=True)
 class Request:
-    """A fault with its arguments, "heal", "repair", "list" or "state" (as JSON)."""
+    """A request to the cluster. `name` is a fault's, or "heal", "repair", "list" or "state"."""
 
     name: str
     arguments: list[Any] = field(default_factory=list)
@@ -54,14 +53,14 @@ class Response:
 
 
 def _fallback_path(data_dir: Path) -> Path:
-    found = data_dir.stat()  # the same for every spelling of the path
-    return FALLBACK_ROOT / f"kvstore-sockets-{os.geteuid()}" / f"{found.st_dev}-{found.st_ino}"
+    info = data_dir.stat()  # the inode identifies the directory however its path is spelt
+    return FALLBACK_ROOT / f"kvstore-sockets-{os.geteuid()}" / f"{info.st_dev}-{info.st_ino}"
 
 
 def _is_private(path: Path) -> bool:
-    found = path.lstat()
-    is_own = found.st_uid == os.geteuid() and not stat.S_ISLNK(found.st_mode)
-    return is_own and not found.st_mode & (stat.S_IRWXG | stat.S_IRWXO)
+    info = path.lstat()
+    is_own = info.st_uid == os.geteuid() and not stat.S_ISLNK(info.st_mode)
+    return is_own and not info.st_mode & (stat.S_IRWXG | stat.S_IRWXO)
 
 
 def socket_path(data_dir: Path) -> Path:
@@ -89,7 +88,7 @@ def _listen(path: Path) -> socket.socket:
         with _address(path) as address:
             listener.bind(address)
         undo.callback(path.unlink)
-        path.chmod(0o600)  # nobody can connect before listen()
+        path.chmod(0o600)  # no race: nobody can connect before listen()
         if not _is_private(path):
             raise PermissionError(f"other users could use {path}")
         listener.listen(socket.SOMAXCONN)
@@ -114,7 +113,6 @@ def connect(data_dir: Path) -> socket.socket:
 
 
 def send_request(connection: socket.socket, request: Request) -> Response:
-    """Send a request and wait for its response."""
     with contextlib.suppress(ConnectionError), connection.makefile("rb") as responses:
         connection.sendall(_line(request))
         if (line := responses.readline()).endswith(b"\n"):
@@ -123,7 +121,7 @@ def send_request(connection: socket.socket, request: Request) -> Response:
 
 
 class FaultServer(socketserver.ThreadingTCPServer):  # Windows lacks the subclass for AF_UNIX
-    """Listens for a directory that the caller has locked. Raises OSError."""
+    """Serves the fault socket of a data directory that the caller has locked. Raises OSError."""
 
     daemon_threads = True
 

@@ -27,7 +27,7 @@ from kvstore.testing.launch.processes import Member
 from kvstore.text.table import table
 
 MAX_ENDED: Final = 20
-"""Ended faults that ``list`` and ``heal`` still report."""
+"""How many ended faults are kept for ``list`` and ``heal`` to report."""
 _FAILURES: Final = (
     AssertionError,
     LocalError,
@@ -60,7 +60,7 @@ class LocalFaults:
         with cluster.busy:
             if cluster.stopping:
                 return Response(error="the cluster is stopping")
-            previous_password = cluster.root_password  # a timer may need it later
+            previous_password = cluster.root_password  # a scheduled heal may still need it
             cluster.root_password = request.root_password or previous_password
             try:
                 cluster.rescue()
@@ -101,7 +101,7 @@ class LocalFaults:
             raise FaultMissed(
                 f"{injection} affects no link: it needs two different members or groups"
             )
-        # Members talk all the time, but a fault on calls has to wait for the user's program.
+        # Wait for the first hit, except for faults on calls, which need the user's traffic.
         if injection.unit == "byte" or not injection.active:
             try:
                 injection.wait(min(HIT_S, request.for_s or HIT_S))
@@ -109,7 +109,7 @@ class LocalFaults:
                 injection.heal()
                 raise FaultMissed(f"{error}, so nothing is injected") from None
         text = f"Injected: {_with_hits(injection)}"
-        if injection.active or injection.unit == "call":  # it may have reached its count by now
+        if injection.active or injection.unit == "call":  # a call fault may already be used up
             self._active[injection] = None
             if request.for_s:
                 text += f"; heals after {request.for_s:g} s"
@@ -119,7 +119,7 @@ class LocalFaults:
 
     def _heal_at(self, injection: Injection, when: float) -> None:
         def heal() -> None:
-            # Lock only to start members: a fault that holds the lock may be waiting for this heal.
+            # Lock only if healing starts members: the lock's holder may be waiting for this heal.
             with self._cluster.busy if injection.name == "kill" else contextlib.nullcontext():
                 try:
                     injection.heal()

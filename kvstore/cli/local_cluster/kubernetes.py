@@ -21,7 +21,7 @@ class LocalControlPlane(ControlPlane):
         self._expected: list[str] = []
 
     def start_and_greet(self) -> str:
-        """Start the programs; return instructions. Raises ControlPlaneError, InterruptedError."""
+        """Start Kubernetes; return usage hints. Raises ControlPlaneError, InterruptedError."""
         self._start(lambda: self._cluster.stopping)
         if self._cluster.stopping:
             raise InterruptedError

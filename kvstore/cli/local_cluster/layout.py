@@ -82,6 +82,6 @@ class LocalLayout(Layout):
             return [0] * count  # the members listen on the public ports
         with contextlib.ExitStack() as occupied:
             for port in (client + offset for client in self._ports for offset in (0, 1)):
-                with contextlib.suppress(OSError):  # its proxy has it already
+                with contextlib.suppress(OSError):  # a fault proxy is already listening there
                     occupied.enter_context(socket.create_server((HOST, port)))
             return free_ports(count)

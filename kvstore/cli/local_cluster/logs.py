@@ -16,7 +16,7 @@ _ELECTED: Final = re.compile(r"(\S+)\tinfo\t\S+\t[0-9a-f]+ became leader at term
 
 
 class Logs:
-    """Reads what the members log from now on. `show` gets each line after its member's name."""
+    """Tails the members' logs. `show` is called with the member's name and each new line."""
 
     def __init__(
         self, members: Sequence[Member], show: Callable[[str, str], None] | None = None
@@ -31,8 +31,8 @@ class Logs:
             for line in self._new_lines(member):
                 if self._show is not None:
                     self._show(member.name, line)
-                if found := _ELECTED.fullmatch(line):
-                    elections.append((found[1], member))
+                if match := _ELECTED.fullmatch(line):
+                    elections.append((match[1], member))
         return [member for _, member in sorted(elections, key=lambda election: election[0])]
 
     def _new_lines(self, member: Member) -> Iterator[str]:

@@ -45,7 +45,6 @@ def segments(data_dir: Path) -> list[Path]:
 
 
 def has_data(data_dir: Path) -> bool:
-    """Return whether a directory has a log or a database."""
     return bool(segments(data_dir)) or (data_dir / DATABASE).exists()
 
 
@@ -77,7 +76,7 @@ def stored_progress(data_dir: Path, current: str) -> Progress | None:
 
 
 def usable_progress(data_dir: Path, current: str) -> Progress | None:
-    """Like `stored_progress`, but a log counts only together with a database that it continues."""
+    """Like `stored_progress`, but ignore a log that does not match the directory's database."""
     from kvstore.server.bootstrap.datadir import log_mismatch  # Windows cannot import it
 
     if (applied := applied_entry(data_dir)) is None:
@@ -90,12 +89,12 @@ def usable_progress(data_dir: Path, current: str) -> Progress | None:
 
 def move_aside(paths: Iterable[Path], directory: Path) -> Path | None:
     """Move the paths that exist into a new backup directory; return it, or None if none exists."""
-    found = [path for path in paths if path.exists() or path.is_symlink()]
-    if not found:
+    existing = [path for path in paths if path.exists() or path.is_symlink()]
+    if not existing:
         return None
     prefix = time.strftime("backup-%Y%m%d-%H%M%S-")
     backup = directory / Path(tempfile.mkdtemp(prefix=prefix, dir=directory)).name
-    for path in found:
+    for path in existing:
         path.rename(backup / path.name)
     return backup
 

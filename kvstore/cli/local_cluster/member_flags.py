@@ -21,7 +21,7 @@ _RESERVED: Final = {
     "join* force-new-cluster": "use --repair",
     "config-file": "pass the file's settings as flags",
 }
-"""Patterns of the flags that would undo the cluster's layout, and what to do instead."""
+"""Patterns of the flags that would break the cluster's layout -> advice on what to use instead."""
 
 
 def parse_flags(text: str) -> list[str]:
@@ -41,7 +41,7 @@ def parse_flags(text: str) -> list[str]:
 
 
 def extended_list(name: str, own: Sequence[str], user_flags: Sequence[str]) -> str:
-    """Return a flag whose list has our items and the user's."""
+    """Return ``--name=...`` with the items of `own` plus those that the user gave for that flag."""
     given = parse_command_line(user_flags).values.get(name, ())
     assert isinstance(given, tuple)
     return f"--{name}={'*' if '*' in given else ','.join([*own, *given])}"

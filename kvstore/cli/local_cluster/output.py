@@ -40,7 +40,6 @@ class Printer:
         self._colour_by_name: dict[str, str] = {}
 
     def line(self, name: str, text: str) -> None:
-        """Write one line of member ``name``."""
         colour = self._colour_by_name.setdefault(
             name, _COLOURS[len(self._colour_by_name) % len(_COLOURS)]
         )
@@ -50,7 +49,7 @@ class Printer:
         self.write(f"{prefix} {text}\n")
 
     def write(self, text: str) -> None:
-        """Write ``text`` unchanged. Ignore a reader that has gone."""
+        """Write `text` unchanged, ignoring a broken pipe."""
         with contextlib.suppress(BrokenPipeError):
             self._out.write(text)
             self._out.flush()
@@ -62,7 +61,6 @@ def pid(member: Member) -> int:
 
 
 def greeting(cluster: LocalCluster, roles: Sequence[str]) -> str:
-    """Return the table of members, and commands to try."""
     command, scheme = _command(), "https" if cluster.folder else "http"
     urls = [f"{scheme}://{member.endpoint}" for member in cluster.members]
     rows = [("NAME", "CLIENT URL", "PEER URL", "PID", "ROLE")]
@@ -74,7 +72,7 @@ def greeting(cluster: LocalCluster, roles: Sequence[str]) -> str:
         endpoints = ",".join(member.endpoint for member in cluster.members)
         exports = ""
     else:
-        folder = Folder(cluster.folder.path.absolute())  # the other terminal may be anywhere
+        folder = Folder(cluster.folder.path.absolute())  # the user may paste this in any directory
         endpoints, variables = ",".join(urls), folder.client_variables(ROOT)
         exports = "".join(f"  export ETCDCTL_{shlex.quote(variable)}\n" for variable in variables)
     if lists := exemptions(os.environ):
@@ -120,12 +118,11 @@ def repair_command(arguments: Sequence[str]) -> str:
 
 
 def log_tail(cluster: LocalCluster, member: Member) -> str:
-    """Return the last lines of a member's log, indented."""
     return "".join(f"\n  {line}" for line in cluster.last_lines(member, LOG_TAIL_LINES))
 
 
 def how_it_ended(member: Member) -> str:
-    """Say how a member with sound data has ended, and how to start it again."""
+    """Say how a member with intact data has exited, and how to start it again."""
     code = member.process.returncode if member.process else 0
     how = f"was killed by {signal.Signals(-code).name}" if code < 0 else f"ended with {code}"
     return f"{member.name} (pid {pid(member)}) {how}. Start it again: kill -USR1 {os.getpid()}\n"
@@ -138,6 +135,6 @@ def _command() -> str:
         return shlex.join([sys.executable, "-m", "kvstore"])
     if str(script.parent) in ("/usr/bin", "/usr/local/bin"):
         return "kvstore"
-    # A virtual or conda environment that is active here may not be active there.
+    # Use a path, since our virtual or conda environment may not be active in the other terminal.
     here = Path.cwd()
     return shlex.quote(str(script.relative_to(here) if here in script.parent.parents else script))

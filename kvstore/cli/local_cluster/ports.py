@@ -27,11 +27,7 @@ MAX_PORT: Final = 65_535
 
 
 def client_ports(size: int, base_port: int) -> list[int]:
-    """Return the members' client ports; see the module docstring for the rule.
-
-    Raises:
-        LocalError: a port would be above 65535.
-    """
+    """Return the members' client ports. Raises LocalError if one would be above 65535."""
     if base_port == DEFAULT_BASE_PORT and size <= EXAMPLE_MAX_SIZE:
         return [base_port, *(base_port + EXAMPLE_PORT_STEP * i for i in range(2, size + 1))]
     ports = [base_port + PORT_STEP * i for i in range(size)]
@@ -86,7 +82,6 @@ def check_ports(
 
 
 def _why_in_use(host: str, port: int) -> str:
-    """Say what is using a port."""
     if has_listener(host, port):
         return "another program listens there"
     return "an outgoing connection is using it for the moment"

@@ -35,11 +35,11 @@ from kvstore.testing.clusters.rollback import restore
 from kvstore.testing.launch.processes import MemberEnded
 
 STEP_S: Final = 120.0
-"""Longest wait for one step, such as a member's join, seconds."""
+"""Timeout of one step of a repair, such as a member's join."""
 
 
 def repair(cluster: LocalCluster, serving: set[int]) -> str:
-    """Make all members serve, given those that do; return what was done."""
+    """Repair the members that are not in `serving`, and return a report for the user."""
     members = cluster.members
     stopped = [i for i, m in enumerate(members) if not m.running and not cluster.damage(m)]
     if serving and stopped:
@@ -107,7 +107,7 @@ def _apply_log(data_dir: Path, scratch: Path, flags: Sequence[str]) -> Path | No
     """Return a clone of the database with the whole log applied; None if the log is unusable."""
     if not segments(data_dir):
         return None
-    # The certificates keep all other clients away from the clone.
+    # Mutual TLS keeps all other clients away from the clone.
     forced = [*flags, "--force-new-cluster", "--log-format=console"]
     with Cluster(1, scratch, flags=forced, links=False, tls="mutual") as alone:
         [clone] = alone.members

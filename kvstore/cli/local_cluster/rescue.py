@@ -19,13 +19,13 @@ from kvstore.cli.local_cluster.member_data import DATABASE, IDENTITY, SNAP, WAL,
 from kvstore.system.files import sync_directory, sync_file
 
 KEEP_DELETED_S: Final = 10.0
-"""Time for which a deleted log segment stays open. At first, an ``rm -r`` looks like the member
-releasing an old segment."""
+"""How long a deleted log segment is kept open, because the start of an ``rm -r`` looks like the
+member releasing an old segment."""
 _CHUNK_BYTES: Final = 64 << 10
 
 
 def rescued(directory: Path) -> list[Path]:
-    """Return the copies that were saved since a cluster last served."""
+    """Return the member directories that were rescued since the cluster last served."""
     return sorted(directory.glob("infra?.rescued-*"))
 
 
@@ -61,7 +61,7 @@ class OpenFiles:
         return True
 
     def are_deleted(self) -> bool:
-        """Return whether the database or the end of the log would vanish with its descriptor."""
+        """Return whether the database or the last log segment has been unlinked."""
         vital = (DATABASE, self._last_segment())
         return any(not os.fstat(fd).st_nlink for at, fd in self._descriptors.items() if at in vital)
 
@@ -92,7 +92,7 @@ class OpenFiles:
 
     def _is_same_directory(self, log: list[Path]) -> bool:
         has_end_of_log = bool(log) and log[-1] >= self._last_segment()
-        # The member replaces this file by renaming, while cp writes into it.
+        # Detect a `cp` over the identity file by its mtime. The member only replaces it by rename.
         identity = self._descriptors.get(IDENTITY)
         overwritten = identity is None or os.fstat(identity).st_mtime_ns != self._identity_mtime_ns
         return has_end_of_log and not overwritten and self._is_open(WAL) and self._is_open(SNAP)

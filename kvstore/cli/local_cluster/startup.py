@@ -21,9 +21,10 @@ from kvstore.testing.members import probes
 
 POLL_S: Final = 0.05
 START_TIMEOUT_S: Final = 60.0
-"""Longest wait until the cluster serves, seconds. A restart may have to replay a long log."""
+"""How long to wait for the cluster to serve. A restart may have to replay a long log."""
 MINORITY_S: Final = 10.0
-"""Longest wait once most members have ended. If those were removed, the rest may have a quorum."""
+"""The shorter timeout once most members have exited. If they were removed from the cluster, the
+rest may still form a quorum."""
 
 
 def start_members(cluster: LocalCluster, on_poll: Callable[[], object]) -> set[int]:

@@ -36,11 +36,11 @@ from kvstore.testing.launch.processes import Member, MemberEnded, NotInTime
 from kvstore.testing.members import probes
 
 DIAGNOSE_S: Final = 1.0
-"""Time between two searches for damaged members, seconds."""
+"""How often the supervisor looks for damaged members."""
 HEAL_S: Final = 5.0
-"""Time for healing faults before the members are stopped, seconds."""
+"""Time allowed for healing faults before the members are stopped."""
 STOP_TIMEOUT_S: Final = 10.0
-"""Time that a member gets between SIGTERM and SIGKILL, seconds."""
+"""Time that a member gets between SIGTERM and SIGKILL."""
 
 
 class Supervisor:
@@ -69,7 +69,7 @@ class Supervisor:
         self._skip_graceful_stop = self._restart_requested = False
         self._leader_pid = 0
         self._pids: dict[str, int] = {}
-        """Each member's process as last reported; 0 once its end was reported."""
+        """Member name -> its last reported pid, or 0 once its exit has been reported."""
 
     def run(self, server: FaultServer | None, *, repairs: bool = False) -> None:
         """Run until one of `stop_signals` comes, then give the members time to stop.
@@ -126,8 +126,8 @@ class Supervisor:
     def _greet(self, serving: set[int]) -> None:
         cluster = self._cluster
         if cluster.calls is not None:
-            cluster.calls.refresh()  # or it might refuse the user's first connection
-        self._logs.read()  # the table supersedes the elections so far
+            cluster.calls.refresh()  # or the fault proxy might refuse the first connection
+        self._logs.read()  # skip earlier elections: the table shows the current leader
         roles = []
         for number, member in enumerate(self._members):
             self._pids[member.name] = pid(member)
@@ -184,7 +184,7 @@ class Supervisor:
         return not self._rescue_failed
 
     def _diagnose(self) -> None:
-        """Report each damaged member once, and notice if a quorum has outlived a rescue."""
+        """Report each damaged member once, and archive rescued data if a quorum still serves."""
         if time.monotonic() < self._diagnose_at:
             return
         cluster = self._cluster
@@ -194,12 +194,12 @@ class Supervisor:
             if serving is not None:
                 with contextlib.suppress(OSError):  # the next search tries again
                     cluster.record_serving(serving)
-        step = f"To replace it:\n  {fault_command(cluster)} repair"
+        hint = f"To replace it:\n  {fault_command(cluster)} repair"
         if not self._takes_requests():
-            step = f"To replace it, stop the cluster with Ctrl-C and run:\n  {self._repair_command}"
+            hint = f"To replace it, stop the cluster with Ctrl-C and run:\n  {self._repair_command}"
         damage = {member.name: why for member in self._members if (why := cluster.damage(member))}
         for name in sorted(damage.keys() - self._reported_damage):
-            self._printer.write(f"{name} {damage[name]}. {step}\n")
+            self._printer.write(f"{name} {damage[name]}. {hint}\n")
         self._reported_damage = set(damage)
         self._diagnose_at = time.monotonic() + DIAGNOSE_S
 
@@ -254,9 +254,9 @@ class Supervisor:
             return
         for member in self._members:
             _signal(member, signal.SIGCONT)
-        if self._dashboard:  # while it can still delete its probe's keys
+        if self._dashboard:  # stop it before the members, so that it can delete its probe keys
             self._dashboard.close()
-        if cluster.faults:  # an alarm would outlive this run, and cuts would delay the stop
+        if cluster.faults:  # heal first: alarms persist, and partitions delay the stop
             healing = threading.Thread(target=self._faults.heal_at_exit, daemon=True)
             healing.start()
             self._wait(healing.is_alive, HEAL_S)

@@ -56,9 +56,9 @@ if TYPE_CHECKING:
 V = TypeVar("V")
 
 LOOK_AHEAD: Final = 16
-"""Jobs that a claim reads beyond the last claimed one, as other workers may take some of them."""
+"""How many jobs a claim reads past the last claimed one, since other workers may take some."""
 ATTEMPTS: Final = 3
-"""How often a write is tried while its responses are lost."""
+"""How many times a write is tried if its responses keep getting lost."""
 _JITTER: Final = random.SystemRandom()
 
 
@@ -71,7 +71,7 @@ class AsyncJob(AsyncLock, Generic[V]):
         self.key = queue._key(b"claims", number)
         self.number = number
         self.attempt = 1
-        """How often the job has been claimed, including this time."""
+        """How many times the job has been claimed, including this time."""
         self._unknown: OutcomeUnknown | None = None
         """Set while an earlier `complete` may have been applied."""
 
@@ -100,15 +100,15 @@ class AsyncJob(AsyncLock, Generic[V]):
 
         client, keys = self._queue._client, (self.key, self._job)
         try:
-            found, unknown = await _write_once(
+            entries, unknown = await _write_once(
                 client, (*ours, *conditions), writes, keys, is_pending
             )
         except OutcomeUnknown as error:
             self._unknown = error
             raise
         unknown = self._unknown = unknown or self._unknown
-        if found is not None:
-            held, job = found
+        if entries is not None:
+            held, job = entries
             if is_pending(held):
                 return False
             is_ours = held is not None and held.create_revision == self.revision
@@ -127,7 +127,7 @@ class AsyncJob(AsyncLock, Generic[V]):
 
 
 class AsyncQueue(Generic[V]):
-    """Jobs in order. The job of a worker that dies returns after `ttl` seconds."""
+    """A FIFO job queue. If a worker dies, its job is requeued after `ttl` seconds."""
 
     def __init__(
         self,
@@ -143,8 +143,8 @@ class AsyncQueue(Generic[V]):
         self._count, self._head = self._prefix + b"count", self._prefix + b"head"
         self._next_number = 0
         self._pending_puts: dict[Connection, dict[Signal, bool]] = {}
-        """The calls of `put` in their order, and whether each is the main thread's. A forked child
-        has another connection."""
+        """Per connection, and so per process: each pending `put` -> whether it is in the main
+        thread. Oldest first."""
 
     def _key(self, kind: bytes, number: int) -> bytes:
         return b"%s%s/%020d" % (self._prefix, kind, number)
@@ -161,7 +161,7 @@ class AsyncQueue(Generic[V]):
             connection.runtime.condition(),
         )
         in_main = connection.runtime.interruptible()
-        if in_main and any(waiters.copy().values()):  # a signal handler has interrupted that put
+        if in_main and any(waiters.copy().values()):  # we are a signal handler inside another put
             return await self._append(data, ids)
         try:
             waiters[waiter] = in_main
@@ -179,13 +179,13 @@ class AsyncQueue(Generic[V]):
             conditions = [Key(self._count).version == number, *(Key(key).missing for key in ids)]
             writes = [Put(self._count), Put(self._key(b"jobs", number), data)]
             writes += [Put(key, b"%d" % number) for key in ids]
-            found, unknown = await _write_once(
+            entries, unknown = await _write_once(
                 client, conditions, writes, (self._count, *ids), partial(_is_free, number)
             )
-            if found is None:
+            if entries is None:
                 self._next_number = number + 1
                 return number
-            count, *earlier = found
+            count, *earlier = entries
             self._next_number = count.version if count else 0
             if earlier and earlier[0]:
                 return int(earlier[0].value)
@@ -285,10 +285,10 @@ class AsyncQueue(Generic[V]):
             Put(self._head, head),
         ]
         unchanged = Key(entry.key).create_revision == entry.create_revision
-        if not (taken := await self._client.txn(unchanged, Key(job.key).missing, then=steps)):
+        if not (result := await self._client.txn(unchanged, Key(job.key).missing, then=steps)):
             return None
-        stored = taken.results[0]
-        job.revision, job._data, job.attempt = taken.revision, stored.value, stored.version
+        stored = result.results[0]
+        job.revision, job._data, job.attempt = result.revision, stored.value, stored.version
         job._connection.runtime.spawn(job._watch_own_key())
         return job
 
@@ -320,8 +320,8 @@ async def _write_once(
     try:
         for _ in range(ATTEMPTS):
             try:
-                done: TxnResult[Any] = await client.txn(*conditions, then=writes, otherwise=reads)
-                return None if done else done.results, unknown
+                result: TxnResult[Any] = await client.txn(*conditions, then=writes, otherwise=reads)
+                return None if result else result.results, unknown
             except OutcomeUnknown as error:
                 unknown = error
             if not is_pending(*(entries := (await client.txn(then=reads)).results)):

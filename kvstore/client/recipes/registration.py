@@ -1,4 +1,4 @@
-"""A key that exists while its process lives."""
+"""Keep a key in the store for as long as this process lives."""
 
 from __future__ import annotations
 

@@ -16,11 +16,10 @@ if TYPE_CHECKING:
     from kvstore.client.async_client import AsyncClient
 
 CHECK_S: Final = 0.5
-"""How soon a waiter notices that its lease is lost. The check makes no call."""
+"""How often a waiter checks whether its lease is lost. The check is local, with no RPC."""
 
 
 def prefix_of(name: Data) -> bytes:
-    """Return the prefix of a recipe's keys."""
     if not encode(name, "name"):
         raise ValueError("the name must not be empty")
     return encode(name) + b"/"
@@ -39,7 +38,7 @@ async def wait_for_change(
     deadline: float = math.inf,
     **fields: Unpack[EventFields],
 ) -> None:
-    """Return once the keys may have changed after a revision, at a loss, or at the deadline."""
+    """Wait until the keys may have changed since revision `after`, `lost` is set, or time is up."""
     with contextlib.suppress(Compacted, RolledBack):
         async with client.events(key, start_revision=after + 1, **fields) as events:
             while not lost and (left_s := deadline - monotonic()) > 0:
