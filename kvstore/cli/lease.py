@@ -32,7 +32,7 @@ def _id(call: Invocation) -> int:
 
 
 def _grant(call: Invocation) -> None:
-    ttl = number(call.words[0], "the TTL")
+    ttl = number(call.words[0], "the TTL in seconds")
     with failing_as(EXIT_ERROR, call.options.endpoints, "failed to grant lease ({})"):
         lease = call.client.grant_lease(ttl)
     record = fields_of(lease.header) | {"ID": lease.ID, "TTL": lease.TTL, "Error": lease.error}

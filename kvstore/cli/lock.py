@@ -18,6 +18,7 @@ from kvstore.cli.key_output import as_text
 from kvstore.cli.output import ignore_unstarted_calls
 from kvstore.client import Lock
 from kvstore.system.console import encode_word
+from kvstore.text import quantities
 
 
 def _interrupt(_: int) -> None:
@@ -100,6 +101,8 @@ def _elect(call: Invocation) -> None:
 
 
 def _seconds(text: str) -> int:
+    if text.endswith(("s", "m", "h")):
+        return quantities.whole_seconds(text)
     if (seconds := integer(text)) <= 0:
         raise argparse.ArgumentTypeError(f"{text!r} is not a whole number of seconds above 0")
     return seconds

@@ -181,6 +181,8 @@ def drawn(seed: int) -> str:
         "running keep empty keep",
         "running overwrite overwrite keep",
         "running remove foreign old",
+        "running overwrite overwrite overwrite",
+        "stopped old old old",
         *map(drawn, SEEDS),
     ],
 )
@@ -212,6 +214,8 @@ def test_the_printed_steps_bring_back_every_write_that_any_member_still_has(
         assert keys == {"old"}
     elif not keys:
         assert "begins empty" in terminal.printed
+    if "foreign" not in keys:
+        assert ("Writes are missing" in terminal.printed) == (keys != written)
     assert all(any(terminal.data.rglob(path.name)) for path in own_files)
     if kinds.count("keep") == 2 and "overwrite" not in kinds:
         assert len(terminal.steps) == 1

@@ -35,10 +35,13 @@ from kvstore.testing.clusters.cluster import Cluster
 from kvstore.testing.clusters.member_faults import kill_together
 from kvstore.testing.faults.injection import Target
 from kvstore.testing.launch.processes import START_S, Member, NotInTime, wait_until
+from kvstore.testing.members import probes
 
 SERVED_FILE: Final = "served"
 """File in the data directory that names the cluster incarnation that served last. Once it exists,
 a member without data joins the others. It must never begin a cluster of its own."""
+REVISION_FILE: Final = "revision"
+"""File in the data directory with the revision at which the last run ended."""
 PEER_PORT_TIMEOUT_S: Final = 20.0
 """How long to wait for a member to open its peer port, which it does after loading its data."""
 LAST_LINES: Final = 20
@@ -46,6 +49,7 @@ LAST_LINES: Final = 20
 REMOVAL_S: Final = 1.0
 """How long a rescue waits for a running ``rm -r``, which could delete the rescued files too."""
 _TAIL_BYTES: Final = 64 << 10
+_REVISION: Final = re.compile(rb"^etcd_debugging_mvcc_current_revision (\S+)", re.MULTILINE)
 _REMOVED: Final = "permanently removed"
 _REFUSED: Final = re.compile(
     "will never accept this directory|than the members that serve at|each side may have writes"
@@ -84,6 +88,7 @@ class LocalCluster(Cluster):
         busy: held while members are being stopped or started on purpose.
         client_address: where clients reach the members, besides on 127.0.0.1.
         folder: the certificates, with TLS.
+        reached_revision: the highest revision that members had before they ended; 0 if unknown.
         stopping: once it is set, no member starts.
         user_flags: the words of ``--flags``.
     """
@@ -112,6 +117,9 @@ class LocalCluster(Cluster):
         self.folder, self.client_address, self.user_flags = folder, client_address, user_flags
         self.busy = threading.Lock()
         self.stopping = False
+        self.reached_revision = 0
+        with contextlib.suppress(OSError, ValueError):
+            self.reached_revision = int((directory / REVISION_FILE).read_text())
         self._log_start_offsets: dict[str, int] = {}
         self._open_files = {member.name: OpenFiles(member.data_dir) for member in self.members}
         self._watched: set[str] = set()
@@ -195,6 +203,7 @@ class LocalCluster(Cluster):
         watched = [m for m in self.members if m.name in self._watched]
         lost = [member for member in watched if not self._open_files[member.name].refresh()]
         self._lost_directory.update(member.name for member in lost if member.running)
+        self.note_revision(lost)
         kill_together(lost)
         if any(self._open_files[member.name].are_deleted() for member in lost):
             time.sleep(REMOVAL_S)
@@ -231,6 +240,37 @@ class LocalCluster(Cluster):
         if incarnation and member.running:
             (self.directory / SERVED_FILE).write_text(incarnation)
             move_aside(superseded, self.directory)
+
+    def note_revision(self, members: Sequence[Member]) -> None:
+        """Remember how far members have come, before they end. Their files may say less."""
+        self.reached_revision = max([self.reached_revision, *map(self._revision, members)])
+
+    def save_revision(self) -> None:
+        """Keep `reached_revision` for the next run."""
+        if self.reached_revision:
+            with contextlib.suppress(OSError):  # the directory may be gone
+                (self.directory / REVISION_FILE).write_text(str(self.reached_revision))
+
+    def lost_writes(self, serving: int) -> str:
+        """Return a warning, once, if a serving member is behind `reached_revision`; else ""."""
+        reached = self.reached_revision
+        revision = reached and self._revision(self.members[serving])
+        if not 0 < revision < reached:
+            return ""
+        self.reached_revision = revision
+        self.save_revision()
+        return (
+            f"Writes are missing: the cluster had reached revision {reached}, but the data in its"
+            f" directories ends at revision {revision}.\n"
+        )
+
+    def _revision(self, member: Member) -> int:
+        """Return a member's revision, or 0 if it does not answer."""
+        with contextlib.suppress(OSError):  # the certificates may have been deleted too
+            metrics = probes.metrics(self, self.members.index(member)) if member.active else b""
+            if found := _REVISION.search(metrics):
+                return int(float(found[1]))
+        return 0
 
     def majority_runs(self) -> bool:
         """Return whether most of the members that were not removed are running."""

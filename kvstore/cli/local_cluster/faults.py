@@ -96,6 +96,7 @@ class LocalFaults:
         injection = CATALOGUE[request.name](self._cluster, *request.arguments, **request.keywords)
         if request.name == "rollback":
             self._cluster.record_serving(self._cluster.numbers[0])
+            self._cluster.lost_writes(self._cluster.numbers[0])  # intended, so nobody is warned
         heals_at = time.monotonic() + (request.for_s or 0)
         if injection.unit == "byte" and not injection.active:
             raise FaultMissed(

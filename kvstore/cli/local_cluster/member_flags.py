@@ -11,7 +11,8 @@ from typing import Final
 from kvstore.server.flags.sources import UsageError, parse_command_line
 
 _RESERVED: Final = {
-    "name initial-cluster* discovery*": "use --size",
+    "name": "the members are always infra1, infra2 and so on",
+    "initial-cluster* discovery*": "use --size",
     "data-dir wal-dir": "use --data-dir outside of --flags",
     "*-client-urls *-client-http-urls *-peer-urls": "use --base-port or --client-address",
     "*cert-file *key-file *trusted-ca-file *client-cert-auth *auto-tls peer-cert-allowed-*": (

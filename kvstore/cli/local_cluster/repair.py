@@ -56,6 +56,7 @@ def repair(cluster: LocalCluster, serving: set[int]) -> str:
     else:
         text = _replace(cluster, broken, sorted(serving))
     cluster.record_serving(0)
+    text += cluster.lost_writes(0)
     for backup in sorted(set(cluster.directory.glob("backup-*")) - backups):
         text += f"Previous data is kept in {backup}\n"
     return f"{text}All members serve.\n"

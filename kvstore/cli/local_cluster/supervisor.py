@@ -97,6 +97,7 @@ class Supervisor:
             if self._cluster.busy.acquire(blocking=False):
                 self._cluster.rescue()
                 self._cluster.busy.release()
+            self._cluster.save_revision()
 
     def _on_signal(self, number: int, _frame: object) -> None:
         if number == signal.SIGUSR1:
@@ -111,6 +112,7 @@ class Supervisor:
         cluster.record_serving(min(serving))
         if was_wiped:
             self._printer.write("No member has any data left, so the cluster begins empty.\n")
+        self._printer.write(cluster.lost_writes(min(serving)))
         return serving
 
     def _start_repaired(self) -> set[int]:
@@ -262,6 +264,8 @@ class Supervisor:
             self._wait(healing.is_alive, HEAL_S)
             if any(fault.name == "nospace" for fault in cluster.faults):
                 self._printer.write("NOSPACE stays. After the next start: kvstore alarm disarm\n")
+        if self._pids:  # the cluster has served
+            cluster.note_revision([m for m in self._members if not cluster.is_refused(m)])
         for member in self._members:
             _signal(member, signal.SIGTERM)
         self._wait(
