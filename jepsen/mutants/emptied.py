@@ -101,7 +101,7 @@ def tests_of(path: Path) -> list[str]:
     return [*map(str, sorted(folder.glob(f"test_*{path.stem}*.py"))), str(folder)]
 
 
-def noticed(what: Emptied, tests: Sequence[str]) -> str:
+def first_failing_test(what: Emptied, tests: Sequence[str]) -> str:
     """Run tests with an emptied function; return which one failed first, "" if all passed."""
     command = [sys.executable, "-m", "pytest", "-q", "-x", "-p", "jepsen.mutants.emptied",
                "-p", "no:cacheprovider", "-m", "not long", *tests]  # fmt: skip
@@ -143,7 +143,7 @@ def main(arguments: Sequence[str]) -> int:
             if options.match in what.name]  # fmt: skip
 
     def run_one(one: tuple[Emptied, list[str]]) -> bool:
-        failed_test = noticed(*one)
+        failed_test = first_failing_test(*one)
         print(f"{one[0]}: {failed_test or 'NOT NOTICED'}", flush=True)
         return bool(failed_test)
 

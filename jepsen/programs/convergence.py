@@ -65,8 +65,8 @@ class Convergence:
         """Wait for the state to settle, and return it. Raises NotSettled after `limit_s`.
 
         Args:
-            rest_s: returns how long a state must stay unchanged. Infinity means the plan's
-                whole patience, for a program that may only be backing off.
+            rest_s: returns how long a state must stay unchanged. It returns infinity if the program
+                might just be backing off; the wait then lasts at least `plan.patience_s`.
             is_over: returns whether nothing can change the state any more, or nobody needs it.
         """
         began = changed = time.monotonic()

@@ -87,7 +87,7 @@ class Outcome:
 
 
 def judge(plan: Plan, outcome: Outcome) -> tuple[Verdict, str]:
-    """Return the verdict and its sentence."""
+    """Return the verdict, and a one-sentence summary for the user."""
     named = plan.named_faults if plan.steps is None else ()
     judged = replace(plan, control=outcome.control).judge(outcome.recording)
     if outcome.differences:

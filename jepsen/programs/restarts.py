@@ -32,7 +32,7 @@ class Restarts:
 
     Attributes:
         healing: when the faults were over, once they are.
-        instead_of_crash: called on an exit while a sweep imitates a crash. That exit is excused.
+        on_exit_before_crash: called on an excused exit, while a sweep imitates a crash.
         last_at: when a copy was last started again, on the monotonic clock.
     """
 
@@ -50,13 +50,13 @@ class Restarts:
         self._activity, self._outcome = activity, outcome
         self._progress, self._fail = progress, fail
         self.healing: int | None = None
-        self.instead_of_crash: Callable[[], None] | None = None
+        self.on_exit_before_crash: Callable[[], None] | None = None
         self.last_at = 0.0
 
     def follows(self, copy: Copy, code: int) -> bool:
         """Return whether a restart follows the exit that a copy has just made, and record that."""
-        if self.instead_of_crash and not copy.crashed:
-            self.instead_of_crash()
+        if self.on_exit_before_crash and not copy.crashed:
+            self.on_exit_before_crash()
             self._excuse(copy, " just before kill-copy", noted=False)
         elif not (
             copy.crashed or self._stepped_down(copy, code) or self._is_supervised(copy, code)

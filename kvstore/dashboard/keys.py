@@ -1,7 +1,7 @@
 """Reads keys: one level of the tree, a search, one key.
 
-Each call returns after about `STEP_S`, with a cursor if there is more. etcd counts the rest of the
-range for every page, so a level with many large folders takes several calls.
+Each call returns after about `STEP_S`, with a cursor if there is more. Each large folder costs a
+further Range, in which etcd counts all remaining keys, so one level can take several calls.
 """
 
 from __future__ import annotations

@@ -199,7 +199,7 @@ class Round:
         def on_exit() -> None:
             _disarm(each for each in crashing if each.is_hit)
 
-        run.restarts.instead_of_crash = on_exit
+        run.restarts.on_exit_before_crash = on_exit
         await self._launch(crashing)
         callers = {each.aim.caller for each in crashing if each.aim and each.aim.call}
         victims = {
@@ -211,7 +211,7 @@ class Round:
             lambda: all(len(p.exits) > n for p, n in victims.items()), run.plan.timeout_s
         )
         _disarm(crashing)
-        run.restarts.instead_of_crash = None
+        run.restarts.on_exit_before_crash = None
         record.targets = sorted(callers | {process.name for process in victims})
         record.effect, record.end = record.effect or len(victims), run.now()
         run.progress.phase("waiting until the program works again")

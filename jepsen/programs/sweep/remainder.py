@@ -24,16 +24,16 @@ class Remainder:
         self.tracked = {
             (each.name, each.path)
             for state in full
-            for each in self._by_field(state)
+            for each in self._field_differences(state)
             if each.name not in unstable
         }
 
     def differences(self, state: State) -> list[Difference]:
         """Return the remainder's differences after all instances were deleted."""
         names = {name for name, _ in self.tracked}
-        return [d for d in self._by_field(state) if d.name in names and self._is_damage(d)]
+        return [d for d in self._field_differences(state) if d.name in names and self._is_damage(d)]
 
-    def _by_field(self, state: State) -> Iterator[Difference]:
+    def _field_differences(self, state: State) -> Iterator[Difference]:
         for each in self._empty.differences(state):
             yield each
             yield from (replace(each, path=path, is_replaced=False) for path in each.other_paths)

@@ -21,7 +21,7 @@ class MemberState:
     answers: bool = False
     serves: bool = False
     """Whether it has answered a linearizable read (a learner: a serializable one). False for a
-    member of another cluster incarnation."""
+    member whose data comes from another bootstrap of the cluster."""
     error: str = ""
     claims_to_lead: bool = False
     leader: str = ""

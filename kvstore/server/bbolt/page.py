@@ -55,7 +55,7 @@ class Page:
     def branch_elements(
         self, low: bytes = b"", high: bytes | None = None
     ) -> list[tuple[bytes, int]]:
-        """Return each child's first key and page, at least one; otherwise as `leaf_elements`."""
+        """Return each child's first key and page number. Raises BoltDamaged."""
         content, end, offset, last_key = self.content, len(self.content), 0, b""
         elements: list[tuple[bytes, int]] = []
         for position, key_size, child in BRANCH_ELEMENT.iter_unpack(self._table(BRANCH_ELEMENT)):

@@ -1,8 +1,8 @@
 """Write coalescing for all connections of a process, and deferral of their input.
 
-Responses that are produced together are written together: `run` flushes them at its end, without
-another iteration of the event loop. On an idle member, it first runs the callbacks queued by
-`soon`. A request and its Raft messages, or a write's response and events, then take one iteration.
+`run` calls a function, and then flushes all responses that it has produced. On an idle member, the
+callbacks queued by `soon` run before that flush. So one iteration of the event loop can read a
+request and send its Raft messages, or send a write's response and its watch events.
 """
 
 from __future__ import annotations

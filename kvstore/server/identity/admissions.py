@@ -41,8 +41,8 @@ class Admissions:
     def granted(self, view: View, member_id: int) -> int:
         """Return the nonce of the directory to which this member has granted an id, or 0.
 
-        A grant is valid only while `_may_grant` still holds. Among an odd number of voters, a clone
-        and the members that lag could otherwise form a second quorum.
+        A grant is valid only while `_may_grant` still holds. If the number of voters became odd,
+        a cloned directory could use an old grant to form a second quorum with lagging members.
         """
         nonce = self._granted.get(member_id, 0)
         return nonce if nonce and _may_grant(view, member_id) else 0

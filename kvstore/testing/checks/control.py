@@ -43,6 +43,8 @@ def confirm(run: Run, control: Run, finding: Finding) -> Finding | None:
     if not differs:
         return None if finding.is_count else replace(finding, level=Level.WARNING, suspect=None)
     counts = f"The count of such {suspect.kind} was {actual}, but {expected} without faults."
+    if actual < expected:
+        counts += f" Jobs of over {duration(permanent_ns(run))} need a longer patience."
     return replace(finding, level=Level.ERROR, text=f"{finding.text} {counts}", suspect=None)
 
 

@@ -71,7 +71,7 @@ class Dialers:
         return first
 
     async def _decrypt(self, connection: Connection, flags: PeerFlags) -> None:
-        """Accept TLS in place of the member. Nothing may have been read from the connection."""
+        """Accept TLS in place of the member. Call this before reading from the connection."""
         plain = connection.near.transport
         try:
             await connection.near.start_tls(flags.server_context())

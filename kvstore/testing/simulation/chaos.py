@@ -149,12 +149,12 @@ class Chaos:
             self._world.activity,
             copies,
             may_revoke="expire-lease" in period.names,
-            exact=Exact(_at_line, recovering=bool(restarted)),
+            exact=Exact(_set_freeze_trap, recovering=bool(restarted)),
         )
         return await _inject(KINDS[drawn], scene, period.end)
 
 
-def _at_line(
+def _set_freeze_trap(
     wanted: Callable[[str], bool], on_hit: Callable[[str, str], object], skip: int
 ) -> Callable[[], None]:
     return freezes.set_trap(freezes.Trap(wanted, on_hit, skip))

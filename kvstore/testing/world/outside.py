@@ -122,7 +122,7 @@ def assemble(node: Node, state: State, outside: SimOutside) -> Parts:
     )
 
     indexes: dict[int, int] = {}
-    """The log index of each unfinished put, by revision."""
+    """Revision -> log index, for puts whose events are not published yet."""
 
     def on_events(first: int, changes: Changes) -> None:
         for revision, events in enumerate(changes, first):

@@ -77,9 +77,9 @@ def test_any_kind_of_function_can_be_emptied() -> None:
 @pytest.mark.long
 def test_the_test_that_notices_is_named_and_others_notice_nothing() -> None:
     emptied_codec = Emptied("kvstore.server.peer.handshake:Handshake.encode", "b''")
-    by = emptied.noticed(emptied_codec, ["tests/server/peer/test_handshake.py"])
+    by = emptied.first_failing_test(emptied_codec, ["tests/server/peer/test_handshake.py"])
     assert by.startswith("tests/server/peer/test_handshake.py::")
-    assert emptied.noticed(emptied_codec, ["tests/server/peer/test_problems.py"]) == ""
+    assert emptied.first_failing_test(emptied_codec, ["tests/server/peer/test_problems.py"]) == ""
 
 
 @pytest.mark.parametrize(
