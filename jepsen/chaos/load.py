@@ -1,7 +1,8 @@
 """Runs the workloads' clients, and picks the member for each operation.
 
-A client does not wait for a silent member. It leaves its call open there, because a late answer may
-be wrong, and goes on elsewhere under another number: a number has one operation at a time.
+If a member stops answering, the client leaves its call open, so that a late response is still
+checked. It continues on another member under another client number, because the checkers allow each
+number only one open operation.
 """
 
 from __future__ import annotations
@@ -13,6 +14,7 @@ from random import Random
 from typing import Final
 
 from jepsen.chaos.client import Connection, Failed
+from jepsen.chaos.throttle import Throttle
 from jepsen.verdict import Verdict
 from jepsen.workloads import Workload
 from kvstore.testing import Cluster
@@ -38,6 +40,7 @@ class Load:
 
     def __init__(self, cluster: Cluster, workloads: Sequence[Workload]) -> None:
         self.connections: list[Connection] = []
+        self.throttle = Throttle()
         self._cluster = cluster
         self._workloads = workloads
         self._by_name: dict[str, Connection] = {}
@@ -57,6 +60,7 @@ class Load:
 
     async def start(self, seed: int, clients: int, rate: float) -> None:
         """Start `clients` for each workload. A failed preparation makes the run unknown."""
+        self._probes.append(asyncio.create_task(self.throttle.measure_forever()))
         self.follow_members()
         for workload in self._workloads:
             with self._recording_errors(workload):
@@ -98,7 +102,7 @@ class Load:
                     connection.silent = False
                 except Failed:
                     connection.silent = True
-            await asyncio.sleep(POLL_S)
+            await asyncio.sleep(POLL_S * self.throttle.factor)
 
     async def _client(
         self, workload: Workload, numbers: range, random: Random, rate: float
@@ -117,7 +121,8 @@ class Load:
                 self._steps[free_ids[0]] = step
                 while not (step.done() or connection.silent):
                     await asyncio.wait([step], timeout=POLL_S)
-            next_step_at = max(next_step_at + random.expovariate(rate), loop.time() - POLL_S)
+            pause_s = random.expovariate(rate) * self.throttle.factor
+            next_step_at = max(next_step_at + pause_s, loop.time() - POLL_S)
             await asyncio.sleep(next_step_at - loop.time())
 
     async def _step(self, workload: Workload, number: int, connection: Connection) -> None:

@@ -95,6 +95,7 @@ class Nemesis:
         errors: fault -> why it last failed to begin or end.
         unfinished: the first fault that failed and did not merely miss, with the cause.
         is_down: the last wait for the members has run out of time.
+        is_starved: returns whether the machine is too busy to blame the server for a slow change.
         stop: set it to end the current fault early.
     """
 
@@ -116,6 +117,7 @@ class Nemesis:
         self.errors: dict[str, str] = {}
         self.unfinished = ""
         self.is_down = False
+        self.is_starved: Callable[[], bool] = lambda: False
         self.stop = asyncio.Event()
         self._cluster = cluster
         self._recorder = recorder
@@ -274,7 +276,7 @@ class Nemesis:
             done.findings.append(Finding("unreadable files", str(error)))
         elif isinstance(error, MemberEnded):  # the fault did not expect this exit
             done.findings.append(Finding(ENDED, str(error)))
-        elif isinstance(error, ChangeStuck):
+        elif isinstance(error, ChangeStuck) and not self.is_starved():
             done.findings.append(Finding("membership change stuck", str(error)))
             self.is_down = True
         why = str(error).partition("\n")[0]

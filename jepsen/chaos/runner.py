@@ -126,6 +126,7 @@ class _Run:
             workload.is_kvstore = runs_kvstore(cluster)
         self.load = Load(cluster, self.workloads)
         self.nemesis = Nemesis(cluster, self.recorder, progress, self.load.follow_members)
+        self.nemesis.is_starved = self.load.throttle.is_starved
         self.agreement = Agreement()
 
     async def run(self) -> Result:

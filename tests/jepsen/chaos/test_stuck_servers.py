@@ -16,6 +16,7 @@ from jepsen.chaos.nemesis import Nemesis
 from jepsen.chaos.progress import LinesOnly
 from jepsen.chaos.recorder import Recorder
 from jepsen.chaos.runner import Plan, Result, run
+from jepsen.chaos.throttle import Throttle
 from jepsen.verdict import Verdict
 from kvstore.testing import Cluster, NotInTime, wait_until
 from kvstore.testing.members import membership
@@ -61,6 +62,13 @@ def test_a_change_that_a_whole_cluster_does_not_complete_in_time_is_invalid(
     verdict = verdict_on_faults(run_in_order(tmp_path, 1, "add-member"))
     assert verdict.validity is Validity.INVALID
     assert [finding.kind for finding in verdict.findings] == ["membership change stuck"]
+
+
+def test_a_change_that_runs_out_of_time_on_a_starved_machine_is_unknown(tmp_path, monkeypatch):
+    monkeypatch.setattr(membership, "add", never_completes)
+    monkeypatch.setattr(membership, "CHANGE_S", 0.0)
+    monkeypatch.setattr(Throttle, "is_starved", lambda _: True)
+    assert verdict_on_faults(run_in_order(tmp_path, 1, "add-member")).validity is Validity.UNKNOWN
 
 
 def test_a_change_that_fails_early_is_unknown_and_no_fault_follows_it(
