@@ -16,7 +16,7 @@ def test_a_blocked_event_loop_slows_the_clients_until_it_is_punctual_again():
             await asyncio.sleep(0.001)
             if throttle.is_starved():
                 break
-            time.sleep(0.3)
+            time.sleep(0.3)  # noqa: ASYNC251 - it must block the loop
         measuring.cancel()
 
     asyncio.run(starve())
