@@ -103,7 +103,7 @@ class AsyncAdmin(AsyncKV):
         return await self._unary("Maintenance/HashKV", request, pb.HashKVResponse)
 
     async def grant_lease(self, ttl: int) -> pb.LeaseGrantResponse:
-        """Grant a lease, and return a response with its `ID`. Use `lease` to have it renewed."""
+        """Grant a lease, and return a response with its `ID`. The lease is not renewed for you."""
         request = pb.LeaseGrantRequest(TTL=ttl)
         return await self._unary("Lease/LeaseGrant", request, pb.LeaseGrantResponse)
 

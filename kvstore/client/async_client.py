@@ -203,7 +203,7 @@ class AsyncClient(AsyncAdmin, AsyncUsers, Resource):
         """Return a key's values and deletions, oldest first, back to the last compaction.
 
         Before etcd 3.5.13, the history of a missing key needs permission to watch all keys. Through
-        ``etcd grpc-proxy``, it times out.
+        ``etcd grpc-proxy``, asking for a missing key's history times out.
 
         Raises:
             Unavailable: the history was not complete after `timeout_s`.

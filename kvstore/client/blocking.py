@@ -147,8 +147,9 @@ class KV:
 class Loss:
     """A flag that is set permanently once a lease or lock can no longer be relied on.
 
-    The flag is set when 90% of the TTL has passed since the last successful renewal was sent. A
-    revoked lease is noticed at its next renewal, and a deleted lock at once.
+    If renewals fail, the flag is set shortly before the lease can expire: after 90% of the TTL.
+    That time counts from when the client sent its last successful renewal. The client notices a
+    revoked lease at the next renewal, and a deleted lock key at once.
     """
 
     def __init__(self, loss: AsyncLoss) -> None:
@@ -221,7 +222,7 @@ class Job(Lock, Generic[T]):
     Attributes:
         number: the job's position in the queue, from 0.
         attempt: the number of claims of this job, including cancelled claims. A job that always
-            fails returns forever, so complete it yourself when this number gets too high.
+            fails is retried forever, so complete it yourself when this number gets too high.
     """
 
     def __init__(self, job: AsyncJob[T]) -> None:

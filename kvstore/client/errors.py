@@ -13,7 +13,7 @@ INHERITED: Final = "it belongs to the process that forked this one; create it af
 
 
 class ClientError(grpc.RpcError, grpc.Call):  # type: ignore[misc]
-    """The base of all client errors. A refusal without its own class is raised as this one."""
+    """The base of all client errors. It is raised directly if no subclass fits the error."""
 
     default_code: ClassVar[StatusCode] = StatusCode.UNKNOWN
 

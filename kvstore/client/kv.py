@@ -79,7 +79,7 @@ class AsyncKV:
         Args:
             lease: a lease or its ID. The key is deleted when the lease ends.
             ttl: delete the key after this many seconds. The key gets its own lease, which is never
-                renewed. The server may raise a TTL that is under two seconds.
+                renewed. The server may lengthen a TTL that is under two seconds.
 
         Raises:
             LeaseLost: the lease has expired or was revoked.

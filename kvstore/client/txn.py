@@ -168,7 +168,7 @@ class Put(Operation[R]):
 
 
 class Get(Operation[R]):
-    """Reads a key, which gives an `Entry` or None, or a range, which gives a list of entries."""
+    """Reads a key or a range. Its result is an `Entry` or None for a key, or a list for a range."""
 
     @overload
     def __init__(

@@ -150,7 +150,7 @@ class AsyncUsers(AsyncKV):
         )
 
     async def enable_auth(self) -> pb.AuthEnableResponse:
-        """Turn authentication on. If the user root lacks the role root, grant it first.
+        """Turn authentication on. This also grants the role root to the user root, if needed.
 
         Raises:
             ClientError: the user root does not exist.

@@ -46,7 +46,8 @@ class Event(Generic[AnyStr]):
     def resume_revision(self) -> int:
         """The ``start_revision`` with which a new watch misses nothing after this event.
 
-        Unless the event is the last of its revision, that watch repeats the whole revision.
+        If more events follow in the same revision, the new watch repeats all events of that
+        revision.
         """
         return self.revision + 1 if self.last_in_revision else self.revision
 

@@ -83,7 +83,8 @@ class AsyncJob(AsyncLock, Generic[V]):
         """Remove the job and run `then` in one transaction, and release the claim.
 
         Returns:
-            True, or False if a condition fails. Then nothing is written, and the claim stays.
+            whether the job was completed. If a condition fails, nothing is written, and you keep
+            the claim.
 
         Raises:
             LockLost: the claim has ended, and nothing was written.

@@ -25,7 +25,8 @@ class User:
     """A user with restricted permissions, which it gets through a role of the same name.
 
     Attributes:
-        read, write: the key prefixes that it may read, and write. "" stands for all keys.
+        read, write: the key prefixes that the user may read and write, respectively. "" stands for
+            all keys.
     """
 
     password: str

@@ -67,8 +67,8 @@ class Cluster:
 
     Members are numbered from 0. A `Target` is a number, a name such as "m0", "leader" or
     "follower". Methods raise ValueError for an unknown member. Each fault returns an `Injection`.
-    If the environment names an HTTP proxy, ``no_proxy`` exempts this machine from `start` to
-    `close`.
+    If the environment names an HTTP proxy, `start` adds this machine to ``no_proxy``, and `close`
+    undoes that.
 
     Attributes:
         tls: the files that a client needs, or None without TLS.
@@ -109,13 +109,14 @@ class Cluster:
             class itself bypasses them).
         call_faults: route clients through a proxy that understands etcd's calls, for `lose_answer`,
             `fail`, `delay`, `silence_watch`, `compact_watch` and `expire_tokens`.
-        network: "namespaces" gives each member its own address in a kernel network, which includes
-            all links; this class then uses the links to clients, too. Needs root and
-            `unshare.enter`; raises NamespaceError (see `kvstore.testing.net.namespaces`).
+        network: "namespaces" gives each member its own address in a network namespace. Faults can
+            then hit every link, including this class's own connections to the members. Needs root
+            and `unshare.enter`; raises NamespaceError (see `kvstore.testing.net.namespaces`).
         tls: serve clients over TLS; "mutual" also demands a client certificate.
         peer_tls: with `tls`, also demand a certificate on the ports for other members.
-        users: enable authentication with these users. A password alone gives access to all keys, a
-            `User` to some. Root is always added, by default with the password "root".
+        users: enable authentication with these users. Map a name to a password for access to all
+            keys, or to a `User` for restricted access. Root is always added, by default with the
+            password "root".
         """
         if why := needs_posix("a test cluster"):
             raise RuntimeError(why)
@@ -183,11 +184,11 @@ class Cluster:
         return self._clients_made.urls(self.numbers)
 
     def client(self, *numbers: Target, **options: Any) -> Client:
-        """Return a new client of members (by default all), which is closed with the cluster.
+        """Return a new client for the given members (by default all). The cluster closes it.
 
         `options` are passed to `Client`. If the cluster has users, the client logs in as root.
-        ``user="app"`` selects another user, and ``user=""`` none. Raises ValueError for an unknown
-        user without a password.
+        ``user="app"`` selects another user, and ``user=""`` skips the login. Raises ValueError for
+        an unknown user without a password.
         """
         return self._clients_made.open(self.resolve(*numbers), options)
 

@@ -31,9 +31,10 @@ def kill(self: Cluster, *numbers: Target) -> Injection:
     """Kill members with SIGKILL. Healing starts them again.
 
     Args:
-        numbers: one or more members. From Python, none means all.
+        numbers: one or more members. From Python, omit them to hit all members.
 
-    Returns once the processes have ended. Raises FaultMissed if a server outlives its wrapper.
+    Returns once the processes have ended. Raises FaultMissed if `program` is a wrapper script whose
+    server survives the kill.
     """
     chosen = list(dict.fromkeys(self.resolve(*numbers) or range(len(self.members))))
     killed = {i: self.members[i].process for i in chosen if self.members[i].running}
@@ -59,10 +60,10 @@ def restart(self: Cluster, *numbers: Target) -> Injection:
     """Stop members with SIGTERM, if they run, and start them again.
 
     Args:
-        numbers: one or more members. From Python, none means all.
+        numbers: one or more members. From Python, omit them to hit all members.
 
-    Returns once they serve, or only listen if other faults are in force. Raises NotInTime, or
-    MemberEnded if a member exits again.
+    Waits until the members serve requests. If other faults are active, it waits only until their
+    ports are open. Raises NotInTime, or MemberEnded if a member exits again.
     """
     chosen = list(dict.fromkeys(self.resolve(*numbers) or self.numbers))
     injection = self._injections.add("restart", chosen, unit="member", hits=lambda: len(chosen))
@@ -82,7 +83,8 @@ def pause(self: Cluster, number: Target) -> Injection:
     Args:
         number: the member.
 
-    Raises RuntimeError if the member is down, and FaultMissed if only its wrapper is frozen.
+    Raises RuntimeError if the member is down. Raises FaultMissed if `program` is a wrapper script
+    whose server keeps responding.
     """
     [chosen] = self.resolve(number)
     member = self.members[chosen]

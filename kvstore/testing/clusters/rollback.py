@@ -41,8 +41,8 @@ def snapshot(self: Cluster) -> Path:
 def rollback(self: Cluster, snapshot: Path) -> Injection:
     """Restart all members from an older snapshot: later writes are lost and revisions go back.
 
-    The members' previous data moves to a backup directory. Real etcd needs its etcdutl, beside it
-    or on PATH.
+    The members' previous data moves to a backup directory. With real etcd, etcdutl must be next to
+    the etcd binary or on PATH.
 
     Args:
         snapshot: a file from `snapshot()`, `kvstore snapshot save` or `etcdctl snapshot save`.

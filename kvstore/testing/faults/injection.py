@@ -84,7 +84,7 @@ class Injection:
         return self._undo is not None and (self._lasts is None or self._lasts())
 
     def heal(self) -> None:
-        """End this fault and leave the others. After an error, it may be called again."""
+        """End this fault and leave the others. If this call raises, you may repeat it."""
         with self._heal_lock:
             if self._undo is not None:
                 self._undo()

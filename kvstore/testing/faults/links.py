@@ -21,7 +21,7 @@ def partition(self: Backend, *groups: Iterable[Target]) -> Injection:
     """Cut all links between groups of members. Clients still reach every member.
 
     Args:
-        groups: members that stay together. Members in no group form one more group.
+        groups: members that can still reach each other. All unlisted members form one more group.
 
     Like `cut` and `slow`, it raises FaultUnavailable on a `Cluster` with ``links=False``.
     """
@@ -55,7 +55,7 @@ def slow(self: Backend, number: Target, delay_s: float, jitter_s: float = 0.0) -
     Args:
         number: the member.
         delay_s: the delay in each direction.
-        jitter_s: the most that is randomly added to it.
+        jitter_s: the maximum random time added to the delay.
     """
 
     def delay(link: Link) -> None:

@@ -24,7 +24,7 @@ def expire_lease(self: Backend, *leases: int, prefix: str | bytes = "") -> Injec
     """Expire leases now: their keys are deleted, and renewals find them gone.
 
     Args:
-        leases: their ids. By default, all leases expire.
+        leases: the ids of the leases to expire. By default, all leases expire.
         prefix: expire only leases that have a key with this prefix.
 
     Raises FaultMissed if no lease matches, or if there is no leader.

@@ -54,9 +54,9 @@ class ControlPlane:
     """Kubernetes on 127.0.0.1. Leaving the context ends its programs.
 
     Attributes:
-        etcd: the cluster that stores its objects. Its `heal` and `faults` cover this class's
-            faults.
-        url: kube-apiserver's URL, or with `request_faults` the proxy's.
+        etcd: the cluster that stores the Kubernetes objects. `etcd.heal` and `etcd.faults` include
+            the control plane's faults.
+        url: the URL of kube-apiserver, or of its proxy if `request_faults` is set.
         kubeconfig: the path of an administrator's configuration for `url`.
         direct_kubeconfig: the path of a configuration that bypasses the proxy and its faults.
         environment: the variables that lead kubectl and client libraries to `url`.
@@ -73,11 +73,11 @@ class ControlPlane:
         _store: Sequence[str] | None = None,
         _users: Sequence[str] = (),
     ) -> None:
-        """Write its files into the cluster's directory. Raises ControlPlaneError, ValueError.
+        """Write the configuration into `etcd`'s directory. Raises ControlPlaneError, ValueError.
 
         Args:
-            flags: for kube-apiserver. It dials no address outside this machine, unless they
-                include ``--egress-selector-config-file=``, with or without a file.
+            flags: extra flags for kube-apiserver. By default, it dials only this machine. To lift
+                that limit, pass `--egress-selector-config-file=`, with or without a file.
             controllers: run the controller manager and the scheduler, if they are installed.
             nodes: the number of simulated nodes. Their pods become ready, but no container runs.
             request_faults: put a proxy in front of kube-apiserver, for the faults of this class.
@@ -237,9 +237,10 @@ class ControlPlane:
         return self.environment | {"KUBECONFIG": str(path)}
 
     def start_copy(self, *command: str | os.PathLike[str]) -> Component:
-        """Start a program as "copy 1", "copy 2" ... with `environment_of` and KVSTORE_COPY.
+        """Start one copy of a program. Copies are named "copy 1", "copy 2" and so on.
 
-        Returns its `Component`, whose `start` runs it again after an exit. `close` kills it.
+        The copy gets KVSTORE_COPY and the variables from `environment_of`. Returns a `Component`,
+        whose `start` runs the copy again after an exit. Closing the control plane kills the copy.
         """
         if not command or not all(isinstance(word, str | os.PathLike) for word in command):
             raise ValueError('expected the words of a command: start_copy("python", "main.py")')

@@ -63,12 +63,13 @@ def lose_answer(
     """Apply writes, but give the client an error instead of the answer.
 
     Args:
-        verb: such as create or update,patch.
-        resource: such as pods, which includes its subresources, pods/status or jobs.batch.
+        verb: the verbs to hit, such as "create" or "update,patch".
+        resource: the resource to hit, such as "pods", "pods/status" or "jobs.batch". A resource
+            includes its subresources.
         copy: hit only this copy of the program.
         count: stop after this many requests.
-        rate: the share of the requests to hit, up to 1.
-        seed: for the random choice of those requests.
+        rate: the fraction of matching requests to hit, above 0 and at most 1.
+        seed: the random seed that decides which requests are hit.
         error: 500, 504, "reset" (break the connection) or "hang" (do not answer).
     """
     chosen = (_verbs(verb, WRITE_VERBS), resource, copy, count, rate, seed)
@@ -192,7 +193,8 @@ def pause_copy(self: ControlPlane, copy: Copy) -> Injection:
 def pause_holder(self: ControlPlane) -> Injection:
     """Freeze the holder of a Lease at its next write, which arrives only when it is healed.
 
-    The holder must be a copy that `start_copy` has started. Leases and Events do not count.
+    The holder must be a copy that `start_copy` has started. Writes to Leases and Events do not
+    trigger the freeze.
     """
 
     def resume(process: Component) -> None:
@@ -206,7 +208,8 @@ def kill_copy(
 ) -> Injection:
     """Kill a copy that `start_copy` has started at its next write, which is lost.
 
-    Healing starts it again. Leases and Events do not count. `lose_answer` explains the arguments.
+    Healing starts the copy again. Writes to Leases and Events do not trigger the kill.
+    `lose_answer` explains the arguments.
     """
     verbs, prefix = _verbs(verb, WRITE_VERBS), _target(self, resource)
 

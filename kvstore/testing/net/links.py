@@ -55,7 +55,7 @@ class Link:
 
     Attributes:
         cut: bytes wait until the link is healed.
-        delay_s, jitter_s: delay of each chunk, and the most that is randomly added to it.
+        delay_s, jitter_s: delay of each chunk, and the maximum random time added to the delay.
         loss: probability (0 to 1) that a chunk stalls the link for `STALL_S`, or, in a network with
             packets, that a packet is lost.
         bytes_per_s: bandwidth; 0 for no limit.

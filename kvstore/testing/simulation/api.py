@@ -97,10 +97,11 @@ class Simulation:
     def always(self, check: Callable[[View], object]) -> None:
         """Call ``check(store)`` now and after every revision, until the test returns.
 
-        The seed fails at once if the check raises or returns a false value. A check without a
-        return value passes, but a computed None, such as a missing key's value, fails. So does a
-        list or tuple that contains False, such as ``(False, "why")``. `store` has ``value(key)``,
-        ``entry(key)``, ``scan(prefix)`` and ``revision``.
+        The seed fails at once if the check raises or returns a false value. A check that returns
+        nothing passes. Returning an expression that evaluates to None, such as a missing key's
+        value, fails the seed. So does returning a list or tuple that contains False, such as
+        ``(False, "why")``. `store` has ``value(key)``, ``entry(key)``, ``scan(prefix)`` and
+        ``revision``.
         """
         __tracebackhide__ = True
         self._world.invariants.always(check)
@@ -108,14 +109,14 @@ class Simulation:
     def sometimes(self, name: str, condition: object) -> None:
         """Fail the test at its end unless a condition with this name was true in some seed.
 
-        `condition` is a value, or a function that takes `store` or nothing. A function is called
-        now, after every revision and at the test's end.
+        `condition` is a value, or a function that takes either `store` or no arguments. A function
+        is called now, after every revision and at the test's end.
         """
         __tracebackhide__ = True
         self._world.invariants.sometimes(name, condition)
 
     def async_client(self, *numbers: Target, **options: Any) -> AsyncClient:
-        """Return a new client of members (by default all). With users, it logs in as root."""
+        """Return a client for the given members (by default all), as root if `users` is set."""
         user = options.get("user", ROOT if self._users else "")
         password = self._users[user].password if user in self._users else ""
         endpoints = [self.endpoints[i] for i in self._cluster.resolve(*numbers)] or self.endpoints

@@ -49,7 +49,7 @@ def simulate(
 
     Args:
         seeds: the number of seeds that must pass, or a list of seeds.
-        timeout_s: virtual seconds, not counting `chaos`, after which the test counts as hung.
+        timeout_s: the test's time limit in virtual seconds. Time spent in `chaos` does not count.
         users: enable authentication with these users, as on `Cluster`.
         strict: fail a seed if a built-in check finds an error in the recorded calls.
         allow: the names of checks to turn off.

@@ -1,9 +1,11 @@
-"""A key went with a lease that its process was renewing. Within the patience nobody wrote the key
-again, and the process wrote no other leased key in that folder. A strict run also counts
-the leased keys at its end, which finds those that a process has given up after an error.
+"""A key was deleted because its lease expired, although a process had been renewing that lease.
+Within the patience nobody wrote the key again, and the process wrote no other leased key under the
+same parent prefix. A strict run also counts the leased keys at the end, to find keys that a process
+gave up after an error.
 
-A process may give up its lock on one job. So the finding is an error only if a run without faults
-keeps more such keys. A former leader's keys are left out, and so is a placeholder for a folder.
+A process may rightly give up a lock that it took for a single job. So the finding is an error only
+if the program keeps more such keys in a run without faults. The check ignores a former leader's
+keys. It also ignores a key that is just the parent of other leased keys, as in ZooKeeper.
 
 When a renewal finds that the lease has ended, grant a new one and write the key again, and repeat
 both until they succeed. With our client, `register` does that for a key that is not a lock.

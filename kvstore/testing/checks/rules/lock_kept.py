@@ -1,8 +1,10 @@
-"""A process failed to delete its own leased key, or to revoke the lease. Or its registration or its
-wait for a lock failed, and it tried again with another lease. Within the patience it neither
-released nor used the first key, but it went on renewing the lease. It is a warning if a Put wrote
-the key under a name of its own, since a process may leave such data to its lease. A strict run
-also counts the renewed keys at its end, and reports any surplus over a run without faults.
+"""A process kept renewing the lease of a key that it no longer used, and did not release the key
+within the patience. This can happen after a failed attempt to delete the key or revoke the lease.
+It can also happen when a process retries a failed registration or lock request with a new lease.
+
+A key that was written by a plain Put and is not named after its lease may be ordinary data, so it
+causes only a warning. A strict run also reports a program that ends with more renewed keys than it
+does without faults.
 
 Repeat a release until it succeeds, or stop renewing the lease so that it expires. Do the same after
 a failed attempt to register or to take a lock, which may have left a key.

@@ -1,6 +1,7 @@
-"""The server kept rejecting a process's calls for a reason that only the process can remove, and it
-still made them when the patience was over. These are all its calls, or those with one ended lease.
-It is a warning if the process fell silent after a failure, and stayed so after healing.
+"""The server kept rejecting a process's calls for a reason that only the process can fix. The
+process was still making those calls when the patience ran out. The check applies if all its calls
+were rejected, or all calls that use one expired or revoked lease. A process that stops making calls
+after a failure, and makes none after the faults end, gets a warning.
 
 Look at the last error. The usual causes are a token that is never renewed, a lease that has ended,
 a client that is never reconnected, and a loop that an exception has ended.

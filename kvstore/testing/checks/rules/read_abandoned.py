@@ -1,6 +1,6 @@
-"""A process began a watch that tells it nothing of the present values, and its read of those values
-failed. It kept the watch, and did not read again within the patience. So it works with old or
-missing values until each of them changes. A Txn that also writes is not such a read.
+"""A process started watching keys for changes, but its read of their current values failed. It kept
+the watch, and did not read again within the patience. So it works with old or missing values until
+each of them changes. A Txn that also writes does not count as a read here.
 
 Repeat the read until it succeeds, and watch from its revision plus one.
 """

@@ -1,7 +1,10 @@
-"""On Kubernetes, a copy changed an object although another copy had taken its Lease. It gets one
-Lease of grace after the takeover, or after a fault on it. Events, copies that hold another Lease,
-and work that standby copies also do are left out. It is a warning if the write changed nothing, or
-if a standby copy changed the leader's object.
+"""On Kubernetes, a copy changed an object although another copy had taken over the leader Lease.
+The former leader has one Lease duration to stop writing. That time restarts after each fault that
+hits the former leader.
+
+The check ignores Event objects, copies that hold another Lease, and writes that standby copies also
+make. A late write that changed nothing causes only a warning. The check also warns if a standby
+copy changes an object that the leader has changed.
 
 When the Lease is lost, exit or stop all work. In client-go, exit in `OnStoppedLeading`.
 """

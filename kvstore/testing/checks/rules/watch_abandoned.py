@@ -1,11 +1,12 @@
 """A watch was cut, compacted or cancelled by the server, and within the patience the process
-neither watched nor read there again. Or it kept asking for a compacted revision, whatever its other
-watches did. A strict run also counts the watches at its end, which finds those that a process has
-closed itself after an error.
+neither watched nor read that range again. The check also reports a process that keeps trying to
+watch from a compacted revision, even if its other watches work. A strict run also counts the
+watches at the end, to find those that a process closed after an error.
 
-A process may give up a watch that served one job. So the finding is an error only if a run without
-faults keeps more such watches, or if the process still holds or awaits the watched key. A former
-leader needs no watch, and neither does a process that polls the range instead.
+A process may rightly give up a watch that it opened for a single job. So the finding is an error
+only if a run without faults keeps more such watches, or if the process still holds or awaits the
+watched key. A former leader needs no watch, and neither does a process that polls the range
+instead.
 
 Treat the end of a watch as an error, and check that your library reports it. Watch again from the
 last event's revision plus one. After a compaction, list the keys and watch from the list's revision

@@ -1,14 +1,17 @@
-"""A watch was cut, compacted or cancelled by the server, and the next one on the same range started
-later. An event between the two was never sent to the process, and no read within the patience made
-up for it. A process that resumes a cut watch from a wrong revision gets only 2 s for that read.
+"""A watch was cut, compacted or cancelled by the server, and the next watch on that range skipped
+some revisions. The process missed an event, and did not read the changed key within the patience.
+If the process itself chose the wrong revision to resume a cut watch, it must read the key within 2
+s.
 
-It is an error if the process shows that it needs every event: it had read the values there, or it
-resumes by itself from a revision. Otherwise it may want only new events, as `tail -f` does, and the
-finding is a warning. So it is if the process has only counted the keys or read the first ones, or
-if a watch without a resourceVersion has lost only deletions.
+The finding is an error if the process evidently needs every event: it had read the watched values,
+or it chose a revision to resume from. Otherwise, the finding is a warning, because the process may
+want only new events, like `tail -f`. A process that only counted the keys, or read the first few,
+also gets a warning. So does a Kubernetes watch without a resourceVersion that missed only
+deletions.
 
-A process that starts afresh needs no lost event: it may reload another key, or drop a cache. If its
-reads leave that open, the finding is a warning. A list of a part of the range hides the bug.
+A process does not need the missed events if it rebuilds its state, for example by dropping a cache.
+If its reads do not show clearly whether it did so, the finding is a warning. The check misses the
+bug if the process lists only part of the range again.
 
 Resume from the last event's revision plus one, and not from "now" or from the revision in the
 header of `created`. If that revision is compacted, list the keys again. In Kubernetes, resume from

@@ -1,5 +1,6 @@
-"""A process opened a second watch on a range, and still had the first one after the patience. It is
-an error if the copies end with more watches there than they ever have in a run without faults.
+"""A process opened a second watch on a range, and still had the first one after the patience. The
+finding is an error if the program ends with more watches on that range than it ever has in a run
+without faults.
 
 Cancel the old watch before you start over, or each recovery adds a watch and repeats its events.
 """

@@ -1,11 +1,13 @@
-"""A process wrote a key after its lease on a lock or election had ended. It is an error if the
-process sent the write more than 2 s after it could know that, and another one had taken the lock.
-It is a warning if the write may have been in flight, or only updates a key that nobody else writes.
-Deleting the successor's lock is always an error, unless the process had read that lock first.
+"""A process wrote a key after its lease on a lock or election had ended. The finding is an error if
+another process had taken the lock, and the write was sent more than 2 s after the writer could have
+noticed the loss. It is a warning if the write may have been in flight, or only updates a key that
+nobody else writes. Deleting the next holder's lock key is an error regardless of timing. If the
+process read that key first, the deletion may be deliberate, and causes only a warning.
 
-The check learns what a lock guards from the run: its own key, and keys whose names differ only in
-numbers, which its holders write, and never a process that is merely without it. A write that
-compares the lock, or a key's value or revision, is safe.
+The check infers from the run which keys a lock guards. A key counts as guarded if it is written
+only by processes that hold the lock or have lost it by expiry. Keys whose names differ only in
+numbers count as one key. The lock's own key is guarded too. A write is safe in a Txn that compares
+the lock key, or any key's value or revision.
 
 No process can know that it still holds a lock when its write arrives. Send the write, and the
 deletion that releases the lock, in a Txn that compares the create revision of the lock's key. With
