@@ -78,7 +78,7 @@ BROKEN = {
     "one holder too many": (
         "semaphore",
         semaphore.AsyncPermit,
-        "_look",
+        "_acquire_or_wait",
         "kvs) < limit",
         "kvs) <= limit",
         "3 hold it",
@@ -87,7 +87,7 @@ BROKEN = {
         "barrier",
         barrier._Party,
         "step",
-        " or namesake)",
+        " or duplicate)",
         ")",
         "too few parties",
     ),
@@ -102,7 +102,7 @@ BROKEN = {
     "a key is written once": (
         "register",
         registration.AsyncRegistration,
-        "_keep",
+        "_keep_registered",
         "while not self._closed",
         "while False",
         "were registered",
