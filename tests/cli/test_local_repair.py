@@ -210,11 +210,14 @@ def test_the_printed_steps_bring_back_every_write_that_any_member_still_has(
 
     if survives:
         assert keys == written
+    elif when == "running":  # a member may still commit its last write into the old database
+        assert keys - {"last"} == {"old"}
+        assert "overwritten while in use" in terminal.printed
     elif {"old", "overwrite"} & set(kinds):
         assert keys == {"old"}
     elif not keys:
         assert "begins empty" in terminal.printed
-    if "foreign" not in keys:
+    if survives or (when == "stopped" and "foreign" not in keys):
         assert ("Writes are missing" in terminal.printed) == (keys != written)
     assert all(any(terminal.data.rglob(path.name)) for path in own_files)
     if kinds.count("keep") == 2 and "overwrite" not in kinds:

@@ -22,6 +22,7 @@ from typing import Final
 from kvstore.cli.local_cluster.errors import Damaged, LocalError
 from kvstore.cli.local_cluster.layout import HOST, LocalLayout, client_hosts
 from kvstore.cli.local_cluster.member_data import (
+    OVERWRITTEN,
     cluster_incarnation,
     has_data,
     move_aside,
@@ -210,7 +211,10 @@ class LocalCluster(Cluster):
         for member in lost:
             files = self._open_files[member.name]
             if member.name in self._lost_directory or files.are_deleted():
-                files.save()
+                saved = files.save()
+                for path in (saved, member.data_dir) if files.are_overwritten() else ():
+                    with contextlib.suppress(FileNotFoundError):
+                        (path / OVERWRITTEN).touch()
             files.close()
             self._watched.discard(member.name)
         if lost:  # the same `rm -r` may have reached other members' directories meanwhile

@@ -21,6 +21,9 @@ WAL: Final = Path("member", "wal")
 SNAP: Final = Path("member", "snap")
 DATABASE: Final = SNAP / "db"
 IDENTITY: Final = SNAP / identity_file.NAME
+OVERWRITTEN: Final = "overwritten"
+"""Marks a directory that was overwritten in place. Its member may have committed new writes into
+the old database, which then looks current but lacks the writes in between."""
 
 
 class Progress(NamedTuple):

@@ -19,6 +19,7 @@ from kvstore.cli.local_cluster.errors import LocalError
 from kvstore.cli.local_cluster.member_data import (
     DATABASE,
     IDENTITY,
+    OVERWRITTEN,
     move_aside,
     segments,
     stored_progress,
@@ -90,8 +91,10 @@ def _rebuild(cluster: LocalCluster, candidates: Sequence[Path]) -> str:
         move_aside([*data_dirs, *rescued(cluster.directory)], cluster.directory)
         cluster.start(timeout_s=STEP_S)
         return "No directory has a readable database, so the cluster begins empty.\n"
-    newest = max(usable, key=usable.__getitem__)
+    newest = max(usable, key=lambda path: (not (path / OVERWRITTEN).exists(), usable[path]))
     text = f"Restored all members from {newest.name}, which has the newest usable data.\n"
+    if (newest / OVERWRITTEN).exists():
+        text += "It was overwritten while in use, so it may lack any write since the copy.\n"
     for path in candidates:
         if (stored := stored_progress(path, current)) and stored > usable[newest]:
             text += f"The log of {path.name} has later entries, but no database that fits it.\n"

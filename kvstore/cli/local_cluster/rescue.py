@@ -60,6 +60,11 @@ class OpenFiles:
                 del self._seen_at[path]
         return True
 
+    def are_overwritten(self) -> bool:
+        """Return whether somebody wrote into the identity file, which a member only replaces."""
+        identity = self._descriptors.get(IDENTITY)
+        return identity is not None and os.fstat(identity).st_mtime_ns != self._identity_mtime_ns
+
     def are_deleted(self) -> bool:
         """Return whether the database or the last log segment has been unlinked."""
         vital = (DATABASE, self._last_segment())
@@ -92,9 +97,7 @@ class OpenFiles:
 
     def _is_same_directory(self, log: list[Path]) -> bool:
         has_end_of_log = bool(log) and log[-1] >= self._last_segment()
-        # Detect a `cp` over the identity file by its mtime. The member only replaces it by rename.
-        identity = self._descriptors.get(IDENTITY)
-        overwritten = identity is None or os.fstat(identity).st_mtime_ns != self._identity_mtime_ns
+        overwritten = IDENTITY not in self._descriptors or self.are_overwritten()
         return has_end_of_log and not overwritten and self._is_open(WAL) and self._is_open(SNAP)
 
     def _last_segment(self) -> Path:
