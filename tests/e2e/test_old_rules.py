@@ -12,7 +12,7 @@ import pytest
 from kvstore.api import errors
 from tests.e2e.users import Users
 from tests.harness.cluster import Cluster, reference_under_test
-from tests.server.auth.matrix_world import QUICK_LOGIN
+from tests.server.auth.matrix_world import FAST_LOGIN
 
 pytestmark = pytest.mark.skipif(reference_under_test(), reason="etcd lets some of these in")
 
@@ -42,7 +42,7 @@ def refusal(answer: Any) -> str:
 def cluster(tmp_path: Path) -> Iterator[Cluster]:
     (tmp_path / "key").write_bytes(b"x" * 64)
     token = f"--auth-token=jwt,sign-method=HS256,priv-key={tmp_path / 'key'},ttl=5m"
-    flags = (QUICK_LOGIN, token, "--strict-reconfig-check=false")
+    flags = (FAST_LOGIN, token, "--strict-reconfig-check=false")
     with Cluster(3, tmp_path / "members", flags=flags) as cluster:
         cluster.start()
         yield cluster

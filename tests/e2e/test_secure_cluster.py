@@ -36,7 +36,7 @@ from tests.harness.cluster import reference_under_test
 from tests.harness.etcdctl import distro_binary, error, ok
 from tests.harness.secure import HERE, PASSWORD, SecureCluster, make
 from tests.harness.snapshots import ETCDUTL, restore, restore_here, save
-from tests.server.auth.matrix_world import QUICK_LOGIN
+from tests.server.auth.matrix_world import FAST_LOGIN
 
 pytestmark = pytest.mark.skipif(reference_under_test(), reason="compares this project with etcd")
 
@@ -251,8 +251,8 @@ def outcomes(cluster: SecureCluster) -> list[tuple[str, int, str, str]]:
 def test_etcdctl_manages_users_and_roles_as_with_etcd(certificates: Folder, tmp_path: Path) -> None:
     """Each command of `user`, `role` and `auth` prints the same, and so does each refusal."""
     with (
-        SecureCluster(3, tmp_path / "ours", certificates, QUICK_LOGIN) as ours,
-        SecureCluster(1, tmp_path / "etcd", certificates, QUICK_LOGIN, program=ETCD) as etcd,
+        SecureCluster(3, tmp_path / "ours", certificates, FAST_LOGIN) as ours,
+        SecureCluster(1, tmp_path / "etcd", certificates, FAST_LOGIN, program=ETCD) as etcd,
         ThreadPoolExecutor(2) as pool,
     ):
         found, expected = pool.map(outcomes, (ours, etcd))
@@ -280,7 +280,7 @@ def test_a_token_is_good_at_every_member_at_once(cluster: SecureCluster) -> None
 
 
 def test_an_unused_token_ends(certificates: Folder, tmp_path: Path) -> None:
-    with SecureCluster(1, tmp_path, certificates, "--auth-token-ttl=1", QUICK_LOGIN) as cluster:
+    with SecureCluster(1, tmp_path, certificates, "--auth-token-ttl=1", FAST_LOGIN) as cluster:
         cluster.start()
         cluster.add_users()
         login = rpc_pb2.AuthenticateRequest(name="app", password=PASSWORD)
@@ -364,7 +364,7 @@ def test_a_signed_token_outlives_all_members(
 ) -> None:
     key = tmp_path / "jwt.pem"
     flag = f"--auth-token=jwt,sign-method={make_key(key)},priv-key={key},ttl=10m"
-    with SecureCluster(3, tmp_path / "cluster", certificates, flag, QUICK_LOGIN) as cluster:
+    with SecureCluster(3, tmp_path / "cluster", certificates, flag, FAST_LOGIN) as cluster:
         cluster.start()
         cluster.add_users()
         login = rpc_pb2.AuthenticateRequest(name="app", password=PASSWORD)
@@ -435,7 +435,7 @@ def test_certificates_end_and_are_renewed_under_load(tmp_path: Path) -> None:
     """Connections live on, new ones are refused, and new files need no restart."""
     folder = make(tmp_path / "certs")
     authority = str(folder.files("ca")[0])
-    with SecureCluster(3, tmp_path / "cluster", folder, QUICK_LOGIN) as cluster:
+    with SecureCluster(3, tmp_path / "cluster", folder, FAST_LOGIN) as cluster:
         cluster.start()
         cluster.add_users()
         places = [("127.0.0.1", member.place.client_port) for member in cluster.members]
