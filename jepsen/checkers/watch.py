@@ -375,7 +375,7 @@ class Watcher:
             late = details.cancel_sent is not None and details.cancel_sent <= time
             promised = details.is_kvstore or not (early or late)
             if promised and self._compactions.highest(time) < event.revision:
-                self._report("prev_kv missing", f"{event} has no previous value, and is no create")
+                self._report("prev_kv missing", f"{event} changed a key, but has no previous value")
 
     def _check_event(self, event: Event) -> None:
         """Check prev_kv and the revisions of an event (JEP-07, WCH-17, WCH-18)."""

@@ -17,6 +17,7 @@ from pathlib import Path
 
 import pytest
 
+from kvstore.cli.local_cluster.member_data import OVERWRITTEN
 from kvstore.client import Client, ClientError
 from kvstore.testing import wait_until
 from kvstore.testing.access.certs import Folder
@@ -256,6 +257,15 @@ def test_data_that_is_deleted_whole_while_in_use_outlives_the_run_and_a_plain_st
     assert terminal.process.wait(WAIT_S) == 1
     terminal.start()
     assert terminal.follow_steps() == {"old", "new", "last"}
+
+
+def test_a_directory_that_has_served_again_no_longer_counts_as_overwritten(prepared, terminal):
+    (terminal.data / "infra1.etcd" / OVERWRITTEN).touch()
+    terminal.start()
+    terminal.close()
+    damage(terminal, prepared.cwd, ["no-log", "old", "remove"])
+    terminal.start()
+    assert terminal.follow_steps() == {"old", "new"}
 
 
 def test_a_repair_needs_no_password_and_keeps_authentication(terminal):

@@ -13,7 +13,7 @@ from typing import Final
 
 from kvstore.cli.local_cluster.cluster import LocalCluster
 from kvstore.cli.local_cluster.errors import Damaged, LocalError
-from kvstore.cli.local_cluster.member_data import applied_entry, stored_progress
+from kvstore.cli.local_cluster.member_data import OVERWRITTEN, applied_entry, stored_progress
 from kvstore.cli.local_cluster.output import log_tail
 from kvstore.cli.local_cluster.rescue import rescued
 from kvstore.testing.launch.processes import MemberEnded
@@ -66,6 +66,8 @@ def wait_serving(cluster: LocalCluster, on_poll: Callable[[], object] | None = N
         for number in starting:
             if serves(cluster, number):
                 serving.add(number)
+                # Its database fits its log, so a later repair must not prefer an older directory.
+                (cluster.members[number].data_dir / OVERWRITTEN).unlink(missing_ok=True)
                 cluster.watch_directories()  # clients can write from now on
             if cluster.stopping:
                 raise InterruptedError("the cluster is stopping")
