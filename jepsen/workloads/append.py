@@ -27,7 +27,7 @@ LAST_READS = 128
 
 
 class Append(Workload):
-    """Transactions of a few appends to lists and reads of them."""
+    """Clients run transactions that read a few lists and append to them."""
 
     name = "append"
     _count = 0

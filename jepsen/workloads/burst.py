@@ -35,7 +35,7 @@ READ_EVERY: Final = 500
 
 
 class Burst(Workload):
-    """Values up to the request limit, many at once, each of which must be written once."""
+    """Clients put many values at once, up to the size limit. Each put must apply only once."""
 
     name = "burst"
 

@@ -17,7 +17,7 @@ from kvstore.pb.rpc_pb2 import PutRequest, RangeRequest, RequestOp
 
 
 class Expiry(Workload):
-    """Each client abandons a lease, then writes until the lease's key is gone."""
+    """Each client lets a lease expire, and keeps writing until the lease's key is deleted."""
 
     name = EXPIRY
     min_ops = 10

@@ -31,7 +31,7 @@ PATIENCE_S: Final = 0.5
 
 
 class KeepAlive(Workload):
-    """Holders renew short leases through one member, some at the last moment, and check on them."""
+    """Clients renew short leases on one member, some just in time, and read the leased keys."""
 
     name = KEEPALIVE
     min_ops = 10

@@ -47,7 +47,7 @@ class _Lease:
 
 
 class Kube(Workload):
-    """Clients create, update and delete; caches follow, on all members in turn."""
+    """Clients write objects like kube-apiserver. Caches list and watch on each member in turn."""
 
     name = "kube"
 

@@ -21,7 +21,7 @@ LOCK_TTL_S = 4
 
 
 class Lease(Workload):
-    """Each client holds a lease with a key: it renews, reads, revokes, and takes a new lease."""
+    """Each client renews a lease and reads its key, then revokes the lease and takes a new one."""
 
     name = "lease"
     min_ops = 30
@@ -96,7 +96,7 @@ class _Hold:
 
 
 class Lock(Workload):
-    """Clients take a lock as etcd's clients do, write under its guard, and release it.
+    """Clients take a lock as etcd's clients do, make fenced writes, and release the lock.
 
     The shared value is put by a transaction guarded by the owner key's create revision (fencing):
     a holder whose lease is gone must not get a write through.

@@ -48,7 +48,7 @@ class _ItemPlan:
 
 
 class Metadata(Workload):
-    """Clients create and delete leases, users and roles, and read them, members and alarms."""
+    """Clients create, read and delete leases, users and roles, and list members and alarms."""
 
     name = METADATA
     min_ops = 20

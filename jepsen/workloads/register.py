@@ -19,7 +19,7 @@ OPS_PER_KEY = 2000
 
 
 class Register(Workload):
-    """Reads, writes and compare-and-set of single keys.
+    """Clients read, write and compare-and-set single keys.
 
     Values are numbers that no one else writes, so that a read names the write it saw.
     """

@@ -23,7 +23,7 @@ START_BALANCE = 100
 
 
 class Set(Workload):
-    """Each element is a key of its own, so an add is one put."""
+    """Clients add elements to a set, by putting one key per element."""
 
     name = "set"
     _count = 0
@@ -59,7 +59,7 @@ class Set(Workload):
 
 
 class Bank(Workload):
-    """Transfers between accounts by guarded transactions over two keys."""
+    """Clients transfer money between two accounts in a conditional transaction."""
 
     name = "bank"
 

@@ -100,7 +100,7 @@ class Writers(Workload):
 
 
 class Watch(Writers):
-    """Clients put and delete; watchers follow the same prefix, on all members in turn."""
+    """Clients put and delete keys. Watchers follow those keys, moving from member to member."""
 
     name = "watch"
 

@@ -43,7 +43,7 @@ _Requests = AsyncGenerator[rpc_pb2.WatchRequest]
 
 
 class Watchers(Writers):
-    """Clients write, compact, and open streams on the member that has just answered them."""
+    """Clients write, compact, and open watches on the member that has just answered them."""
 
     name = "watchers"
     min_ops = 20

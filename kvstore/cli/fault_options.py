@@ -20,7 +20,7 @@ Fault = Callable[..., object]
 
 _METAVARS: Final = {"number": "MEMBER", "numbers": "MEMBER", "groups": "GROUP", "leases": "LEASE"}
 _SYNTAX: Final = {
-    "Target": "A name, leader or follower.",
+    "Target": 'Give a member\'s name, or the word "leader" or "follower".',
     "Iterable[Target]": "Commas separate the members of a group: infra1,infra2 or leader,follower.",
 }
 """Parameter annotation -> a syntax hint to append to the parameter's help."""

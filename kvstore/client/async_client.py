@@ -69,8 +69,9 @@ class AsyncClient(AsyncAdmin, AsyncUsers, Resource):
         """The constructor only checks the settings; the first call connects.
 
         Args:
-            endpoints: a list or a comma-separated string. If you omit it, the ``ETCDCTL_*``
-                variables supply the endpoints and the defaults of the other arguments.
+            endpoints: a list or a comma-separated string. If you omit it, the client reads the
+                endpoints from the ``ETCDCTL_*`` environment variables. Those variables then also
+                supply defaults for the other arguments.
             tls: the certificate files, as a `Tls`.
             user: log in as this user. The client renews its token as needed.
             timeout_s: the time allowed for a request, by default 5 s. None means no limit.
@@ -202,8 +203,8 @@ class AsyncClient(AsyncAdmin, AsyncUsers, Resource):
     async def history(self, key: AnyStr, *, timeout_s: float = 30) -> list[Event[AnyStr]]:
         """Return a key's values and deletions, oldest first, back to the last compaction.
 
-        Before etcd 3.5.13, the history of a missing key needs permission to watch all keys. Through
-        ``etcd grpc-proxy``, asking for a missing key's history times out.
+        Two limits apply if the key does not currently exist. With etcd before 3.5.13, the user
+        needs permission to watch all keys. Through ``etcd grpc-proxy``, the call times out.
 
         Raises:
             Unavailable: the history was not complete after `timeout_s`.
@@ -294,10 +295,10 @@ class AsyncClient(AsyncAdmin, AsyncUsers, Resource):
             await self._send("KV/Compact", request)
 
     def snapshot(self) -> AsyncGenerator[rpc_pb2.SnapshotResponse, None]:
-        """Yield a member's snapshot as messages. To save it, write each `blob` to one file.
+        """Yield a member's snapshot in chunks. To save it, append each chunk's `blob` to a file.
 
         Raises:
-            Unavailable: the download broke off, so the file is incomplete.
+            Unavailable: the download was interrupted, so the file is incomplete.
         """
         return read_snapshot(self._connection)
 

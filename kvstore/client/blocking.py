@@ -90,7 +90,7 @@ class _Resource:
     _async: Resource
 
     def close(self) -> None:
-        """Release the resource, as the end of a ``with`` block does."""
+        """Close this object, as leaving a ``with`` block does. Its class describes the effect."""
         run(self._async.close())
 
     def __enter__(self) -> Self:
@@ -147,9 +147,9 @@ class KV:
 class Loss:
     """A flag that is set permanently once a lease or lock can no longer be relied on.
 
-    If renewals fail, the flag is set shortly before the lease can expire: after 90% of the TTL.
-    That time counts from when the client sent its last successful renewal. The client notices a
-    revoked lease at the next renewal, and a deleted lock key at once.
+    If renewals fail, the flag is set shortly before the lease can expire: when 90% of the TTL has
+    passed since the client sent its last successful renewal. If the lease is revoked, the flag is
+    set at the next renewal. If a lock's key is deleted, the flag is set at once.
     """
 
     def __init__(self, loss: AsyncLoss) -> None:
@@ -171,6 +171,8 @@ class Loss:
 class Lease(_Resource):
     """A granted lease. Pass it as ``lease=`` to attach keys to it.
 
+    `close()` revokes the lease. Unlike `revoke`, it logs a failure instead of raising an error.
+
     Attributes:
         id: the lease's ID.
         ttl: the granted TTL in seconds, which may be more than you asked for.
@@ -189,7 +191,9 @@ class Lease(_Resource):
 
 
 class Lock(KV, _Resource):
-    """A held lock. It has the client's methods for keys, from `Client.put` to `Client.transact`.
+    """A held lock. `close()` releases it.
+
+    A lock has the same key-value methods as a client, from `Client.put` to `Client.transact`.
 
     Writes through the lock, including those through its `json`, are *fenced*: the cluster applies
     them only while the lock is held. Otherwise, they raise `LockLost`.
@@ -210,7 +214,7 @@ class Lock(KV, _Resource):
 
 
 class Leadership(Lock):
-    """A won election. It is a `Lock`, so its writes are fenced."""
+    """The result of winning an election. It is a `Lock`, so writes through it are fenced."""
 
     proclaim = _blocking(AsyncLeadership.proclaim)
     resign = _blocking(AsyncLeadership.resign)
@@ -221,7 +225,7 @@ class Job(Lock, Generic[T]):
 
     Attributes:
         number: the job's position in the queue, from 0.
-        attempt: the number of claims of this job, including cancelled claims. A job that always
+        attempt: how often this job has been claimed, including cancelled claims. A job that always
             fails is retried forever, so complete it yourself when this number gets too high.
     """
 
@@ -240,8 +244,9 @@ class Job(Lock, Generic[T]):
 class Queue(Generic[T]):
     """A queue of jobs, which workers claim oldest first.
 
-    A job that is not completed returns to the front, so its code may run twice. Only the writes
-    passed to `Job.complete` happen at most once. Share one queue object within a process.
+    If a worker does not complete its job, the job returns to the front of the queue. So a job may
+    be processed more than once. Only the writes passed to `Job.complete` happen at most once. Share
+    one queue object within a process.
     """
 
     def __init__(self, queue: AsyncQueue[T]) -> None:
@@ -262,7 +267,8 @@ class Queue(Generic[T]):
     def claim(self, *, timeout_s: float | None = None) -> Job[T]:
         """Wait for the oldest unclaimed job, and return it as a `Job`.
 
-        Each claim writes the payload again, which counts toward the quota until a compaction.
+        Each claim writes another copy of the payload. These copies count toward the storage quota
+        until they are compacted.
 
         Raises:
             LockTimeout: no job was claimed within `timeout_s`.
@@ -273,7 +279,10 @@ class Queue(Generic[T]):
 
 
 class Registration(_Resource):
-    """Keeps a key in the store until you close the registration."""
+    """Keeps a key in the store until you close the registration.
+
+    `close()` deletes the key. In an outage, the client keeps trying in the background.
+    """
 
     def __init__(self, registration: AsyncRegistration) -> None:
         self._async = registration
@@ -298,12 +307,18 @@ class Election(Generic[AnyStr]):
         return run(self._async.leader())
 
     def observe(self) -> Generator[AnyStr | None, None, None]:
-        """Yield the leader's value or None, now and after each change. Stale values are skipped."""
+        """Yield the leader's value now and after each change, or None while there is no leader.
+
+        A caller that falls behind gets only the latest value.
+        """
         return _iterate(self._async.observe())
 
 
 class Watcher(_Resource, Generic[AnyStr]):
-    """An iterator of `Event` objects, which ends only when you close it."""
+    """An iterator of `Event` objects, which ends only when you close it.
+
+    `close()` cancels the watch, and ends any loop over the watcher.
+    """
 
     def __init__(self, watcher: AsyncWatcher[AnyStr]) -> None:
         self._async: AsyncWatcher[AnyStr] = watcher
@@ -314,7 +329,9 @@ class Watcher(_Resource, Generic[AnyStr]):
         return self._async.connected
 
     def poll(self, timeout_s: float | None = None) -> Event[AnyStr] | None:
-        """Return the next event, or None after `timeout_s`. Iteration raises the same errors.
+        """Return the next event, or None if no event arrives within `timeout_s`.
+
+        Iterating over the watcher raises the same errors as this method.
 
         Raises:
             Compacted: events were compacted before they could be delivered.
@@ -333,10 +350,11 @@ class Watcher(_Resource, Generic[AnyStr]):
 
 
 class Mirror(MirrorBase[AnyStr]):
-    """A read-only mapping from full keys to values, which a watch keeps current.
+    """A read-only mapping of the keys under a prefix to their values, kept current by a watch.
 
-    Each read or loop sees one revision. During an outage, the mirror keeps its last state. After a
-    compaction or a restore, it lists the keys again.
+    Keys include the prefix. Each lookup or iteration sees the contents at a single revision. During
+    an outage, the mirror keeps its last state. After a compaction or a restore, it lists the keys
+    again.
     """
 
     def wait_for(self, predicate: Callable[[], object], timeout_s: float | None = None) -> bool:
@@ -347,7 +365,7 @@ class Mirror(MirrorBase[AnyStr]):
         return run(inherited.in_this_process())
 
     def close(self) -> None:
-        """Stop following the cluster. The last state stays readable."""
+        """Stop updating the mirror. Its last contents stay readable."""
         self._stop()
 
     def __enter__(self) -> Self:
@@ -396,9 +414,10 @@ _CALL: Final = _blocking(AsyncClient.call)
 
 
 class Client(KV, _Resource):
-    """A client of one cluster, which threads may share.
+    """A thread-safe client of one cluster.
 
-    Closing the client releases its locks and self-renewing leases, and ends its watches.
+    `close()` releases the client's locks, revokes the leases that it is renewing, and ends its
+    watches.
     """
 
     def __init__(
@@ -454,18 +473,19 @@ class Client(KV, _Resource):
         """Grant a lease, and return it as a `Lease`.
 
         Args:
-            ttl: seconds that the lease lasts without a renewal. A TTL under 5 s may not survive a
-                leader election.
-            renew: renew the lease until you close it or the client. With False, the lease outlives
-                the client.
+            ttl: seconds that the lease lasts without a renewal. With a TTL under 5 s, the lease may
+                expire during a leader election.
+            renew: keep renewing the lease in the background until the lease or the client is
+                closed. With False, the client neither renews the lease nor revokes it when the
+                client closes.
         """
         return _acquire(Lease, self._async.lease(ttl, renew=renew))
 
     def lock(self, name: Data, *, ttl: float = TTL_S, timeout_s: float | None = None) -> Lock:
         """Wait for a lock, and return it as a `Lock`.
 
-        The lock works together with ``etcdctl lock``, and is not reentrant. It waits for every
-        older key under ``name/``, so keep your data elsewhere.
+        The lock is compatible with ``etcdctl lock``, and is not reentrant. Do not store data under
+        ``name/``: the lock waits until every older key with that prefix is deleted.
 
         Args:
             ttl: seconds after which a dead holder loses the lock.
@@ -498,8 +518,9 @@ class Client(KV, _Resource):
     def register(self, key: Data, value: Data = b"", *, ttl: float = TTL_S) -> Registration:
         """Keep a key in the store while this process lives, and return the `Registration`.
 
-        The key is deleted `ttl` seconds after a crash. If it disappears earlier, as in an outage,
-        the client writes it again. Another client can overwrite it.
+        The key is deleted `ttl` seconds after a crash. If the key disappears while the process
+        lives, for example during an outage, the client writes it again. Other clients can overwrite
+        the key.
         """
         return _acquire(Registration, self._async.register(key, value, ttl=ttl))
 

@@ -91,7 +91,7 @@ class Compacted(ClientError):
 
     default_code = StatusCode.OUT_OF_RANGE
     compact_revision = 0
-    """The oldest revision left. Only watches report it."""
+    """The oldest revision that is still available. It is set only if a watch raised the error."""
 
 
 class WatchCanceled(ClientError):
@@ -121,7 +121,7 @@ class LockTimeout(ClientError, TimeoutError):
 
 
 class BarrierBroken(ClientError):
-    """A party has died or given up while it waited at the barrier."""
+    """A caller that was waiting at the barrier has died or given up."""
 
     default_code = StatusCode.ABORTED
 

@@ -213,8 +213,9 @@ class AsyncKV:
     ) -> T:
         """Change several keys atomically, and return the function's result.
 
-        The function gets a dict of the keys that exist, and changes it in place. It is called again
-        after a conflict with another writer. Keys keep their leases.
+        The function gets a dict of keys and values, without the missing keys, and must change that
+        dict in place. The function is called again after a conflict with another writer. Keys keep
+        their leases.
 
         Raises:
             ValueError: the function set a key that is not in `keys`.

@@ -33,14 +33,14 @@ class MirrorBase(Mapping[AnyStr, AnyStr]):
 
     @property
     def connected(self) -> bool:
-        """False while the mirror is looking for a member, and so may be stale."""
+        """False while the mirror is reconnecting. Its contents may then be stale."""
         try:
             return self._own().watch.connected
         except ClientError:
             return False
 
     def copy(self) -> dict[AnyStr, AnyStr]:
-        """Return the contents at one revision."""
+        """Return the current contents as a dict. All its values are from the same revision."""
         values = self._current().read(dict.copy)
         return {k: self._load(k, v) for k, v in values.items()} if self._load else values
 
@@ -111,5 +111,5 @@ class AsyncMirror(MirrorBase[AnyStr], Resource):
         return await self._wait_for(predicate, timeout_s)
 
     async def close(self) -> None:
-        """Stop following the cluster. The last state stays readable."""
+        """Stop updating the mirror. Its last contents stay readable."""
         self._stop()

@@ -89,7 +89,8 @@ class Key:
     """Builds conditions on a key, or on every key of a range: ``Key("a").value == "1"``.
 
     You can compare `value`, `version`, `create_revision`, `mod_revision` and `lease`. If the key is
-    missing, the four numbers are 0, and every comparison of `value` is false, even ``!=``.
+    missing, its version, revisions and lease count as 0, and every comparison of `value` is false,
+    even ``!=``.
     """
 
     def __init__(self, key: Data, *, prefix: bool = False, range_end: Data | None = None) -> None:
@@ -134,7 +135,7 @@ Operations = Operation[R] | Iterable[Operation[R]]
 
 
 class Put(Operation[R]):
-    """Writes a key. Its result is the previous `Entry` with ``prev_kv=True``, otherwise None."""
+    """Writes a key. The result is None, or the previous `Entry` if you pass ``prev_kv=True``."""
 
     @overload
     def __init__(
@@ -168,7 +169,11 @@ class Put(Operation[R]):
 
 
 class Get(Operation[R]):
-    """Reads a key or a range. Its result is an `Entry` or None for a key, or a list for a range."""
+    """Reads a key or a range.
+
+    For a key, the result is an `Entry`, or None if the key is missing. For a range, it is a list of
+    entries.
+    """
 
     @overload
     def __init__(

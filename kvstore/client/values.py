@@ -40,11 +40,11 @@ class Event(Generic[AnyStr]):
     previous: AnyStr | None = None
     """The previous value, if the key existed and the watch has ``prev_kv=True``."""
     last_in_revision: bool = field(default=True, compare=False, repr=False)
-    """False if the watch has more events of the same transaction or range deletion."""
+    """False if more events follow from the same transaction or range deletion."""
 
     @property
     def resume_revision(self) -> int:
-        """The ``start_revision`` with which a new watch misses nothing after this event.
+        """The `start_revision` to pass to a new watch, so that it misses no later event.
 
         If more events follow in the same revision, the new watch repeats all events of that
         revision.

@@ -87,19 +87,19 @@ def pytest_runtest_makereport(item: pytest.Item) -> Generator[None, Any, None]:
 
 @pytest.fixture
 def etcd(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[Cluster]:
-    """A new, serving `Cluster` of one member. ``etcd.endpoints[0]`` is its address."""
+    """A new, running `Cluster` of one member. ``etcd.endpoints[0]`` is its address."""
     yield from _serving(request, tmp_path, 1)
 
 
 @pytest.fixture
 def etcd_cluster(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[Cluster]:
-    """A new, serving `Cluster` of three members, with links that can be cut."""
+    """A new, running `Cluster` of three members. The network links between them can be cut."""
     yield from _serving(request, tmp_path, 3)
 
 
 @pytest.fixture
 def shared_etcd(request: pytest.FixtureRequest, _etcd_pool: Pool) -> Iterator[Cluster]:
-    """Like ``etcd``, but started once, then healed and emptied for each test."""
+    """Like `etcd`, but shared between tests. Each test starts with no faults and no keys."""
     with _etcd_pool.borrow(_options(request, 1), partial(_reporting, request)) as cluster:
         _export(request, cluster)
         yield cluster
@@ -107,7 +107,7 @@ def shared_etcd(request: pytest.FixtureRequest, _etcd_pool: Pool) -> Iterator[Cl
 
 @pytest.fixture
 def shared_etcd_cluster(request: pytest.FixtureRequest, _etcd_pool: Pool) -> Iterator[Cluster]:
-    """Like ``etcd_cluster``, but started once, then healed and emptied for each test."""
+    """Like `etcd_cluster`, but shared between tests. Each test starts with no faults or keys."""
     with _etcd_pool.borrow(_options(request, 3), partial(_reporting, request)) as cluster:
         _export(request, cluster)
         yield cluster
@@ -117,7 +117,10 @@ def shared_etcd_cluster(request: pytest.FixtureRequest, _etcd_pool: Pool) -> Ite
 def control_plane(
     request: pytest.FixtureRequest, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> Iterator[ControlPlane]:
-    """A running `ControlPlane` on three members, with KUBECONFIG set and request faults enabled."""
+    """A running `ControlPlane` with ``request_faults=True``, backed by a three-member cluster.
+
+    KUBECONFIG points to it during the test.
+    """
     from kvstore.testing.kube import programs
     from kvstore.testing.kube.control_plane import ControlPlane
 

@@ -47,7 +47,7 @@ class ClientMute(ClientFault):
 
 
 class ClientSlow(ClientFault):
-    """Delay what clients send to a minority of members by 0.1 to 0.2 s."""
+    """On a minority of the members, delay incoming client traffic by 0.1 to 0.2 s."""
 
     name = "client-slow"
 

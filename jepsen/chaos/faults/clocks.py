@@ -23,7 +23,7 @@ CLOCK_READ_S = 5.0
 
 
 class WallClock(Fault):
-    """Make a running member's date jump by 30 s to a day, and jump back."""
+    """Shift a running member's wall clock by between 30 s and one day, then set it right."""
 
     name = "wall-clock"
     _resources = Resource.STORE

@@ -86,7 +86,7 @@ def slowed(times: Sequence[tuple[SyncTime, SyncTime]]) -> tuple[int, str]:
 
 
 class SlowDisk(Fault):
-    """Slow the disk down with writers that sync next to the members' data.
+    """Slow down the members' disk by writing and fsyncing other files on it.
 
     The effect is the additional time that the members' own syncs took, in milliseconds.
     """
@@ -153,7 +153,7 @@ class SlowDisk(Fault):
 
 
 class SlowSync(SyncFault):
-    """Delay each sync of one member by up to half a second."""
+    """Delay each fsync of one member by up to half a second."""
 
     name = "slow-sync"
 
@@ -175,7 +175,7 @@ class SlowSync(SyncFault):
 
 
 class FailingSync(SlowSync):
-    """Make every sync of one member fail. It must end and acknowledge nothing more."""
+    """Make every fsync of one member fail. The member must stop acknowledging writes and exit."""
 
     name = "failing-sync"
     ends_members = True
@@ -200,7 +200,7 @@ class FailingSync(SlowSync):
 
 
 class FullDisk(Call):
-    """Fill one member's disk. It ends, or serves as long as it needs no more space."""
+    """Fill one member's disk. The member may exit, or keep serving until it needs more space."""
 
     name = "full-disk"
     ends_members = True

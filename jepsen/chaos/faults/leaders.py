@@ -43,7 +43,7 @@ class _Episode(LinkFault):
 
 
 class StallLeader(_Episode, SyncFault):
-    """Stall the leader's syncs for longer than leases last, while another member takes over."""
+    """Block the leader's fsyncs for longer than the lease TTLs, while another member takes over."""
 
     name = "stall-leader"
     takes_long = True
@@ -66,7 +66,7 @@ class StallLeader(_Episode, SyncFault):
 
 
 class WakeLeader(_Episode):
-    """Pause the leader until another has taken over; it wakes to old messages, link by link."""
+    """Pause the leader until it is replaced. Then deliver the delayed messages, link by link."""
 
     name = "wake-leader"
     length = 0.5
@@ -95,7 +95,7 @@ class WakeLeader(_Episode):
 
 
 class UnseatLeaders(_Episode):
-    """Cut off one new leader after another. The rest is a majority, so it must elect and serve."""
+    """Isolate each new leader in turn. The other members must elect a leader and keep serving."""
 
     name = "unseat-leaders"
     takes_long = True

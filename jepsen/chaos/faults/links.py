@@ -105,7 +105,7 @@ class IsolateLeader(LinkFault):
 
 
 class PartitionOneWay(LinkFault):
-    """Cut a member's links in one direction: it is deaf or mute."""
+    """Cut a member's peer links in one direction, so that it can only send or only receive."""
 
     name = "partition-one-way"
 
@@ -145,7 +145,7 @@ class PartitionRing(LinkFault):
 
 
 class PartitionBridge(LinkFault):
-    """Split the members into two halves that only one member can both reach."""
+    """Split the members into two halves, except for one member that still reaches both."""
 
     name = "partition-bridge"
 
@@ -177,7 +177,7 @@ class AllLinks(LinkFault):
 
 
 class SlowLinks(AllLinks):
-    """Delay everything that members send each other by 0.1 to 0.2 s."""
+    """Delay all traffic between members by 0.1 to 0.2 s."""
 
     name = "slow-links"
 
@@ -190,7 +190,7 @@ class SlowLinks(AllLinks):
 
 
 class LossyLinks(AllLinks):
-    """Drop a tenth of what members send each other, and limit the bandwidth."""
+    """Drop a tenth of the traffic between members, and limit the bandwidth."""
 
     name = "lossy-links"
 
@@ -249,7 +249,7 @@ class FlappingLinks(LinkFault):
 
 
 class HalfOpen(LinkFault):
-    """Silently kill a member's connections to the others. Only new connections work."""
+    """Drop all traffic on a member's peer connections, but leave them open. New ones work."""
 
     name = "half-open"
     takes_long = True

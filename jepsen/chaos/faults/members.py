@@ -65,7 +65,7 @@ class AddMember(Fault):
 
 
 class RemoveMember(Fault):
-    """Remove a member, half of the time the leader; later add a new one in its place."""
+    """Remove a member (the leader in half of the cases), and later add a new member."""
 
     name = "remove-member"
     takes_long = True
@@ -89,7 +89,7 @@ class RemoveMember(Fault):
 
 
 class ReplaceMember(Fault):
-    """Destroy a member's disk and add it again, usually as a learner first."""
+    """Remove a member, wipe its data, and add the member back, usually as a learner first."""
 
     name = "replace-member"
     ends_members = True
@@ -114,7 +114,7 @@ class ReplaceMember(Fault):
 
 
 class ReplaceFailing(SyncFault):
-    """Add a voter, and remove a follower whose disk hangs, before the new voter has started.
+    """Add a voter, then stall a follower's disk. Remove that follower before the new voter starts.
 
     The follower never returns. The other members are a quorum, so they must serve.
     """
@@ -160,7 +160,7 @@ class ReplaceFailing(SyncFault):
 
 
 class Rejoin(Fault):
-    """Destroy a member's disk. It replaces itself with --join, and is killed once on the way."""
+    """Wipe a member's data and restart it with --join. Kill it once while it rejoins."""
 
     name = "rejoin"
     takes_long = True

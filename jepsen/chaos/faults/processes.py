@@ -122,7 +122,7 @@ class Pause(Fault):
 
 
 class PauseLeader(Pause):
-    """SIGSTOP the leader, then SIGCONT. It still believes that it leads."""
+    """SIGSTOP the leader, then SIGCONT. It wakes up believing that it is still the leader."""
 
     name = "pause-leader"
 

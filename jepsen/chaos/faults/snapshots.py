@@ -40,7 +40,7 @@ class Refused(Exception):
 
 
 class SnapshotRestore(Call):
-    """Restore a snapshot of one member next to the cluster, and compare the two."""
+    """Restore a member's snapshot into a separate cluster, and compare it with the original."""
 
     name = "snapshot-restore"
     _resources = Resource.ALL

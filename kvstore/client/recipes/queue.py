@@ -80,7 +80,7 @@ class AsyncJob(AsyncLock, Generic[V]):
         return self._queue._load(self._job, self._data)
 
     async def complete(self, *conditions: Condition, then: Operations[object] = ()) -> bool:
-        """Remove the job and run `then` in one transaction, and release the claim.
+        """Atomically remove the job and run the operations in `then`. This releases the claim.
 
         Returns:
             whether the job was completed. If a condition fails, nothing is written, and you keep
@@ -88,7 +88,8 @@ class AsyncJob(AsyncLock, Generic[V]):
 
         Raises:
             LockLost: the claim has ended, and nothing was written.
-            OutcomeUnknown: the outcome could not be read. It is safe to call this again.
+            OutcomeUnknown: the client could not find out whether the job was completed. It is safe
+                to call this again.
         """
         claim = Key(self.key)
         ours = (claim.create_revision == self.revision, claim.version == 1)

@@ -63,17 +63,19 @@ silence_grpc_forks()
 
 
 class Cluster:
-    """A cluster of real processes. Leaving the context kills them, but keeps their data.
+    """A cluster of real processes. Leaving its ``with`` block kills them, but keeps their data.
 
-    Members are numbered from 0. A `Target` is a number, a name such as "m0", "leader" or
-    "follower". Methods raise ValueError for an unknown member. Each fault returns an `Injection`.
+    A `Target` selects a member by number (from 0), by name (such as "m0") or by role ("leader" or
+    "follower"). Methods raise ValueError for an unknown member. Each method that injects a fault
+    returns an `Injection`, which you can use to *heal* (end) the fault.
+
     If the environment names an HTTP proxy, `start` adds this machine to ``no_proxy``, and `close`
     undoes that.
 
     Attributes:
         tls: the files that a client needs, or None without TLS.
-        root_password: used by `client`, `status` and membership changes. Set it if the test enables
-            authentication itself; the other methods need no password.
+        root_password: the password with which `client`, `status` and membership changes log in.
+            Other methods need none. Set it if your test enables authentication itself.
     """
 
     _new_layout: Callable[..., Layout] = Layout
@@ -105,15 +107,16 @@ class Cluster:
         flags: passed to every member. They override the generated flags. With ``--peer-cert-file``
             or ``--peer-auto-tls`` among them, members connect over TLS.
         links: put proxies between the members, for `partition`, `cut` and `slow`.
-        client_links: also put proxies between the members and clients that dial `endpoints` (this
-            class itself bypasses them).
+        client_links: also put a proxy in front of each member's client port. `endpoints` then lists
+            these proxies. This class's own requests bypass them.
         call_faults: route clients through a proxy that understands etcd's calls, for `lose_answer`,
             `fail`, `delay`, `silence_watch`, `compact_watch` and `expire_tokens`.
         network: "namespaces" gives each member its own address in a network namespace. Faults can
-            then hit every link, including this class's own connections to the members. Needs root
-            and `unshare.enter`; raises NamespaceError (see `kvstore.testing.net.namespaces`).
+            then hit every link, including this class's own connections to the members. The process
+            must run as root and call `unshare.enter` first, or NamespaceError is raised (see
+            `kvstore.testing.net.namespaces`).
         tls: serve clients over TLS; "mutual" also demands a client certificate.
-        peer_tls: with `tls`, also demand a certificate on the ports for other members.
+        peer_tls: with `tls`, also demand a certificate on the peer ports.
         users: enable authentication with these users. Map a name to a password for access to all
             keys, or to a `User` for restricted access. Root is always added, by default with the
             password "root".
@@ -168,14 +171,14 @@ class Cluster:
 
     @property
     def numbers(self) -> list[int]:
-        """Numbers of the members that belong to the cluster, which excludes removed ones."""
+        """The numbers of all members, except those that were removed."""
         return [i for i, member in enumerate(self.members) if not member.removed]
 
     # Addresses.
 
     @property
     def endpoints(self) -> list[str]:
-        """``host:port`` of every member's client port, running or not."""
+        """The client address of every member as ``host:port``, including stopped members."""
         return [self.members[i].endpoint for i in self.numbers]
 
     @property
@@ -197,7 +200,7 @@ class Cluster:
         return self._clients_made.open_async(self.resolve(*numbers), options)
 
     def channel(self, number: Target) -> grpc.Channel:
-        """Return a reusable gRPC channel to one member, which bypasses any proxy for clients."""
+        """Return a reusable gRPC channel that connects to one member without any proxy."""
         [number] = self.resolve(number)
         if number not in self._channels:
             endpoint = self.members[number].own_endpoint
@@ -258,7 +261,7 @@ class Cluster:
 
     @contextlib.contextmanager
     def paused(self, number: Target) -> Iterator[None]:
-        """Keep a member paused while the context is open."""
+        """Pause a member for the duration of a ``with`` block."""
         [chosen] = self.resolve(number)
         self.pause(chosen)
         try:
@@ -275,8 +278,9 @@ class Cluster:
             cluster.promote_member(number)
             cluster.remove_member(number)
 
-        etcd may refuse a change for up to 5 s after the previous change, so this method retries. If
-        it raises NotInTime or MemberEnded, it first tries to remove the new member again.
+        etcd may refuse a change for up to 5 s after the previous change, so this method retries.
+        Raises NotInTime after `timeout_s`, and MemberEnded if the new member exits. In both cases,
+        the method first tries to remove that member.
         """
         number = len(self.members)
         self.members.append(self._member(number))
@@ -304,7 +308,8 @@ class Cluster:
     def remove_member(self, number: Target, timeout_s: float = membership.CHANGE_S) -> None:
         """Remove a member from the cluster, running or not, and wait until its process ends.
 
-        It keeps its number; `replace_member` brings it back. Raises NotInTime.
+        The member keeps its number, so `replace_member` can add it back. Raises NotInTime after
+        `timeout_s`.
         """
         [number] = self.resolve(number)
         self._begin("remove", number)
@@ -313,10 +318,11 @@ class Cluster:
     def replace_member(
         self, number: Target, *, learner: bool = False, timeout_s: float = membership.CHANGE_S
     ) -> None:
-        """Replace a member as after a lost disk: kill it, remove it, and add it without data.
+        """Kill a member, remove it, and add it back without data, as if its disk had failed.
 
-        The member gets a new id. This also brings back a removed member. Returns once the member
-        serves. Raises NotInTime after `timeout_s`, and MemberEnded if the member exits.
+        The member gets a new id. The method also works on a member that was already removed.
+        Returns once the member serves. Raises NotInTime after `timeout_s`, and MemberEnded if the
+        member exits.
         """
         [number] = self.resolve(number)
         self._begin("replace", number)
@@ -353,12 +359,12 @@ class Cluster:
 
     @property
     def faults(self) -> list[Injection]:
-        """The faults in force, oldest first."""
+        """The active faults, oldest first."""
         return self._injections.active()
 
     @contextlib.contextmanager
     def partitioned(self, *groups: Iterable[Target]) -> Iterator[None]:
-        """Keep a `partition` in force while the context is open, then call `heal`."""
+        """Inject a `partition` for the duration of a ``with`` block, then call `heal`."""
         self.partition(*groups)
         try:
             yield
@@ -368,12 +374,15 @@ class Cluster:
     # Status.
 
     def status(self, number: Target, timeout_s: float = PROBE_TIMEOUT_S) -> Any:
-        """Return a member's StatusResponse. Raises grpc.RpcError."""
+        """Return a member's StatusResponse. Raises grpc.RpcError if the request fails."""
         [number] = self.resolve(number)
         return self._admin.call(number, "Maintenance/Status", rpc_pb2.StatusRequest(), timeout_s)
 
     def leader(self, timeout_s: float = START_S) -> int:
-        """Wait for a leader that a majority confirms, and return its number. Raises NotInTime."""
+        """Wait until a majority agrees on a leader, and return the leader's number.
+
+        Raises NotInTime after `timeout_s`.
+        """
         return probes.find_leader(self, timeout_s)
 
     def leader_now(self) -> int | None:
@@ -384,14 +393,18 @@ class Cluster:
             return None
 
     def followers(self) -> list[int]:
-        """Wait for a leader, and return the numbers of the active peers that it can reach."""
+        """Wait for a leader, and return the numbers of the other members.
+
+        Members that are down, paused or cut off from the leader are left out.
+        """
         return followers(self)
 
     def wait_ready(self, *numbers: Target, timeout_s: float = START_S) -> None:
         """Wait until members (by default all running ones) answer a linearizable read.
 
-        Learners need to answer only a serializable read. While a member computes, or waits for a
-        CPU or its disk, only a tenth of the time counts towards `timeout_s`.
+        Learners need to answer only a serializable read. The timeout stretches on a slow machine:
+        while a member is using a CPU, or waiting for a CPU or its disk, only a tenth of the elapsed
+        time counts towards `timeout_s`.
 
         Raises:
             MemberEnded: a member has exited.
@@ -408,7 +421,7 @@ class Cluster:
                 proxy.refresh()  # or it might refuse the caller's next connection
 
     def report(self) -> str:
-        """Return the faults so far, in order, and the end of each member's log."""
+        """Return a text that lists the faults so far, and the last lines of each member's log."""
         return self._journal.report()
 
     # Shutdown.

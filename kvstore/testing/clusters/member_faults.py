@@ -57,7 +57,7 @@ def kill(self: Cluster, *numbers: Target) -> Injection:
 
 
 def restart(self: Cluster, *numbers: Target) -> Injection:
-    """Stop members with SIGTERM, if they run, and start them again.
+    """Stop members with SIGTERM, and start them again. Members that are down are just started.
 
     Args:
         numbers: one or more members. From Python, omit them to hit all members.

@@ -24,7 +24,10 @@ class FaultMissed(AssertionError):
 
 
 class FaultUnavailable(RuntimeError):
-    """The cluster lacks the proxies for a fault. `option` is the argument that adds them."""
+    """A fault needs a proxy that the cluster does not have.
+
+    The attribute `option` names the constructor argument that adds the proxy.
+    """
 
     def __init__(self, option: str) -> None:
         super().__init__(option)
@@ -38,13 +41,16 @@ class FaultUnavailable(RuntimeError):
 
 
 class Injection:
-    """One fault. Leaving its context heals it, and raises FaultMissed if it has hit nothing.
+    """An injected fault.
+
+    If you use it in a ``with`` statement, the end of the block heals the fault. FaultMissed is then
+    raised if the fault has not hit (affected) anything.
 
     Attributes:
-        name: the fault's name in the catalogue.
-        targets: names of the members that it was aimed at.
-        detail: its other arguments or results, in words.
-        unit: what `hits` counts, in the singular.
+        name: the fault's name, such as "lose-answer".
+        targets: the names of the members or processes that the fault targets.
+        detail: a description of the fault's other arguments or results.
+        unit: the unit of `hits`, such as "call" or "lease".
     """
 
     def __init__(
@@ -74,7 +80,7 @@ class Injection:
 
     @property
     def proof(self) -> str:
-        """`hits` in words, such as "3 calls"."""
+        """`hits` with its unit, such as "3 calls"."""
         hits, plural = self.hits, "es" if self.unit.endswith("ch") else "s"
         return f"{hits:,} {self.unit}{'' if hits == 1 else plural}"
 
@@ -84,14 +90,17 @@ class Injection:
         return self._undo is not None and (self._lasts is None or self._lasts())
 
     def heal(self) -> None:
-        """End this fault and leave the others. If this call raises, you may repeat it."""
+        """End only this fault. If the call raises an error, it is safe to retry."""
         with self._heal_lock:
             if self._undo is not None:
                 self._undo()
                 self._undo = None
 
     def wait(self, timeout_s: float = HIT_S) -> Self:
-        """Wait for the first hit, and return this injection. Raises FaultMissed if none comes."""
+        """Wait until the fault has hit something, and return this injection.
+
+        Raises FaultMissed after `timeout_s`, or if the fault ends without a hit.
+        """
         try:
             wait_until(lambda: self.hits > 0 or not self.active, timeout_s, str(self))
         except NotInTime:

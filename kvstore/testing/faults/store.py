@@ -21,7 +21,7 @@ if TYPE_CHECKING:
 
 
 def expire_lease(self: Backend, *leases: int, prefix: str | bytes = "") -> Injection:
-    """Expire leases now: their keys are deleted, and renewals find them gone.
+    """Expire leases now. Their keys are deleted, and attempts to renew the leases fail.
 
     Args:
         leases: the ids of the leases to expire. By default, all leases expire.

@@ -17,7 +17,7 @@ ELECTION_S: Final = 15.0
 
 
 def resolve(self: Backend, *targets: Target) -> list[int]:
-    """Return the number of each target: a number, a name, "leader" or "follower".
+    """Convert each target (a number, a name, "leader" or "follower") to a member number.
 
     Each "follower" resolves to a member that no other target names. Raises ValueError for an
     unknown member, and FaultMissed if no member has the role.

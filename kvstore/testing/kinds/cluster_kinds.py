@@ -101,7 +101,7 @@ def partition(scene: Scene) -> Script:
 
 @kind(Reach.MEMBERS, method=links.cut, requires=Requires.LINKS, idle_without=Need.CALL, weight=0.5)
 def cut(scene: Scene) -> Script:
-    """Cut one direction between the leader and a follower."""
+    """Cut the link between the leader and a follower, in one direction only."""
     cluster, member = scene.cluster, _choose_member(scene)
     others = [number for number in cluster.numbers if number != member]
     other = leader if (leader := cluster.leader_now()) in others else scene.random.choice(others)
@@ -118,7 +118,7 @@ def cut(scene: Scene) -> Script:
     weight=0.5,
 )
 def slow(scene: Scene) -> Script:
-    """Delay the links of the leader or a follower by 0.1 to 0.2 s."""
+    """Delay the peer traffic of the leader or a follower by 0.1 to 0.2 s."""
     yield links.slow(scene.cluster, _choose_member(scene), LINK_DELAY_S, LINK_DELAY_S)
 
 
@@ -152,7 +152,7 @@ def delay(scene: Scene) -> Script:
     length=5,
 )
 def silence_watch(scene: Scene) -> Script:
-    """Silence all open watches, for five times as long as other faults last."""
+    """Hold back the events of all open watches, for five times the usual fault duration."""
     yield (yield from retrying(partial(calls.silence_watch, scene.cluster)))
 
 
@@ -169,7 +169,7 @@ def silence_watch(scene: Scene) -> Script:
     closing=3,
 )
 def compact_watch(scene: Scene) -> Script:
-    """Let all open watches fall behind, then compact the events that they missed."""
+    """Hold back the events of all open watches, then compact those revisions."""
     behind = calls.FallingBehind(scene.cluster, "")
     yield (yield from retrying(behind.begin))
     yield from _await_leader(scene)
@@ -180,7 +180,7 @@ def compact_watch(scene: Scene) -> Script:
 
 @_on_calls(method=calls.cut_watch, needs=Need.WATCH, weight=2, length=0, closing=4)
 def cut_watch(scene: Scene) -> Script:
-    """Let all open watches fall behind, end their streams, and the next just after `created`."""
+    """Hold back events, then cut all watch streams. Cut each reopened stream after `created`."""
     delay_s = scene.random.randint(7, 15) / 10
     inject = partial(calls.cut_watch, scene.cluster, delay_s=delay_s, again=1)
     injection = yield from retrying(inject)
@@ -209,7 +209,7 @@ def expire_lease(scene: Scene) -> Script:
 
 @_on_calls(method=calls.fail_release, needs=Need.RELEASE, closing=5)
 def fail_release(scene: Scene) -> Script:
-    """Refuse all requests that give up a lock or another leased key."""
+    """Reject all requests that release a lock or another leased key."""
     error = scene.random.choice(["no-leader", "leader-changed", "timeout"])
     injection = calls.fail_release(scene.cluster, error=error)
     scene.on_incident(lambda: injection.hits)
@@ -218,7 +218,7 @@ def fail_release(scene: Scene) -> Script:
 
 @_on_calls(method=calls.expire_tokens, instant=True, needs=Need.LOGIN, length=0, closing=2)
 def expire_tokens(scene: Scene) -> Script:
-    """Expire all tokens."""
+    """Expire all auth tokens."""
     scene.on_incident(lambda: True)
     yield (yield from retrying(partial(calls.expire_tokens, scene.cluster)))
 

@@ -81,13 +81,13 @@ def _outage(scene: Scene, inject: Callable[[str], Injection]) -> Script:
 
 @_on_requests(needs=Need.CALL)
 def cut_copy(scene: Scene) -> Script:
-    """Let the requests of the leader, or of any copy, hang for longer than its Lease."""
+    """Stall requests from the Lease holder (or else a random copy) until the Lease expires."""
     yield from _outage(scene, _plane(scene).cut_copy)
 
 
 @kind(Reach.CONNECTIONS, requires=Requires.PROXY, mixes=Mix.KUBERNETES, needs=Need.CALL)
 def refuse_copy(scene: Scene) -> Script:
-    """Refuse the connections of the leader, or of any copy, for longer than its Lease."""
+    """Refuse connections from the Lease holder (or else a random copy) until the Lease expires."""
     yield from _outage(scene, _plane(scene).refuse_copy)
 
 
@@ -98,7 +98,7 @@ def _pause_holder(scene: Scene) -> Script:
 # It runs only once per round, because each injection lasts a whole Lease duration.
 pause_holder = replace(
     program_kinds.pause_holder,
-    meaning="Freeze the holder of a Lease at its next write, until it is replaced.",
+    meaning="Freeze the holder of a Lease at its next write, until another copy takes over.",
     script=_pause_holder,
     needs=Need.LEASE,
     aimed=False,
@@ -127,7 +127,7 @@ def _fall_behind(scene: Scene, name: str) -> Script:
 
 @_on_requests(needs=Need.WATCH)
 def cut_watch(scene: Scene) -> Script:
-    """Let all open watches fall behind, then end them or break their connections."""
+    """Hold back the events of all open watches, then end the watches or break their connections."""
     reset = scene.random.random() < 0.5
     yield from _fall_behind(scene, "cut-watch")
     with contextlib.suppress(FaultMissed):  # the program has closed its watches
@@ -136,7 +136,7 @@ def cut_watch(scene: Scene) -> Script:
 
 @_on_requests(needs=Need.WATCH, after="cut-watch")
 def compact_watch(scene: Scene) -> Script:
-    """Let all open watches fall behind and end them. Resuming them gets 410 until a new list."""
+    """Hold back events, then end all watches. A client that resumes gets 410 until it relists."""
     yield from _fall_behind(scene, "compact-watch")
     with contextlib.suppress(FaultMissed):
         yield from retrying(_plane(scene).compact_watch)
@@ -156,7 +156,7 @@ def fail(scene: Scene) -> Script:
 
 @_on_requests(needs=Need.WRITE, length=0, closing=3)
 def fail_write(scene: Scene) -> Script:
-    """Answer each distinct write with 500 for a second, one at a time."""
+    """Fail one write and its retries with 500 for a second, then move on to a different write."""
     plane, rule = _plane(scene), failing_writes.FailingWrites(scene.usual_s)
     undo = faults.proxy(plane).add_write_rule(rule)
     injection = plane.etcd._injections.add(

@@ -63,7 +63,7 @@ def _register(
 
 @_on_copies(mixes=Mix.COPIES | Mix.SIMULATION, length=3, outlasts_leases=True)
 def pause_copy(scene: Scene) -> Script:
-    """Freeze one copy of the program, for three times as long as other faults last."""
+    """Freeze one copy of the program, for three times the usual fault duration."""
     copy, paused = _draw_copy(scene, list(scene.copies())), list[Injection]()
 
     def pause(_: str, line: str) -> None:
@@ -103,7 +103,7 @@ def cut_copy(scene: Scene) -> Script:
     mixes=Mix.COPIES | Mix.SIMULATION, needs=Need.LEASED_KEY, aimed=True, length=0, weight=4
 )
 def pause_holder(scene: Scene) -> Script:
-    """Freeze the holder of a lock or leased key at its next write, until it is replaced."""
+    """Freeze the holder of a lock or leased key as it writes, until another copy takes over."""
     return freeze_holder(scene, lambda ttl_s: ttl_s + EXPIRY_S)
 
 
@@ -162,7 +162,7 @@ def freeze_holder(scene: Scene, expiry_s: Callable[[int], float]) -> Script:
 
 @_on_copies(mixes=Mix.RESTARTABLE | Mix.SIMULATION, aimed=True, length=0.25, weight=4)
 def kill_copy(scene: Scene) -> Script:
-    """Kill a copy, mostly between two writes if it makes any, and start it again."""
+    """Kill one copy of the program, usually between two of its writes, then restart it."""
     return kill_at_write(scene, never)
 
 

@@ -64,7 +64,7 @@ def _with_failing_recovery(
     return replace(
         incident,
         name=name or f"{incident.name}+fail",
-        meaning=f"Inject {incident.name}, then refuse each step of the recovery for 2 s.",
+        meaning=f"Inject {incident.name}, then fail each step of the program's recovery for 2 s.",
         script=script,
         mixes=Mix.PROGRAM,
         requires=Requires.PROXY,

@@ -51,15 +51,22 @@ def store_flags(endpoints: Sequence[str], tls: Tls | None) -> list[str]:
 
 
 class ControlPlane:
-    """Kubernetes on 127.0.0.1. Leaving the context ends its programs.
+    """A Kubernetes control plane on 127.0.0.1. Leaving its ``with`` block kills its processes.
+
+    A *copy* is one process of the program under test. A `copy` argument takes the result of
+    `start_copy`, or a name that you passed to `environment_of`. The name "program" stands for all
+    clients that use `kubeconfig`.
+
+    The fault methods return an `Injection`, and raise ValueError for an invalid argument. Except
+    for `rollback`, they raise FaultUnavailable unless `request_faults` is set.
 
     Attributes:
         etcd: the cluster that stores the Kubernetes objects. `etcd.heal` and `etcd.faults` include
             the control plane's faults.
         url: the URL of kube-apiserver, or of its proxy if `request_faults` is set.
-        kubeconfig: the path of an administrator's configuration for `url`.
-        direct_kubeconfig: the path of a configuration that bypasses the proxy and its faults.
-        environment: the variables that lead kubectl and client libraries to `url`.
+        kubeconfig: the path of a kubeconfig file for `url`, with administrator rights.
+        direct_kubeconfig: the path of a kubeconfig file that bypasses the proxy and its faults.
+        environment: the environment variables that point kubectl and client libraries to `url`.
     """
 
     def __init__(
@@ -73,14 +80,19 @@ class ControlPlane:
         _store: Sequence[str] | None = None,
         _users: Sequence[str] = (),
     ) -> None:
-        """Write the configuration into `etcd`'s directory. Raises ControlPlaneError, ValueError.
+        """The constructor writes configuration files into `etcd.directory`. Call `start` next.
 
         Args:
-            flags: extra flags for kube-apiserver. By default, it dials only this machine. To lift
-                that limit, pass `--egress-selector-config-file=`, with or without a file.
+            flags: extra flags for kube-apiserver. By default, kube-apiserver can connect only to
+                this machine. To lift that limit, pass `--egress-selector-config-file=`, with or
+                without a file.
             controllers: run the controller manager and the scheduler, if they are installed.
             nodes: the number of simulated nodes. Their pods become ready, but no container runs.
-            request_faults: put a proxy in front of kube-apiserver, for the faults of this class.
+            request_faults: put a proxy in front of kube-apiserver, which the fault methods need.
+
+        Raises:
+            ControlPlaneError: kube-apiserver is not installed, or `etcd` requires a password.
+            ValueError: `nodes` is out of range.
         """
         apiserver = require(APISERVER)
         if type(nodes) is not int or not 0 <= nodes <= simulated.MAX_NODES:
@@ -166,7 +178,10 @@ class ControlPlane:
         return flags
 
     def start(self) -> None:
-        """Start all stopped components, and wait until they serve. Raises ControlPlaneError."""
+        """Start all components that are not running, and wait until they are ready.
+
+        Raises ControlPlaneError if a component exits, or is not ready in time.
+        """
         self._start(stopped=never)
 
     def _start(self, stopped: Callable[[], bool]) -> None:
@@ -219,14 +234,20 @@ class ControlPlane:
         return [f"Without {k}, {what}." for k, what in effects.items() if k not in self._components]
 
     def apply(self, *paths: str | os.PathLike[str]) -> None:
-        """Install the objects in files or folders, and wait until their new kinds are served.
+        """Apply manifest files or folders, and wait until any CRDs among them are served.
 
-        Raises ValueError for a file that cannot be read, and ControlPlaneError.
+        Raises ValueError if a file cannot be read, and ControlPlaneError if an object cannot be
+        applied.
         """
         manifests.install(self._api, [each for path in paths for each in manifests.read(path)])
 
     def environment_of(self, name: str) -> dict[str, str]:
-        """Return `environment` with its own proxy port, so that faults can target `name` alone."""
+        """Return the environment variables for a copy that you start yourself.
+
+        They are like `environment`, but point to a separate proxy port, so that a fault with
+        ``copy=name`` hits only this copy. Raises ValueError for an invalid name, and
+        FaultUnavailable unless `request_faults` is set.
+        """
         if not re.fullmatch(r"\w[\w .-]*", name):
             raise ValueError(
                 f"name: expected letters, digits, spaces, dots or dashes, not {name!r}"
@@ -239,8 +260,9 @@ class ControlPlane:
     def start_copy(self, *command: str | os.PathLike[str]) -> Component:
         """Start one copy of a program. Copies are named "copy 1", "copy 2" and so on.
 
-        The copy gets KVSTORE_COPY and the variables from `environment_of`. Returns a `Component`,
-        whose `start` runs the copy again after an exit. Closing the control plane kills the copy.
+        The copy gets the variables from `environment_of`, and its number in KVSTORE_COPY. Returns a
+        `Component`, whose `start` runs the copy again after an exit. Closing the control plane
+        kills the copy.
         """
         if not command or not all(isinstance(word, str | os.PathLike) for word in command):
             raise ValueError('expected the words of a command: start_copy("python", "main.py")')
@@ -259,13 +281,16 @@ class ControlPlane:
     pause_copy, pause_holder = faults.pause_copy, faults.pause_holder
 
     def kill_apiserver(self) -> None:
-        """End kube-apiserver at once. `start` brings it back on the same port."""
+        """Kill kube-apiserver. `start` restarts it on the same port."""
         self._components[APISERVER].kill()
         if self._proxy is not None:
             self._proxy.refresh()
 
     def kubectl(self, *arguments: str, stdin: str | None = None) -> str:
-        """Run kubectl without faults; return its output. Raises ControlPlaneError if it fails."""
+        """Run kubectl, bypassing the proxy and its faults, and return the standard output.
+
+        Raises ControlPlaneError if kubectl fails.
+        """
         direct = {"KUBECONFIG": str(self.direct_kubeconfig)} if self._proxy else {}
         done = subprocess.run(
             [require(KUBECTL), *arguments],
@@ -281,7 +306,7 @@ class ControlPlane:
         return done.stdout
 
     def report(self) -> str:
-        """Return the end of each program's log, and the last requests of each copy."""
+        """Return the last log lines of each component and copy, and each copy's last requests."""
         programs = (*self._components.values(), *self._copies.values())
         parts = [*(self._lacking() if self._nodes else ()), *(p.log_tail() for p in programs)]
         for name, calls in (self._proxy.last_requests() if self._proxy else {}).items():
@@ -290,7 +315,7 @@ class ControlPlane:
         return "\n".join(parts)
 
     def close(self) -> None:
-        """Kill all components and copies. The objects stay in the cluster."""
+        """Kill all components and copies. The Kubernetes objects stay in `etcd`."""
         self._closed = True
         for component in (*self._copies.values(), *reversed(self._components.values())):
             component.kill()

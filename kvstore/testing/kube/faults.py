@@ -87,11 +87,13 @@ def fail(
     rate: float = 1.0,
     seed: int = 0,
 ) -> Injection:
-    """Answer requests with an error, without applying them. `lose_answer` explains the arguments.
+    """Reject requests with an error. The requests are not applied.
+
+    The keyword arguments select the requests, as in `ControlPlane.lose_answer`.
 
     Args:
-        error: 409, 429, or any error of `lose_answer`. 409 hits only an update or a patch with a
-            resourceVersion, and 504 hits no watch.
+        error: 409, 429, 500, 504, "reset" or "hang". With 409, the fault hits only updates and
+            patches that have a resourceVersion. With 504 or "hang", it does not hit watches.
     """
     error = _error(error, ("409", "429", *_UNKNOWN_OUTCOMES))
     verbs = _verbs(verb, _FAIL_WITH.get(error, VERBS))
@@ -114,7 +116,10 @@ def delay(
     rate: float = 1.0,
     seed: int = 0,
 ) -> Injection:
-    """Apply requests at once, but delay their answers. `lose_answer` explains the arguments."""
+    """Apply requests at once, but delay their answers by `delay_s`. Watches are not delayed.
+
+    The keyword arguments select the requests, as in `ControlPlane.lose_answer`.
+    """
     if isinstance(delay_s, str) or not 0 < delay_s < math.inf:
         raise ValueError(f"the delay must be a number of seconds above 0, not {delay_s!r}")
     chosen = (_verbs(verb, _ANSWERED_ONCE), resource, copy, count, rate, seed)
@@ -122,7 +127,10 @@ def delay(
 
 
 def silence_watch(self: ControlPlane, *, resource: str = "", copy: Copy = "") -> Injection:
-    """Hold back the events of open watches, so that caches grow stale. Healing delivers them."""
+    """Hold back the events of open watches until the fault is healed, so that caches go stale.
+
+    Raises FaultMissed if no open watch matches `resource` and `copy`.
+    """
     return fall_behind(self, "silence-watch", resource, copy)[0]
 
 
@@ -138,17 +146,22 @@ def fall_behind(
 def cut_watch(
     self: ControlPlane, *, resource: str = "", copy: Copy = "", reset: bool = False
 ) -> Injection:
-    """End open watches, without the events that `silence_watch` holds back.
+    """End open watches. Any events that `silence_watch` is holding back are dropped.
+
+    Raises FaultMissed if no open watch matches `resource` and `copy`.
 
     Args:
-        reset: break their connections instead.
+        reset: break the watches' connections, instead of ending the watches cleanly.
     """
     selects, words = _watches(self, resource, copy)
     return _on_watches(self, "cut-watch", words, proxy(self).cut(selects, reset=reset))
 
 
 def compact_watch(self: ControlPlane, *, resource: str = "", copy: Copy = "") -> Injection:
-    """Like `cut_watch`, but a client that resumes where it was gets 410 until it lists again."""
+    """End open watches, and answer attempts to resume them with 410 until the client relists.
+
+    Raises FaultMissed if no open watch matches `resource` and `copy`.
+    """
     selects, words = _watches(self, resource, copy)
     revision = _revision(self)
 
@@ -168,7 +181,10 @@ def _revision(plane: ControlPlane) -> float:
 
 
 def cut_copy(self: ControlPlane, copy: Copy = PROGRAM) -> Injection:
-    """Let all requests and watches of one copy hang. Healing delivers those that still wait."""
+    """Make all requests and watches of one copy hang.
+
+    When the fault is healed, those that the copy has not given up on continue.
+    """
     hits, deliver = proxy(self).hang(name := _name(self, copy) or PROGRAM)
     injection = self.etcd._injections.add("cut-copy", [], unit="request", hits=hits, undo=deliver)
     injection.targets = [name]
@@ -176,13 +192,16 @@ def cut_copy(self: ControlPlane, copy: Copy = PROGRAM) -> Injection:
 
 
 def refuse_copy(self: ControlPlane, copy: Copy = PROGRAM) -> Injection:
-    """Break the connections of one copy, and refuse its new ones."""
+    """Break the connections of one copy, and refuse new ones until the fault is healed."""
     reopen = proxy(self).refuse(name := _name(self, copy) or PROGRAM, "refuse-copy")
     return self.etcd._injections.on_processes("refuse-copy", [name], reopen)
 
 
 def pause_copy(self: ControlPlane, copy: Copy) -> Injection:
-    """Freeze a copy that `start_copy` has started."""
+    """Freeze a copy with SIGSTOP until the fault is healed.
+
+    The copy must come from `start_copy`. Raises FaultMissed if it is not running.
+    """
     if (process := _processes(self, copy)[0]).running:
         process.signal(signal.SIGSTOP)
         resume = partial(process.signal, signal.SIGCONT)
@@ -191,10 +210,11 @@ def pause_copy(self: ControlPlane, copy: Copy) -> Injection:
 
 
 def pause_holder(self: ControlPlane) -> Injection:
-    """Freeze the holder of a Lease at its next write, which arrives only when it is healed.
+    """Freeze the copy that holds a Lease when it sends its next write, and hold that write back.
 
-    The holder must be a copy that `start_copy` has started. Writes to Leases and Events do not
-    trigger the freeze.
+    Healing delivers the write and resumes the copy. The copy must come from `start_copy`. Writes to
+    Leases and Events do not trigger the freeze. The method returns at once; `Injection.wait` waits
+    for the freeze.
     """
 
     def resume(process: Component) -> None:
@@ -206,10 +226,11 @@ def pause_holder(self: ControlPlane) -> Injection:
 def kill_copy(
     self: ControlPlane, copy: Copy = "", *, verb: str = "", resource: str = ""
 ) -> Injection:
-    """Kill a copy that `start_copy` has started at its next write, which is lost.
+    """Kill a copy when it sends its next write, and drop that write. Healing restarts the copy.
 
-    Healing starts the copy again. Writes to Leases and Events do not trigger the kill.
-    `lose_answer` explains the arguments.
+    The copy must come from `start_copy`. By default, the first copy to write is killed. `verb` and
+    `resource` select the write, as in `ControlPlane.lose_answer`. Writes to Leases and Events do
+    not trigger the kill. The method returns at once; `Injection.wait` waits for the kill.
     """
     verbs, prefix = _verbs(verb, WRITE_VERBS), _target(self, resource)
 
@@ -260,9 +281,10 @@ def _at_a_write(
 
 
 def rollback(self: ControlPlane, snapshot: Path) -> Injection:
-    """Restore a file of ``etcd.snapshot()`` as the manual says: later writes are lost.
+    """Restore a snapshot that ``etcd.snapshot()`` saved. All later writes are lost.
 
-    kube-apiserver is stopped meanwhile, the revision is bumped, and the history is compacted.
+    The method stops kube-apiserver, restores with ``--bump-revision`` and ``--mark-compacted``, and
+    starts kube-apiserver again. Raises ValueError if the snapshot cannot be restored.
     """
     flags = [f"--bump-revision={REVISION_BUMP}", "--mark-compacted"]
     self.kill_apiserver()

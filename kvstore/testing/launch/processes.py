@@ -49,7 +49,7 @@ class NotInTime(AssertionError):
 
 
 class MemberEnded(AssertionError):
-    """A member that should serve has ended; the text has the last lines of its log."""
+    """A member has exited unexpectedly. The message includes the last lines of its log."""
 
 
 def never() -> bool:

@@ -39,9 +39,9 @@ def _of_cluster(
 
 
 class Simulation:
-    """Three members and the test's processes, for one seed.
+    """A simulated three-member cluster and the test's processes. Each seed gets a new one.
 
-    Faults have the names, arguments and results that they have on `Cluster`.
+    The fault methods have the same names, arguments and results as those of `Cluster`.
 
     Attributes:
         endpoints: the members' addresses, which are also in ``ETCDCTL_ENDPOINTS``.
@@ -56,7 +56,7 @@ class Simulation:
     def spawn(
         self, name: str, function: Callable[..., Any], /, *args: Any, **kwargs: Any
     ) -> Process:
-        """Start ``function(*args, **kwargs)``, async or not, as a process of its own.
+        """Start ``function(*args, **kwargs)`` as a simulated process. The function may be async.
 
         Returns the process; await it to get the function's result. An exception in the function
         fails the test. Raises ValueError if the name is taken, and TypeError for a coroutine object
@@ -82,10 +82,12 @@ class Simulation:
     async def chaos(
         self, seconds: float = 20, *, faults: Iterable[str] = (), without: Iterable[str] = ()
     ) -> None:
-        """Inject the seed's faults for some time, heal them, and wait until all members serve.
+        """Inject random faults for `seconds`, heal them, and wait until all members serve.
+
+        The seed determines the faults.
 
         Args:
-            faults: draw only these kinds of faults.
+            faults: inject only these kinds of faults.
             without: kinds to leave out, such as "kill-copy" for a program that cannot restart.
 
         Raises ValueError for an unknown kind, or if no kind is left.
@@ -97,17 +99,22 @@ class Simulation:
     def always(self, check: Callable[[View], object]) -> None:
         """Call ``check(store)`` now and after every revision, until the test returns.
 
-        The seed fails at once if the check raises or returns a false value. A check that returns
-        nothing passes. Returning an expression that evaluates to None, such as a missing key's
-        value, fails the seed. So does returning a list or tuple that contains False, such as
-        ``(False, "why")``. `store` has ``value(key)``, ``entry(key)``, ``scan(prefix)`` and
-        ``revision``.
+        `store` has ``value(key)``, ``entry(key)``, ``scan(prefix)`` and ``revision``. A check that
+        only asserts need not return anything. The seed fails at once if the check:
+
+        - raises an exception;
+        - returns a false value, including an expression that evaluates to None, such as a missing
+          key's value;
+        - returns a list or tuple that contains False, such as ``(False, "why")``.
         """
         __tracebackhide__ = True
         self._world.invariants.always(check)
 
     def sometimes(self, name: str, condition: object) -> None:
-        """Fail the test at its end unless a condition with this name was true in some seed.
+        """Require a condition to be true at least once, in at least one seed.
+
+        Otherwise, the test fails after its last seed. Calls with the same `name` count as one
+        condition.
 
         `condition` is a value, or a function that takes either `store` or no arguments. A function
         is called now, after every revision and at the test's end.
@@ -116,7 +123,10 @@ class Simulation:
         self._world.invariants.sometimes(name, condition)
 
     def async_client(self, *numbers: Target, **options: Any) -> AsyncClient:
-        """Return a client for the given members (by default all), as root if `users` is set."""
+        """Return a client for the given members (by default all).
+
+        If you passed `users` to `simulate`, the client logs in as root by default.
+        """
         user = options.get("user", ROOT if self._users else "")
         password = self._users[user].password if user in self._users else ""
         endpoints = [self.endpoints[i] for i in self._cluster.resolve(*numbers)] or self.endpoints
@@ -124,15 +134,16 @@ class Simulation:
         return AsyncClient(**defaults | options)
 
     def kill(self, *targets: Target) -> Injection:
-        """Kill members, or processes by their names. Healing starts them again.
+        """Kill members or processes. Healing starts them again.
 
-        Without targets, all members are killed. Raises FaultMissed for a process that is not
-        running, and ValueError for a mix of members and processes.
+        Select a process by the name that you gave to `spawn`. Without targets, all members are
+        killed. Raises FaultMissed for a process that is not running, and ValueError for a mix of
+        members and processes.
         """
         return self._cluster.kill(*targets)
 
     def restart(self, *targets: Target) -> Injection:
-        """Stop members as SIGTERM does, or kill processes, and start them again."""
+        """Restart members or processes. Members stop as on SIGTERM, but processes are killed."""
         return self._cluster.restart(*targets)
 
     def pause(self, target: Target) -> Injection:
@@ -140,11 +151,11 @@ class Simulation:
         return self._cluster.pause(target)
 
     def disconnect(self, name: str) -> Injection:
-        """Cut a process off from all members. Healing delivers what either side has sent."""
+        """Cut a process off from all members. Traffic is held back until the fault is healed."""
         return self._cluster.disconnect(name)
 
     def snapshot(self) -> bytes:
-        """Return a snapshot of all that has been written, for `rollback`."""
+        """Return a snapshot of the store, which you can pass to `rollback`."""
         return self._cluster.snapshot()
 
     def rollback(self, snapshot: bytes) -> Injection:
@@ -179,5 +190,8 @@ class Simulation:
         self._cluster.heal()
 
     def leader(self) -> int:
-        """Wait for a leader that a majority follows, and return its number. Raises NotInTime."""
+        """Wait until a majority agrees on a leader, and return the leader's number.
+
+        Raises NotInTime if no leader is elected in time.
+        """
         return self._cluster.leader()

@@ -53,12 +53,13 @@ def simulate(
         users: enable authentication with these users, as on `Cluster`.
         strict: fail a seed if a built-in check finds an error in the recorded calls.
         allow: the names of checks to turn off.
-        patience_s: virtual seconds that a process has to react to an incident, such as a lost
-            watch.
+        patience_s: how many virtual seconds the checks allow a process for recovering, for example
+            from a lost watch.
 
-    The test takes a `Simulation` as `sim`, and any fixtures. At the first failing seed, it raises
-    that seed's exception, with a timeline and a replay command. It raises an AssertionError if it
-    proves nothing, such as when no fault touches the program.
+    The test receives a `Simulation` in its argument ``sim``, and may also take fixtures. It stops
+    at the first seed that fails, and raises that seed's exception with a timeline and a replay
+    command. An inconclusive test raises AssertionError, for example if no fault affected the
+    program.
     """
     if callable(seeds):
         raise TypeError("write @simulate(), with parentheses")

@@ -1,14 +1,15 @@
-"""A key was deleted because its lease expired, although a process had been renewing that lease.
-Within the patience nobody wrote the key again, and the process wrote no other leased key under the
-same parent prefix. A strict run also counts the leased keys at the end, to find keys that a process
-gave up after an error.
+"""A process lost a key because a lease that it had been renewing expired. Nobody wrote the key
+again in time, and the process did not replace it with another leased key under the same parent
+prefix. A strict run also counts the leased keys at the end, to find keys that a process abandoned
+after an error.
 
-A process may rightly give up a lock that it took for a single job. So the finding is an error only
-if the program keeps more such keys in a run without faults. The check ignores a former leader's
-keys. It also ignores a key that is just the parent of other leased keys, as in ZooKeeper.
+Not every key must be restored: a process may have taken a lock for a single job. So the finding is
+an error only if the program keeps more keys of this kind in the control run. The check ignores the
+keys of a process that has stepped down as leader. It also ignores a key that only serves as the
+parent directory of other leased keys, as in ZooKeeper.
 
-When a renewal finds that the lease has ended, grant a new one and write the key again, and repeat
-both until they succeed. With our client, `register` does that for a key that is not a lock.
+When a renewal shows that the lease has ended, grant a new lease and write the key again. Retry both
+steps until they succeed. In kvstore's client, `register` does this for keys other than locks.
 """
 
 from __future__ import annotations

@@ -1,7 +1,7 @@
-"""A process read a range and then watched it from "now", or from a later revision. Any change
-between the read and the start of the watch would be missed, even if none happened in this run. The
-check leaves out watches that last less than 3 s, and those during which the process reads the range
-again.
+"""A process read a range, but did not start its watch right after the read's revision. It watched
+from "now", or from a later revision. The process would miss any change in between, so the check
+warns even if no change happened in this run. The check ignores a watch that lasts less than 3 s, or
+during which the process reads the range again.
 
 Start the watch at the revision in the header of the read, plus one.
 """

@@ -1,10 +1,10 @@
-"""A process kept renewing the lease of a key that it no longer used, and did not release the key
-within the patience. This can happen after a failed attempt to delete the key or revoke the lease.
-It can also happen when a process retries a failed registration or lock request with a new lease.
+"""A process no longer used a key, but kept renewing its lease and did not release the key in time.
+This can happen after a failed attempt to delete the key or revoke the lease. It can also happen
+when a registration or lock request fails, and the process retries with a new lease.
 
-A key that was written by a plain Put and is not named after its lease may be ordinary data, so it
-causes only a warning. A strict run also reports a program that ends with more renewed keys than it
-does without faults.
+The finding is only a warning if the key may be ordinary data: a plain Put wrote it, and its name
+does not end in the lease ID. A strict run also counts the keys whose leases are still being renewed
+at the end, and reports a count that is higher than in the control run.
 
 Repeat a release until it succeeds, or stop renewing the lease so that it expires. Do the same after
 a failed attempt to register or to take a lock, which may have left a key.

@@ -1,7 +1,9 @@
 """The server kept rejecting a process's calls for a reason that only the process can fix. The
-process was still making those calls when the patience ran out. The check applies if all its calls
-were rejected, or all calls that use one expired or revoked lease. A process that stops making calls
-after a failure, and makes none after the faults end, gets a warning.
+process did not fix the cause in time. The check applies if the server rejected all of the process's
+calls, or all calls that used a particular expired or revoked lease.
+
+The check also warns if a process stops making calls after a failure, and stays silent after the
+faults end.
 
 Look at the last error. The usual causes are a token that is never renewed, a lease that has ended,
 a client that is never reconnected, and a loop that an exception has ended.

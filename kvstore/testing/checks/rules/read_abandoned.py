@@ -1,8 +1,8 @@
-"""A process started watching keys for changes, but its read of their current values failed. It kept
-the watch, and did not read again within the patience. So it works with old or missing values until
-each of them changes. A Txn that also writes does not count as a read here.
+"""A process started watching keys for changes, but its read of their current values failed. The
+process kept the watch, but did not retry the read in time. So its value for each key is stale or
+missing until that key changes. A Txn that also writes does not count as a read here.
 
-Repeat the read until it succeeds, and watch from its revision plus one.
+Retry the read until it succeeds, and watch from the read's revision plus one.
 """
 
 from __future__ import annotations

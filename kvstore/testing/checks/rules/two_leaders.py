@@ -1,10 +1,12 @@
 """On Kubernetes, a copy changed an object although another copy had taken over the leader Lease.
-The former leader has one Lease duration to stop writing. That time restarts after each fault that
-hits the former leader.
+The former leader has one Lease duration to stop writing. This grace period restarts after each
+fault that hits the former leader.
 
-The check ignores Event objects, copies that hold another Lease, and writes that standby copies also
-make. A late write that changed nothing causes only a warning. The check also warns if a standby
-copy changes an object that the leader has changed.
+The check ignores writes to Event objects, and writes by a copy that holds another Lease. It also
+ignores the kinds of writes that standby copies (those without the Lease) make too.
+
+A late write that changed nothing causes only a warning. The check also warns if a standby copy
+changes an object that the leader has changed.
 
 When the Lease is lost, exit or stop all work. In client-go, exit in `OnStoppedLeading`.
 """

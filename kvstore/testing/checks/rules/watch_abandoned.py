@@ -1,12 +1,16 @@
-"""A watch was cut, compacted or cancelled by the server, and within the patience the process
-neither watched nor read that range again. The check also reports a process that keeps trying to
-watch from a compacted revision, even if its other watches work. A strict run also counts the
-watches at the end, to find those that a process closed after an error.
+"""A process lost a watch through a broken stream, a compaction or a cancellation by the server. The
+process then neither watched nor read that range again in time. The check also reports a process
+that keeps trying to watch from a compacted revision, even if its other watches work. A strict run
+also counts the watches at the end, to find those that a process closed after an error.
 
-A process may rightly give up a watch that it opened for a single job. So the finding is an error
-only if a run without faults keeps more such watches, or if the process still holds or awaits the
-watched key. A former leader needs no watch, and neither does a process that polls the range
-instead.
+Not every watch must be reopened: a process may have needed it for a single job. So the finding is
+an error only if one of these is true:
+
+- The program keeps more watches of this kind in the control run.
+- The process still holds the watched key, or is waiting for the lock that the key belongs to.
+- The process keeps trying to watch from a compacted revision.
+
+The check ignores a process that has stepped down as leader, or that polls the range instead.
 
 Treat the end of a watch as an error, and check that your library reports it. Watch again from the
 last event's revision plus one. After a compaction, list the keys and watch from the list's revision

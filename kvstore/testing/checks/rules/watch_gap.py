@@ -1,17 +1,18 @@
-"""A watch was cut, compacted or cancelled by the server, and the next watch on that range skipped
-some revisions. The process missed an event, and did not read the changed key within the patience.
-If the process itself chose the wrong revision to resume a cut watch, it must read the key within 2
-s.
+"""A process lost a watch through a broken stream, a compaction or a cancellation by the server. Its
+next watch on that range skipped some revisions. So the process missed an event, and it did not read
+the changed key in time. The limit for that read is only 2 s if the stream broke and the process
+itself chose the wrong revision to resume from.
 
 The finding is an error if the process evidently needs every event: it had read the watched values,
-or it chose a revision to resume from. Otherwise, the finding is a warning, because the process may
-want only new events, like `tail -f`. A process that only counted the keys, or read the first few,
-also gets a warning. So does a Kubernetes watch without a resourceVersion that missed only
-deletions.
+or it chose a revision to resume from. The finding is only a warning in these cases:
 
-A process does not need the missed events if it rebuilds its state, for example by dropping a cache.
-If its reads do not show clearly whether it did so, the finding is a warning. The check misses the
-bug if the process lists only part of the range again.
+- The process did neither, so it may want only new events, like `tail -f`.
+- The process only counted the keys, or read only the first few.
+- On Kubernetes, the new watch had no resourceVersion, and missed only deletions.
+
+A process that rebuilds its state, for example by dropping a cache, does not need the missed events.
+If the check cannot tell from the process's reads whether that happened, it reports a warning. The
+check misses the bug if the process rereads only part of the range.
 
 Resume from the last event's revision plus one, and not from "now" or from the revision in the
 header of `created`. If that revision is compacted, list the keys again. In Kubernetes, resume from

@@ -1,6 +1,6 @@
-"""A process opened a second watch on a range, and still had the first one after the patience. The
-finding is an error if the program ends with more watches on that range than it ever has in a run
-without faults.
+"""A process opened a second watch on a range, and did not close the first watch in time. The
+finding is an error if the program ends with more watches on that range than it had at any point in
+the control run.
 
 Cancel the old watch before you start over, or each recovery adds a watch and repeats its events.
 """

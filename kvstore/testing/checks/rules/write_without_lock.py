@@ -1,13 +1,16 @@
-"""A process wrote a key after its lease on a lock or election had ended. The finding is an error if
-another process had taken the lock, and the write was sent more than 2 s after the writer could have
-noticed the loss. It is a warning if the write may have been in flight, or only updates a key that
-nobody else writes. Deleting the next holder's lock key is an error regardless of timing. If the
-process read that key first, the deletion may be deliberate, and causes only a warning.
+"""A process wrote a key that a lock or election guards, after losing its lease on that lock or
+election. The severity depends on the write:
 
-The check infers from the run which keys a lock guards. A key counts as guarded if it is written
-only by processes that hold the lock or have lost it by expiry. Keys whose names differ only in
-numbers count as one key. The lock's own key is guarded too. A write is safe in a Txn that compares
-the lock key, or any key's value or revision.
+- Error: another process had taken the lock, and the writer sent the write more than 2 s after it
+  could have noticed the loss.
+- Warning: the write may already have been in flight, or it updated a key that nobody else writes.
+- Error, regardless of timing: the process deleted the next holder's lock key. If the process read
+  that key first, the deletion may be deliberate, and causes only a warning.
+
+The check infers from the run which keys a lock guards. A key counts as guarded if each of its
+writers held the lock, or had held it until the lease expired. Keys whose names differ only in
+numbers count as one key. The lock's own key is guarded too. The check accepts a write in a Txn that
+compares the lock key, or that compares the value or revision of any key.
 
 No process can know that it still holds a lock when its write arrives. Send the write, and the
 deletion that releases the lock, in a Txn that compares the create revision of the lock's key. With
