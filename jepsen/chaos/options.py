@@ -39,32 +39,37 @@ def add(parser: argparse.ArgumentParser) -> None:
         "--seconds",
         type=quantities.seconds,
         default=SECONDS,
-        help=f"seconds of faults (default {SECONDS}; with --kubernetes, at least {KUBERNETES_S};"
-        f" without a command, {SERVER_S})",
+        help=f"how long to inject faults (default: at least {SECONDS} for a program,"
+        f" {KUBERNETES_S} with --kubernetes, and {SERVER_S} for a server test)",
     )
     parser.add_argument(
-        "--size", type=whole(1, 9), default=SIZE, help=f"members, 1 to 9 (default {SIZE})"
+        "--size",
+        type=whole(1, 9),
+        default=SIZE,
+        help=f"number of members, 1 to 9 (default: {SIZE})",
     )
     parser.add_argument("--seed", type=int, help="random seed (default: a new one)")
     parser.add_argument(
-        "--clients", type=whole(1), default=3, help="clients of each workload (default 3)"
+        "--clients", type=whole(1), default=3, help="number of clients per workload (default: 3)"
     )
     parser.add_argument(
         "--rate",
         type=above_zero,
-        help="operations per second and client (default 10; up to 50 with few workloads)",
+        help="operations per second for each client (default: 10, rising to 50 as you select"
+        " fewer workloads)",
     )
     parser.add_argument(
         "--fault-seconds",
         type=quantities.seconds,
         default=FAULT_S,
-        help=f"mean length of a fault (default {FAULT_S:g}; without a command, {SERVER_FAULT_S:g})",
+        help=f"mean duration of a fault (default: {FAULT_S:g} for a program, {SERVER_FAULT_S:g}"
+        " for a server test)",
     )
     parser.add_argument(
         "--pause-seconds",
         type=quantities.seconds,
         default=0.5,
-        help="mean pause between faults (default %(default)g)",
+        help="mean pause between faults (default: %(default)g)",
     )
     parser.add_argument(
         "--workloads", type=names_among(WORKLOADS), default=tuple(WORKLOADS), help=_known(WORKLOADS)
@@ -73,12 +78,12 @@ def add(parser: argparse.ArgumentParser) -> None:
         "--faults",
         type=names_among(ALL_FAULTS),
         default=tuple(FAULTS),
-        help="only these, comma-separated",
+        help="inject only these kinds of fault, comma-separated; see --list-faults",
     )
     parser.add_argument(
         "--every-fault",
         action="store_true",
-        help="without a command, go on until every kind of fault has come",
+        help="continue a server test until every kind of fault has been injected",
     )
     parser.add_argument(
         "--until-failure",
@@ -86,7 +91,7 @@ def add(parser: argparse.ArgumentParser) -> None:
         nargs="?",
         const=0,
         metavar="RUNS",
-        help="without a command, run one seed after another until one is invalid, or RUNS times",
+        help="repeat a server test with new seeds until a run fails, at most RUNS times if given",
     )
     parser.add_argument(
         "--list-faults", action="store_true", help="print all faults with their effects, and exit"
@@ -95,19 +100,20 @@ def add(parser: argparse.ArgumentParser) -> None:
         "--network",
         choices=("proxies", "namespaces"),
         default="proxies",
-        help="how to break links: proxies on 127.0.0.1 (default), or network namespaces with"
-        " nftables, which need root, drop packets below TCP, and exclude -- COMMAND",
+        help="how to break network links: with proxies on 127.0.0.1 (default), or by dropping"
+        " packets with nftables in network namespaces. Namespaces need root, and work only"
+        " in a server test",
     )
     server = parser.add_mutually_exclusive_group()
     server.add_argument("--binary", help="server to test: any program that takes etcd's flags")
     server.add_argument(
-        "--mutant", help="test a server broken on purpose (jepsen/results/README.md)"
+        "--mutant", help="test a server with this deliberate bug; see jepsen/results/README.md"
     )
     parser.add_argument(
         "--flags",
         type=_words,
         default=(),
-        help="additional flags for every member: --flags='--max-txn-ops=200 --pre-vote'",
+        help="extra server flags for every member, as in --flags='--max-txn-ops=200 --pre-vote'",
     )
     parser.add_argument(
         "--out", type=Path, help="directory for history, logs and report (default: a new one)"
@@ -145,7 +151,7 @@ def choose_times(
 
 
 def _known(names: Iterable[str]) -> str:
-    return "comma-separated, from: " + ", ".join(names)
+    return "workloads of a server test, comma-separated: " + ", ".join(names)
 
 
 def names_among(known: Iterable[str]) -> Callable[[str], tuple[str, ...]]:

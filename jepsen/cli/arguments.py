@@ -62,20 +62,24 @@ examples:
   kvstore chaos
       test the server itself, in two minutes
   kvstore chaos -- ./my-test.sh
-      a program that checks its own results, and exits
+      test a program that checks its own results and exits
   kvstore chaos --strict --supervised --base-port 2379 -- ./my-service
-      a service as it is deployed, judged by its calls
+      test an unmodified service by checking its etcd calls
   kvstore chaos --kubernetes --compare --apply crd.yaml --apply sample.yaml -- ./my-operator
-      a Kubernetes controller
+      test a Kubernetes controller
 
 Start a cluster of real processes and inject faults.
 
-With a COMMAND, test that program. It finds the cluster in ETCDCTL_ENDPOINTS, or
-in {endpoints} or {urls} in its arguments, and passes if it exits with 0.
-Checks look for misuse of etcd in its calls; with --strict, their errors fail it.
-Without one, run built-in workloads and check the server's guarantees.
+With a COMMAND, test that program. It gets the cluster's addresses from
+ETCDCTL_ENDPOINTS, or from the placeholders {endpoints} and {urls} in its
+arguments. The run passes if the program exits with 0. Chaos also checks the
+program's calls for misuse of etcd; with --strict, such an error fails the run.
 
-Exit code: 0 valid, 1 invalid, 2 wrong options or no start, 3 unknown.""",
+Without a COMMAND, run a server test: built-in workloads check the server's
+guarantees.
+
+Exit codes: 0 valid (passed), 1 invalid (failed), 2 bad options or failure to
+start, 3 unknown (inconclusive).""",
         epilog=f"without a command, {TERMS}\nworkloads:\n{_described(WORKLOADS)}",
         formatter_class=argparse.RawDescriptionHelpFormatter,
     )

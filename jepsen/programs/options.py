@@ -40,28 +40,29 @@ def add(group: argparse._ActionsContainer) -> None:
         "--patience",
         type=quantities.seconds,
         metavar="SECONDS",
-        help="time that a process has to handle a lost watch, an ended lease or a failed call"
-        f" (default {PATIENCE_S:g}; with --kubernetes, {KUBERNETES_PATIENCE_S:g})",
+        help="time allowed for the program to recover from a lost watch, a lost lease or a"
+        f" failed call (default: {PATIENCE_S:g}, or {KUBERNETES_PATIENCE_S:g} with"
+        " --kubernetes)",
     )
     group.add_argument(
         "--allow",
         action="extend",
         type=_checks,
         metavar="NAME",
-        help=f"turn a check off; repeatable: {', '.join(rules.CHECKS)}",
+        help=f"turn off the named check; repeatable. The checks are: {', '.join(rules.CHECKS)}",
     )
     group.add_argument(
         "--setup",
         action="append",
         metavar="SHELL_COMMAND",
         help="command that runs before the program, to seed data or write a config file; if it"
-        " contains {copy}, it runs once for each copy",
+        " contains {copy}, it runs once for each process of --copies",
     )
     group.add_argument(
         "--ready",
         metavar="SHELL_COMMAND",
-        help="delay faults until this command succeeds (default: until the program has made no new"
-        " kind of call for a second)",
+        help="delay faults until this command succeeds (default: until a second passes in which"
+        " the program makes no new kind of call)",
     )
     group.add_argument(
         "--base-port",
@@ -72,52 +73,55 @@ def add(group: argparse._ActionsContainer) -> None:
     group.add_argument(
         "--supervised",
         action="store_true",
-        help="start the program again whenever it exits after a fault; it must stay up after"
-        " healing",
+        help="restart the program whenever it exits after a fault; once the faults end, it must"
+        " stay up",
     )
     group.add_argument(
         "--check",
         metavar="SHELL_COMMAND",
-        help="command that must succeed after healing; it is retried while the program runs",
+        help="command that must succeed once the faults end; it is retried while the program runs",
     )
     group.add_argument(
         "--load",
         action="append",
         metavar="SHELL_COMMAND",
-        help="command that runs once, to give the program work; no fault is aimed at it",
+        help="command that runs once, to give the program work; faults do not target this"
+        " command, but can affect it",
     )
     group.add_argument(
         "--compare",
         action="store_true",
-        help="do the work twice without faults, and fail unless faults lead to the same keys or"
-        " objects; with --kubernetes and no --load, copy the applied samples instead, and inject"
-        " faults at each of the controller's writes",
+        help="fail unless the run ends with the same keys or objects as two runs without faults."
+        " With --kubernetes and no --load, chaos instead makes many copies of the sample"
+        " resources in --apply, and injects faults at each of the controller's writes",
     )
     group.add_argument(
         "--update",
         action="extend",
         type=_manifests,
         metavar="FILE",
-        help="with --kubernetes --compare, a changed version of a sample, to test that update too;"
-        " repeatable",
+        help="also test updating a sample resource from --apply to the version in FILE; needs"
+        " --kubernetes --compare; repeatable",
     )
     group.add_argument(
         "--ignore",
         action="append",
         metavar="PATTERN",
-        help="with --compare, leave out a key, a kind or a field: 'logs/*', Job, .status.retries;"
-        " repeatable",
+        help="exclude keys ('logs/*'), a Kubernetes kind (Job) or a field (.status.retries) from"
+        " --compare; repeatable",
     )
     group.add_argument(
         "--copies",
         type=whole(1, MAX_COPIES),
         default=1,
-        help="run this many processes of the program; {copy} and KVSTORE_COPY number them from 1",
+        help="run this many processes of the program; each gets its number, starting at 1, in"
+        " the placeholder {copy} and the variable KVSTORE_COPY",
     )
     group.add_argument(
         "--kubernetes",
         action="store_true",
-        help="run kube-apiserver on the cluster, and test a client of it; sets KUBECONFIG",
+        help="run kube-apiserver on the cluster, and test the program as a Kubernetes client;"
+        " sets KUBECONFIG",
     )
     group.add_argument(
         "--apply",
@@ -129,14 +133,15 @@ def add(group: argparse._ActionsContainer) -> None:
     group.add_argument(
         "--show-values",
         action="store_true",
-        help="show the text in Kubernetes objects other than Secrets, in findings and the report;"
-        " it may contain a copy of a Secret",
+        help="show the string values of Kubernetes objects in findings and the report. Secrets"
+        " stay hidden, but other objects may contain data copied from them",
     )
     group.add_argument(
         "--nodes",
         type=whole(0, MAX_NODES),
         default=0,
-        help="with --kubernetes, simulated nodes: pods become ready, but no container runs",
+        help="number of simulated nodes for --kubernetes; their pods become ready, but no"
+        " container runs",
     )
     group.add_argument(
         "--loop", action="store_true", help="start the program again whenever it exits with 0"
@@ -144,14 +149,14 @@ def add(group: argparse._ActionsContainer) -> None:
     group.add_argument(
         "--restartable",
         action="store_true",
-        help="also kill the program, between two writes if it makes any, and start it again",
+        help="also kill and restart the program; if it writes, the kill comes between two writes",
     )
     group.add_argument(
         "--timeout",
         type=quantities.seconds,
         metavar="SECONDS",
-        help="time limit for each wait: for --setup, --ready, --check, the program's first call,"
-        " and the end of its work after healing (default 30)",
+        help="time limit for each of these: --setup, --ready, --check, the program's first call,"
+        " and its remaining work once the faults end (default: 30)",
     )
     group.add_argument(
         "--shrink",
@@ -159,7 +164,10 @@ def add(group: argparse._ActionsContainer) -> None:
         help="after a failure, find the fewest faults that cause it",
     )
     group.add_argument(
-        "--steps", type=_steps, help="only these faults of the seed: fail@3,kill@7 or none"
+        "--steps",
+        type=_steps,
+        help="replay only these faults of the run that --seed selects, each as FAULT@STEP"
+        " (fail@3,kill@7); 'none' injects no faults",
     )
     group.add_argument("--tls", action="store_true", help="serve over TLS, and set ETCDCTL_CACERT")
     group.add_argument(

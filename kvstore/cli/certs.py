@@ -136,36 +136,40 @@ def _shell_command(flags: Sequence[str], command: str = "") -> str:
 def parser() -> Parser:
     parser = Parser(
         prog="kvstore certs",
-        description="Make the certificates of a cluster: an authority, and what it signs for the "
-        "members and their clients. Files that exist are kept.",
+        description="Create a certificate authority (CA), and certificates signed by it"
+        " for a cluster's members and clients. Existing files are kept.",
         epilog="Members use new files from the next connection on, without a restart.",
     )
     parser.add_argument(
-        "--dir", type=Path, default=Path("certs"), help="where to put the files (%(default)s)"
+        "--dir", type=Path, default=Path("certs"), help="output directory (default: %(default)s)"
     )
     parser.add_argument(
         "--hosts",
         type=_hosts,
-        help="the name or IP address of each member, as the others dial it "
-        f"(those of the existing certificate, else {','.join(DEFAULT_HOSTS)})",
+        help="comma-separated host names or IP addresses at which the members reach each other"
+        f" (default: those in the existing certificate, or else {','.join(DEFAULT_HOSTS)})",
     )
     parser.add_argument(
         "--aliases",
         type=_hosts,
         default=[],
-        help="further names and addresses, such as a balancer's or those of later members",
+        help="extra names and addresses to certify, such as those of a load balancer or of"
+        " future members",
     )
     parser.add_argument(
         "--clients",
         type=_users,
         default=DEFAULT_CLIENTS,
-        help="names of users, each with a certificate of its own (%(default)s)",
+        help="comma-separated users who each get a client certificate (default: %(default)s)",
     )
     parser.add_argument(
-        "--years", type=_years, default=1, help=f"validity, 1 to {MAX_YEARS} (%(default)s)"
+        "--years",
+        type=_years,
+        default=1,
+        help=f"years until the certificates expire, 1 to {MAX_YEARS} (default: %(default)s)",
     )
     parser.add_argument(
-        "--force", action="store_true", help="replace what exists, except for the authority"
+        "--force", action="store_true", help="replace existing certificates, but keep the CA"
     )
     return parser
 

@@ -73,7 +73,7 @@ GROUPS: Final[Mapping[str, Mapping[str, Command]]] = {
     "Other": {
         "completion": Command("completion", "print a completion script for a shell", False),
         "version": Command("", "print the version (also: --version)", False),
-        "help": Command("", "print this list, or the help of a command", False),
+        "help": Command("", "list the commands, or print the help of one", False),
     },
 }
 COMMANDS: Final = {name: each for group in GROUPS.values() for name, each in group.items()}

@@ -72,8 +72,16 @@ ACTIONS: Final = {
     "du": Action(
         _du,
         "[PREFIX]",
-        "Show which prefixes and keys fill the database, and how much could be freed. It reads all"
-        " their values and history.",
-        (option("-n", "--limit", type=int, default=ROWS, text=f"rows of each table ({ROWS})"),),
+        "Show which prefixes and keys fill the database, and how much space could be freed. This"
+        " command reads all values and history under PREFIX.",
+        (
+            option(
+                "-n",
+                "--limit",
+                type=int,
+                default=ROWS,
+                text=f"number of rows in each table (default: {ROWS})",
+            ),
+        ),
     )
 }

@@ -124,19 +124,26 @@ def _health(call: Invocation) -> None:
         raise Failed("unhealthy cluster")
 
 
-CLUSTER: Final = switch("--cluster", text="use the endpoints that all members advertise")
+CLUSTER: Final = switch("--cluster", text="use all endpoints in the cluster's member list")
 
 ACTIONS: Final = {
     "endpoint health": Action(
-        _health, "", "Check that each endpoint can read, and that no alarm is raised.", (CLUSTER,)
+        _health,
+        "",
+        "Check that each endpoint serves reads, and that no alarm is raised.",
+        (CLUSTER,),
     ),
     "endpoint status": Action(
-        _status, "", "Print each endpoint's role, size and position in the log.", (CLUSTER,)
+        _status,
+        "",
+        "Print each endpoint's role, database size and position in the Raft log.",
+        (CLUSTER,),
     ),
     "endpoint hashkv": Action(
         _hash_kv,
         "",
-        "Print a hash of each endpoint's keys and history. At one revision, all must be equal.",
+        "Print a hash of each endpoint's keys and history. Hashes taken at the same revision must"
+        " be equal.",
         (CLUSTER, option("--rev", type=integer, default=0, text="hash up to this revision")),
         long_running=True,
     ),

@@ -74,19 +74,27 @@ FLAGS: Final[Mapping[str, GlobalFlag]] = {
     "cacert": GlobalFlag("", "CA file that verifies the servers' certificates"),
     "cert": GlobalFlag("", "client certificate file"),
     "key": GlobalFlag("", "client key file"),
-    "user": GlobalFlag("", "NAME or NAME:PASSWORD"),
-    "password": GlobalFlag("", "password; then all of --user is the name"),
+    "user": GlobalFlag("", "user to log in as: NAME or NAME:PASSWORD"),
+    "password": GlobalFlag("", "password; if set, --user is not split at a colon"),
     "dial-timeout": GlobalFlag("2s", "time allowed to connect", _seconds),
     "command-timeout": GlobalFlag("5s", "time allowed for a request", _seconds),
-    "keepalive-time": GlobalFlag("30s", "silence before a ping, at least 10s; 0: never", _seconds),
+    "keepalive-time": GlobalFlag(
+        "30s",
+        "idle time before the client pings the server, at least 10s; 0 disables pings",
+        _seconds,
+    ),
     "keepalive-timeout": GlobalFlag("20s", "time allowed to answer a ping", _seconds),
-    "max-request-bytes": GlobalFlag("0", "largest request; 0: no limit", byte_count),
-    "max-recv-bytes": GlobalFlag("0", "largest response; 0: no limit", byte_count),
-    "insecure-transport": GlobalFlag("true", "with =false, connect only over TLS", boolean),
+    "max-request-bytes": GlobalFlag("0", "largest request to send; 0 means no limit", byte_count),
+    "max-recv-bytes": GlobalFlag("0", "largest response to accept; 0 means no limit", byte_count),
+    "insecure-transport": GlobalFlag(
+        "true", "allow connections without TLS; set to false to require TLS", boolean
+    ),
     "debug": GlobalFlag("false", "print the settings and each failed endpoint", boolean),
-    "insecure-skip-tls-verify": GlobalFlag("false", "refused with TLS: use --cacert", boolean),
-    "auth-jwt-token": GlobalFlag("", "refused: use --user"),
-    "discovery-srv": GlobalFlag("", "refused: use --endpoints"),
+    "insecure-skip-tls-verify": GlobalFlag(
+        "false", "not supported, and an error with TLS; use --cacert", boolean
+    ),
+    "auth-jwt-token": GlobalFlag("", "not supported; use --user"),
+    "discovery-srv": GlobalFlag("", "not supported; use --endpoints"),
     "discovery-srv-name": GlobalFlag("", "no effect without --discovery-srv"),
     "insecure-discovery": GlobalFlag("true", "no effect without --discovery-srv", boolean),
 }
@@ -118,7 +126,7 @@ def add_flags(
         keywords: dict[str, Any] = {"action": "store_true"} if kind is boolean else {"type": kind}
         if name == "endpoints":
             keywords["action"] = _Accumulate
-        shown = f"{text} ({default})" if default and kind is not boolean else text
+        shown = f"{text} (default: {default})" if default and kind is not boolean else text
         parser.add_argument(
             *["-d"] * (name == "discovery-srv"),
             f"--{name}",

@@ -93,9 +93,9 @@ def parser(environment: Mapping[str, str] = os.environ) -> FlagParser:
         " kvstore get KEY --rev N prints a value whole and unchanged.",
         allow_abbrev=False,
     )
-    parser.add_argument("key_name", metavar="KEY", help="it may have been deleted")
+    parser.add_argument("key_name", metavar="KEY", help="an existing or deleted key")
     parser.add_argument(
-        "-n", "--limit", type=_count, default=0, metavar="N", help="only the newest N changes"
+        "-n", "--limit", type=_count, default=0, metavar="N", help="show only the last N changes"
     )
     SHOW_SECRETS(parser)
     add_flags(parser, environment)

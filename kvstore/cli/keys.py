@@ -111,19 +111,29 @@ def _bound(name: str, text: str) -> Flag:
 
 
 RANGE_FLAGS: Final = (
-    switch("--prefix", text="all keys that start with KEY"),
-    switch("--from-key", text="all keys from KEY on"),
+    switch("--prefix", text="select all keys that start with KEY"),
+    switch("--from-key", text="select KEY and all keys that sort after it"),
 )
-CONSISTENCY: Final = option("--consistency", choices=("l", "s"), default="l", text="s: maybe stale")
+CONSISTENCY: Final = option(
+    "--consistency",
+    choices=("l", "s"),
+    default="l",
+    text="l for a linearizable read (default), or s for a serializable one, which may be stale",
+)
 PREV_KV: Final = switch("--prev-kv", text="also print the previous key and value")
 
 ACTIONS: Final = {
     "put": Action(
         _put,
         "KEY [VALUE]",
-        "Write a key. Without VALUE, it is read from standard input.",
+        "Write a key. If VALUE is omitted, the value is read from standard input.",
         (
-            option("--lease", type=_lease_id, default=0, text="lease id, hexadecimal"),
+            option(
+                "--lease",
+                type=_lease_id,
+                default=0,
+                text="hexadecimal ID of the lease to attach the key to",
+            ),
             switch("--ignore-value", text="keep the key's current value"),
             switch("--ignore-lease", text="keep the key's current lease"),
             PREV_KV,
@@ -133,15 +143,19 @@ ACTIONS: Final = {
     "get": Action(
         _get,
         "KEY [RANGE_END]",
-        "Read a key, or all keys up to RANGE_END.",
+        "Read a key, or the keys from KEY up to but excluding RANGE_END.",
         (
             *RANGE_FLAGS,
             option("--limit", type=integer, default=0, text="print at most this many keys"),
             CONSISTENCY,
             option(
-                "--sort-by", type=_sort_target, choices=tuple(_SORT), default="KEY", text="field"
+                "--sort-by",
+                type=_sort_target,
+                choices=tuple(_SORT),
+                default="KEY",
+                text="field to sort the results by",
             ),
-            option("--order", type=str.upper, choices=tuple(_ORDER), default="", text="direction"),
+            option("--order", type=str.upper, choices=tuple(_ORDER), default="", text="sort order"),
             switch("--keys-only", text="do not print values"),
             switch("--count-only", text="print only the number of keys"),
             switch("--print-value-only", text="do not print keys"),
@@ -150,7 +164,10 @@ ACTIONS: Final = {
             _bound("--max-create-rev", "only keys created at or before this revision"),
             _bound("--min-mod-rev", "only keys last changed at or after this revision"),
             _bound("--max-mod-rev", "only keys last changed at or before this revision"),
-            switch("--stream", text="no effect: the same keys come in one response"),
+            switch(
+                "--stream",
+                text="ignored, for etcdctl compatibility; all keys arrive in one response",
+            ),
             *DECODE_FLAGS,
         ),
         f"get {RANGE_NEEDS}",
@@ -158,8 +175,15 @@ ACTIONS: Final = {
     "del": Action(
         _delete,
         "KEY [RANGE_END]",
-        "Delete a key, or all keys up to RANGE_END.",
-        (*RANGE_FLAGS, PREV_KV, switch("--range", text="no effect: a range is deleted at once")),
+        "Delete a key, or the keys from KEY up to but excluding RANGE_END.",
+        (
+            *RANGE_FLAGS,
+            PREV_KV,
+            switch(
+                "--range",
+                text="ignored, for etcdctl compatibility; a range is always deleted without delay",
+            ),
+        ),
         f"del {RANGE_NEEDS}",
     ),
 }

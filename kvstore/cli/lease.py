@@ -98,18 +98,18 @@ def _renew_after_outage(call: Invocation, lease_id: int) -> rpc_pb2.LeaseKeepAli
 
 
 ACTIONS: Final = {
-    "lease grant": Action(_grant, "TTL", "Grant a lease of TTL seconds, for put --lease."),
+    "lease grant": Action(_grant, "TTL", "Grant a lease of TTL seconds, to use with put --lease."),
     "lease keep-alive": Action(
         _keep_alive,
         "ID",
         "Renew a lease until Ctrl-C.",
-        (switch("--once", text="renew it only once"),),
+        (switch("--once", text="renew the lease once, and exit"),),
     ),
     "lease timetolive": Action(
         _time_to_live,
         "ID",
         "Print the time that a lease has left.",
-        (switch("--keys", text="also print its keys"),),
+        (switch("--keys", text="also print the keys attached to the lease"),),
     ),
     "lease list": Action(_list, "", "List all leases."),
     "lease revoke": Action(_revoke, "ID", "End a lease, and delete its keys."),

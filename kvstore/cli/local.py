@@ -65,20 +65,23 @@ def parser() -> Parser:
         "Each peer port is the client port plus 1. SIGUSR1 to this process restarts ended members.",
     )
     parser.add_argument(
-        "--size", type=int, default=DEFAULT_SIZE, help=f"members, 1 to {MAX_SIZE} (%(default)s)"
+        "--size",
+        type=int,
+        default=DEFAULT_SIZE,
+        help=f"number of members, 1 to {MAX_SIZE} (default: %(default)s)",
     )
     parser.add_argument(
         "--base-port",
         type=int,
         default=DEFAULT_BASE_PORT,
-        help="client port of the first member (%(default)s)",
+        help="client port of the first member (default: %(default)s)",
     )
     storage = parser.add_mutually_exclusive_group()
     storage.add_argument(
         "--data-dir",
         type=Path,
-        help="where to keep the data; the next run continues with it "
-        f"({DEFAULT_DATA_DIR}, with --tls {DEFAULT_TLS_DIR})",
+        help=f"data directory, reused by the next run (default: {DEFAULT_DATA_DIR}, or"
+        f" {DEFAULT_TLS_DIR} with --tls)",
     )
     storage.add_argument(
         "--ephemeral",
@@ -88,7 +91,7 @@ def parser() -> Parser:
     parser.add_argument(
         "--tls",
         action="store_true",
-        help="make certificates, and demand them from clients and members",
+        help="generate certificates, and require mutual TLS from clients and members",
     )
     parser.add_argument(
         "--kubernetes",
@@ -99,13 +102,15 @@ def parser() -> Parser:
         "--nodes",
         type=int,
         default=0,
-        help="with --kubernetes, simulated nodes: pods become ready, but no container runs (0)",
+        help="number of simulated nodes for --kubernetes; their pods become ready, but no"
+        " container runs (default: 0)",
     )
-    parser.add_argument("--logs", action="store_true", help="also show the members' logs here")
+    parser.add_argument("--logs", action="store_true", help="also print the members' logs")
     parser.add_argument(
         "--faults",
         action="store_true",
-        help="add the proxies that kvstore fault needs for faults on links and calls (slower)",
+        help="route traffic through proxies, so that kvstore fault can disrupt network links and"
+        " client calls (slower)",
     )
     # Keep accepting --f, which abbreviated --faults before --flags made it ambiguous.
     parser.add_argument("--f", dest="faults", action="store_true", help=argparse.SUPPRESS)
@@ -114,7 +119,7 @@ def parser() -> Parser:
         type=parse_flags,
         action="extend",
         default=[],
-        help="additional flags for every member: --flags='--max-txn-ops=200 --auto-defrag'",
+        help="extra server flags for every member, as in --flags='--max-txn-ops=200 --auto-defrag'",
     )
     parser.add_argument(
         "--client-address",
@@ -126,7 +131,7 @@ def parser() -> Parser:
     parser.add_argument(
         "--repair",
         action="store_true",
-        help="first bring back members whose data is lost or damaged; deletes nothing",
+        help="before starting, rebuild members whose data is lost or damaged; no files are deleted",
     )
     ui = parser.add_mutually_exclusive_group()
     ui.add_argument(

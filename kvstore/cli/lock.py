@@ -109,7 +109,7 @@ def _seconds(text: str) -> int:
 
 
 def _ttl(default: int) -> Flag:
-    text = f"seconds for which it is held after this process has died ({default})"
+    text = f"TTL of the session's lease, in seconds (default: {default})"
     return option("--ttl", type=_seconds, default=default, text=text)
 
 
@@ -117,14 +117,17 @@ ACTIONS: Final = {
     "lock": Action(
         _lock,
         "NAME [COMMAND...]",
-        "Wait for a lock. Then print its key and hold it until Ctrl-C, or run a command, which gets"
-        " ETCD_LOCK_KEY and ETCD_LOCK_REV. Write -- before a command that has flags.",
+        "Acquire a lock, print its key, and hold the lock until Ctrl-C. With COMMAND, run that"
+        " under the lock instead, with ETCD_LOCK_KEY and ETCD_LOCK_REV in its environment. Write"
+        " -- before a command that has flags. If this process dies, the lock is held until its"
+        " lease expires.",
         (_ttl(10),),
     ),
     "elect": Action(
         _elect,
         "NAME [PROPOSAL]",
-        "Wait until elected, print the key and the proposal, and lead until Ctrl-C.",
-        (switch("-l", "--listen", text="only print each leader"), _ttl(60)),
+        "Campaign in an election. Once elected, print the key and the proposal, and lead until"
+        " Ctrl-C. If this process dies, it remains the leader until its lease expires.",
+        (switch("-l", "--listen", text="print each new leader instead of campaigning"), _ttl(60)),
     ),
 }

@@ -107,22 +107,26 @@ def _move_leader(call: Invocation) -> None:
     raise BadArguments("no member that answers is the leader")
 
 
-_PEER_URLS: Final = option("--peer-urls", metavar="URLS", text="where the other members reach it")
+_PEER_URLS: Final = option(
+    "--peer-urls", metavar="URLS", text="URLs at which the other members reach this member"
+)
 
 ACTIONS: Final = {
     "member list": Action(_list, "", "List the members.", (CONSISTENCY,)),
     "member add": Action(
         _add,
         "NAME",
-        "Announce a member, and print the variables with which to start it. kvstore server --join"
-        " does this by itself.",
+        "Add a member, and print the environment variables to start it with. A member started"
+        " with kvstore server --join adds itself instead.",
         (
             _PEER_URLS,
-            switch("--learner", text="it gets the data, but no vote until it is promoted"),
+            switch(
+                "--learner", text="add the member as a learner, which cannot vote until promoted"
+            ),
         ),
     ),
     "member promote": Action(_promote, "ID", "Let a learner vote, once it has caught up."),
     "member update": Action(_update, "ID", "Change a member's peer URLs.", (_PEER_URLS,)),
-    "member remove": Action(_remove, "ID", "Remove a member for good."),
-    "move-leader": Action(_move_leader, "ID", "Let another member lead."),
+    "member remove": Action(_remove, "ID", "Remove a member permanently."),
+    "move-leader": Action(_move_leader, "ID", "Transfer leadership to the given member."),
 }

@@ -88,15 +88,23 @@ ACTIONS: Final = {
     "compaction": Action(
         _compact,
         "REVISION",
-        'Discard the history before a revision, or with "now" all of it. Then run defrag.',
-        (switch("--physical", text="wait until the old versions have left the database"),),
+        'Discard the history before REVISION, or all history if REVISION is "now". Run defrag'
+        " afterwards to shrink the database.",
+        (switch("--physical", text="wait until the old revisions are physically removed"),),
         long_running=True,
     ),
     "defrag": Action(
         _defragment,
         "",
-        "Shrink the databases of the endpoints, one after the other, or that of a stopped member.",
-        (CLUSTER, option("--data-dir", metavar="DIR", text="of a stopped member")),
+        "Defragment each endpoint's database in turn, to release its free space.",
+        (
+            CLUSTER,
+            option(
+                "--data-dir",
+                metavar="DIR",
+                text="defragment this data directory instead; its member must be stopped",
+            ),
+        ),
         long_running=True,
     ),
 }

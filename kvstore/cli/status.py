@@ -32,7 +32,7 @@ _WIDTH: Final = 100
 def parser(environment: Mapping[str, str] = os.environ) -> FlagParser:
     parser = FlagParser(
         prog="kvstore status",
-        description="Say whether an etcd cluster is healthy, and what helps if it is not.",
+        description="Report whether an etcd cluster is healthy, and what to do if it is not.",
         epilog="Exit code: 0 healthy, 1 something needs attention or is unknown, 2 bad arguments.",
         allow_abbrev=False,
     )

@@ -91,22 +91,30 @@ ACTIONS: Final = {
         "[PREFIX]",
         "Print keys and values as JSON lines, all at one revision.",
         (
-            option("--rev", type=int, default=0, text="an earlier revision"),
-            switch("--prefix", text="changes nothing, since the operand is always a prefix"),
+            option("--rev", type=int, default=0, text="revision to export (default: the latest)"),
+            switch("--prefix", text="ignored, because the argument is always a prefix"),
         ),
         formats=False,
     ),
     "import": Action(
         _import,
         "FILE",
-        "Write the keys of a file from kvstore export or etcdctl get -w json. It checks the whole"
-        " file first. The name - stands for standard input.",
+        "Import keys from the output of kvstore export or etcdctl get -w json. The whole file is"
+        " checked before any key is written. If FILE is -, read standard input.",
         (
-            switch("--dry-run", text="only check, and say what would change"),
-            switch("--overwrite", text="replace values that differ"),
-            switch("--leased", text="also import keys that had a lease, which then never expire"),
+            switch("--dry-run", text="report what would change, but write nothing"),
+            switch(
+                "--overwrite", text="overwrite existing keys whose values differ from the file's"
+            ),
+            switch(
+                "--leased", text="also import keys that had a lease; the imported keys never expire"
+            ),
             switch("--allow-empty", text="accept an empty file"),
-            switch("--empty-values", text="accept a listing of etcdctl that has no values"),
+            switch(
+                "--empty-values",
+                text="accept etcdctl output whose values are all empty; by default it is refused,"
+                " because it looks like --keys-only output",
+            ),
         ),
         formats=False,
     ),

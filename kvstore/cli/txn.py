@@ -128,8 +128,9 @@ ACTIONS: Final = {
     "txn": Action(
         _txn,
         "",
-        'Run a transaction. Standard input has the compares, such as value("a") = "1", then the'
-        " requests for success, such as put a 2, then those for failure. An empty line ends each.",
-        (actions.switch("-i", "--interactive", text="ask for each part"),),
+        "Run a transaction from standard input. The input has three parts, each ended by an empty"
+        " line: comparisons, requests to run on success, and requests to run on failure. A"
+        ' comparison looks like `value("a") = "1"`, and a request like `put a 2`.',
+        (actions.switch("-i", "--interactive", text="prompt for each part"),),
     )
 }

@@ -39,13 +39,18 @@ def parser(environment: Mapping[str, str] = os.environ) -> FlagParser:
         epilog="Anyone with the printed address can act with your credentials.",
         allow_abbrev=False,
     )
-    parser.add_argument("--port", type=int, default=0, help="port to listen on (a free one)")
-    parser.add_argument("--write", action="store_true", help="allow changes; else it is read-only")
+    parser.add_argument(
+        "--port", type=int, default=0, help="port to listen on (default: a free one)"
+    )
+    parser.add_argument(
+        "--write", action="store_true", help="allow changes from the dashboard (default: read-only)"
+    )
     parser.add_argument(
         "--data-dir",
         type=Path,
         metavar="DIR",
-        help="data directory of a running kvstore local, to inject faults (needs --write)",
+        help="data directory of a running kvstore local cluster; lets the dashboard inject"
+        " faults there (needs --write)",
     )
     # The descriptor of a listening socket that ``kvstore local`` has opened for us.
     parser.add_argument("--inherit", type=int, help=argparse.SUPPRESS)

@@ -154,25 +154,31 @@ _INTERACTIVE: Final = option(
     "--interactive",
     action="store_true",
     default=True,
-    text="with =false, read the password from standard input instead of asking for it",
+    text="prompt for the password (default); --interactive=false reads it from standard input",
 )
 
 ACTIONS: Final = {
     "user add": Action(
         _add_user,
         "NAME[:PASSWORD]",
-        "Add a user. Without a password, it asks for one.",
+        "Add a user. Prompts for a password if none is given.",
         (
             _INTERACTIVE,
-            option("--new-user-password", metavar="PASSWORD", text="for a name with a colon"),
-            switch("--no-password", text="the user connects only with a certificate"),
+            option(
+                "--new-user-password",
+                metavar="PASSWORD",
+                text="the new user's password; use this flag if NAME contains a colon",
+            ),
+            switch(
+                "--no-password", text="create a user who can log in only with a client certificate"
+            ),
         ),
     ),
     "user get": Action(
         _get_user,
         "NAME",
         "Print a user's roles.",
-        (switch("--detail", text="also print their permissions"),),
+        (switch("--detail", text="also print each role's permissions"),),
     ),
     "user list": Action(_list_users, "", "List the users."),
     "user passwd": Action(_change_password, "NAME", "Change a user's password.", (_INTERACTIVE,)),
@@ -203,7 +209,7 @@ ACTIONS: Final = {
     "role revoke-permission": Action(
         _revoke_permission,
         "ROLE KEY [RANGE_END]",
-        "Take back a permission. The keys must be those that were granted.",
+        "Revoke a role's permission. The key or range must match the granted one exactly.",
         RANGE_FLAGS,
     ),
     "role delete": Action(
@@ -212,12 +218,12 @@ ACTIONS: Final = {
     "auth enable": Action(
         _auth_switch_command(Client.enable_auth, "Authentication Enabled"),
         "",
-        "Demand a login from now on. The user root must exist; it gets the role root.",
+        "Enable authentication. The user root must exist, and is granted the root role.",
     ),
     "auth disable": Action(
         _auth_switch_command(Client.disable_auth, "Authentication Disabled"),
         "",
-        "Let everybody do everything. Users and roles are kept.",
+        "Disable authentication. Users and roles are kept.",
     ),
     "auth status": Action(_auth_status, "", "Print whether authentication is enabled."),
 }

@@ -127,17 +127,19 @@ ACTIONS: Final = {
     "watch": Action(
         _watch,
         "[KEY [RANGE_END]] [-- COMMAND...]",
-        "Print all changes of a key or range until Ctrl-C. Without KEY, it uses ETCDCTL_WATCH_KEY"
-        " and ETCDCTL_WATCH_RANGE_END. COMMAND runs for each change, and ends the watch if it"
-        " fails. It gets ETCD_WATCH_REVISION and, quoted as in Go, ETCD_WATCH_EVENT_TYPE,"
-        " ETCD_WATCH_KEY and ETCD_WATCH_VALUE.",
+        "Print all changes to a key or range until Ctrl-C. If KEY is omitted, the range comes"
+        " from ETCDCTL_WATCH_KEY and ETCDCTL_WATCH_RANGE_END. COMMAND runs for each change; if it"
+        " fails, the watch ends. Its environment has ETCD_WATCH_REVISION, ETCD_WATCH_EVENT_TYPE,"
+        " ETCD_WATCH_KEY and ETCD_WATCH_VALUE. The last three are quoted like Go strings.",
         (
             *RANGE_FLAGS,
             PREV_KV,
             option("--rev", type=integer, default=0, text="revision to watch from"),
-            switch("--progress-notify", text="print the revision from time to time"),
+            switch("--progress-notify", text="also print periodic progress notifications"),
             *DECODE_FLAGS,
-            switch("-i", "--interactive", text="refused: run one watch for each range"),
+            switch(
+                "-i", "--interactive", text="not supported; run a separate watch for each range"
+            ),
         ),
     )
 }

@@ -48,52 +48,64 @@ _SERVER: Final = {
     "etcd_server_is_leader": _gauge("1 if this member is the leader, else 0."),
     "etcd_server_is_learner": _gauge("1 if this member is a learner, else 0."),
     "etcd_server_learner_promote_failures": _counter(
-        "Promotions of learners that this member was asked for and that failed.", "Reason"
+        "Failed learner promotions requested through this member.", "Reason"
     ),
     "etcd_server_learner_promote_successes": _counter(
-        "Promotions of learners that this member was asked for."
+        "Successful learner promotions requested through this member."
     ),
     "etcd_server_leader_changes_seen_total": _counter("Changes of leader seen."),
     "etcd_server_proposals_committed_total": _gauge("Index of the last committed entry."),
     "etcd_server_proposals_applied_total": _gauge("Index of the last applied entry."),
     "etcd_server_proposals_pending": _gauge("Proposals waiting to be applied."),
     "etcd_server_proposals_failed_total": _counter("Proposals that failed."),
-    "etcd_server_read_indexes_failed_total": _counter("ReadIndex rounds that failed."),
+    "etcd_server_read_indexes_failed_total": _counter("ReadIndex requests that failed."),
     "kvstore_loop_iteration_duration_seconds": _histogram(
-        "Time of one iteration of the event loop, without its wait for input.", ITERATION_BUCKETS_S
+        "Duration of one event loop iteration, excluding the wait for input.", ITERATION_BUCKETS_S
     ),
-    "kvstore_server_history": _gauge("1 for the history of this member's data.", "history"),
+    "kvstore_server_history": _gauge(
+        "Always 1. The label is the random identity that the cluster got when it was"
+        " bootstrapped, restored or started with --force-new-cluster.",
+        "history",
+    ),
     "kvstore_server_last_log_index": _gauge("Index of the last entry in the log."),
     "kvstore_server_last_log_term": _gauge("Term of the last entry in the log."),
     "kvstore_server_member_waiting": _gauge(
-        "1 for a member that waits: it is new or provisional, has moved or is on another branch.",
+        "1 for each member that cannot take part fully; the reason label says why.",
         *("server_id", "reason"),
     ),
-    "kvstore_server_others_serve": _gauge("1 while this member waits beside others with a quorum."),
-    "kvstore_reads_refused_total": _counter("Reads refused because too many waited already."),
-    "etcd_server_slow_read_indexes_total": _counter("ReadIndex rounds sent again."),
-    "etcd_server_slow_apply_total": _counter("Applies and reads that took too long."),
+    "kvstore_server_others_serve": _gauge(
+        "1 while this member has no leader although other members have a quorum."
+    ),
+    "kvstore_reads_refused_total": _counter("Reads refused because the read queue was full."),
+    "etcd_server_slow_read_indexes_total": _counter("ReadIndex requests that had to be resent."),
+    "etcd_server_slow_apply_total": _counter(
+        "Applied entries and reads that took longer than --warning-apply-duration."
+    ),
     "etcd_server_heartbeat_send_failures_total": _counter(
         "Heartbeats that the leader sent too late, counted for each peer."
     ),
     "etcd_server_snapshot_apply_in_progress_total": _gauge(
         "1 while a received snapshot is being installed, else 0."
     ),
-    "etcd_server_quota_backend_bytes": _gauge("Quota of the backend, bytes; negative without one."),
+    "etcd_server_quota_backend_bytes": _gauge("Backend quota in bytes; negative if disabled."),
     "etcd_server_apply_duration_seconds": _histogram(
-        "Time of applying one entry.", FAST_S, "version", "op", "success"
+        "Time to apply one entry.", FAST_S, "version", "op", "success"
     ),
     "etcd_server_range_duration_seconds": _histogram(
-        "Time of carrying out a Range, without its wait for the read index.", FAST_S, "success"
+        "Time to execute a Range, excluding the wait for the read index.", FAST_S, "success"
     ),
     "etcd_server_request_duration_seconds": _histogram(
         "Time from a request's arrival to its answer.", REQUEST_BUCKETS_S, "type", "success"
     ),
     "etcd_server_health_success": _counter("Health checks that succeeded."),
     "etcd_server_health_failures": _counter("Health checks that failed."),
-    "etcd_server_healthcheck": _gauge("1 if a check held the last time, else 0.", "type", "name"),
-    "etcd_server_healthchecks_total": _counter("Results of checks.", "type", "name", "status"),
-    "etcd_debugging_auth_revision": _gauge("Revision of the auth store, as AuthStatus tells it."),
+    "etcd_server_healthcheck": _gauge(
+        "1 if the named health check last passed, else 0.", "type", "name"
+    ),
+    "etcd_server_healthchecks_total": _counter(
+        "Health checks run, by result.", "type", "name", "status"
+    ),
+    "etcd_debugging_auth_revision": _gauge("Auth store revision, as reported by AuthStatus."),
     "etcd_debugging_server_alarms": _gauge(
         "1 for each alarm that is raised.", "server_id", "alarm_type"
     ),
@@ -101,91 +113,97 @@ _SERVER: Final = {
 }
 
 _MVCC: Final = {
-    "etcd_mvcc_put_total": _counter("Puts carried out."),
-    "etcd_mvcc_delete_total": _counter("Deletions carried out."),
-    "etcd_mvcc_range_total": _counter("Ranges carried out."),
-    "etcd_mvcc_txn_total": _counter("Transactions carried out."),
+    "etcd_mvcc_put_total": _counter("Puts executed."),
+    "etcd_mvcc_delete_total": _counter("Deletes executed."),
+    "etcd_mvcc_range_total": _counter("Range requests executed."),
+    "etcd_mvcc_txn_total": _counter("Transactions executed."),
     "etcd_mvcc_db_total_size_in_bytes": _gauge("Size of the backend's file."),
     "etcd_mvcc_db_total_size_in_use_in_bytes": _gauge("Part of the backend's file in use."),
     "etcd_mvcc_db_open_read_transactions": _gauge("Read transactions open in the backend."),
-    "etcd_mvcc_hash_duration_seconds": _histogram("Time of Maintenance.Hash.", HASH_BUCKETS_S),
-    "etcd_mvcc_hash_rev_duration_seconds": _histogram("Time of HashKV.", HASH_BUCKETS_S),
+    "etcd_mvcc_hash_duration_seconds": _histogram("Duration of a Hash call.", HASH_BUCKETS_S),
+    "etcd_mvcc_hash_rev_duration_seconds": _histogram("Duration of a HashKV call.", HASH_BUCKETS_S),
     "etcd_debugging_mvcc_current_revision": _gauge("Current revision of the store."),
     "etcd_debugging_mvcc_compact_revision": _gauge("Last compacted revision; -1 if none."),
     "etcd_debugging_mvcc_keys_total": _gauge("Keys in the store."),
-    "etcd_debugging_mvcc_total_put_size_in_bytes": _gauge("Bytes of keys and values put."),
+    "etcd_debugging_mvcc_total_put_size_in_bytes": _gauge(
+        "Total size of the keys and values written by puts."
+    ),
     "etcd_debugging_mvcc_watch_stream_total": _gauge("Watch streams open."),
-    "etcd_debugging_mvcc_watcher_total": _gauge("Watchers."),
-    "etcd_debugging_mvcc_slow_watcher_total": _gauge("Watchers served from history."),
+    "etcd_debugging_mvcc_watcher_total": _gauge("Active watchers."),
+    "etcd_debugging_mvcc_slow_watcher_total": _gauge(
+        "Watchers that are behind, and catching up from history."
+    ),
     "etcd_debugging_mvcc_events_total": _counter("Events sent to watchers."),
     "etcd_debugging_mvcc_pending_events_total": _gauge("Events waiting to be sent."),
     "etcd_debugging_mvcc_db_compaction_keys_total": _counter("Revisions removed by compactions."),
     "etcd_debugging_mvcc_db_compaction_last": _gauge(
-        "When the last compaction ended, seconds since 1970; 0 if none did."
+        "Unix time at which the last compaction ended; 0 if there was none."
     ),
     "etcd_debugging_mvcc_db_compaction_pause_duration_milliseconds": _histogram(
-        "Time of one step of a compaction.", PAUSE_MS
+        "Duration of one compaction batch.", PAUSE_MS
     ),
     "etcd_debugging_mvcc_db_compaction_total_duration_milliseconds": _histogram(
-        "Time of a whole compaction, pauses included.", COMPACTION_MS
+        "Duration of a whole compaction, including pauses.", COMPACTION_MS
     ),
 }
 
 _LEASE: Final = {
     "etcd_debugging_lease_granted_total": _counter("Leases granted."),
-    "etcd_debugging_lease_revoked_total": _counter("Leases revoked, expired ones too."),
-    "etcd_debugging_lease_renewed_total": _counter("Renewals by this member as leader."),
-    "etcd_debugging_lease_ttl_total": _histogram("TTLs of granted leases, seconds.", TTL_BUCKETS_S),
+    "etcd_debugging_lease_revoked_total": _counter("Leases revoked, including expired ones."),
+    "etcd_debugging_lease_renewed_total": _counter("Lease renewals handled as the leader."),
+    "etcd_debugging_lease_ttl_total": _histogram(
+        "TTLs of granted leases, in seconds.", TTL_BUCKETS_S
+    ),
 }
 
 _DISK: Final = {
-    "etcd_disk_wal_fsync_duration_seconds": _histogram("Time of one fsync of the log.", DISK_S),
-    "etcd_disk_wal_write_duration_seconds": _histogram("Time of one write to the log.", DISK_S),
-    "etcd_disk_wal_write_bytes_total": _gauge("Bytes written to the log."),
+    "etcd_disk_wal_fsync_duration_seconds": _histogram("Duration of one WAL fsync.", DISK_S),
+    "etcd_disk_wal_write_duration_seconds": _histogram("Duration of one WAL write.", DISK_S),
+    "etcd_disk_wal_write_bytes_total": _gauge("Bytes written to the WAL."),
     "etcd_disk_backend_commit_duration_seconds": _histogram(
-        "Time of one commit of the backend.", DISK_S
+        "Duration of one backend commit.", DISK_S
     ),
     "etcd_disk_backend_snapshot_duration_seconds": _histogram(
-        "Time of copying the backend for a snapshot.", BACKEND_SNAPSHOT_S
+        "Time to copy the backend for a snapshot.", BACKEND_SNAPSHOT_S
     ),
     "etcd_disk_backend_defrag_duration_seconds": _histogram(
-        "Time of one defragmentation.", DURATION_BUCKETS
+        "Duration of one defragmentation.", DURATION_BUCKETS
     ),
     "etcd_disk_defrag_inflight": _gauge("1 while a defragmentation is under way, else 0."),
-    "etcd_snap_db_fsync_duration_seconds": _histogram(
-        "Time of the fsync of a received snapshot.", DISK_S
-    ),
+    "etcd_snap_db_fsync_duration_seconds": _histogram("Time to fsync a received snapshot.", DISK_S),
     "etcd_snap_db_save_total_duration_seconds": _histogram(
-        "Time of receiving and storing a snapshot.", SNAPSHOT_S
+        "Time to receive and store a snapshot.", SNAPSHOT_S
     ),
 }
 
 _NETWORK: Final = {
     "etcd_network_active_peers": _gauge("1 while the peer is connected, else 0.", *_PEERS),
     "etcd_network_known_peers": _gauge("1 for each member of the cluster.", *_PEERS),
-    "etcd_network_disconnected_peers_total": _counter("Lost connections.", *_PEERS),
+    "etcd_network_disconnected_peers_total": _counter("Peer connections lost.", *_PEERS),
     "kvstore_network_peer_unreachable": _gauge(
-        "1 while a connected peer does not answer at its URLs in the member list.", "Remote"
+        "1 while a peer has connected to this member, but is unreachable at its own peer URLs in"
+        " the member list.",
+        "Remote",
     ),
     "kvstore_network_peer_refused": _gauge(
-        "1 while a peer is refused for its history, branch, snapshot or directory.",
+        "1 while this member refuses a peer's connections; the reason label says why.",
         "Remote",
         "reason",
     ),
     "etcd_network_peer_sent_bytes_total": _counter("Bytes sent to peers.", "To"),
     "etcd_network_peer_received_bytes_total": _counter("Bytes received from peers.", "From"),
-    "etcd_network_peer_sent_failures_total": _counter("Messages to peers not sent.", "To"),
+    "etcd_network_peer_sent_failures_total": _counter("Failed message sends to peers.", "To"),
     "etcd_network_peer_received_failures_total": _counter(
-        "Streams from peers ended because of what came on them.", "From"
+        "Peer streams closed because they carried invalid data.", "From"
     ),
     "etcd_network_peer_round_trip_time_seconds": _histogram(
-        "Round trips to peers, measured once a second.", ROUND_TRIP_S, "To"
+        "Round-trip time to each peer, measured once a second.", ROUND_TRIP_S, "To"
     ),
     "etcd_network_snapshot_send_success": _counter("Snapshots sent.", "To"),
     "etcd_network_snapshot_send_failures": _counter("Snapshots that could not be sent.", "To"),
     "etcd_network_snapshot_send_inflights_total": _gauge("Snapshots being sent.", "To"),
     "etcd_network_snapshot_send_total_duration_seconds": _histogram(
-        "Time of sending a snapshot.", SNAPSHOT_S, "To"
+        "Time to send a snapshot.", SNAPSHOT_S, "To"
     ),
     "etcd_network_snapshot_receive_success": _counter("Snapshots received.", "From"),
     "etcd_network_snapshot_receive_failures": _counter(
@@ -193,13 +211,14 @@ _NETWORK: Final = {
     ),
     "etcd_network_snapshot_receive_inflights_total": _gauge("Snapshots being received.", "From"),
     "etcd_network_snapshot_receive_total_duration_seconds": _histogram(
-        "Time of receiving a snapshot.", SNAPSHOT_S, "From"
+        "Time to receive a snapshot.", SNAPSHOT_S, "From"
     ),
 }
 
 _PROCESS: Final = {
     "kvstore_tls_certificate_expires_in_seconds": _gauge(
-        "Seconds until a certificate expires, by the flag that names it.", "certificate"
+        "Seconds until a certificate expires. The label names the flag that sets the file.",
+        "certificate",
     ),
     "os_fd_used": _gauge("File descriptors in use."),
     "os_fd_limit": _gauge("File descriptors allowed."),
@@ -209,7 +228,7 @@ _PROCESS: Final = {
     "process_virtual_memory_bytes": _gauge("Virtual memory."),
     "process_virtual_memory_max_bytes": _gauge("Virtual memory allowed."),
     "process_resident_memory_bytes": _gauge("Resident memory."),
-    "process_start_time_seconds": _gauge("Start of the process, seconds since 1970."),
+    "process_start_time_seconds": _gauge("Unix time at which the process started."),
     "process_network_receive_bytes_total": _counter("Bytes received on the host's network."),
     "process_network_transmit_bytes_total": _counter("Bytes sent on the host's network."),
     "promhttp_metric_handler_requests_total": _counter("Scrapes by HTTP status.", "code"),
@@ -220,18 +239,20 @@ SPECS: Final[Mapping[str, Spec]] = {
     **_SERVER, **_MVCC, **_LEASE, **_DISK, **_NETWORK, **GRPC_SPECS, **_PROCESS,
 }  # fmt: skip
 
-_NO_BBOLT: Final = "a stage of bbolt's commit; LMDB's commit is one call (..._commit_duration_...)"
-_NO_V2: Final = "of the v2 store, which this server does not have"
-_NO_PROXY: Final = "of etcd's gRPC proxy, which this server does not have"
-_NEWER: Final = "new in etcd 3.7; this server announces 3.6"
-_NO_SNAP_FILE: Final = "of etcd's .snap files; here a snapshot is the backend's own file"
+_NO_BBOLT: Final = (
+    "specific to bbolt; see `etcd_disk_backend_commit_duration_seconds` for LMDB's commit"
+)
+_NO_V2: Final = "this server has no v2 store"
+_NO_PROXY: Final = "this server has no gRPC proxy"
+_NEWER: Final = "new in etcd 3.7; this server reports version 3.6"
+_NO_SNAP_FILE: Final = "this server writes no .snap files; the database file is its snapshot"
 
 NOT_EXPOSED: Final[Mapping[str, str]] = {
     "etcd_debugging_disk_backend_commit_rebalance_duration_seconds": _NO_BBOLT,
     "etcd_debugging_disk_backend_commit_spill_duration_seconds": _NO_BBOLT,
     "etcd_debugging_disk_backend_commit_write_duration_seconds": _NO_BBOLT,
     "etcd_debugging_mvcc_index_compaction_pause_duration_milliseconds":
-        "index and backend are compacted in the same steps (..._db_compaction_pause_...)",
+        "included in `etcd_debugging_mvcc_db_compaction_pause_duration_milliseconds`",
     "etcd_debugging_server_watch_send_loop_control_stream_duration_seconds": _NEWER,
     "etcd_debugging_server_watch_send_loop_progress_duration_seconds": _NEWER,
     "etcd_debugging_server_watch_send_loop_watch_stream_duration_per_event_seconds": _NEWER,
@@ -252,7 +273,7 @@ NOT_EXPOSED: Final[Mapping[str, str]] = {
     "etcd_grpc_proxy_events_coalescing_total": _NO_PROXY,
     "etcd_grpc_proxy_watchers_coalescing_total": _NO_PROXY,
     "etcd_server_go_version": "this server does not use Go",
-    "go_*": "of the Go runtime",
-    "up": "made by the scraper",
+    "go_*": "this server does not use Go",
+    "up": "Prometheus generates it for each scrape",
 }  # fmt: skip
 """Metrics of etcd's current server that /metrics does not expose, with the reasons."""

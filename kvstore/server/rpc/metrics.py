@@ -40,16 +40,18 @@ GRPC_SPECS: Final[Mapping[str, Spec]] = {
         "counter", "Streams that broke while sending or receiving.", ("Type", "API")
     ),
     "kvstore_http2_errors_total": Spec(
-        "counter", "Connections ended because their client broke a rule or a limit.", ("code",)
+        "counter",
+        "Connections closed because the client violated HTTP/2 or exceeded a limit.",
+        ("code",),
     ),
     "kvstore_http2_refused_requests_total": Spec(
-        "counter", "Incomplete requests given up because all of them together were too large."
+        "counter", "Partly received requests refused because their shared memory limit was reached."
     ),
     "kvstore_http2_unread_connections_total": Spec(
-        "counter", "Connections ended because their client did not read its answers."
+        "counter", "Connections closed because the client did not read its responses."
     ),
     "etcd_server_client_requests_total": Spec(
-        "counter", "Calls by the client's version.", ("type", "client_api_version")
+        "counter", "Client requests, by the client's API version.", ("type", "client_api_version")
     ),
 }
 

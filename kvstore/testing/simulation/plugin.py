@@ -23,10 +23,27 @@ _MAX_RANDOM_SEED: Final = 1_000_000_000
 
 def add_options(parser: pytest.Parser) -> None:
     add = parser.getgroup("simulate", "kvstore.testing.simulate").addoption
-    add("--simulate-seeds", type=_count, metavar="N", help="seeds that must pass in each test")
-    add("--simulate-seconds", type=_seconds, metavar="S", help="try seeds for this long in each")
-    add("--simulate-start", type=_start, default=1, metavar="SEED", help="first seed, or random")
-    add("--simulate-jobs", type=_jobs, default=1, metavar="N", help="processes for each, or auto")
+    add("--simulate-seeds", type=_count, metavar="N", help="number of seeds to run per test")
+    add(
+        "--simulate-seconds",
+        type=_seconds,
+        metavar="S",
+        help="run each test with as many seeds as fit into S seconds",
+    )
+    add(
+        "--simulate-start",
+        type=_start,
+        default=1,
+        metavar="SEED",
+        help="first seed to run: a number, or 'random' (default: 1)",
+    )
+    add(
+        "--simulate-jobs",
+        type=_jobs,
+        default=1,
+        metavar="N",
+        help="number of processes that run a test's seeds, or 'auto' for one per CPU (default: 1)",
+    )
 
 
 def _whole_number(text: str, minimum: int, other: str = "") -> int:
