@@ -215,7 +215,7 @@ class Config:
     grpc_keepalive_interval_s: float = 7200.0
     """Time after which a silent client is pinged, seconds; 0: never."""
     grpc_keepalive_timeout_s: float = 20.0
-    """Time for the client to acknowledge that ping, seconds; 0: no limit."""
+    """Time for the client to acknowledge that ping, seconds; 0: no pings."""
     client_sockets: SocketOptions = field(default_factory=SocketOptions)
     """Options of the client listeners' connections."""
     peer_sockets: SocketOptions = field(default_factory=peer_sockets)

@@ -180,7 +180,7 @@ FLAGS: Final[tuple[Flag, ...]] = (
              " 30s. A value of 0 disables both"),
         _on("grpc-keepalive-timeout", Kind.DURATION, "20s",
              "close a connection if a ping or TCP probe gets no reply for this long; 0 disables"
-             " the TCP probes"),
+             " pings and probes"),
         _on("socket-reuse-port", Kind.BOOL, "false",
              "set SO_REUSEPORT", key="socket-options.reuse-port"),
         _noop("socket-reuse-address", Kind.BOOL, "false",

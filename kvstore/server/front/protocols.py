@@ -318,7 +318,8 @@ class Http2Protocol(asyncio.Protocol):
     def _keep_alive(self, now: float) -> None:
         """Ping or disconnect a silent client. Set a timer if that is due before the next tick."""
         limits, pinged = self._site.limits, self._pinged_at > self._received_at
-        if limits.keepalive_s <= 0 or self._transport.is_closing():
+        is_off = limits.keepalive_s <= 0 or limits.keepalive_timeout_s <= 0  # as in etcd
+        if is_off or self._transport.is_closing():
             return
         due_at = self._received_at + limits.keepalive_s
         if pinged:

@@ -54,7 +54,7 @@ class Limits:
         max_streams: open streams of one connection.
         ping_s: least time between two pings of a client without TLS, seconds; 0 allows any number.
         keepalive_s: time after which a silent client is pinged; 0: never.
-        keepalive_timeout_s: time for the client to acknowledge that ping.
+        keepalive_timeout_s: time for the client to acknowledge that ping; 0: no pings.
         names_users: whether the common name of a client's certificate identifies a user.
         body_bytes: raises the limit on HTTP/1.1 bodies and websocket messages to this size.
     """

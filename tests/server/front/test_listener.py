@@ -246,6 +246,16 @@ def test_a_client_that_answers_no_ping_is_given_up() -> None:
             assert client.call("echo", message(put(b"alive"))).messages == [b"alive"]
 
 
+@pytest.mark.parametrize(("interval_s", "timeout_s"), [(0, 20), (60, 0)])
+def test_a_keepalive_interval_or_timeout_of_zero_never_drops_a_client(interval_s, timeout_s):
+    limits = Limits(keepalive_s=interval_s, keepalive_timeout_s=timeout_s)
+    with Running(limits=limits) as server, RawClient(server.port) as client:
+        client.call("echo", message(put()))
+        (protocol,) = server.listener.protocols
+        server.on_loop(lambda: [protocol.tick(server.loop.time() + s) for s in (100, 200)])
+        assert client.call("echo", message(put(b"alive"))).messages == [b"alive"]
+
+
 def test_a_ping_does_not_wait_for_the_next_tick(monkeypatch: pytest.MonkeyPatch) -> None:
     """GEN-19: else an interval of one second would become two."""
     for module in ("listener", "protocols"):
