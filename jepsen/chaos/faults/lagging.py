@@ -23,8 +23,8 @@ from kvstore.testing.members import membership, probes
 
 CUT_OFF_S: Final = 7.0
 """How long the follower is isolated. It exceeds the request timeout, so clients see timeouts."""
-LOG_RETENTION_S: Final = 1.5
-"""How long a leader may retain log entries for a follower that has gone silent."""
+RETENTION_TIMEOUTS: Final = 3
+"""A leader keeps its log for a silent follower for two election timeouts. One more is a margin."""
 COMMIT_S: Final = 0.3
 """How long to wait for a member to commit its applied entries to the backend."""
 INSTALL_S: Final = 0.03
@@ -32,14 +32,22 @@ INSTALL_S: Final = 0.03
 FLOOD_S: Final = 60.0
 RECEIPT_S: Final = 10.0
 MAX_ENTRIES: Final = 20_000
-_ETCD_DEFAULTS: Final = {"snapshot-count": 100_000, "snapshot-catchup-entries": 5_000}
+_ETCD_DEFAULTS: Final = {
+    "snapshot-count": 100_000,
+    "snapshot-catchup-entries": 5_000,
+    "election-timeout": 1_000,
+}
 _RECEIVED: Final = re.compile(rb"^etcd_network_snapshot_receive_success\S* (\S+)", re.MULTILINE)
+
+
+def _setting(cluster: Cluster, name: str) -> int:
+    text = tuning.setting(name, cluster.flags) or ""
+    return int(text) if text.isdigit() else _ETCD_DEFAULTS[name]
 
 
 def _kept_entries(cluster: Cluster) -> int:
     """Return how many entries a member's log holds at most."""
-    given = {name: tuning.setting(name, cluster.flags) or "" for name in _ETCD_DEFAULTS}
-    return sum(int(text) if text.isdigit() else _ETCD_DEFAULTS[n] for n, text in given.items())
+    return _setting(cluster, "snapshot-count") + _setting(cluster, "snapshot-catchup-entries")
 
 
 class _Episode(LinkFault):
@@ -64,7 +72,7 @@ class _Episode(LinkFault):
         self._began = time.monotonic()
         return self.hits(self.victim)
 
-    def leave_behind(self, done: Done, cut_off_s: float) -> None:
+    def leave_behind(self, done: Done, cut_off_s: float = 0.0) -> None:
         """Write until the leader has compacted its log past the follower, then heal the links."""
         put = Rpcs(self.cluster.channel(self._leader))["KV/Put"]
         request = rpc_pb2.PutRequest(key=b"chaos/flood")
@@ -74,7 +82,10 @@ class _Episode(LinkFault):
                 call.exception()
             if self.stopped():
                 break
-        time.sleep(max(COMMIT_S, self._began + cut_off_s - time.monotonic()))
+        retention_s = RETENTION_TIMEOUTS * _setting(self.cluster, "election-timeout") / 1000
+        time.sleep(max(0.0, self._began + max(cut_off_s, retention_s) - time.monotonic()))
+        put.future(request, timeout=RECEIPT_S).exception()  # only a commit compacts the log
+        time.sleep(COMMIT_S)
         assert self.cluster.links is not None
         for member, dialer in self.around(self.victim):  # or buffered entries would still arrive
             self.cluster.links.reset(member, dialer)
@@ -91,7 +102,7 @@ class _Episode(LinkFault):
 
 
 class LagFollower(_Episode):
-    """Cut a follower off until it needs a snapshot, and change the members meanwhile."""
+    """Cut a follower off until it needs a snapshot, and change the membership meanwhile."""
 
     name = "lag-follower"
 
@@ -123,7 +134,7 @@ class KillInSnapshot(_Episode):
         folder = self.cluster.members[self.victim].data_dir / "member" / "snap"
         time.sleep(COMMIT_S)  # let the follower store what it received before the cut
         before = set(folder.glob("*"))
-        self.leave_behind(done, LOG_RETENTION_S)
+        self.leave_behind(done)
         done.effect = int(_becomes_true(lambda: bool(set(folder.glob("*")) - before), poll_s=0.001))
         time.sleep(self.random.expovariate(1 / INSTALL_S))
         self.cluster.kill(self.victim)
@@ -131,7 +142,7 @@ class KillInSnapshot(_Episode):
 
 
 class DefragmentInSnapshot(_Episode):
-    """Defragment a follower again and again while a snapshot arrives, then kill and start it."""
+    """Defragment a follower repeatedly while it receives a snapshot, then kill and restart it."""
 
     name = "defragment-in-snapshot"
     ends_members = True
@@ -146,7 +157,7 @@ class DefragmentInSnapshot(_Episode):
             return not self.cluster.members[self.victim].running
 
         target_revision = self.cluster.status(self._leader, RECEIPT_S).header.revision + PIPELINE
-        self.leave_behind(done, LOG_RETENTION_S)
+        self.leave_behind(done)
         done.effect = int(_becomes_true(has_caught_up, poll_s=0.0) and self.has_snapshot())
         self.serves_or_ends(self.victim, RECEIPT_S)
         time.sleep(COMMIT_S)

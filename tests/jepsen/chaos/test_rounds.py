@@ -35,9 +35,9 @@ DEADLINE_S = 60
 QUICK = ("--snapshot-count=50", "--snapshot-catchup-entries=50", "--strict-reconfig-check=false")
 
 
-def run_in_order(directory, *faults, **options):
+def run_in_order(directory, *faults, flags=QUICK, **options):
     times = {"fault_s": 0.1, "pause_s": 0.5, "in_order": True}
-    return run(Plan(1, ("register",), faults, flags=QUICK, directory=directory, **times, **options))
+    return run(Plan(1, ("register",), faults, flags=flags, directory=directory, **times, **options))
 
 
 def effects(result):
@@ -59,6 +59,13 @@ def test_an_aimed_fault_hits_and_a_correct_server_survives_it(name, tmp_path):
     result = run_in_order(tmp_path, name)
     assert not kinds_of_findings(result), summary(result)
     assert effects(result) == [(name, True)]
+
+
+@pytest.mark.long
+def test_a_follower_is_cut_off_for_longer_if_the_election_timeout_is_longer(tmp_path):
+    flags = (*QUICK, "--election-timeout=4000")
+    result = run_in_order(tmp_path, "defragment-in-snapshot", flags=flags)
+    assert effects(result) == [("defragment-in-snapshot", True)]
 
 
 @pytest.mark.long
