@@ -14,10 +14,10 @@ from tests.testing.simulation.misuse import serve, until_lost
 pytestmark = pytest.mark.medium
 
 
-def failure(service, option, fault=lambda sim: sim.expire_lease(prefix="session")):
+def failure(service, option, fault=lambda sim: sim.expire_lease(prefix="session"), patience_s=4):
     """Return the text of a strict test's failure, or ""."""
 
-    @simulate(seeds=[1], strict=True, patience_s=4)
+    @simulate(seeds=[1], strict=True, patience_s=patience_s)
     async def test(sim):
         sim.spawn("web", serve, service, option)
         await asyncio.sleep(2.5)
@@ -113,6 +113,22 @@ def test_a_leader_needs_its_watch_in_a_second_term_unless_it_steps_down_again(st
 
     text = failure(service, None, lambda sim: sim.compact_watch())
     assert not text if steps_down else "error watch-abandoned" in text, text
+
+
+@pytest.mark.parametrize(
+    ("hold", "fault"),
+    [(watch, lambda sim: sim.compact_watch()), (register, lambda sim: sim.expire_lease())],
+)
+def test_a_long_job_that_may_be_dropped_passes_with_the_advised_patience(hold, fault):
+    async def service(etcd, _):
+        with contextlib.suppress(TimeoutError):
+            await asyncio.wait_for(hold(etcd, 1), 50)
+        while True:
+            await etcd.get("jobs")
+            await asyncio.sleep(1)
+
+    assert "need a longer patience" in failure(service, None, fault)
+    assert failure(service, None, fault, patience_s=17) == ""
 
 
 def test_a_suspicion_that_is_cleared_does_not_hide_a_later_incident():
