@@ -1,5 +1,6 @@
 # Replaces the data of one stopped member by the snapshot on standard input; see machines.md.
 # Run it as the member's user, with its ETCD_* variables. The present data stays beside the new.
+# To undo a restore, stop all members and move each directory *.before-DATE back.
 set -eu
 fail() { echo "$1" >&2; exit 1; }
 [ -z "${ETCD_WAL_DIR:-}" ] || fail "With ETCD_WAL_DIR, follow backup.md instead."

@@ -4,6 +4,8 @@ It uses the default faults and no assertion, and needs Kubernetes. Build the con
 operator in `operator` with ``go mod tidy && go build``, and name the program in
 KVSTORE_TEST_OPERATOR. kopf needs ``make tools``. The control plane has no controller manager,
 which would only take CPU time, or compete with the one under test.
+
+The comparison was tuned on these programs, so this is no independent measure.
 """
 
 from __future__ import annotations

@@ -1,4 +1,7 @@
-"""Counts the errors that the checks report in drawn correct programs. Each is a false one."""
+"""Counts the errors that the checks report in drawn correct programs. Each is a false one.
+
+The checks were tuned on other draws of the same styles, so this is no independent measure.
+"""
 
 import argparse
 import contextlib

@@ -2,6 +2,7 @@
 
 The folder has NAME.jsonl or NAME.jsonl.gz, and labels.tsv. After its heading, each line of that
 file has a name and a label: "bug", "correct", or "correct with a patience of 30 s".
+Recordings that the checks were tuned on reveal regressions, but not how many new bugs are found.
 """
 
 import argparse

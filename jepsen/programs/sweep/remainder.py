@@ -1,4 +1,7 @@
-"""Compares state that depends on the instances but names none of them, such as their count."""
+"""Compares state that depends on the instances but names none of them, such as their count.
+
+This finds a leak. Only --check can find an entry that is missing while its instance exists.
+"""
 
 from __future__ import annotations
 

@@ -41,6 +41,7 @@ class LocalDashboard:
     def start(self) -> str:
         """Start the process; return the address to open."""
         cluster, token = self._cluster, secrets.token_urlsafe(24)
+        # A short timeout shows faults promptly, but an overloaded member may seem to be down.
         command = [sys.executable, "-P", "-m", "kvstore", "ui", "--write", "--dial-timeout=1s"]
         command += [f"--endpoints={','.join(cluster.client_urls)}"]
         command += [f"--inherit={self._socket.fileno()}"]

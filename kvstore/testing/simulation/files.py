@@ -171,6 +171,7 @@ def patches() -> Patches:
     yield patching.function(os.close, inside(_close_raw))
     yield patching.function(fcntl.flock, tracking(_lock))
     # The usual lockf belongs to the real process, so simulated ones would not exclude each other.
+    # That limit remains where Python lacks F_OFD_SETLK, as some builds for macOS do.
     lockf = (lambda _, *args: _lock(lock_range, *args)) if HAS_OPEN_FILE_LOCKS else _lock
     yield patching.function(fcntl.lockf, tracking(lockf))
     if importlib.util.find_spec("_sqlite3") is not None:
