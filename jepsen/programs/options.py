@@ -56,13 +56,13 @@ def add(group: argparse._ActionsContainer) -> None:
         action="append",
         metavar="SHELL_COMMAND",
         help="command that runs before the program, to seed data or write a config file; if it"
-        " contains {copy}, it runs once for each process of --copies",
+        " contains {copy}, it runs once for each copy of the program",
     )
     group.add_argument(
         "--ready",
         metavar="SHELL_COMMAND",
-        help="delay faults until this command succeeds (default: until a second passes in which"
-        " the program makes no new kind of call)",
+        help="delay faults until this command succeeds (default: until the program has made"
+        " no new kind of call for one second)",
     )
     group.add_argument(
         "--base-port",
@@ -92,7 +92,7 @@ def add(group: argparse._ActionsContainer) -> None:
         "--compare",
         action="store_true",
         help="fail unless the run ends with the same keys or objects as two runs without faults."
-        " With --kubernetes and no --load, chaos instead makes many copies of the sample"
+        " With --kubernetes and no --load, chaos instead creates many duplicates of the sample"
         " resources in --apply, and injects faults at each of the controller's writes",
     )
     group.add_argument(

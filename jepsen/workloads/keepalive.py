@@ -31,7 +31,7 @@ PATIENCE_S: Final = 0.5
 
 
 class KeepAlive(Workload):
-    """Clients renew short leases on one member, some just in time, and read the leased keys."""
+    """Clients renew short leases on one member, sometimes near expiry, and read the leased keys."""
 
     name = KEEPALIVE
     min_ops = 10

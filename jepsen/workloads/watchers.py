@@ -43,7 +43,7 @@ _Requests = AsyncGenerator[rpc_pb2.WatchRequest]
 
 
 class Watchers(Writers):
-    """Clients write, compact, and open watches on the member that has just answered them."""
+    """Clients write to a member, then open watches on it. They also compact the history."""
 
     name = "watchers"
     min_ops = 20

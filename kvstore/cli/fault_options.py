@@ -53,7 +53,8 @@ def summary(fault: Fault) -> str:
 
 
 def description(fault: Fault) -> str:
-    return (inspect.getdoc(fault) or "").partition("\nArgs:\n")[0]
+    """Return the docstring up to its arguments or exceptions."""
+    return re.split(r"\nArgs:\n|\nRaises\b", inspect.getdoc(fault) or "")[0]
 
 
 def add_parameters(parser: argparse.ArgumentParser, fault: Fault) -> None:
@@ -100,11 +101,7 @@ def _parameters(fault: Fault) -> list[Parameter]:
 
 
 def _parameter_texts(fault: Fault) -> dict[str, str]:
-    """Return the entries under "Args:" by name, without the sentences that begin "From Python"."""
+    """Return the entries under "Args:" by name."""
     section = (inspect.getdoc(fault) or "").partition("\nArgs:\n")[2].partition("\n\n")[0]
     entries = re.findall(r"^    (\w+(?:, \w+)*): (.*(?:\n {8}.*)*)", section, re.MULTILINE)
-    return {
-        name: re.sub(r" From Python[^.]*\.", "", " ".join(text.split()))
-        for names, text in entries
-        for name in names.split(", ")
-    }
+    return {name: " ".join(text.split()) for names, text in entries for name in names.split(", ")}

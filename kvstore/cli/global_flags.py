@@ -75,7 +75,7 @@ FLAGS: Final[Mapping[str, GlobalFlag]] = {
     "cert": GlobalFlag("", "client certificate file"),
     "key": GlobalFlag("", "client key file"),
     "user": GlobalFlag("", "user to log in as: NAME or NAME:PASSWORD"),
-    "password": GlobalFlag("", "password; if set, --user is not split at a colon"),
+    "password": GlobalFlag("", "password; if set, all of --user is the name, including any colon"),
     "dial-timeout": GlobalFlag("2s", "time allowed to connect", _seconds),
     "command-timeout": GlobalFlag("5s", "time allowed for a request", _seconds),
     "keepalive-time": GlobalFlag(
@@ -91,7 +91,7 @@ FLAGS: Final[Mapping[str, GlobalFlag]] = {
     ),
     "debug": GlobalFlag("false", "print the settings and each failed endpoint", boolean),
     "insecure-skip-tls-verify": GlobalFlag(
-        "false", "not supported, and an error with TLS; use --cacert", boolean
+        "false", "not supported (setting it with TLS is an error); use --cacert", boolean
     ),
     "auth-jwt-token": GlobalFlag("", "not supported; use --user"),
     "discovery-srv": GlobalFlag("", "not supported; use --endpoints"),

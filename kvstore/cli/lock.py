@@ -117,7 +117,7 @@ ACTIONS: Final = {
     "lock": Action(
         _lock,
         "NAME [COMMAND...]",
-        "Acquire a lock, print its key, and hold the lock until Ctrl-C. With COMMAND, run that"
+        "Acquire a lock, print its key, and hold the lock until Ctrl-C. If COMMAND is given, run it"
         " under the lock instead, with ETCD_LOCK_KEY and ETCD_LOCK_REV in its environment. Write"
         " -- before a command that has flags. If this process dies, the lock is held until its"
         " lease expires.",

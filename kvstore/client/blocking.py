@@ -245,8 +245,8 @@ class Queue(Generic[T]):
     """A queue of jobs, which workers claim oldest first.
 
     If a worker does not complete its job, the job returns to the front of the queue. So a job may
-    be processed more than once. Only the writes passed to `Job.complete` happen at most once. Share
-    one queue object within a process.
+    be processed more than once. If a write must not be repeated, pass it to `Job.complete`, which
+    succeeds at most once per job. Share one queue object within a process.
     """
 
     def __init__(self, queue: AsyncQueue[T]) -> None:
@@ -518,9 +518,10 @@ class Client(KV, _Resource):
     def register(self, key: Data, value: Data = b"", *, ttl: float = TTL_S) -> Registration:
         """Keep a key in the store while this process lives, and return the `Registration`.
 
-        The key is deleted `ttl` seconds after a crash. If the key disappears while the process
-        lives, for example during an outage, the client writes it again. Other clients can overwrite
-        the key.
+        The key is deleted `ttl` seconds after a crash. While the process lives, the client watches
+        the key, and writes it again as soon as it is deleted or its lease is lost. During an
+        outage, the client pauses 0.5 s between attempts. After an error such as `NoSpace`, it
+        pauses `ttl` seconds. Other clients can overwrite the key.
         """
         return _acquire(Registration, self._async.register(key, value, ttl=ttl))
 

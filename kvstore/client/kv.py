@@ -172,7 +172,8 @@ class AsyncKV:
     ) -> TxnResult[R]:
         """Atomically run `then` if all conditions hold, and `otherwise` if they do not.
 
-        Build the conditions with `Key`. The operations are `Put`, `Get`, `Delete` and `Txn`.
+        Build the conditions with `Key`. `then` and `otherwise` each take one operation or a list of
+        them. The operations are `Put`, `Get`, `Delete` and `Txn`.
 
         Returns:
             a `TxnResult`, which is true if all conditions held.

@@ -24,8 +24,9 @@ except for `election`, `queue` and `namespace`, which are plain methods.
 
 Every object that has a `close()` method is a context manager: leaving the `with` block closes it.
 
-Every request can raise `Unavailable`, `AuthenticationFailed`, `PermissionDenied` or `Closed`, and
-every write can raise `OutcomeUnknown`. The methods below list only additional errors."""
+Every request can raise `Unavailable`, `AuthenticationFailed`, `PermissionDenied` or `Closed`. Every
+write can also raise `OutcomeUnknown`, `NoSpace` or `InvalidRequest`. The methods below list their
+other errors, and repeat these only to add detail."""
 _FIXTURES = """\
 # Fixture API
 
@@ -50,7 +51,7 @@ def render_client() -> str:
         parts += of_class(cls, without=inherited)
     for cls in (client.Leadership, client.Job):
         parts += of_class(cls, without=members(client.Lock))
-    parts.append("## Transactions")
+    parts += ["## Transactions", "The type `Operations` means one operation, or a list of them."]
     for cls in (client.Key, client.Put, client.Get, client.Delete, client.Txn, client.TxnResult):
         parts += of_class(cls, constructor=True, without=("result", "outcome"), level=3)
     parts.append("## Values")

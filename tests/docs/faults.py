@@ -54,7 +54,7 @@ throughput. `python -m tests.bench.local_faults` measures the overhead.
 Chaos chooses targets and arguments at random, based on its seed. The column *Default* shows which
 runs inject the fault if you omit `--faults`:
 
-- program: a [test of your program](../chaos.md). In these runs, `kill` and `pause` hit one member.
+- program: a [test of your program](../chaos.md).
 - `--copies`, `--restartable`: a test of your program with that option.
 - `simulate`: a [simulated test](../simulation.md).
 - server: a [test of the server](../reliability.md#chaos).
@@ -70,13 +70,14 @@ again.
 ## Faults with `--kubernetes`
 
 These faults [test a controller](../kubernetes.md#test-a-controller). By default, chaos injects all
-of them except `etcd-cut-watch`, though `pause-holder` needs `--copies`. A
+of them except `etcd-cut-watch`. It injects `pause-holder` only with `--copies`. A
 [sweep](kubernetes.md#the-sweep) has its own defaults. In this table, "leader" and "follower" mean
 members of the store.
 
-You can also name any fault from the previous table in `--faults`. The options `--copies` and
-`--restartable` add the faults that are marked with them there. On Kubernetes, `rollback` stops
-kube-apiserver, and [restores the snapshot](../kubernetes.md#restore) with a bumped revision.
+You can also name any fault from the previous table in `--faults`. If you pass `--copies` or
+`--restartable`, chaos also injects the faults that list that option in the *Default* column. On
+Kubernetes, `rollback` stops kube-apiserver, and [restores the snapshot](../kubernetes.md#restore)
+with a bumped revision.
 
 | Fault | Effect |
 |:--|:--|

@@ -100,7 +100,7 @@ class Terminate(Fault):
 
 
 class Pause(Fault):
-    """SIGSTOP a minority of the members, then SIGCONT."""
+    """SIGSTOP one member (in a server test, a minority of the members), then SIGCONT."""
 
     name = "pause"
     _resources = Resource.PROCESSES

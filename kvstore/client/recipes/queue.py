@@ -87,9 +87,11 @@ class AsyncJob(AsyncLock, Generic[V]):
             the claim.
 
         Raises:
-            LockLost: the claim has ended, and nothing was written.
+            LockLost: the claim has ended, and this call wrote nothing.
             OutcomeUnknown: the client could not find out whether the job was completed. It is safe
-                to call this again.
+                to call this method again. The retry returns True if either call completed the job.
+                But if the claim has expired and the job is gone, the retry raises `OutcomeUnknown`
+                too, because another worker may have completed the job.
         """
         claim = Key(self.key)
         ours = (claim.create_revision == self.revision, claim.version == 1)

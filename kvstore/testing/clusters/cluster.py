@@ -74,8 +74,9 @@ class Cluster:
 
     Attributes:
         tls: the files that a client needs, or None without TLS.
-        root_password: the password with which `client`, `status` and membership changes log in.
-            Other methods need none. Set it if your test enables authentication itself.
+        root_password: the password of the user root. Set it if your test enables authentication
+            without the `users` argument. `client`, `status` and the methods that change the
+            membership use it to log in. Other methods need no password.
     """
 
     _new_layout: Callable[..., Layout] = Layout

@@ -31,10 +31,10 @@ def kill(self: Cluster, *numbers: Target) -> Injection:
     """Kill members with SIGKILL. Healing starts them again.
 
     Args:
-        numbers: one or more members. From Python, omit them to hit all members.
+        numbers: one or more members.
 
-    Returns once the processes have ended. Raises FaultMissed if `program` is a wrapper script whose
-    server survives the kill.
+    Without arguments, the method kills all members. It returns once the processes have ended.
+    Raises FaultMissed if `program` is a wrapper script whose server survives the kill.
     """
     chosen = list(dict.fromkeys(self.resolve(*numbers) or range(len(self.members))))
     killed = {i: self.members[i].process for i in chosen if self.members[i].running}
@@ -60,10 +60,11 @@ def restart(self: Cluster, *numbers: Target) -> Injection:
     """Stop members with SIGTERM, and start them again. Members that are down are just started.
 
     Args:
-        numbers: one or more members. From Python, omit them to hit all members.
+        numbers: one or more members.
 
-    Waits until the members serve requests. If other faults are active, it waits only until their
-    ports are open. Raises NotInTime, or MemberEnded if a member exits again.
+    Without arguments, the method restarts all members. It waits until the members serve requests.
+    If other faults are active, it waits only until their ports are open. Raises NotInTime if the
+    wait times out, and MemberEnded if a member exits again.
     """
     chosen = list(dict.fromkeys(self.resolve(*numbers) or self.numbers))
     injection = self._injections.add("restart", chosen, unit="member", hits=lambda: len(chosen))

@@ -180,7 +180,7 @@ def compact_watch(scene: Scene) -> Script:
 
 @_on_calls(method=calls.cut_watch, needs=Need.WATCH, weight=2, length=0, closing=4)
 def cut_watch(scene: Scene) -> Script:
-    """Hold back events, then cut all watch streams. Cut each reopened stream after `created`."""
+    """Hold back events, then cut all watch streams. Cut them again as soon as they reopen."""
     delay_s = scene.random.randint(7, 15) / 10
     inject = partial(calls.cut_watch, scene.cluster, delay_s=delay_s, again=1)
     injection = yield from retrying(inject)

@@ -54,8 +54,8 @@ class ControlPlane:
     """A Kubernetes control plane on 127.0.0.1. Leaving its ``with`` block kills its processes.
 
     A *copy* is one process of the program under test. A `copy` argument takes the result of
-    `start_copy`, or a name that you passed to `environment_of`. The name "program" stands for all
-    clients that use `kubeconfig`.
+    `start_copy`, or a name that you passed to `environment_of`. All clients that connect with the
+    shared `kubeconfig` file count as one copy, which you select with ``copy="program"``.
 
     The fault methods return an `Injection`, and raise ValueError for an invalid argument. Except
     for `rollback`, they raise FaultUnavailable unless `request_faults` is set.
@@ -260,9 +260,12 @@ class ControlPlane:
     def start_copy(self, *command: str | os.PathLike[str]) -> Component:
         """Start one copy of a program. Copies are named "copy 1", "copy 2" and so on.
 
-        The copy gets the variables from `environment_of`, and its number in KVSTORE_COPY. Returns a
-        `Component`, whose `start` runs the copy again after an exit. Closing the control plane
-        kills the copy.
+        The copy gets the variables from `environment_of`, and its number in KVSTORE_COPY. Closing
+        the control plane kills the copy.
+
+        Returns a `Component`, which is a handle for the copy's process. It has the attributes
+        `name`, `running` and `log_path`. Its `kill()` sends SIGKILL, and its `start()` runs the
+        copy again after an exit.
         """
         if not command or not all(isinstance(word, str | os.PathLike) for word in command):
             raise ValueError('expected the words of a command: start_copy("python", "main.py")')

@@ -183,7 +183,7 @@ def _revision(plane: ControlPlane) -> float:
 def cut_copy(self: ControlPlane, copy: Copy = PROGRAM) -> Injection:
     """Make all requests and watches of one copy hang.
 
-    When the fault is healed, those that the copy has not given up on continue.
+    When the fault is healed, the requests and watches continue, unless the copy has cancelled them.
     """
     hits, deliver = proxy(self).hang(name := _name(self, copy) or PROGRAM)
     injection = self.etcd._injections.add("cut-copy", [], unit="request", hits=hits, undo=deliver)

@@ -58,9 +58,10 @@ class Simulation:
     ) -> Process:
         """Start ``function(*args, **kwargs)`` as a simulated process. The function may be async.
 
-        Returns the process; await it to get the function's result. An exception in the function
-        fails the test. Raises ValueError if the name is taken, and TypeError for a coroutine object
-        or a generator function.
+        Returns a `Process`, a handle that stays valid across restarts and has the attributes `name`
+        and `running`. Await it to get the function's result. An exception in the function fails the
+        test. Raises ValueError if the name is taken, and TypeError for a coroutine object or a
+        generator function.
         """
         if not isinstance(name, str) or not name:
             raise TypeError(f"spawn: expected a name and then a function, not {name!r}")

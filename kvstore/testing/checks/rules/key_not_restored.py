@@ -4,9 +4,9 @@ prefix. A strict run also counts the leased keys at the end, to find keys that a
 after an error.
 
 Not every key must be restored: a process may have taken a lock for a single job. So the finding is
-an error only if the program keeps more keys of this kind in the control run. The check ignores the
-keys of a process that has stepped down as leader. It also ignores a key that only serves as the
-parent directory of other leased keys, as in ZooKeeper.
+an error only if the program now holds fewer similar keys than it holds permanently in the control
+run. The check ignores the keys of a process that has stepped down as leader. It also ignores a key
+that only serves as the parent directory of other leased keys, as in ZooKeeper.
 
 When a renewal shows that the lease has ended, grant a new lease and write the key again. Retry both
 steps until they succeed. In kvstore's client, `register` does this for keys other than locks.

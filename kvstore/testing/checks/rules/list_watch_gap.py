@@ -1,9 +1,9 @@
 """A process read a range, but did not start its watch right after the read's revision. It watched
 from "now", or from a later revision. The process would miss any change in between, so the check
-warns even if no change happened in this run. The check ignores a watch that lasts less than 3 s, or
-during which the process reads the range again.
+warns even if no change happened in this run. The check ignores a watch that lasts less than 3 s. It
+also ignores a watch if the process rereads the range while watching.
 
-Start the watch at the revision in the header of the read, plus one.
+Start the watch at the header revision of the read's response, plus one.
 """
 
 from __future__ import annotations

@@ -2,9 +2,9 @@
 This can happen after a failed attempt to delete the key or revoke the lease. It can also happen
 when a registration or lock request fails, and the process retries with a new lease.
 
-The finding is only a warning if the key may be ordinary data: a plain Put wrote it, and its name
-does not end in the lease ID. A strict run also counts the keys whose leases are still being renewed
-at the end, and reports a count that is higher than in the control run.
+If a plain Put wrote the key and its name does not end in the lease ID, the key may be ordinary
+data, so the finding is only a warning. A strict run also counts the keys whose leases are still
+being renewed at the end, and reports a count that is higher than in the control run.
 
 Repeat a release until it succeeds, or stop renewing the lease so that it expires. Do the same after
 a failed attempt to register or to take a lock, which may have left a key.

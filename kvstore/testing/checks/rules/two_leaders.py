@@ -2,11 +2,13 @@
 The former leader has one Lease duration to stop writing. This grace period restarts after each
 fault that hits the former leader.
 
-The check ignores writes to Event objects, and writes by a copy that holds another Lease. It also
-ignores the kinds of writes that standby copies (those without the Lease) make too.
+The check ignores writes to Event objects, and writes by a copy that holds another Lease. Some
+writes need no Lease, so the check also ignores a write if a standby copy (one without the Lease)
+has already used the same verb on the same object. Names that differ only in numbers or IDs count as
+one object.
 
-A late write that changed nothing causes only a warning. The check also warns if a standby copy
-changes an object that the leader has changed.
+If the former leader's write changed nothing, the finding is only a warning. The check also warns if
+a standby copy changes an object that the leader has changed.
 
 When the Lease is lost, exit or stop all work. In client-go, exit in `OnStoppedLeading`.
 """

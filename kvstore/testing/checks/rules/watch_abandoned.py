@@ -6,7 +6,7 @@ also counts the watches at the end, to find those that a process closed after an
 Not every watch must be reopened: a process may have needed it for a single job. So the finding is
 an error only if one of these is true:
 
-- The program keeps more watches of this kind in the control run.
+- The program now has fewer similar watches than it keeps open permanently in the control run.
 - The process still holds the watched key, or is waiting for the lock that the key belongs to.
 - The process keeps trying to watch from a compacted revision.
 

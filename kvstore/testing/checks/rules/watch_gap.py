@@ -3,20 +3,21 @@ next watch on that range skipped some revisions. So the process missed an event,
 the changed key in time. The limit for that read is only 2 s if the stream broke and the process
 itself chose the wrong revision to resume from.
 
-The finding is an error if the process evidently needs every event: it had read the watched values,
-or it chose a revision to resume from. The finding is only a warning in these cases:
+The finding is an error if the process had read the watched values, or chose a revision to resume
+from. Either action shows that the process needs every event. The finding is only a warning in these
+cases:
 
 - The process did neither, so it may want only new events, like `tail -f`.
 - The process only counted the keys, or read only the first few.
 - On Kubernetes, the new watch had no resourceVersion, and missed only deletions.
 
 A process that rebuilds its state, for example by dropping a cache, does not need the missed events.
-If the check cannot tell from the process's reads whether that happened, it reports a warning. The
-check misses the bug if the process rereads only part of the range.
+If the check cannot tell from the process's reads whether it rebuilt its state, it reports a
+warning. The check misses the bug if the process rereads only part of the range.
 
-Resume from the last event's revision plus one, and not from "now" or from the revision in the
-header of `created`. If that revision is compacted, list the keys again. In Kubernetes, resume from
-the last resourceVersion itself.
+Resume from the last event's revision plus one. If that revision is compacted, list the keys again.
+Do not resume from "now", or from the header revision of the response that confirms a new watch
+(`created=true`). In Kubernetes, resume from the last resourceVersion itself.
 """
 
 from __future__ import annotations

@@ -1,5 +1,5 @@
-"""A process wrote a key that a lock or election guards, after losing its lease on that lock or
-election. The severity depends on the write:
+"""A process lost a lock or an election's leadership because its lease expired. It then wrote a key
+that the lock or election guards. The severity depends on the write:
 
 - Error: another process had taken the lock, and the writer sent the write more than 2 s after it
   could have noticed the loss.
@@ -12,9 +12,9 @@ writers held the lock, or had held it until the lease expired. Keys whose names 
 numbers count as one key. The lock's own key is guarded too. The check accepts a write in a Txn that
 compares the lock key, or that compares the value or revision of any key.
 
-No process can know that it still holds a lock when its write arrives. Send the write, and the
-deletion that releases the lock, in a Txn that compares the create revision of the lock's key. With
-our client, use `lock.put` or `lock.txn`.
+No process can know that it still holds a lock when its write arrives. Send each write in a Txn that
+compares the create revision of the lock's key. Do the same when you delete that key to release the
+lock. With kvstore's client, use `lock.put` or `lock.txn`.
 """
 
 from __future__ import annotations
