@@ -155,8 +155,8 @@ def add(group: argparse._ActionsContainer) -> None:
         "--timeout",
         type=quantities.seconds,
         metavar="SECONDS",
-        help="time limit for each of these: --setup, --ready, --check, the program's first call,"
-        " and its remaining work once the faults end (default: 30)",
+        help="time limit for --setup, --ready and --check. The program also has this long to make"
+        " its first call, and to finish after the faults end (default: 30)",
     )
     group.add_argument(
         "--shrink",

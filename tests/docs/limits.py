@@ -188,7 +188,7 @@ _HTTP2: list[Row] = [
      f"{size(connection.READS_WAIT_BYTES)}, {_IF_SEVERAL}", "", "New read requests wait"),
     ("Unread unary responses per connection (hard limit)",
      f"{size(connection.WAITING_BYTES)}, {_IF_SEVERAL}", "", "All new calls wait"),
-    ("Calls waiting on a connection that is at that hard limit", protocols.WAITING_REQUESTS, "",
+    ("Calls held back by unread responses, per connection", protocols.WAITING_REQUESTS, "",
      "GOAWAY"),
     ("Unread responses plus buffered stream requests, per port", size(listener.UNREAD_BYTES), "",
      "The connection with the most unread bytes is closed"),

@@ -41,7 +41,7 @@ GATES: Final[Mapping[str, Gate]] = {
 }
 
 INERT: Final[Mapping[str, str]] = {
-    "TxnModeWriteWithSharedBuffer": "transactions are planned before they write",
+    "TxnModeWriteWithSharedBuffer": "this server has no read buffer to share or copy",
     LEASE_CHECKPOINT_PERSIST: "checkpoints are always stored, as in a cluster of version 3.6",
     "SetMemberLocalAddr": "the system chooses the address of outgoing connections",
     "FastLeaseKeepAlive": "every renewal confirms leadership",

@@ -168,7 +168,7 @@ FLAGS: Final[tuple[Flag, ...]] = (
         _on("max-txn-ops", Kind.UINT, "128", "operations allowed in one txn"),
         _on("max-txn-keys", Kind.UINT, "10000000",
              "maximum number of keys that one txn's compares and ranges may cover; 0 means no"
-             " limit (not in etcd)"),
+             " limit (a kvstore flag)"),
         _on("max-request-bytes", Kind.UINT, "1572864",
              "maximum request size, up to 128 MiB; the gRPC message limit is 512 KiB higher"),
         _on("max-concurrent-streams", Kind.UINT32, "4294967295", "HTTP/2 streams per connection"),
@@ -208,18 +208,18 @@ FLAGS: Final[tuple[Flag, ...]] = (
              "client URLs announced to the cluster; required if --listen-client-urls is set"),
         _on("join", Kind.STRINGS, "",
              "client endpoints of a cluster to join. A member that already has data checks that"
-             " it belongs to that cluster (not in etcd)"),
+             " it belongs to that cluster (a kvstore flag)"),
         _on("join-replace", Kind.BOOL, "false",
              "replace a member that lost its data: before joining, remove the member with the"
-             " same name or URL (not in etcd)"),
+             " same name or URL (a kvstore flag)"),
         _on("join-user", Kind.STRING, "",
-             "login for --join, as NAME:PASSWORD; the user needs the root role (not in etcd)"),
+             "login for --join, as NAME:PASSWORD; the user needs the root role (a kvstore flag)"),
         _on("join-cacert", Kind.STRING, "",
-             "CA file for --join; defaults to --trusted-ca-file (not in etcd)"),
+             "CA file for --join; defaults to --trusted-ca-file (a kvstore flag)"),
         _on("join-cert", Kind.STRING, "",
-             "client certificate for --join; defaults to --cert-file (not in etcd)"),
+             "client certificate for --join; defaults to --cert-file (a kvstore flag)"),
         _on("join-key", Kind.STRING, "",
-             "private key for --join-cert; defaults to --key-file (not in etcd)"),
+             "private key for --join-cert; defaults to --key-file (a kvstore flag)"),
         _on("discovery-token", Kind.STRING, "",
              "v3 discovery token", key="discovery-config.token"),
         _on("discovery-endpoints", Kind.STRINGS, "",
@@ -260,7 +260,7 @@ FLAGS: Final[tuple[Flag, ...]] = (
              "how to interpret --auto-compaction-retention", choices=("periodic", "revision")),
         _on("auto-defrag", Kind.BOOL, "false",
              "defragment one member at a time when that frees enough space, and then clear the"
-             " NOSPACE alarm (not in etcd)"),
+             " NOSPACE alarm (a kvstore flag)"),
     ),
     *_group(
         "security",

@@ -144,7 +144,7 @@ def compact_watch(scene: Scene) -> Script:
 
 @_on_requests(needs=Need.WATCH, length=0)
 def silence_watch(scene: Scene) -> Script:
-    """Hold back the events of up to four resources in turn, so that one cache lags at a time."""
+    """Hold back one resource type's events, so its cache lags. Repeat for up to four types."""
     yield from lagging.silence_each(scene, _plane(scene))
 
 

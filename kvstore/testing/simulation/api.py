@@ -104,8 +104,8 @@ class Simulation:
         only asserts need not return anything. The seed fails at once if the check:
 
         - raises an exception;
-        - returns a false value, including an expression that evaluates to None, such as a missing
-          key's value;
+        - explicitly returns a false value, such as the None that `store.value` gives for a missing
+          key;
         - returns a list or tuple that contains False, such as ``(False, "why")``.
         """
         __tracebackhide__ = True
@@ -117,7 +117,7 @@ class Simulation:
         Otherwise, the test fails after its last seed. Calls with the same `name` count as one
         condition.
 
-        `condition` is a value, or a function that takes either `store` or no arguments. A function
+        `condition` is a value or a function. The function may take `store`, as in `always`. It
         is called now, after every revision and at the test's end.
         """
         __tracebackhide__ = True

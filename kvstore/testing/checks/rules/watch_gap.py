@@ -13,7 +13,8 @@ cases:
 
 A process that rebuilds its state, for example by dropping a cache, does not need the missed events.
 If the check cannot tell from the process's reads whether it rebuilt its state, it reports a
-warning. The check misses the bug if the process rereads only part of the range.
+warning. Rereading part of the range can pass as a rebuild, so the check may overlook an event that
+was lost in another part.
 
 Resume from the last event's revision plus one. If that revision is compacted, list the keys again.
 Do not resume from "now", or from the header revision of the response that confirms a new watch
