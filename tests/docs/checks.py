@@ -16,8 +16,8 @@ Each section gives the check's highest severity, the mistake that it reports, an
   `--patience` in chaos, or `patience_s` in `simulate`.
 - A *strict run* uses `--strict` or `strict=True`. Errors fail a strict run, but warnings do not.
 - The [*control run*](chaos.md#the-control-run) repeats a strict run without faults, for comparison.
-- Leased keys or watches are *similar* if they have the same parent prefix. If the control run has
-  none under that prefix, the checks compare those under all prefixes.
+- Leased keys or watches are *similar* if they have the same parent prefix. If the control run
+  never used that prefix, all leased keys or all watches count as similar.
 - A *copy* is one process of the program under test.
 
 {sections}

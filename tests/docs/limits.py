@@ -181,7 +181,7 @@ _HTTP2: list[Row] = [
      " ones", "", "The call waits; connections take turns"),
     ("Memory for uploads (hard limit)", size(upload_memory.UPLOAD_BYTES), "",
      "`REFUSED_STREAM`, which is safe to retry. Stalled uploads are refused first"),
-    ("Large requests queued for the Raft log", size(upload_memory.BACKLOG_BYTES), "", _WAITS),
+    ("Total of large uploads queued for the log", size(upload_memory.BACKLOG_BYTES), "", _WAITS),
     ("Time that an upload may stall", time(connection.UPLOAD_IDLE_S), "",
      errors.CONTEXT_DEADLINE_EXCEEDED),
     ("Unread unary responses per connection (soft limit)",

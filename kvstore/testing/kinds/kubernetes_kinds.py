@@ -186,7 +186,7 @@ partition = replace(cluster_kinds.partition, outlasts_leases=False)
 def _on_etcd_calls(on_calls: Kind, reach: Reach = Reach.MEMBERS) -> Kind:
     """Return the "etcd-" variant. It hits kube-apiserver, and so the program only indirectly."""
     name = on_calls.name
-    meaning = f"Inject {name} between kube-apiserver and the members."
+    meaning = f"Inject the {name} fault between kube-apiserver and etcd."
     return replace(on_calls, name=f"etcd-{name}", meaning=meaning, reach=reach, after="", closing=0)
 
 

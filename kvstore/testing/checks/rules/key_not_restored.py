@@ -5,8 +5,8 @@ after an error.
 
 Not every key must be restored: a process may have taken a lock for a single job. So the finding is
 an error only if the program now holds fewer similar keys than it holds permanently in the control
-run. The check ignores the keys of a process that has stepped down as leader. It also ignores a key
-that only serves as the parent directory of other leased keys, as in ZooKeeper.
+run. The check ignores the keys of a process that has stepped down as leader. It also ignores a
+ZooKeeper-style directory marker, such as `/services` above the leased key `/services/a`.
 
 When a renewal shows that the lease has ended, grant a new lease and write the key again. Retry both
 steps until they succeed. In kvstore's client, `register` does this for keys other than locks.

@@ -2,10 +2,10 @@
 The former leader has one Lease duration to stop writing. This grace period restarts after each
 fault that hits the former leader.
 
-The check ignores writes to Event objects, and writes by a copy that holds another Lease. Some
-writes need no Lease, so the check also ignores a write if a standby copy (one without the Lease)
-has already used the same verb on the same object. Names that differ only in numbers or IDs count as
-one object.
+The check ignores writes to Event objects, and writes by a copy that holds another Lease. A
+*standby* is a copy without the Lease. If a standby has already made the same write (same verb and
+object), the check assumes that this write needs no Lease. Names that differ only in numbers or IDs
+count as one object.
 
 If the former leader's write changed nothing, the finding is only a warning. The check also warns if
 a standby copy changes an object that the leader has changed.

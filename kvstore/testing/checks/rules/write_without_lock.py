@@ -7,10 +7,10 @@ that the lock or election guards. The severity depends on the write:
 - Error, regardless of timing: the process deleted the next holder's lock key. If the process read
   that key first, the deletion may be deliberate, and causes only a warning.
 
-The check infers from the run which keys a lock guards. A key counts as guarded if each of its
-writers held the lock, or had held it until the lease expired. Keys whose names differ only in
-numbers count as one key. The lock's own key is guarded too. The check accepts a write in a Txn that
-compares the lock key, or that compares the value or revision of any key.
+The check infers from the run which keys a lock guards. A key counts as guarded if every write to it
+came from the lock's holder, or from a former holder whose lease had expired. Keys whose names
+differ only in numbers count as one key. The lock's own key is guarded too. The check accepts a
+write in a Txn that compares the lock key, or that compares the value or revision of any key.
 
 No process can know that it still holds a lock when its write arrives. Send each write in a Txn that
 compares the create revision of the lock's key. Do the same when you delete that key to release the
