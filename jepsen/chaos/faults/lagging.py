@@ -29,6 +29,7 @@ COMMIT_S: Final = 0.3
 """How long to wait for a member to commit its applied entries to the backend."""
 INSTALL_S: Final = 0.03
 """Mean time from the first byte of a snapshot to the kill."""
+POLL_S: Final = 0.1
 FLOOD_S: Final = 60.0
 RECEIPT_S: Final = 10.0
 MAX_ENTRIES: Final = 20_000
@@ -83,7 +84,9 @@ class _Episode(LinkFault):
             if self.stopped():
                 break
         retention_s = RETENTION_TIMEOUTS * _setting(self.cluster, "election-timeout") / 1000
-        time.sleep(max(0.0, self._began + max(cut_off_s, retention_s) - time.monotonic()))
+        heal_at = self._began + max(cut_off_s, retention_s)
+        while time.monotonic() < heal_at and not self.stopped():
+            time.sleep(POLL_S)
         put.future(request, timeout=RECEIPT_S).exception()  # only a commit compacts the log
         time.sleep(COMMIT_S)
         assert self.cluster.links is not None
@@ -165,7 +168,7 @@ class DefragmentInSnapshot(_Episode):
         self.start_ended(self.victim)
 
 
-def _becomes_true(condition: Callable[[], bool], poll_s: float = 0.1) -> bool:
+def _becomes_true(condition: Callable[[], bool], poll_s: float = POLL_S) -> bool:
     with contextlib.suppress(NotInTime):
         return wait_until(condition, RECEIPT_S, "a snapshot arrives", poll_s)
     return False

@@ -3,13 +3,14 @@
 import asyncio
 import os
 import sys
+import threading
 from random import Random
 
 import pytest
 
 from jepsen.chaos import agreement
 from jepsen.chaos.client import Connection
-from jepsen.chaos.faults import FAULTS, Done, Fault, leaders
+from jepsen.chaos.faults import FAULTS, Done, Fault, lagging, leaders
 from jepsen.chaos.faults.processes import Pause
 from jepsen.chaos.load import Load
 from jepsen.chaos.nemesis import start_cluster
@@ -133,6 +134,19 @@ def test_failing_requests_are_a_finding_only_while_reads_show_a_steady_leader(
         cluster.fail("too-many-requests", method=method)
         asyncio.run(compare())
     assert comparisons.verdict.validity is validity
+
+
+def test_an_interrupted_run_does_not_wait_for_a_follower_to_fall_behind(tmp_path, monkeypatch):
+    monkeypatch.setattr(lagging, "RETENTION_TIMEOUTS", 3600)
+    with Cluster(3, tmp_path, flags=QUICK) as cluster:
+        cluster.start()
+        fault = lagging.KillInSnapshot(cluster, Random(1))
+        fault.stopped = lambda: True
+        waiting = threading.Thread(target=fault.leave_behind, args=[fault.begin()], daemon=True)
+        waiting.start()
+        waiting.join(DEADLINE_S)
+        assert not waiting.is_alive()
+        cluster.wait_ready()
 
 
 def test_a_majority_that_does_not_serve_without_its_leader_is_a_finding(tmp_path, monkeypatch):
