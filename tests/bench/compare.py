@@ -5,7 +5,7 @@ operator in `operator` with ``go mod tidy && go build``, and name the program in
 KVSTORE_TEST_OPERATOR. kopf needs ``make tools``. The control plane has no controller manager,
 which would only take CPU time, or compete with the one under test.
 
-The comparison was tuned on these programs, so this is no independent measure.
+The comparison was tuned on these programs, so this is not an independent measure.
 """
 
 from __future__ import annotations

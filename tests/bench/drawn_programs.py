@@ -1,6 +1,6 @@
 """Counts the errors that the checks report in drawn correct programs. Each is a false one.
 
-The checks were tuned on other draws of the same styles, so this is no independent measure.
+The checks were tuned on other draws of the same styles, so this is not an independent measure.
 """
 
 import argparse

@@ -80,6 +80,7 @@ def test_the_help_of_each_fault_is_its_docstring(name: str) -> None:
     shown = "".join(fault(name, "--help").split())
     assert "".join(CATALOGUE[name].__doc__.partition("\n")[0].split()) in shown
     assert "FromPython" not in shown
+    assert "Raises" not in shown
     assert f"\n  {name} " in fault("list")
 
 
