@@ -7,6 +7,8 @@ event loop.
 
 from __future__ import annotations
 
+import base64
+import re
 from typing import Final, TypeVar
 
 import bcrypt
@@ -22,6 +24,8 @@ MAX_PASSWORD_BYTES: Final = 72
 """Longest password. bcrypt would ignore any further bytes."""
 
 _HASH_BYTES: Final = 60
+_HASH: Final = re.compile(rb"\$2[abxy]\$\d\d\$[./A-Za-z0-9]{53}")
+_BASE64: Final = re.compile(r"[A-Za-z0-9+/]*={0,2}")
 _NO_HASH: Final = "$2b$%02d$" + "." * 53
 """A dummy hash to check for unknown users. No known password matches it."""
 
@@ -44,15 +48,29 @@ def hash_password(password: str, cost: int = DEFAULT_COST) -> str:
 def without_password(request: Request, cost: int = DEFAULT_COST) -> Request:
     """Return the request for the log: it has the hash instead of the password (AUT-06).
 
+    As in etcd, a new user may have an empty password, but a change never sets one. It takes the
+    client's own hash instead, and without that it leaves no password that logs in.
+
     Raises EtcdError: PASSWORD_TOO_LONG.
     """
     entry = type(request)()
     entry.CopyFrom(request)
     entry.ClearField("password")
-    entry.ClearField("hashedPassword")  # never trust a hash from the client
-    if not (isinstance(request, AuthUserAddRequest) and request.options.no_password):
+    if isinstance(request, AuthUserAddRequest) and request.options.no_password:
+        entry.hashedPassword = ""
+    elif isinstance(request, AuthUserAddRequest) or request.password:
         entry.hashedPassword = hash_password(request.password, cost)
+    else:
+        # etcd ignores what follows a hash, such as the newline from `htpasswd | base64`.
+        match = _HASH.match(decode_hash(request.hashedPassword) or b"")
+        entry.hashedPassword = match[0].decode() if match else ""
     return entry
+
+
+def decode_hash(text: str) -> bytes | None:
+    """Decode a client's `hashedPassword`. Return None unless it is base64 as Go reads it."""
+    text = text.replace("\r", "").replace("\n", "")
+    return base64.b64decode(text) if len(text) % 4 == 0 and _BASE64.fullmatch(text) else None
 
 
 def is_correct(password: str, hashed: bytes, cost: int = DEFAULT_COST) -> bool:

@@ -226,6 +226,10 @@ class AuthStore:
         """Return the user's roles, ascending. Raises EtcdError: USER_NOT_FOUND."""
         return self._user(name).roles
 
+    def takes_password(self, name: str) -> bool:
+        """Return whether a user may have a password. Raises EtcdError: USER_NOT_FOUND."""
+        return not self._user(name).no_password
+
     def user_list(self) -> list[str]:
         return sorted(self._users)
 

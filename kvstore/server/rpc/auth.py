@@ -17,6 +17,7 @@ from typing import Any, Final, TypeVar
 from kvstore.api.errors import (
     AUTH_FAILED,
     AUTH_OLD_REVISION,
+    NO_PASSWORD_USER,
     REQUEST_TOO_MANY_REQUESTS,
     EtcdError,
 )
@@ -96,6 +97,10 @@ class AuthService:
         self, call: Call, request: rpc_pb2.AuthUserChangePasswordRequest
     ) -> bytes:
         """Change a password, which revokes the user's tokens (AUT-14)."""
+        if not request.password and passwords.decode_hash(request.hashedPassword) is None:
+            await self._core.confirm(call, request)
+            if self._users.store.takes_password(request.name):
+                raise EtcdError(NO_PASSWORD_USER)  # etcd's error for a hash that is not base64
         return await self._with_password(call, request)
 
     async def _with_password(self, call: Call, request: Any) -> bytes:

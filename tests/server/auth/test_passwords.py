@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import base64
 from typing import Any
 
 import bcrypt
@@ -12,6 +13,7 @@ from kvstore.pb.auth_pb2 import UserAddOptions
 from kvstore.pb.rpc_pb2 import AuthUserAddRequest, AuthUserChangePasswordRequest
 from kvstore.server.auth.passwords import (
     MIN_COST,
+    decode_hash,
     hash_password,
     is_correct,
     usable_cost,
@@ -49,6 +51,31 @@ def test_the_log_gets_the_hash_only(kind: Any) -> None:
     assert b"secret" not in entry.SerializeToString()
     assert is_correct("secret", entry.hashedPassword.encode())
     assert (entry.name, request.password) == ("ann", "secret")
+
+
+def hash_after_change(**fields):
+    request = AuthUserChangePasswordRequest(name="ann", **fields)
+    return without_password(request, MIN_COST).hashedPassword.encode()
+
+
+@pytest.mark.parametrize("hashed", [b"", b"secret", b"\xff" * 60, b"$2b$04$short"])
+def test_a_change_without_a_password_or_a_valid_hash_lets_nobody_log_in(hashed):
+    assert hash_after_change(hashedPassword=base64.b64encode(hashed)) == b""
+
+
+@pytest.mark.parametrize("encode", [base64.b64encode, base64.encodebytes])
+@pytest.mark.parametrize("form", ["$2a{}", "$2b{}", "$2y{}\n"])
+def test_a_change_without_a_password_takes_the_clients_hash(encode, form):
+    hashed = form.format(hash_password("secret", MIN_COST)[3:])
+    stored = hash_after_change(hashedPassword=encode(hashed.encode()))
+    assert is_correct("secret", stored) and not is_correct("", stored)
+
+
+@pytest.mark.parametrize(
+    "text", ["YQ", "YQ=", "Y===", "YWJj====", "YQ==YQ==", "$2b$", "YW j", "üüüü"]
+)
+def test_a_clients_hash_must_be_padded_base64(text):
+    assert decode_hash(text) is None
 
 
 def test_a_user_without_password_gets_no_hash() -> None:
