@@ -7,6 +7,7 @@ from typing import Any
 from kvstore.api.rpcs import find_rpc
 from kvstore.pb import rpc_pb2
 from kvstore.server.apply.users import encode_login, encode_operation
+from kvstore.server.auth.tokens import Identity
 from kvstore.server.formats import USERS_LEVEL
 from kvstore.server.node.proposals import Result
 from kvstore.server.node.request import Kind
@@ -31,7 +32,11 @@ def carry_out(scenario: Scenario, body: bytes) -> Result:
 
 
 def log_in(scenario: Scenario, user: str) -> str:
-    revision = scenario.leader.member.applier.users.store.revision
+    """Do what `AuthService` does once the password is verified."""
+    users = scenario.leader.member.applier.users
+    revision = users.store.revision
     response = carry_out(scenario, encode_login(user, revision, "l" * 16))
     assert isinstance(response, bytes)
+    if users.store.tokens.signed:
+        return users.store.tokens.issue(Identity(user, revision), "", 0, users.token_time())
     return rpc_pb2.AuthenticateResponse.FromString(response).token

@@ -111,5 +111,7 @@ class Users:
         if revision != store.revision:
             raise EtcdError(AUTH_OLD_REVISION)  # the password may have changed since
         store.check_login(user)
+        if store.tokens.signed:
+            return b""  # signing depends on this member's key, so `AuthService` does it
         token = store.tokens.issue(Identity(user, revision), secret, index, self.token_time())
         return bytes(rpc_pb2.AuthenticateResponse(token=token).SerializeToString())

@@ -57,7 +57,7 @@ class JwtTokens:
 
     __slots__ = ("_method", "_signing_key", "_ttl_s", "_verified", "_verifying_key")
 
-    unix_time: ClassVar[bool] = True
+    signed: ClassVar[bool] = True
 
     def __init__(self, method: str, *, private: bytes, public: bytes, ttl_s: float = TTL_S) -> None:
         """Load the keys: the content of the files priv-key and pub-key, empty if not given.
@@ -81,9 +81,12 @@ class JwtTokens:
         else:
             self._signing_key, self._verifying_key = _load_pair(method, private, public)
             _check_curve(method, self._verifying_key)
+        algorithm = jwt.get_algorithm_by_name(method)
         try:
-            jwt.get_algorithm_by_name(method).prepare_key(self._verifying_key)
-        except jwt.InvalidKeyError as error:
+            algorithm.prepare_key(self._verifying_key)
+            if self._signing_key is not None:  # an RSA key may load, but be too short to sign
+                algorithm.sign(b"", algorithm.prepare_key(self._signing_key))
+        except (jwt.InvalidKeyError, ValueError, UnsupportedAlgorithm) as error:
             raise ValueError(f"the key does not fit sign-method {method}: {error}") from error
         self._verified: dict[str, tuple[Identity, float]] = {}
 

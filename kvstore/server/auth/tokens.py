@@ -46,10 +46,12 @@ class Tokens(Protocol):
     """Issues and recognises tokens.
 
     Attributes:
-        unix_time: whether `now` is Unix time in all methods. Otherwise it is monotonic seconds.
+        signed: whether a token proves itself. Only the member that was called then issues it, and
+            `now` is Unix time. Otherwise every member issues it when it applies the login, and
+            `now` is monotonic seconds.
     """
 
-    unix_time: ClassVar[bool]
+    signed: ClassVar[bool]
 
     def issue(self, identity: Identity, letters: str, index: int, now: float) -> str:
         """Return a token for a user whose password was right.
@@ -93,7 +95,7 @@ def is_from_unapplied_entry(token: str, applied: int) -> bool:
 class SimpleTokens:
     __slots__ = ("_limit", "_renewal_s", "_tokens", "_ttl_s")
 
-    unix_time: ClassVar[bool] = False
+    signed: ClassVar[bool] = False
 
     def __init__(self, ttl_s: float = TTL_S, limit: int = MAX_TOKENS) -> None:
         self._ttl_s = ttl_s

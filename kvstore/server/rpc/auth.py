@@ -24,7 +24,7 @@ from kvstore.api.errors import (
 from kvstore.pb import rpc_pb2
 from kvstore.server.apply.users import encode_login, encode_operation
 from kvstore.server.auth import passwords
-from kvstore.server.auth.tokens import pick_letters
+from kvstore.server.auth.tokens import Identity, pick_letters
 from kvstore.server.formats import USERS_LEVEL
 from kvstore.server.front.calls import Call
 from kvstore.server.node.request import Kind
@@ -124,10 +124,16 @@ class AuthService:
                 raise EtcdError(AUTH_FAILED)
             body = encode_login(request.name, revision, pick_letters(self._random))
             try:
-                return await core.propose(Kind.AUTH, body)
+                response = await core.propose(Kind.AUTH, body)
+                break
             except EtcdError as error:
                 if error.status is not AUTH_OLD_REVISION:
                     raise
+        if store.tokens.signed:
+            identity = Identity(request.name, revision)
+            token = store.tokens.issue(identity, "", 0, self._users.token_time())
+            response += rpc_pb2.AuthenticateResponse(token=token).SerializeToString()
+        return response
 
     async def auth_status(self, call: Call, request: rpc_pb2.AuthStatusRequest) -> bytes:
         await self._core.confirm(call, request)

@@ -243,6 +243,16 @@ def test_a_key_of_the_wrong_size_is_found_at_the_start(folder: Path) -> None:
         opened("jwt,sign-method=ES512,priv-key=ec")
 
 
+@pytest.mark.filterwarnings("ignore:The RSA key is 1024 bits")
+def test_a_short_key_is_refused_at_the_start_exactly_if_it_cannot_sign():
+    private, _ = pem(rsa.generate_private_key(65537, 1024))
+    with pytest.raises(ValueError, match="does not fit sign-method PS512"):
+        JwtTokens("PS512", private=private, public=b"")
+    for method in ("RS256", "RS384", "RS512", "PS256", "PS384"):
+        tokens = JwtTokens(method, private=private, public=b"")
+        assert tokens.identify(tokens.issue(ANN, "", 0, NOW), 9, NOW) == ANN
+
+
 def test_a_method_takes_only_keys_of_its_own_type_and_curve():
     for method, kind in product(METHODS, ("RS", "Ed", "ES256", "ES384", "ES512")):
         private, public = KEYS[kind]
@@ -302,7 +312,7 @@ def test_tokens_last_five_minutes_by_default_and_only_signed_ones_need_unix_time
         used, unused = (tokens.issue(ANN, "a", index, 0.0) for index in (1, 2))
         assert tokens.identify(used, 5, ttl_s - 0.1) == ANN
         assert refuses(tokens, unused, ttl_s)
-        assert tokens.unix_time == (flag != "simple")
+        assert tokens.signed == (flag != "simple")
 
 
 def test_an_empty_flag_lets_nobody_log_in_and_warns_of_it():

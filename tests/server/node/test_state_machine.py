@@ -8,6 +8,7 @@ from kvstore.api.errors import LEASE_NOT_FOUND, MEMBER_NOT_FOUND, EtcdError
 from kvstore.pb import rpc_pb2 as pb
 from kvstore.server.apply.sessions import encode_begin
 from kvstore.server.apply.users import encode_login
+from kvstore.server.auth.jwt_tokens import JwtTokens
 from kvstore.server.formats import LEVEL
 from kvstore.server.members import changes
 from kvstore.server.members.cluster import MemberInfo
@@ -101,6 +102,13 @@ def test_a_token_ends_with_the_index_of_its_login(replica):
     (result,) = replica.ask((Kind.AUTH, encode_login(*replica.enable_auth(), "t" * 16)))
     token = pb.AuthenticateResponse.FromString(result).token
     assert token == f"{'t' * 16}.{replica.raft.last_index}"
+
+
+def test_applying_a_login_signs_nothing(replica, monkeypatch):
+    monkeypatch.setattr(JwtTokens, "issue", lambda *_: pytest.fail("signed while applying"))
+    replica.applier.users.store.tokens = JwtTokens("HS256", private=b"s" * 64, public=b"")
+    (result,) = replica.ask((Kind.AUTH, encode_login(*replica.enable_auth(), "t" * 16)))
+    assert pb.AuthenticateResponse.FromString(result).token == ""
 
 
 def test_entries_about_a_member_change_its_record(replica):
