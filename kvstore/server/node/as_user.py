@@ -23,11 +23,9 @@ from kvstore.server.apply.simple import parse_simple
 from kvstore.server.apply.users import Users, path_of
 from kvstore.server.auth.tokens import Identity
 from kvstore.server.mvcc.keyvalue import plain_put
-from kvstore.server.node.request import HEADER, HEADER_SIZE, Kind
+from kvstore.server.node.request import HEADER, HEADER_SIZE, USER, Kind
 
-_USER: Final = struct.Struct(">QH")
-
-_NAME_AT: Final = HEADER_SIZE + _USER.size
+_NAME_AT: Final = HEADER_SIZE + USER.size
 
 UNCHECKED: Final = (1 << 64) - 1
 """The auth revision of a request that arrived while authentication was off. Such a request is
@@ -63,7 +61,7 @@ def encode_as(identity: Identity, kind: int, body: bytes) -> bytes:
 @lru_cache(1024)
 def _encode_prefix(identity: Identity, kind: int) -> bytes:
     name = identity.user.encode()
-    return _USER.pack(identity.revision, len(name)) + name + bytes((kind,))
+    return USER.pack(identity.revision, len(name)) + name + bytes((kind,))
 
 
 def find_request(data: bytes, revision: int) -> int:
@@ -71,7 +69,7 @@ def find_request(data: bytes, revision: int) -> int:
     kind is the byte before. Returns 0 for other entries, and for empty or non-ASCII user names."""
     if data[0] != Kind.AS_USER or len(data) < _NAME_AT:
         return 0
-    entry_revision, size = _USER.unpack_from(data, HEADER_SIZE)
+    entry_revision, size = USER.unpack_from(data, HEADER_SIZE)
     start = _NAME_AT + size + 1
     if entry_revision != revision or not size or start > len(data):
         return 0
@@ -90,8 +88,8 @@ def decode_as(data: bytes) -> tuple[Identity, bytes]:
         EtcdError: UNREADABLE_ENTRY.
     """
     try:
-        revision, size = _USER.unpack_from(data, HEADER_SIZE)
-        start = HEADER_SIZE + _USER.size
+        revision, size = USER.unpack_from(data, HEADER_SIZE)
+        start = HEADER_SIZE + USER.size
         at = start + size
         name, kind = data[start:at].decode(), data[at]
     except (struct.error, UnicodeDecodeError, IndexError):

@@ -10,8 +10,8 @@ from __future__ import annotations
 from collections.abc import Sequence
 
 from kvstore.api.errors import Code, EtcdError, Status
-from kvstore.server.formats import FIRST_LEVEL, LEVEL
-from kvstore.server.node.request import LEVEL_AT, NEEDS, level_of
+from kvstore.server.formats import LEVEL
+from kvstore.server.node.request import LEVEL_AT, level_needed, level_of
 from raft import CONF_CHANGE, NORMAL, Entry, decode_conf_change
 
 
@@ -25,9 +25,9 @@ class EntryTooNew(Exception):
         )
 
 
-def check_proposal(kind: int, level: int) -> None:
-    """Raise EtcdError if a kind of request needs more than the cluster level."""
-    needs = NEEDS.get(kind, FIRST_LEVEL)
+def check_proposal(kind: int, body: bytes, level: int) -> None:
+    """Raise EtcdError if a request needs more than the cluster level."""
+    needs = level_needed(kind, body)
     if needs > level:
         text = (
             f"etcdserver: not capable: this request needs cluster level {needs}, and the cluster is"

@@ -30,6 +30,9 @@ HEADER_SIZE: Final = HEADER.size
 LEVEL_AT: Final = 1
 """Position of the level in the header. It stays there in all versions of the format."""
 
+USER: Final = struct.Struct(">QH")
+"""The start of an AS_USER body: the auth revision and the length of the name (`node.as_user`)."""
+
 MAX_REQUEST_BYTES: Final = 128 * 1024 * 1024
 """Upper bound on ``--max-request-bytes``. Every member accepts entries up to this size from its
 peers, whatever its own limit, because an entry accepted by one member must reach all."""
@@ -79,11 +82,27 @@ NEEDS: Final[dict[int, int]] = {
 how a request is applied needs a new kind."""
 
 
+_AS_USER: Final = int(Kind.AS_USER)
+
+
+def level_needed(kind: int, body: bytes) -> int:
+    """Return the cluster level that a request needs, including any request that it wraps."""
+    level = NEEDS.get(kind, FIRST_LEVEL)
+    if kind == _AS_USER:
+        try:
+            wrapped = body[USER.size + USER.unpack_from(body)[1]]
+        except (struct.error, IndexError):
+            return level  # members of every level refuse it as unreadable
+        if wrapped in NEEDS:
+            return max(level, NEEDS[wrapped])
+    return level
+
+
 def encode(
     kind: int, body: bytes, session: int = NO_SESSION, number: int = 0, level: int | None = None
 ) -> bytes:
-    """Return the data of a log entry. `level` defaults to the level that its kind needs."""
-    needs = NEEDS.get(kind, FIRST_LEVEL) if level is None else level
+    """Return the data of a log entry. `level` defaults to `level_needed`."""
+    needs = level_needed(kind, body) if level is None else level
     return HEADER.pack(kind, needs, session, number) + body
 
 

@@ -8,8 +8,10 @@ import pytest
 
 from kvstore.api.errors import Code, EtcdError
 from kvstore.pb import rpc_pb2
-from kvstore.server.formats import LEVEL
+from kvstore.server.auth.tokens import Identity
+from kvstore.server.formats import LEVEL, USERS_LEVEL
 from kvstore.server.node import request
+from kvstore.server.node.as_user import AUTHORIZED_KINDS, encode_as
 from kvstore.server.node.level import EntryTooNew, check_entries, check_proposal
 from kvstore.server.node.member import Limits
 from kvstore.server.node.request import Kind, encode
@@ -45,8 +47,23 @@ def test_a_request_that_the_level_does_not_allow_never_reaches_the_log(
         with pytest.raises(EtcdError, match=f"needs cluster level {LEVEL + 1}") as refused:
             propose(kind, PUT, lambda _: None)
         assert refused.value.code is Code.FAILED_PRECONDITION
+    single.member.propose_as_leader(Kind.PUT, PUT)
     single.run()
     assert single.member.raft.last_index == last
+
+
+@pytest.mark.parametrize("kind", AUTHORIZED_KINDS)
+@pytest.mark.parametrize("user", ["", "ann", "ü" * 200], ids=len)
+def test_a_wrapped_request_is_checked_and_stamped_by_its_inner_kind(
+    single, monkeypatch, kind, user
+):
+    body = encode_as(Identity(user, 7), kind, b"")
+    assert request.level_of(encode(Kind.AS_USER, body)) == USERS_LEVEL  # as all releases wrote it
+    monkeypatch.setitem(request.NEEDS, kind, LEVEL + 1)
+    with pytest.raises(EtcdError, match=f"needs cluster level {LEVEL + 1}"):
+        single.member.propose(Kind.AS_USER, body, lambda _: None)
+    with pytest.raises(EntryTooNew):
+        check_entries(1, [(1, NORMAL, encode(Kind.AS_USER, body))])
 
 
 def test_a_member_ends_before_it_applies_a_batch_that_needs_a_newer_version(
@@ -86,10 +103,10 @@ def test_a_request_may_be_proposed_from_the_level_of_its_entry_on():
     for kind, level in product(Kind, range(1, LEVEL + 1)):
         needs = request.level_of(encode(kind, b""))
         if needs <= level:
-            check_proposal(kind, level)
+            check_proposal(kind, b"", level)
         else:
             with pytest.raises(EtcdError, match=f"level {needs}, .* at {level} "):
-                check_proposal(kind, level)
+                check_proposal(kind, b"", level)
 
 
 def test_the_first_entry_that_is_too_new_is_named_whatever_surrounds_it():
