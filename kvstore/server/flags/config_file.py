@@ -6,11 +6,13 @@ as it was written.
 
 from __future__ import annotations
 
+import base64
+import re
 from collections import Counter
 from contextlib import suppress
 from decimal import Decimal
 from pathlib import Path
-from typing import Final
+from typing import Any, Final
 
 import yaml
 from yaml import MappingNode, Node, ScalarNode, SequenceNode
@@ -19,10 +21,11 @@ from yaml.constructor import SafeConstructor
 
 from kvstore.server.config.config import ConfigError, Report, fail
 from kvstore.server.flags.deprecated import DEPRECATED_BY_CONFIG_KEY
-from kvstore.server.flags.table import BY_CONFIG_KEY, BY_NAME, Flag, Kind
+from kvstore.server.flags.table import BY_CONFIG_KEY, BY_NAME, Flag, Kind, Status
 from kvstore.server.flags.values import Notice, Settings, Value, expected_form, parse_value
 from kvstore.text.go_syntax import MAX_INT64, MAX_UINT32, MAX_UINT64, parse_duration_ns
 from kvstore.text.spelling import nearest
+from kvstore.text.yaml_merges import is_merge, merged_pairs
 
 GO_FIELDS: Final = {
     "ClientTLSInfo.AllowedCN": "client-cert-allowed-cn",
@@ -50,6 +53,8 @@ _RANGES: Final = {
     Kind.UINT: (0, MAX_UINT64),
     Kind.UINT32: (0, MAX_UINT32),
 }
+_BINARY: Final = "tag:yaml.org,2002:binary"
+_STRING: Final = "tag:yaml.org,2002:str"
 _LOADED: Final = (
     "loaded server configuration, other configuration command line flags and environment "
     "variables will be ignored if provided"
@@ -63,10 +68,10 @@ def read_config_file(path: str, report: Report = fail) -> Settings:
     """
     settings = Settings(config_file=path, notices=[Notice("info", _LOADED, {"path": path})])
     try:
-        documents = [node for node in _parse(Path(path).read_bytes()) if not _is_null(node)]
-        if documents:
+        documents = _parse(Path(path).read_bytes())
+        if documents and not _is_null(documents[0]):
             _add_section(settings, "", documents[0], report)
-        if len(documents) > 1:
+        if not all(map(_is_null, documents[1:])):
             settings.warn(f"ignored all but the first YAML document in {path}")
     except OSError as error:
         unreadable = ConfigError(f"--config-file: open {path}: {error.strerror}")
@@ -78,15 +83,47 @@ def read_config_file(path: str, report: Report = fail) -> Settings:
     return settings
 
 
+class _Composer(Composer):
+    """Treats anchors and tags as etcd's parser does."""
+
+    peek_event: Any
+
+    def compose_node(self, parent: Node | None, index: Node | int | None) -> Node:
+        event = self.peek_event()
+        is_alias = isinstance(event, yaml.AliasEvent)
+        if not is_alias:
+            self.anchors.pop(event.anchor, None)  # An anchor may be defined again.
+        node = super().compose_node(parent, index)
+        if not isinstance(node, ScalarNode):
+            return node
+        if is_alias:  # An alias of "<<" is an ordinary key.
+            return ScalarNode(_STRING, node.value, node.start_mark) if is_merge(node) else node
+        node.tag = event.tag or node.tag  # PyYAML would read the string "! null" as null.
+        if node.tag == _BINARY:
+            with suppress(ValueError):
+                node.tag, node.value = _STRING, _from_base64(node.value)
+        return node
+
+
+class _PythonLoader(_Composer, yaml.SafeLoader):
+    ESCAPE_REPLACEMENTS = yaml.SafeLoader.ESCAPE_REPLACEMENTS | {"'": "'"}  # type: ignore[misc]
+
+
+def _from_base64(text: str) -> str:
+    """Decode a ``!!binary`` scalar. Like Go, replace each byte that is not valid UTF-8."""
+    data = base64.b64decode(re.sub("[\r\n]", "", text), validate=True)
+    return re.sub("[\udc80-\udcff]", "\ufffd", data.decode(errors="surrogateescape"))
+
+
 def _parse(content: bytes) -> list[Node]:
     """Return the documents. Like etcd's parser, libyaml accepts tabs where PyYAML's does not."""
     try:
-        return list(yaml.compose_all(content, yaml.SafeLoader))
+        return list(yaml.compose_all(content, _PythonLoader))
     except yaml.YAMLError:
         if not yaml.__with_libyaml__:
             raise
 
-    class Loader(Composer, yaml.CSafeLoader):
+    class Loader(_Composer, yaml.CSafeLoader):
         """Builds the nodes in Python: in C, deep nesting overflows the stack."""
 
         def __init__(self, stream: bytes) -> None:
@@ -109,10 +146,16 @@ def _add_section(settings: Settings, section: str, node: Node, report: Report) -
     for key, count in Counter(_key(name).lower() for name, _ in node.value).items():
         if count > 1 and (prefix.lower() + key) in {*_KEYS, *_SECTIONS}:
             settings.warn(f'key "{prefix}{key}" occurs {count} times in {settings.config_file}')
-    SafeConstructor().flatten_mapping(node)  # resolves "<<"
-    entries = {prefix + _key(name): value for name, value in node.value}
+    entries = {}
+    for name, value in merged_pairs(node):
+        if is_merge(name):
+            raise ValueError(f'"<<" in line {name.start_mark.line + 1} can merge only mappings')
+        entries[prefix + _key(name)] = value
     # As in etcd, the last of equal keys wins, and lower case wins over other spellings.
     for key, value in sorted(entries.items()):
+        flag = _KEYS.get(key.lower())
+        if flag and flag.status is not Status.IGNORED and "." in key.removeprefix(prefix):
+            settings.warn(f'etcd would ignore key "{key}" in {settings.config_file}; nest it')
         if key.lower() not in _SECTIONS:
             _add_key(settings, key, value, report)
         elif not _is_null(value):
@@ -132,6 +175,8 @@ def _add_key(settings: Settings, key: str, node: Node, report: Report) -> None:
         return
     if _is_null(node) or (node.value == "" and flag.kind is not Kind.STRING):
         return
+    if node.tag == _BINARY:
+        settings.warn(f'read the invalid base64 of key "{key}" as text in {path}')
     try:
         settings.values[flag.name] = _value(flag, node)
         settings.sources[flag.name] = f'"{key}" in {path}'
@@ -198,15 +243,17 @@ def _number(flag: Flag, text: str) -> int:
         expected = "a duration such as 5s, or an integer number of nanoseconds"
         with suppress(ValueError):
             return parse_duration_ns(text)
-    number = Decimal("NaN")
+    number, is_float = Decimal("NaN"), False
     try:
-        number = Decimal(SafeConstructor().construct_yaml_int(ScalarNode("", text)))
+        number = Decimal(SafeConstructor().construct_yaml_int(ScalarNode("", text.lower())))
     except (ValueError, IndexError):
         with suppress(ArithmeticError):
-            number = Decimal(text)
+            number, is_float = Decimal(text), True
     if not number.is_finite() or number != number.to_integral_value():
         raise ValueError(f"must be {expected}")
     low, high = _RANGES[kind]
     if not low <= number <= high:
         raise ValueError(f"must be {expected}, {low} to {high}")
+    if is_float:  # etcd rounds it to 53 bits.
+        return max(low, min(int(Decimal(str(float(number)))), high))
     return int(number)

@@ -17,8 +17,9 @@ from typing import Any, Final
 
 import yaml
 
+from kvstore.text.yaml_merges import UNTAGGED, merged_pairs
+
 _LOADER: Final = getattr(yaml, "CBaseLoader", yaml.BaseLoader)
-_UNTAGGED: Final = "?"
 _SEPARATOR: Final = re.compile(r"^(?=---\s)", re.MULTILINE)
 _VERSION_DIRECTIVE: Final = re.compile(r"^%YAML .*(?=\n---\s)", re.MULTILINE)
 _INNER_BOM: Final = re.compile(r"\A(---.*\n)\ufeff")
@@ -104,9 +105,9 @@ def _compose(event: Any, events: Iterator[Any], anchors: dict[str, yaml.Node]) -
             raise yaml.MarkedYAMLError(None, None, "found undefined alias", mark)
         return anchors[str(event.anchor)]
     node: yaml.Node
-    tag = event.tag or _UNTAGGED
+    tag = event.tag or UNTAGGED
     if isinstance(event, yaml.ScalarEvent):
-        is_plain = not event.style and tag == _UNTAGGED
+        is_plain = not event.style and tag == UNTAGGED
         keeps_style = is_plain and (not event.value or _MAY_HAVE_A_TYPE.fullmatch(event.value))
         style = None if keeps_style else '"'  # the only style that can spell any string
         node = yaml.ScalarNode(tag, event.value, mark, style=style)
@@ -127,7 +128,7 @@ def _compose(event: Any, events: Iterator[Any], anchors: dict[str, yaml.Node]) -
 class _Dumper(yaml.BaseDumper):
     def resolve(self, kind: Any, value: Any, implicit: Any) -> str:
         """Write exactly the tags that the file had."""
-        return _UNTAGGED
+        return UNTAGGED
 
     def emit(self, event: Any) -> None:
         if isinstance(event, yaml.ScalarEvent) and not event.value and not event.style:
@@ -146,15 +147,8 @@ def fields_of(node: yaml.Node | None) -> dict[str, yaml.Node]:
 
 
 def _pairs(node: yaml.Node | None) -> dict[str, tuple[yaml.Node, yaml.Node]]:
-    pairs: dict[str, tuple[yaml.Node, yaml.Node]] = {}
-    for key, value in node.value if isinstance(node, yaml.MappingNode) else ():
-        if key.value == "<<" and (not key.style or key.tag.endswith(":merge")):
-            # In kubectl, a merge also replaces the keys before it.
-            for merged in reversed(items_of(value) or [value]):
-                pairs |= _pairs(merged)
-        else:
-            pairs[text_of(key)] = key, value
-    return pairs
+    pairs = merged_pairs(node) if isinstance(node, yaml.MappingNode) else []
+    return {text_of(key): (key, value) for key, value in pairs}
 
 
 def with_fields(mapping: yaml.Node, changes: dict[str, yaml.Node | None]) -> yaml.Node:

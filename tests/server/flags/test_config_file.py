@@ -123,6 +123,10 @@ def test_the_sample_shape_of_etcd_with_defaults_is_accepted(path: Path) -> None:
         ("snapshot-count: 010", "--snapshot-count=8"),
         ("snapshot-count: 0o10", "--snapshot-count=8"),
         ("snapshot-count: 0x1_0", "--snapshot-count=16"),
+        ("snapshot-count: 0X1F", "--snapshot-count=31"),
+        ("snapshot-count: +0B11", "--snapshot-count=3"),
+        ("snapshot-count: 9007199254740993", "--snapshot-count=9007199254740993"),
+        ("snapshot-count: 9007199254740993.0", "--snapshot-count=9007199254740992"),
         ("corrupt-check-time: 5m", "--corrupt-check-time=5m"),
         ("corrupt-check-time: 5e9", "--corrupt-check-time=5s"),
         ("auto-compaction-retention: 1", "--auto-compaction-retention=1h"),
@@ -149,6 +153,63 @@ def test_the_sample_shape_of_etcd_with_defaults_is_accepted(path: Path) -> None:
 )
 def test_a_key_means_its_flag_however_it_is_written(path: Path, text: str, flag: str) -> None:
     assert load(path, text) == build_config(read_settings(parse_command_line([flag]), {}))
+
+
+@pytest.mark.parametrize(
+    ("text", "name"),
+    [
+        ("name: b\n<<: {name: a}", "a"),
+        ("<<: {name: b}\nname: a", "a"),
+        ("name: c\n<<: [{}, {name: a}, {name: b}]", "a"),
+        ("<<: {name: b, <<: {name: a}}", "a"),
+        ("<<: &m {name: a}\nname: b\n<<: *m", "a"),
+        ("name: b\n! <<: {name: a}\n<<: []", "a"),
+        ("name: a\n'<<': {name: b}\n!!merge x: {name: c}", "a"),
+        ("name: a\nx: &m <<\n*m : {name: b}", "a"),
+        ("x: [&n b, &n a]\nname: *n", "a"),
+        ("name: ! null", "null"),
+        ("name: !!binary |\n  w6\n  k=\n", "é"),
+        ("name:\t!!binary YeKC", "a\ufffd\ufffd"),
+        ("!!binary bmFtZQ==: a", "a"),
+        (r"""name: "a\'b\\'c" """, r"a'b\'c"),
+    ],
+)
+def test_merges_anchors_and_tags_mean_what_they_do_in_etcd(
+    path: Path, text: str, name: str
+) -> None:
+    assert settings_of(path, text).values == {"name": name}
+
+
+def test_a_merge_replaces_earlier_keys_in_a_section_too(path: Path) -> None:
+    text = "peer-transport-security: {auto-tls: false, <<: {auto-tls: true}}"
+    assert load(path, text).peer_tls.auto
+
+
+def test_a_mapping_may_merge_itself(path: Path) -> None:
+    assert load(path, "&m {name: a, <<: *m}").name == "a"
+
+
+@pytest.mark.parametrize("value", ["a", "~", "[{}, a]", "[[{}]]"])
+def test_a_merge_of_anything_but_mappings_is_refused(path: Path, value: str) -> None:
+    with pytest.raises(ConfigError, match='"<<" in line 2 can merge only mappings'):
+        load(path, f"name: a\n<<: {value}")
+
+
+@pytest.mark.parametrize(
+    ("text", "values", "warning"),
+    [
+        ("---\n---\nname: a", {}, "ignored all but the first YAML document"),
+        ("name: !!binary YQ", {"name": "YQ"}, 'read the invalid base64 of key "name" as text'),
+        ("peer-transport-security.auto-tls: on", {"peer-auto-tls": True}, "etcd would ignore key"),
+    ],
+)
+def test_what_etcd_does_not_read_gets_a_warning(
+    path: Path, text: str, values: dict[str, object], warning: str
+) -> None:
+    settings = settings_of(path, text)
+    assert settings.values == values
+    (found,) = warnings(settings)
+    assert found.startswith(warning)
 
 
 @pytest.mark.parametrize("token", ["2024-01-01", "2024-13-45", "007", "1.10", "no", "12:30", "="])
