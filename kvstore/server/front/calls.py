@@ -42,6 +42,10 @@ _TICKS_PER_S: Final = 100
 """Resolution of the timers for deadlines."""
 TIMER_DELAY_S: Final = 0.05
 """Age at which a call gets a timer for its deadline, seconds. Most have ended by then."""
+GIVE_UP_MARGIN_S: Final = 1.0
+"""A client that leaves this near its deadline, in the last tenth of its timeout, has timed out."""
+_ENDLESS_METHODS: Final = ("Watch", "Observe")
+"""Streams that last until the client leaves, so leaving at a deadline is not a failure."""
 
 _TIMEOUT_UNITS: Final = dict(zip(b"HMSmun", (3600.0, 60.0, 1.0, 1e-3, 1e-6, 1e-9), strict=True))
 _MAX_TIMEOUT_LENGTH: Final = 9
@@ -382,7 +386,7 @@ class Call:
         self.over = True
         if self.deadline is not None:
             self._plan.router.deadlines.discard(self)
-        self._plan.method.handled[Code.CANCELLED] += 1
+        self._plan.method.handled[self._code_for_leaving()] += 1
         self._leave_queue()
         if hasattr(self, "_work"):
             self._work.cancel()
@@ -395,10 +399,23 @@ class Call:
         method = self._plan.method
         if self.deadline is not None:
             self._plan.router.deadlines.discard(self)
-        method.handled[status.code] += 1
+        method.handled[self._code_for_leaving() if status is CANCELED else status.code] += 1
         if method.timing is not None:
             timing = method.timing.ok if status is OK else method.timing.failed
             timing.observe(perf_counter() - self._began)
+
+    def _code_for_leaving(self) -> Code:
+        """Return the code under which to count a call whose client has gone.
+
+        A client that times out resets its stream just like one that cancels. Its timer started
+        first, so the reset usually arrives before the deadline here. Alerts ignore cancellations.
+        """
+        if self.deadline is None or self._plan.method.name in _ENDLESS_METHODS:
+            return Code.CANCELLED
+        left_s = self.deadline - self._plan.router.deadlines.after(0)
+        timeout_s = perf_counter() - self._began + left_s
+        timed_out = left_s <= min(timeout_s / 10, GIVE_UP_MARGIN_S)
+        return Code.DEADLINE_EXCEEDED if timed_out else Code.CANCELLED
 
     def _leave_queue(self) -> None:
         if (on_cancel := getattr(self, "on_cancel", None)) is not None:
