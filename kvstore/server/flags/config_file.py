@@ -68,10 +68,11 @@ def read_config_file(path: str, report: Report = fail) -> Settings:
     """
     settings = Settings(config_file=path, notices=[Notice("info", _LOADED, {"path": path})])
     try:
-        documents = _parse(Path(path).read_bytes())
-        if documents and not _is_null(documents[0]):
+        # etcd reads even an empty first document, and then starts without its data and its TLS.
+        documents = [node for node in _parse(Path(path).read_bytes()) if not _is_null(node)]
+        if documents:
             _add_section(settings, "", documents[0], report)
-        if not all(map(_is_null, documents[1:])):
+        if len(documents) > 1:
             settings.warn(f"ignored all but the first YAML document in {path}")
     except OSError as error:
         unreadable = ConfigError(f"--config-file: open {path}: {error.strerror}")

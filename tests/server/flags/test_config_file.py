@@ -198,7 +198,7 @@ def test_a_merge_of_anything_but_mappings_is_refused(path: Path, value: str) -> 
 @pytest.mark.parametrize(
     ("text", "values", "warning"),
     [
-        ("---\n---\nname: a", {}, "ignored all but the first YAML document"),
+        ("---\n---\nname: a\n---\nname: b", {"name": "a"}, "ignored all but the first YAML"),
         ("name: !!binary YQ", {"name": "YQ"}, 'read the invalid base64 of key "name" as text'),
         ("peer-transport-security.auto-tls: on", {"peer-auto-tls": True}, "etcd would ignore key"),
     ],
