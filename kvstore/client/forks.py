@@ -29,8 +29,6 @@ ENDING_S: Final = 1.0
 BRIEF_S: Final = 0.02
 """Replaces `DRAIN_S` or `ENDING_S` where waiting is unlikely to help."""
 POLL_S: Final = 0.001
-_RESTARTS: Final = tuple(map(int, grpc.__version__.split(".")[:2])) >= (1, 56)
-"""Whether grpcio can safely shut down and restart. Older ones can crash, so are kept running."""
 _ASYNC: Final = "was using AsyncClient or grpc.aio: fork before its first call or after closing it"
 _BUSY: Final = "had a gRPC call or stream under way: fork before it starts or after it ends"
 _DISABLED: Final = "had a gRPC channel open with GRPC_ENABLE_FORK_SUPPORT off: unset that variable"
@@ -103,9 +101,7 @@ class Forks:
                 f" {self._parents_obstacle}, or use multiprocessing's start method 'spawn'"
             )
         if not self._spare:
-            # Under gevent, a channel kept across a fork hangs the child at exit, so use a server.
-            use_server = not _RESTARTS and green.under_gevent()
-            self._spare.append(grpc.server(None) if use_server else grpc.insecure_channel("unix:-"))
+            self._spare.append(grpc.insecure_channel("unix:-"))
             _register_after_grpcio()
 
     def before(self) -> None:
@@ -162,14 +158,13 @@ class Forks:
 
     def _shut_down_grpcio(self) -> None:
         """Wait for grpcio's threads to end: a child forked earlier inherits a locked mutex."""
-        while self._spare and _RESTARTS:
+        while self._spare:
             worker.call(lambda: self._spare.pop().close())
         worker.stop()  # Python warns of a fork with threads
         green.wait_for_helper()
         if _pollers() and not self._used_elsewhere:
             gc.collect()  # grpc.aio's poller runs until the last of its objects is freed
-        stays_running = self._used_elsewhere or not _RESTARTS
-        deadline = time.monotonic() + (BRIEF_S if stays_running else ENDING_S)
+        deadline = time.monotonic() + (BRIEF_S if self._used_elsewhere else ENDING_S)
         while (running := bool(_pollers()) or _core_is_running()) and time.monotonic() < deadline:
             time.sleep(POLL_S)
         self._used_elsewhere = running
