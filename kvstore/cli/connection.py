@@ -17,12 +17,10 @@ import grpc
 from kvstore.cli.global_flags import FLAGS
 from kvstore.client import Client, InvalidSetting, OutcomeUnknown, Tls, never_sent, parse_endpoints
 from kvstore.client.channels import Options, uses_tls
-from kvstore.client.settings import Settings
+from kvstore.client.hints import proxy_advice, tls_advice
+from kvstore.client.settings import MAX_OPTION, Settings, keepalive_options, require_tls
 from kvstore.dashboard.monitor.silence import explain_silence
 
-MIN_KEEPALIVE_S: Final = 10
-"""Minimum ping interval, as in Go's gRPC. Servers close a connection that pings too often."""
-_MAX_OPTION: Final = 2**31 - 1
 _ALWAYS_VERIFIED: Final = "gRPC for Python always verifies a server; pass its CA as --cacert"
 
 
@@ -54,10 +52,7 @@ def settings_of(options: argparse.Namespace) -> Settings:
 def check_transport(options: argparse.Namespace, endpoints: str) -> None:
     """Raise InvalidSetting if a flag about TLS would not apply to these endpoints."""
     if not options.insecure_transport:
-        for plain in (each for each in parse_endpoints(endpoints) if each.secure is False):
-            raise InvalidSetting(
-                f"--insecure-transport=false demands TLS, but http://{plain.target} has none"
-            )
+        require_tls(endpoints, "--insecure-transport")
     skips = options.insecure_skip_tls_verify and "insecure_skip_tls_verify" in options.given
     if skips and _has_tls(options, endpoints):
         raise InvalidSetting(f"--insecure-skip-tls-verify is refused: {_ALWAYS_VERIFIED}")
@@ -84,15 +79,12 @@ def _login(options: argparse.Namespace) -> tuple[str, str]:
 
 
 def _channel_options(options: argparse.Namespace) -> Options:
-    pings = options.keepalive_time > 0
-    period_ms = max(options.keepalive_time, MIN_KEEPALIVE_S) * 1000 if pings else _MAX_OPTION
-    values = {
-        "grpc.keepalive_time_ms": period_ms,
-        "grpc.keepalive_timeout_ms": options.keepalive_timeout * 1000,
+    sizes = {
         "grpc.max_send_message_length": options.max_request_bytes,
         "grpc.max_receive_message_length": options.max_recv_bytes,
     }
-    return [(name, min(int(value), _MAX_OPTION)) for name, value in values.items() if value >= 1]
+    limits = [(name, min(size, MAX_OPTION)) for name, size in sizes.items() if size > 0]
+    return [*keepalive_options(options.keepalive_time, options.keepalive_timeout), *limits]
 
 
 def _start_debugging(options: argparse.Namespace) -> None:
@@ -119,8 +111,11 @@ def connect(settings: Settings, endpoints: str | None = None) -> Client:
 def explain(error: grpc.RpcError, endpoints: str) -> str:
     """Return the text of an error, which begins as etcdctl's does."""
     details = str(error.details())
-    if never_sent(error):
+    if never_sent(error) and not isinstance(error, InvalidSetting):
         reason = explain_silence(error)
+        targets = (each.target for each in parse_endpoints(endpoints))
+        if not tls_advice(error) and (advice := proxy_advice(targets)):
+            reason += f"; {advice}"
         return f"context deadline exceeded: no connection to {endpoints} ({reason})"
     if error.code() is grpc.StatusCode.DEADLINE_EXCEEDED:
         details = "context deadline exceeded"

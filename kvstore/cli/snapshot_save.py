@@ -15,7 +15,7 @@ from typing import BinaryIO
 import grpc
 
 from kvstore.cli.connection import connect, settings_of
-from kvstore.client import never_sent
+from kvstore.client import InvalidSetting, never_sent
 from kvstore.dashboard.monitor.silence import explain_silence
 from kvstore.server.snapshot.errors import SnapshotError
 from kvstore.server.snapshot.file import DIGEST_BYTES, SECTOR_BYTES, has_digest
@@ -81,6 +81,8 @@ def _fetch(options: argparse.Namespace, file: BinaryIO, progress: Progress) -> s
                 size += len(response.blob)
                 progress("Saving", size, size + response.remaining_bytes)
                 version = version or response.version
+        except InvalidSetting:
+            raise
         except grpc.RpcError as error:
             if never_sent(error):
                 reason = explain_silence(error)

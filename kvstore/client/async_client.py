@@ -92,7 +92,7 @@ class AsyncClient(AsyncAdmin, AsyncUsers, Resource):
             password or base.password,
             base.timeout_s if timeout_s is UNSET else timeout_s,
             base.dial_timeout_s if dial_timeout_s is UNSET else dial_timeout_s,
-            options,
+            tuple((dict(base.options) | dict(options)).items()),
         )
         self._use(Connection(settings, type(self)._runtime()))
 

@@ -22,7 +22,6 @@ OPTIONS: Final[Sequence[tuple[str, int]]] = (
     ("grpc.enable_retries", 0),  # gRPC would repeat writes as well
     ("grpc.enable_http_proxy", 0),
     ("grpc.max_receive_message_length", -1),
-    ("grpc.max_send_message_length", -1),
     ("grpc.initial_reconnect_backoff_ms", 50),
     ("grpc.min_reconnect_backoff_ms", 5000),  # despite its name, the time allowed for one attempt
     ("grpc.max_reconnect_backoff_ms", 200),

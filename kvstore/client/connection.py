@@ -166,7 +166,7 @@ class Connection:
                     extra_s = read_s  # the read may just be slow, so allow it more time
                 elif sent:
                     extra_s = 0
-                pause_s = retries.failed(error, refund_s, reached=reached, secure=dialer.secure)
+                pause_s = retries.failed(error, refund_s, reached=reached)
             else:
                 member.fresh_until = monotonic() + FRESH_S
                 return result

@@ -109,7 +109,7 @@ class Dialer:
     ) -> None:
         """With `parallel`, open more connections while the first hangs, and use the fastest."""
         self.target, self.runtime, self._tls = target, runtime, tls
-        self.secure, self.has_responded = tls is not None, False
+        self.has_responded = False
         self._options = settings.channel_options()
         self._slow_s = settings.dial_timeout_s / 2 or math.inf
         attempt_s = settings.dial_timeout_s or DIAL_TIMEOUT_S

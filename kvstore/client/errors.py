@@ -138,6 +138,13 @@ class InvalidSetting(ClientError, ValueError):
     default_code = StatusCode.INVALID_ARGUMENT
 
 
+class UnusableFiles(Unreachable, InvalidSetting):
+    """No member can be reached until the TLS files are corrected."""
+
+    just_changed = False
+    """Whether the files changed so recently that their renewal may still be under way."""
+
+
 def _texts(*statuses: etcd.Status) -> frozenset[str]:
     return frozenset(status.message for status in statuses)
 
@@ -158,8 +165,10 @@ _NEVER_SENT: Final = (
     "failed to connect to all addresses",
     "errors resolving ",
     "DNS resolution failed",
+    "empty address list",
+    "call host does not match",
 )
-"""How grpcio's error text begins when a request never got a connection."""
+"""How grpcio's error text begins when a request never got a connection that it could use."""
 _TRANSIENT: Final = (
     StatusCode.UNAVAILABLE,
     StatusCode.DEADLINE_EXCEEDED,
@@ -222,7 +231,7 @@ def is_transient(error: grpc.RpcError) -> bool:
     if isinstance(error, ClientError):
         return isinstance(error, Unavailable)
     details = str(error.details())
-    if details in NOT_PROPOSED or "RST_STREAM" in details:
+    if details in NOT_PROPOSED or "RST_STREAM" in details or never_sent(error):
         return True
     return error.code() in _TRANSIENT and details not in _CLASSES
 
@@ -230,9 +239,11 @@ def is_transient(error: grpc.RpcError) -> bool:
 def may_have_applied(error: grpc.RpcError) -> bool:
     """Return whether a write that failed in this way can have taken effect."""
     details = str(error.details())
+    if never_sent(error):
+        return False
     if error.code() in _SHARED_CODES:
         return details == etcd.RESPONSE_TOO_LARGE.message or not details.startswith(_REFUSALS)
-    return is_transient(error) and details not in NOT_PROPOSED and not never_sent(error)
+    return is_transient(error) and details not in NOT_PROPOSED
 
 
 def port_hint(error: grpc.RpcError) -> str:
@@ -241,14 +252,6 @@ def port_hint(error: grpc.RpcError) -> str:
     if not any(sign in str(error.details()) for sign in symptoms):
         return ""
     return "this is not a client port; use the port of --listen-client-urls, not the peer port"
-
-
-def tls_hint(error: grpc.RpcError, secure: bool) -> str:
-    """Return a likely cause if the server hung up while the client connected, or ""."""
-    symptoms = ("Socket closed", "Unwrap failed", "TSI_DATA_CORRUPTED")
-    if not never_sent(error) or not any(sign in error.details() for sign in symptoms):
-        return ""
-    return f"; the server may require {'a valid client certificate' if secure else 'TLS'}"
 
 
 def refusal(error: grpc.RpcError) -> ClientError:

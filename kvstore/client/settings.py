@@ -2,14 +2,17 @@
 
 from __future__ import annotations
 
+import logging
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import Any, Final
 
 from kvstore.client.channels import OPTIONS, Options, Tls
-from kvstore.client.endpoints import DEFAULT_HOST, DEFAULT_PORT
+from kvstore.client.endpoints import DEFAULT_HOST, DEFAULT_PORT, parse_endpoints
 from kvstore.client.errors import InvalidSetting
-from kvstore.text.go_syntax import ValueSyntaxError, parse_duration_ns
+from kvstore.text.go_syntax import ValueSyntaxError, parse_bool, parse_duration_ns
+
+log: Final = logging.getLogger("kvstore.client")
 
 TIMEOUT_S: Final = 5.0
 """Time allowed for one request: the default of etcdctl's --command-timeout."""
@@ -18,8 +21,22 @@ DIAL_TIMEOUT_S: Final = 2.0
 UNSET: Final[Any] = ...
 """Marks an argument that was not given."""
 
-_KEEPALIVE: Final = (("grpc.keepalive_time_ms", 30_000), ("grpc.http2.max_pings_without_data", 0))
-"""Keepalive pings, which detect a connection that the network has dropped without a reset."""
+KEEPALIVE_S: Final = 30.0
+KEEPALIVE_TIMEOUT_S: Final = 20.0
+"""Keepalive pings detect a connection that the network has dropped without a reset."""
+MIN_KEEPALIVE_S: Final = 10
+"""Minimum ping interval, as in Go's gRPC. Servers close a connection that pings too often."""
+MAX_OPTION: Final = 2**31 - 1
+"""The largest value of a channel option. As a time, it means never."""
+
+_IGNORED: Final = {
+    "INSECURE_SKIP_TLS_VERIFY": "grpcio always verifies a server; name its CA in ETCDCTL_CACERT",
+    "DISCOVERY_SRV": "SRV is not supported; use ETCDCTL_ENDPOINTS",
+    "AUTH_JWT_TOKEN": "the client logs in itself; use ETCDCTL_USER",
+    "MAX_REQUEST_BYTES": "pass the option grpc.max_send_message_length",
+    "MAX_RECV_BYTES": "pass the option grpc.max_receive_message_length",
+}
+"""Variables that only cause a warning, because etcdctl may need them."""
 _SHUFFLE: Final = '{"loadBalancingConfig": [{"pick_first": {"shuffleAddressList": true}}]}'
 """Without shuffling, each new channel picks the first address of a name, even a cut-off one."""
 
@@ -36,12 +53,35 @@ class Settings:
 
     def channel_options(self) -> Options:
         """Return each option once, because grpcio ignores all but the first of equal names."""
-        merged: dict[str, int | str] = dict((*OPTIONS, *_KEEPALIVE))
+        merged: dict[str, int | str] = dict((*OPTIONS, *keepalive_options()))
+        merged["grpc.http2.max_pings_without_data"] = 0
         merged["grpc.enable_channelz"] = 0  # statistics that slow every call
         merged["grpc.service_config"] = _SHUFFLE
         if self.dial_timeout_s:  # despite its name, this limits one connection attempt
             merged["grpc.min_reconnect_backoff_ms"] = round(min(self.dial_timeout_s, 1e6) * 1000)
-        return tuple((merged | dict(self.options)).items())
+        merged |= self.options
+        timeout_ms = merged["grpc.keepalive_timeout_ms"]
+        if timeout_ms and merged["grpc.keepalive_time_ms"] != MAX_OPTION:
+            # A newer grpcio waits this long for a ping's answer, whatever the keepalive timeout.
+            merged.setdefault("grpc.http2.ping_timeout_ms", timeout_ms)
+        return tuple(merged.items())
+
+
+def keepalive_options(
+    time_s: float = KEEPALIVE_S, timeout_s: float = KEEPALIVE_TIMEOUT_S
+) -> Options:
+    """Return the options for etcd's keepalive settings. A time of 0 turns the pings off."""
+    seconds = {
+        "grpc.keepalive_time_ms": max(time_s, MIN_KEEPALIVE_S) if time_s > 0 else MAX_OPTION,
+        "grpc.keepalive_timeout_ms": timeout_s if timeout_s >= 0.001 else KEEPALIVE_TIMEOUT_S,
+    }
+    return [(name, min(int(value * 1000), MAX_OPTION)) for name, value in seconds.items()]
+
+
+def require_tls(endpoints: str, setting: str) -> None:
+    """Raise InvalidSetting if an endpoint rules out the TLS that the named setting demands."""
+    for plain in (each for each in parse_endpoints(endpoints) if each.secure is False):
+        raise InvalidSetting(f"{setting}=false demands TLS, but http://{plain.target} has none")
 
 
 def from_environment(environment: Mapping[str, str]) -> Settings:
@@ -56,13 +96,31 @@ def from_environment(environment: Mapping[str, str]) -> Settings:
         except ValueSyntaxError as error:
             raise InvalidSetting(f"ETCDCTL_{name}={text(name)!r}: {error}") from None
 
+    def is_false(name: str) -> bool:
+        try:
+            return not parse_bool(text(name))
+        except ValueSyntaxError:
+            return False
+
+    for name, advice in _IGNORED.items():
+        if text(name) and not is_false(name):
+            log.warning("ETCDCTL_%s is ignored: %s", name, advice)
+    endpoints = text("ENDPOINTS") or f"{DEFAULT_HOST}:{DEFAULT_PORT}"
+    if demands_tls := is_false("INSECURE_TRANSPORT"):
+        require_tls(endpoints, "ETCDCTL_INSECURE_TRANSPORT")
     files = (text("CACERT"), text("CERT"), text("KEY"))
-    user, colon, password = text("USER").partition(":")
+    user, password = text("USER"), text("PASSWORD")
+    if not password:
+        user, _, password = user.partition(":")
     return Settings(
-        endpoints=text("ENDPOINTS") or f"{DEFAULT_HOST}:{DEFAULT_PORT}",
-        tls=Tls(*files) if any(files) else None,
+        endpoints=endpoints,
+        tls=Tls(*files) if any(files) or demands_tls else None,
         user=user,
-        password=password if colon else text("PASSWORD"),
+        password=password,
         timeout_s=seconds("COMMAND_TIMEOUT", TIMEOUT_S),
         dial_timeout_s=seconds("DIAL_TIMEOUT", DIAL_TIMEOUT_S),
+        options=keepalive_options(
+            seconds("KEEPALIVE_TIME", KEEPALIVE_S),
+            seconds("KEEPALIVE_TIMEOUT", KEEPALIVE_TIMEOUT_S),
+        ),
     )

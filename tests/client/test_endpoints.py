@@ -1,12 +1,17 @@
 """Endpoints and settings as people type them."""
 
+import math
+import os
 import tempfile
+from unittest import mock
 
 import pytest
 
 from kvstore.cli import snapshot
+from kvstore.cli.connection import explain
 from kvstore.cli.main import main
-from kvstore.client import Client, InvalidSetting, Tls, Unreachable, parse_endpoints
+from kvstore.client import AsyncClient, Client, InvalidSetting, Tls, Unreachable, parse_endpoints
+from kvstore.client.retries import MAX_IPV6_ROUNDS, Retries
 from kvstore.client.settings import from_environment
 from kvstore.testing import Cluster
 from kvstore.testing.launch.processes import free_ports
@@ -89,6 +94,52 @@ def test_variables():
     assert from_environment({"ETCDCTL_COMMAND_TIMEOUT": "1m500ms"}).timeout_s == 60.5
     with pytest.raises(InvalidSetting, match="ETCDCTL_DIAL_TIMEOUT='5'"):
         from_environment({"ETCDCTL_DIAL_TIMEOUT": "5"})
+
+
+@pytest.mark.parametrize(("password", "login"), [("", ("a", "b:c")), ("pw", ("a:b:c", "pw"))])
+def test_a_user_is_split_only_without_a_password(password, login):
+    settings = from_environment({"ETCDCTL_USER": "a:b:c", "ETCDCTL_PASSWORD": password})
+    assert (settings.user, settings.password) == login
+
+
+def test_a_variable_can_demand_tls():
+    demand = {"ETCDCTL_INSECURE_TRANSPORT": "false"}
+    assert from_environment(demand).tls == Tls()
+    with pytest.raises(InvalidSetting, match="demands TLS"):
+        from_environment(demand | {"ETCDCTL_ENDPOINTS": "http://:1"})
+
+
+def test_the_keepalive_variables_are_defaults_for_the_options():
+    variables = {"ETCDCTL_KEEPALIVE_TIME": "11s", "ETCDCTL_KEEPALIVE_TIMEOUT": "3s"}
+    with mock.patch.dict(os.environ, variables, clear=True):
+        client = AsyncClient(options=[("grpc.keepalive_time_ms", 7)])
+    options = dict(client._connection.settings.channel_options())
+    assert (options["grpc.keepalive_time_ms"], options["grpc.http2.ping_timeout_ms"]) == (7, 3000)
+
+
+def test_an_ignored_variable_is_named_without_its_value(caplog):
+    from_environment({"ETCDCTL_AUTH_JWT_TOKEN": "secret", "ETCDCTL_MAX_RECV_BYTES": "0"})
+    (message,) = caplog.messages
+    assert message.startswith("ETCDCTL_AUTH_JWT_TOKEN is ignored") and "secret" not in message
+
+
+@pytest.mark.parametrize(("target", "named"), [("store.test:1", True), ("127.0.0.1:1", False)])
+def test_an_ignored_proxy_is_named_where_etcdctl_would_use_it(target, named, monkeypatch):
+    monkeypatch.setenv("HTTPS_PROXY", "http://127.0.0.1:1")
+    with pytest.raises(Unreachable) as caught:
+        Retries(0, 0, 0, [target]).failed(Unreachable("no route"), 0, reached=False)
+    assert ("ignores HTTPS_PROXY" in str(caught.value)) == named
+    assert ("ignores HTTPS_PROXY" in explain(caught.value, target)) == named
+
+
+@pytest.mark.parametrize(("target", "rounds"), [("a:1", MAX_IPV6_ROUNDS), ("[::1]:1", 1)])
+def test_only_a_name_is_tried_again_for_what_its_ipv6_address_hides(target, rounds):
+    retries = Retries(0, math.inf, 0, [target])
+    refused = Unreachable("UNKNOWN: ipv6:%5B::1%5D:1: Connection refused")
+    for _ in range(rounds - 1):
+        retries.failed(refused, 0, reached=False)
+    with pytest.raises(Unreachable):
+        retries.failed(refused, 0, reached=False)
 
 
 def test_incomplete_tls_files_are_named(tmp_path):

@@ -19,7 +19,13 @@ from kvstore.tls import der
 from kvstore.tls.der import encode
 
 NULL, TRUE = b"\5\0", b"\1\1\xff"
-_CURVES = {"P-224": ec.SECP224R1, "P-256": ec.SECP256R1, "secp256k1": ec.SECP256K1}
+_CURVES = {
+    "P-224": ec.SECP224R1,
+    "P-256": ec.SECP256R1,
+    "P-384": ec.SECP384R1,
+    "P-521": ec.SECP521R1,
+    "secp256k1": ec.SECP256K1,
+}
 _HASHES = {
     "SHA-224": (hashes.SHA224(), "1.2.840.10045.4.3.1", "1.2.840.113549.1.1.14"),
     "SHA-256": (hashes.SHA256(), "1.2.840.10045.4.3.2", "1.2.840.113549.1.1.11"),

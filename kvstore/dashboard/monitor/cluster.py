@@ -8,6 +8,8 @@ from time import monotonic
 from typing import Final
 
 from kvstore.client import Endpoint, parse_endpoints
+from kvstore.client.channels import uses_tls
+from kvstore.client.credentials import TlsFiles
 from kvstore.client.settings import Settings
 from kvstore.dashboard.monitor.comparison import Replica, compare
 from kvstore.dashboard.monitor.member import MemberMonitor
@@ -35,7 +37,10 @@ class ClusterMonitor:
         """Raises InvalidSetting or OSError, as a client does."""
         self._settings = settings
         self._timeout_s = settings.dial_timeout_s or settings.timeout_s
-        self._given = [self._monitor(each) for each in parse_endpoints(settings.endpoints)]
+        endpoints = parse_endpoints(settings.endpoints)
+        if settings.tls and any(uses_tls(each, settings.tls) for each in endpoints):
+            TlsFiles(settings.tls).credentials()  # or the members would be blamed for the files
+        self._given = [self._monitor(each) for each in endpoints]
         self._discovered: dict[str, MemberMonitor] = {}
         self.endpoints = ",".join(monitor.url for monitor in self._given)
         self._lock = asyncio.Lock()
@@ -64,8 +69,14 @@ class ClusterMonitor:
     async def compare(self) -> ClusterState:
         """Compare the data of the members that answered the last poll, and cache the result."""
         monitors = {m.url: m for m in [*self._given, *self._discovered.values()]}
-        members = self._survey().comparable()
-        comparison = await compare([Replica(each, monitors[each.endpoint]) for each in members])
+        replicas = [Replica(each, monitors[each.endpoint]) for each in self._survey().comparable()]
+        serving = [m.state for m in monitors.values() if m.state and m.state.serves]
+        if serving and all(state.login_error for state in serving):
+            # Each call would try a slow login again.
+            reason = "the login failed" if self._settings.user else "it takes a login (--user)"
+            comparison = Comparison(reason=reason)
+        else:
+            comparison = await compare(replicas)
         agreed = comparison.members and not comparison.groups
         self._compare_at = monotonic() + (COMPARE_S if agreed else RECOMPARE_S)
         self._comparison = comparison

@@ -54,8 +54,6 @@ async def compare(replicas: Sequence[Replica]) -> Comparison:
     """Compare members of one cluster incarnation. A member that does not respond is left out."""
     if len(replicas) < 2:
         return Comparison(reason="it takes two members that answer its reads")
-    if all(state.login_error for state, _ in replicas):  # each call would try a slow login again
-        return Comparison(reason="the login failed")
     try:
         return await _Run(replicas).result()
     except AuthenticationFailed:

@@ -8,13 +8,15 @@ import re
 import ssl
 import time
 from collections import defaultdict
-from dataclasses import astuple
 from email.utils import parsedate_to_datetime
 from typing import Final
 
 import aiohttp
 
 from kvstore.client import Endpoint, Tls
+from kvstore.client.channels import uses_tls
+from kvstore.client.credentials import TlsFiles
+from kvstore.tls import der
 
 _SAMPLE: Final = re.compile(
     r"^(etcd_(?:server_(?:id|has_leader|is_leader|is_learner|quota_backend_bytes"
@@ -59,7 +61,12 @@ class Scraper:
     """Reads one member's ``/metrics`` on its client port."""
 
     def __init__(self, endpoint: Endpoint, tls: Tls | None, timeout_s: float) -> None:
-        secure = endpoint.secure or (tls is not None and endpoint.secure is None)
+        secure = uses_tls(endpoint, tls)
+        self._tls = tls or Tls()
+        self._files = TlsFiles(self._tls) if secure else None
+        self._credentials: object = None
+        self._context: ssl.SSLContext | bool = True
+        self._reload()
         address = endpoint.target
         connector: aiohttp.BaseConnector
         if address.startswith("unix:"):
@@ -68,8 +75,6 @@ class Scraper:
         else:
             connector = aiohttp.TCPConnector()
         self._url = f"{'https' if secure else 'http'}://{address}/metrics"
-        self._tls = tls if secure else None
-        self._context = _context(tls or Tls()) if secure else True
         self._session = aiohttp.ClientSession(
             connector=connector,
             skip_auto_headers=["Accept-Encoding"],
@@ -89,18 +94,21 @@ class Scraper:
             return Metrics()
 
     def _reload(self) -> None:
-        """Reload the TLS files, which may have been renewed, unless one of them is a pipe."""
-        if self._tls and all(os.path.isfile(path) for path in astuple(self._tls) if path):
-            with contextlib.suppress(OSError):
-                self._context = _context(self._tls)
+        """Follow the TLS files, which may have been renewed. The client reports unusable ones."""
+        with contextlib.suppress(OSError, ValueError):
+            if self._files and (current := self._files.credentials()) is not self._credentials:
+                self._context = _context(self._tls, self._files.authorities)
+                self._credentials = current
 
     async def close(self) -> None:
         await self._session.close()
 
 
-def _context(tls: Tls) -> ssl.SSLContext:
-    context = ssl.create_default_context(cafile=tls.cacert or None)
-    context.verify_flags &= ~ssl.VERIFY_X509_STRICT  # accept what gRPC and etcdctl accept
-    if tls.cert:
-        context.load_cert_chain(tls.cert, tls.key)
+def _context(tls: Tls, authorities: bytes) -> ssl.SSLContext:
+    """Return a context that accepts what gRPC and etcdctl accept."""
+    context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+    context.verify_flags |= ssl.VERIFY_X509_PARTIAL_CHAIN
+    context.load_verify_locations(cadata=b"".join(each.der for each in der.read_pem(authorities)))
+    if os.path.isfile(tls.cert) and os.path.isfile(tls.key):  # a pipe cannot be read again
+        context.load_cert_chain(tls.cert, tls.key, password="")
     return context

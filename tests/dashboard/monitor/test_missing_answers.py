@@ -70,8 +70,11 @@ def test_logins_that_are_missing_wrong_or_limited_hide_no_problem_and_add_none(p
     with Cluster(1, tmp_path / "cluster", program=program, users=users, links=False) as cluster:
         cluster.start()
         endpoint = cluster.endpoints[0]
-        assert "needs a login" in reported(endpoint, ["login"])[1]
+        state, text = reported(endpoint, ["login"])
+        assert "needs a login" in text
+        assert state["comparison"]["reason"] == "it takes a login (--user)"
         state, text = reported(endpoint, ["login"], "--user=root:wrong")
+        assert state["comparison"]["reason"] == "the login failed"
         assert state["quorum"] and "invalid user ID or password" in text
         assert "So the member list" in text and state["member_list"] == "unknown"
         output = harmless(endpoint, "--user=root:wrong", PATIENT).stdout
