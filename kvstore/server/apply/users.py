@@ -48,6 +48,10 @@ def encode_login(user: str, revision: int, letters: str) -> bytes:
     return bytes((LOGIN,)) + _LOGIN.pack(revision, letters.encode()) + user.encode()
 
 
+def is_login(body: bytes) -> bool:
+    return bool(body) and body[0] == LOGIN
+
+
 def path_of(body: bytes) -> str:
     """Return the gRPC path of an auth entry's RPC. Raises EtcdError: UNREADABLE_ENTRY."""
     if not body or body[0] >= len(OPERATIONS):
@@ -87,7 +91,7 @@ class Users:
             EtcdError: from the operation, or UNREADABLE_ENTRY.
         """
         name = path_of(body).rpartition("/")[2]
-        if body[0] == LOGIN:
+        if is_login(body):
             return revision, self._log_in(body[1:], index)
         try:
             request = _REQUESTS[name].FromString(body[1:])

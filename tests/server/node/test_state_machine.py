@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from kvstore.api.errors import LEASE_NOT_FOUND, MEMBER_NOT_FOUND, EtcdError
+from kvstore.api.errors import CORRUPT, LEASE_NOT_FOUND, MEMBER_NOT_FOUND, EtcdError
 from kvstore.pb import rpc_pb2 as pb
 from kvstore.server.apply.sessions import encode_begin
 from kvstore.server.apply.users import encode_login
@@ -18,6 +18,7 @@ from kvstore.server.node.request import Kind, encode
 from raft import CONF_CHANGE, ConfState, Message, MessageKind, SnapshotMeta, encode_conf_change
 from tests.server.node.replica import (
     CLUSTER_ID,
+    DISABLE,
     OWN,
     PEER,
     TAG,
@@ -102,6 +103,16 @@ def test_a_token_ends_with_the_index_of_its_login(replica):
     (result,) = replica.ask((Kind.AUTH, encode_login(*replica.enable_auth(), "t" * 16)))
     token = pb.AuthenticateResponse.FromString(result).token
     assert token == f"{'t' * 16}.{replica.raft.last_index}"
+
+
+def test_the_corrupt_alarm_allows_logins_but_no_change_of_users(replica):
+    """Without a login, nobody could replace the damaged member or disarm the alarm."""
+    alice = replica.enable_auth()
+    corrupt = pb.AlarmRequest(action="ACTIVATE", memberID=PEER, alarm="CORRUPT")
+    replica.replay((Kind.ALARM, corrupt.SerializeToString()))
+    login, disabled = replica.ask((Kind.AUTH, encode_login(*alice, "t" * 16)), DISABLE)
+    assert pb.AuthenticateResponse.FromString(login).token
+    assert disabled == CORRUPT  # as in earlier releases, whose members would diverge otherwise
 
 
 def test_applying_a_login_signs_nothing(replica, monkeypatch):
