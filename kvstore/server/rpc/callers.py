@@ -17,7 +17,7 @@ import contextlib
 from collections.abc import Callable, Sequence
 from typing import Any, Final
 
-from kvstore.api.errors import PERMISSION_DENIED, Code, EtcdError, Status
+from kvstore.api.errors import AUTH_OLD_REVISION, PERMISSION_DENIED, Code, EtcdError, Status
 from kvstore.pb import rpc_pb2
 from kvstore.server.apply.users import Users
 from kvstore.server.auth.checks import RULES, Access
@@ -167,7 +167,11 @@ class Callers:
             return
         path = _PATHS.get(type(request), call.path)
         if call.path in RULES and RULES[call.path].access is Access.CONTENT:
-            self._users.authorizer.check(path, request, self.identify(call))
+            identity = self.identify(call)
+            self._users.authorizer.check(path, request, identity)
+            # As in etcd, a later revision fails too: such a JWT was issued before a restore.
+            if identity is not None and identity.revision != self.revision:
+                raise EtcdError(AUTH_OLD_REVISION)
 
     def catch_up(self) -> asyncio.Future[None]:
         """Return a future that is done once this member has applied all committed changes."""

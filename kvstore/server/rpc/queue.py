@@ -135,11 +135,12 @@ class WaitQueues:
             None as soon as the waiter's own key is gone: deleted, or expired with its lease.
 
         Raises:
-            EtcdError: STOPPED, NO_SPACE.
+            EtcdError: STOPPED, NO_SPACE, or a denial if the caller may no longer read the queue.
         """
         core, waiters = self._core, self._waiters
         start, end = interval_of(waiter.name)
         await core.scheduler.turn()
+        has_waited = False
         while True:
             older = await core.reader.search(
                 waiter.call,
@@ -149,8 +150,13 @@ class WaitQueues:
                 return None
             if older is not None:
                 await self._wait_for_deletion(waiter, older)
+                has_waited = True
             elif await waiters.confirm(waiter):
-                return await self._grant(waiter)
+                header = await self._grant(waiter)
+                if has_waited:  # as in etcd, a wait ends with a new, authorized read of the queue
+                    queue = rpc_pb2.RangeRequest(key=start, range_end=end)
+                    core.callers.check_again(waiter.call, queue)
+                return header
 
     async def _grant(self, waiter: Waiter) -> bytes | None:
         """Confirm by a linearizable read that the waiter has won; return that read's header.

@@ -1,0 +1,95 @@
+"""Calls that are open, and tokens that are out, when users or roles change."""
+
+import pytest
+
+from jepsen.sim.calls import call_to
+from kvstore.api.errors import AUTH_OLD_REVISION, INVALID_AUTH_TOKEN, PERMISSION_DENIED
+from kvstore.api.rpcs import find_rpc
+from kvstore.server.auth.jwt_tokens import JwtTokens
+from kvstore.server.auth.tokens import Identity
+from kvstore.testing.world.rpc import OK
+from tests.harness.scenario_users import KEY, change, log_in
+
+QUEUE = {"key": b"q/", "range_end": b"q0"}
+EVENTS = {
+    "permission": (
+        lambda s: change(s, "RoleRevokePermission", role="readers", **QUEUE),
+        PERMISSION_DENIED,
+    ),
+    "password": (lambda s: change(s, "UserChangePassword", name="reader"), INVALID_AUTH_TOKEN),
+    "other role": (lambda s: change(s, "RoleAdd", name="other"), None),
+    "expiry": (lambda s: setattr(s.leader.member.applier.users, "token_time", lambda: 1e6), None),
+}
+"""What happens during a call, and the error that it must cause."""
+
+
+class Call:
+    """A call to the leader, which has had a second to answer."""
+
+    def __init__(self, scenario, token, method, /, **fields):
+        rpc, node = find_rpc(method), scenario.leader
+        self.responses, self.ends = [], []
+        call_to(node)(
+            *(scenario.simulation.loop, node, rpc.path, "client"),
+            metadata={"token": token},
+            on_message=lambda data: self.responses.append(rpc.response.FromString(data)),
+            on_end=self.ends.append,
+        ).send(rpc.request(**fields).SerializeToString(), last=True)
+        scenario.run(1.0)
+
+
+def as_root(scenario, method, **fields):
+    [response] = Call(scenario, log_in(scenario, "root"), method, **fields).responses
+    return response
+
+
+@pytest.fixture
+def token(guarded):
+    """The token of a user who may use a queue, at whose head is another key."""
+    change(guarded, "RoleGrantPermission", name="readers", perm={"permType": 2, **QUEUE})
+    as_root(guarded, "KV/Put", key=b"q/first")
+    return log_in(guarded, "reader")
+
+
+@pytest.mark.parametrize("method", ["v3lockpb.Lock/Lock", "v3electionpb.Election/Campaign"])
+@pytest.mark.parametrize("event", EVENTS)
+def test_a_waiter_wins_unless_its_access_was_revoked(guarded, token, method, event):
+    happen, error = EVENTS[event]
+    as_root(guarded, "Lease/LeaseGrant", ID=7, TTL=600)
+    waiter = Call(guarded, token, method, name=b"q", lease=7)
+    happen(guarded)
+    assert waiter.ends == []
+    as_root(guarded, "KV/DeleteRange", key=b"q/first")
+    assert [end.message for end in waiter.ends] == [(error or OK).message]
+    assert as_root(guarded, "KV/Range", **QUEUE).count == (0 if error else 1)
+
+
+@pytest.mark.parametrize("event", EVENTS)
+def test_an_observer_sees_the_next_leader_unless_its_access_was_revoked(guarded, token, event):
+    happen, error = EVENTS[event]
+    observer = Call(guarded, token, "v3electionpb.Election/Observe", name=b"q")
+    as_root(guarded, "KV/Put", key=b"q/second")
+    happen(guarded)
+    as_root(guarded, "KV/DeleteRange", key=b"q/first")
+    assert observer.responses[-1].kv.key == (b"q/first" if error else b"q/second")
+    assert [end.message for end in observer.ends] == ([error.message] if error else [])
+
+
+@pytest.fixture
+def store(guarded):
+    """The leader's users, with JWTs."""
+    store = guarded.leader.member.applier.users.store
+    store.tokens = JwtTokens("HS256", private=b"s" * 64, public=b"", ttl_s=1e12)
+    return store
+
+
+@pytest.mark.parametrize("ahead", [-1, 0, 1])
+def test_a_jwt_reads_only_at_its_own_auth_revision(guarded, store, ahead):
+    token = store.tokens.issue(Identity("reader", store.revision + ahead), "", 0, 0.0)
+    for method, fields in (
+        ("KV/Range", {"key": KEY}),
+        ("KV/Range", {"key": KEY, "serializable": True}),
+        ("KV/Txn", {"success": [{"request_range": {"key": KEY}}]}),
+        ("KV/Txn", {}),
+    ):
+        assert Call(guarded, token, method, **fields).ends == [AUTH_OLD_REVISION if ahead else OK]
