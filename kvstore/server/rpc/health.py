@@ -45,6 +45,10 @@ class HealthService:
     ) -> None:
         """Send the state and each change of it, until the client or the server ends the call."""
         async for request in requests:
+            if request.service:  # the protocol keeps the call open, as the service might appear
+                unknown = health_pb2.HealthCheckResponse(status="SERVICE_UNKNOWN")
+                await send([unknown.SerializeToString()])
+                await asyncio.Event().wait()
             while True:
                 changed = self._changed
                 await send([self.check(call, request)])
