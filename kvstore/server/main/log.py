@@ -12,6 +12,7 @@ fields as one JSON object at the end.
 
 from __future__ import annotations
 
+import contextlib
 import faulthandler
 import json
 import logging
@@ -127,7 +128,8 @@ def setup_logging(config: Config) -> None:
     root = logging.getLogger()
     for handler in root.handlers[:]:
         root.removeHandler(handler)
-        handler.close()
+        with contextlib.suppress(OSError):  # a full disk must cost only the lines
+            handler.close()
     for handler in handlers:
         handler.setFormatter(formatter)
         root.addHandler(handler)

@@ -6,6 +6,8 @@ be as large as a request.
 
 from __future__ import annotations
 
+import sys
+
 from kvstore.server.mvcc.steps import SLICE_BYTES, SLICE_KEYS
 from kvstore.server.storage.backend.contract import Backend
 
@@ -19,6 +21,7 @@ def scan_slice(
     """
     pairs: list[tuple[bytes, bytes]] = []
     size = 0
+    limit = min(limit, sys.maxsize - 1)  # a flag sets it, and a scan counts in machine words
     for pair in backend.scan(table, cursor, end, limit + 1):
         if len(pairs) == limit or size >= SLICE_BYTES:
             return pairs, pairs[-1][0] + b"\0"
