@@ -93,3 +93,12 @@ def test_a_jwt_reads_only_at_its_own_auth_revision(guarded, store, ahead):
         ("KV/Txn", {}),
     ):
         assert Call(guarded, token, method, **fields).ends == [AUTH_OLD_REVISION if ahead else OK]
+
+
+def test_root_sees_the_keys_of_a_lease_even_with_an_outdated_jwt(guarded, store):
+    token = store.tokens.issue(Identity("root", store.revision), "", 0, 0.0)
+    Call(guarded, token, "Lease/LeaseGrant", ID=7, TTL=600)
+    Call(guarded, token, "KV/Put", key=KEY, lease=7)
+    change(guarded, "RoleAdd", name="other")
+    [response] = Call(guarded, token, "Lease/LeaseTimeToLive", ID=7, keys=True).responses
+    assert response.keys == [KEY]

@@ -155,7 +155,12 @@ class Callers:
 
         Raises EtcdError: PERMISSION_DENIED.
         """
-        if self.on and not all(self.reader(call, key) for key in keys):
+        if not self.on:
+            return
+        identity = self.identify(call)
+        # Root needs no key permission here, so even its outdated JWT will do.
+        is_root = identity is not None and self._users.store.permissions.of(identity.user).root
+        if not is_root and not all(self.reader(call, key) for key in keys):
             raise EtcdError(PERMISSION_DENIED)
 
     def check_again(self, call: Call, request: Any) -> None:
