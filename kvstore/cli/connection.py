@@ -72,6 +72,11 @@ def _login(options: argparse.Namespace) -> tuple[str, str]:
     overrides_variable = colon and options.given & {"user", "password"} == {"user"}
     if options.user and options.password and not overrides_variable:
         return options.user, options.password
+    if overrides_variable and options.password not in ("", password):
+        sys.stderr.write(
+            "Warning: ETCDCTL_PASSWORD is ignored, because --user is read as NAME:PASSWORD;"
+            " pass a name that has a colon in ETCDCTL_USER instead\n"
+        )
     try:
         return user, getpass.getpass() if user and not colon else password
     except EOFError:

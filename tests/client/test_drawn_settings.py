@@ -37,6 +37,11 @@ def test_common_settings_work(members, unusual):
     assert Trial(members, unusual).judge() == "both work"
 
 
+def test_a_user_flag_that_overrides_the_password_variable_is_named(members):
+    unusual = {"user": "system:app", "trusted through": "SSL_CERT_FILE", "given as": "both in turn"}
+    assert "ETCDCTL_PASSWORD is ignored" in Trial(members, unusual).get()
+
+
 def test_each_setting_alone_works_or_is_named(members, share, subtests):
     cases = list(each_alone())
     for unusual in cases if share is None else cases[share::SHARES]:

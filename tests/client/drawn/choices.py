@@ -122,7 +122,10 @@ CHOICES = {
         "insecure-transport=false": Limit("demands TLS"),
         "insecure-skip-tls-verify=true": Limit("always verifies"),
     },
-    "given as": _fine("flags", "variables", "both in turn"),
+    "given as": {
+        **_fine("flags", "variables"),
+        "both in turn": Limit("ETCDCTL_PASSWORD is ignored"),
+    },
 }
 """Aspect -> choice -> how it may turn out; None if it must work. The first choice is the usual."""
 

@@ -72,7 +72,7 @@ class Trial:
         flags = flags[case["given as"]]
         self._flags = [f"--{name}={value}" for name, value in flags]
         self._variables = _as_variables(each for each in self._settings if each not in flags)
-        self._key = case["user"] if case["login"] in ("apart", "joined") else "client"
+        self._key = case["user"] if case["login"].startswith(("apart", "joined")) else "client"
 
     def etcdctl(self, timeout_s):
         limits = (f"--dial-timeout={timeout_s}s", f"--command-timeout={timeout_s}s")
@@ -97,8 +97,9 @@ class Trial:
             done = self._command("status", "-w", "json", *flags)
         members = json.loads(done.stdout)["members"] if done.stdout else []
         serving = [m for m in members if m["serves"] and not m["login_error"]]
-        # aiohttp has no TLS on a Unix socket.
-        if any(m["has_metrics"] or m["endpoint"].startswith("unixs:") for m in serving):
+        # aiohttp has no TLS on a Unix socket, and OpenSSL checks even a trusted leaf's usage.
+        excused = {"a socket", "only for clients"} & set(self._case.values())
+        if any(m["has_metrics"] or excused for m in serving):
             return ""
         return done.stderr + str([m["error"] or m["login_error"] or "no metrics" for m in members])
 
@@ -125,6 +126,14 @@ class Trial:
                 return f"{logged.getvalue()}{type(error).__name__}: {error}"
         return ""
 
+    def _is_lenient(self):
+        """Return whether the choices together may work although etcdctl fails."""
+        chosen = set(self._case.values())
+        return (
+            self._case["port"] == "plain"  # only etcdctl reads TLS files that it does not use
+            or {"the leaf", "only for clients"} <= chosen  # grpcio lets a trusted leaf do anything
+        )
+
     def judge(self):
         """Assert that each of our programs works or names a cause. Return the kind of outcome."""
         kinds = [CHOICES[aspect][choice] for aspect, choice in self._case.items()]
@@ -136,7 +145,7 @@ class Trial:
         errors = {program.__name__: error for program in programs if (error := program())}
         for program, error in errors.items():
             assert names(error, Mistake | Limit), f"{program} does not name the cause: {error}"
-        must_work = not errors and LENIENT not in kinds
+        must_work = not errors and LENIENT not in kinds and not self._is_lenient()
         if refusal := self.etcdctl(WAIT_S if must_work else REFUSAL_S):
             assert not must_work, f"only etcdctl fails: {refusal}"
             return "both fail" if errors else "only etcdctl fails"
