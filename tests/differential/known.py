@@ -194,10 +194,9 @@ def _unknown_order(pair: Pair) -> None:
 def _puts_before_ranges(pair: Pair) -> None:
     of_puts = errors.LEASE_NOT_FOUND, errors.KEY_NOT_FOUND
     of_ranges = errors.COMPACTED, errors.FUTURE_REV
-    if isinstance(pair.request, TxnRequest) and _is(pair.reference, *of_puts):
-        of_one_put = _is(pair.reference, errors.KEY_NOT_FOUND)
-        if _is(pair.ours, *of_ranges) or (of_one_put and _is(pair.ours, errors.LEASE_NOT_FOUND)):
-            pair.reference = pair.ours
+    is_txn = isinstance(pair.request, TxnRequest)
+    if is_txn and _is(pair.reference, *of_puts) and _is(pair.ours, *of_ranges):
+        pair.reference = pair.ours
 
 
 def _no_hash_revision(pair: Pair) -> None:
@@ -267,7 +266,7 @@ KNOWN: Sequence[Known] = (
     ),
     Known(
         "TXN-13",
-        "before 3.6 a transaction's puts are checked before its ranges, keys before leases",
+        "before 3.6 a transaction's puts are checked before its ranges",
         _puts_before_ranges,
         ((3, 6, 0),),
     ),

@@ -192,6 +192,11 @@ def check_put_state(store: Store, lessor: Lessor, request: PutRequest) -> None:
     """Check a Put against leases and store. Raises LEASE_NOT_FOUND, KEY_NOT_FOUND."""
     if request.lease and not lessor.exists(request.lease):
         raise EtcdError(errors.LEASE_NOT_FOUND)
+    check_previous_exists(store, request)
+
+
+def check_previous_exists(store: Store, request: PutRequest) -> None:
+    """Raise KEY_NOT_FOUND if a Put keeps the value or lease of a missing key."""
     if request.ignore_value or request.ignore_lease:
         record = store.index.records.get(request.key)
         if record is None or not record.version:

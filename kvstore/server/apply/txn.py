@@ -22,6 +22,7 @@ from kvstore.server.apply.operations import (
     MAX_RESPONSE_BYTES,
     Pieces,
     Response,
+    check_previous_exists,
     check_put_state,
     delete_range_in,
     finish,
@@ -184,6 +185,7 @@ def _check(store: Store, lessor: Lessor, plan: _Plan) -> None:
         elif tag is _RANGE:
             _check_range(op, store.revision, store.compact_revision)
         elif tag is _PUT:
+            check_previous_exists(store, op)  # only in a transaction does etcd check this first
             check_put_state(store, lessor, op)
         elif tag is _TXN:
             _check(store, lessor, op)

@@ -127,6 +127,9 @@ class Model:
     def check_put(self, request: rpc_pb2.PutRequest, state: State) -> None:
         if request.lease and request.lease not in self.leases:
             raise EtcdError(LEASE_NOT_FOUND)
+        self.check_previous(request, state)
+
+    def check_previous(self, request: rpc_pb2.PutRequest, state: State) -> None:
         if (request.ignore_value or request.ignore_lease) and request.key not in state:
             raise EtcdError(KEY_NOT_FOUND)
 
@@ -192,6 +195,7 @@ class Model:
                 if revision and revision < self.compact_revision:
                     raise EtcdError(COMPACTED)
             elif op.HasField("request_put"):
+                self.check_previous(op.request_put, state)
                 self.check_put(op.request_put, state)
             elif op.HasField("request_txn"):
                 self.check_txn(op.request_txn, state)

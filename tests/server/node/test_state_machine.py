@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from kvstore.api.errors import CORRUPT, LEASE_NOT_FOUND, MEMBER_NOT_FOUND, EtcdError
+from kvstore.api.errors import CORRUPT, KEY_NOT_FOUND, LEASE_NOT_FOUND, MEMBER_NOT_FOUND, EtcdError
 from kvstore.pb import rpc_pb2 as pb
 from kvstore.server.apply.sessions import encode_begin
 from kvstore.server.apply.users import encode_login
@@ -225,3 +225,8 @@ def test_an_entry_that_is_refused_after_a_write_ends_the_member(replica):
     replica.machine.handlers[Kind.LEASE_REVOKE] = faulty
     with pytest.raises(AssertionError, match="refused"):
         replica.replay(revoke(5))
+
+
+def test_a_put_reports_its_missing_lease_first_and_a_transaction_its_missing_key(replica):
+    both = {"value": b"", "ignore_value": True, "lease": 9}
+    assert replica.ask(put(**both), txn([], [put_op(**both)])) == [LEASE_NOT_FOUND, KEY_NOT_FOUND]
