@@ -18,7 +18,7 @@ from kvstore.cli.global_flags import FLAGS
 from kvstore.client import Client, InvalidSetting, OutcomeUnknown, Tls, never_sent, parse_endpoints
 from kvstore.client.channels import Options, uses_tls
 from kvstore.client.hints import proxy_advice, tls_advice
-from kvstore.client.settings import MAX_OPTION, Settings, keepalive_options, require_tls
+from kvstore.client.settings import MAX_OPTION, Settings, keepalive_options
 from kvstore.dashboard.monitor.silence import explain_silence
 
 _ALWAYS_VERIFIED: Final = "gRPC for Python always verifies a server; pass its CA as --cacert"
@@ -52,7 +52,10 @@ def settings_of(options: argparse.Namespace) -> Settings:
 def check_transport(options: argparse.Namespace, endpoints: str) -> None:
     """Raise InvalidSetting if a flag about TLS would not apply to these endpoints."""
     if not options.insecure_transport:
-        require_tls(endpoints, "--insecure-transport")
+        for plain in (each for each in parse_endpoints(endpoints) if each.secure is False):
+            raise InvalidSetting(
+                f"--insecure-transport=false demands TLS, but http://{plain.target} has none"
+            )
     skips = options.insecure_skip_tls_verify and "insecure_skip_tls_verify" in options.given
     if skips and _has_tls(options, endpoints):
         raise InvalidSetting(f"--insecure-skip-tls-verify is refused: {_ALWAYS_VERIFIED}")

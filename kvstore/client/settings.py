@@ -8,7 +8,7 @@ from dataclasses import dataclass, field
 from typing import Any, Final
 
 from kvstore.client.channels import OPTIONS, Options, Tls
-from kvstore.client.endpoints import DEFAULT_HOST, DEFAULT_PORT, parse_endpoints
+from kvstore.client.endpoints import DEFAULT_HOST, DEFAULT_PORT
 from kvstore.client.errors import InvalidSetting
 from kvstore.text.go_syntax import ValueSyntaxError, parse_bool, parse_duration_ns
 
@@ -45,11 +45,14 @@ _SHUFFLE: Final = '{"loadBalancingConfig": [{"pick_first": {"shuffleAddressList"
 class Settings:
     endpoints: str | Sequence[str]
     tls: Tls | None = None
-    user: str = ""
+    user: str = field(default="", repr=False)
     password: str = field(default="", repr=False)
     timeout_s: float = TIMEOUT_S
     dial_timeout_s: float = DIAL_TIMEOUT_S
     options: Options = ()
+    may_split_user: bool = False
+    """Whether a failed login is tried again with `user` read as NAME:PASSWORD. Releases up to 0.8.0
+    read ETCDCTL_USER that way even if ETCDCTL_PASSWORD was set."""
 
     def channel_options(self) -> Options:
         """Return each option once, because grpcio ignores all but the first of equal names."""
@@ -78,12 +81,6 @@ def keepalive_options(
     return [(name, min(int(value * 1000), MAX_OPTION)) for name, value in seconds.items()]
 
 
-def require_tls(endpoints: str, setting: str) -> None:
-    """Raise InvalidSetting if an endpoint rules out the TLS that the named setting demands."""
-    for plain in (each for each in parse_endpoints(endpoints) if each.secure is False):
-        raise InvalidSetting(f"{setting}=false demands TLS, but http://{plain.target} has none")
-
-
 def from_environment(environment: Mapping[str, str]) -> Settings:
     """Read etcdctl's variables. An empty one counts as unset. Raises InvalidSetting."""
 
@@ -106,8 +103,7 @@ def from_environment(environment: Mapping[str, str]) -> Settings:
         if text(name) and not is_false(name):
             log.warning("ETCDCTL_%s is ignored: %s", name, advice)
     endpoints = text("ENDPOINTS") or f"{DEFAULT_HOST}:{DEFAULT_PORT}"
-    if demands_tls := is_false("INSECURE_TRANSPORT"):
-        require_tls(endpoints, "ETCDCTL_INSECURE_TRANSPORT")
+    demands_tls = is_false("INSECURE_TRANSPORT")  # as in etcdctl, http:// overrides this
     files = (text("CACERT"), text("CERT"), text("KEY"))
     user, password = text("USER"), text("PASSWORD")
     if not password:
