@@ -25,6 +25,7 @@ os.environ.setdefault("GRPC_VERBOSITY", "NONE")  # gRPC's own log lines have ano
 import grpc
 
 from kvstore.client import Client, InvalidSetting, Tls, prefix_end
+from kvstore.client.settings import keepalive_options
 from kvstore.server.config.config import (
     Config,
     ConfigError,
@@ -141,7 +142,7 @@ class Registry:
             except grpc.RpcError as error:
                 if error.code() is grpc.StatusCode.INVALID_ARGUMENT:  # a wrong user or password
                     raise DiscoveryFailed(f"discovery: {error.details()}") from None
-                fields = {"error": error.details(), "backoff": f"{self._backoff_s:g}s"}
+                fields = {"error": str(error), "backoff": f"{self._backoff_s:g}s"}
                 log.warning("retry connecting to discovery service", extra=fields)
                 time.sleep(self._backoff_s)
                 self._backoff_s = min(2 * self._backoff_s, MAX_BACKOFF_S)
@@ -163,10 +164,7 @@ def _connect(discovery: Discovery) -> Client:
             password=discovery.password,
             timeout_s=discovery.request_timeout_s,
             dial_timeout_s=discovery.dial_timeout_s,
-            options=[
-                ("grpc.keepalive_time_ms", int(discovery.keepalive_time_s * 1000)),
-                ("grpc.keepalive_timeout_ms", int(discovery.keepalive_timeout_s * 1000)),
-            ],
+            options=keepalive_options(discovery.keepalive_time_s, discovery.keepalive_timeout_s),
         )
     except InvalidSetting as error:
         raise DiscoveryFailed(f"discovery: {error}") from None

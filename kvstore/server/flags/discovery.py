@@ -31,7 +31,10 @@ def read_discovery(settings: Settings, read: Reader) -> Discovery | None:
             "multiple discovery or bootstrap flags are set. "
             'Choose one of "initial-cluster", "discovery-endpoints" or "discovery-srv"'
         )
-    user, colon, password = read.text(_PREFIX + "user").partition(":")
+    user, password = read.text(_PREFIX + "user"), read.text(_PREFIX + "password")
+    name, colon, after_colon = user.partition(":")
+    if colon and password in ("", after_colon):  # otherwise the colon belongs to the name
+        user, password = name, after_colon
     cert, key = read.text(_PREFIX + "cert"), read.text(_PREFIX + "key")
     if bool(cert) != bool(key):
         raise ConfigError("--discovery-cert and --discovery-key must be set together")
@@ -47,5 +50,5 @@ def read_discovery(settings: Settings, read: Reader) -> Discovery | None:
         key=key,
         cacert=read.text(_PREFIX + "cacert"),
         user=user,
-        password=password if colon else read.text(_PREFIX + "password"),
+        password=password,
     )
