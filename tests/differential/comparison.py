@@ -60,3 +60,13 @@ def align_remaining(reference: Any, ours: Any) -> None:
         both_live = reference.TTL > 0 and ours.TTL > 0
         if both_live and abs(reference.TTL - ours.TTL) <= REMAINING_SECONDS:
             ours.TTL = reference.TTL
+
+
+def copied(answer: Any) -> Any:
+    if isinstance(answer, Message):
+        copy = type(answer)()
+        copy.CopyFrom(answer)
+        return copy
+    if isinstance(answer, list):
+        return [copied(one) for one in answer]
+    return answer

@@ -19,7 +19,7 @@ from google.protobuf.message import Message
 
 from kvstore.pb import rpc_pb2
 from tests.differential import known
-from tests.differential.comparison import align_remaining, scrubbed
+from tests.differential.comparison import align_remaining, copied, scrubbed
 from tests.differential.generator import LEASES
 from tests.differential.known import Known, Pair
 from tests.differential.sides import Failure, Side, Version, our_side, reference_side
@@ -225,8 +225,8 @@ class Runner:
             return
         pair = Pair(
             request,
-            _copy(reference),
-            _copy(ours),
+            copied(reference),
+            copied(ours),
             suffix=suffix,
             compacted=self._compacted,
             compactions=frozenset(self._compactions),
@@ -348,16 +348,6 @@ class Runner:
 
 def _dead(sides: tuple[Watching, Watching]) -> frozenset[int]:
     return frozenset(sides[0].compacted | sides[1].compacted)
-
-
-def _copy(answer: Any) -> Any:
-    if isinstance(answer, Message):
-        copy = type(answer)()
-        copy.CopyFrom(answer)
-        return copy
-    if isinstance(answer, list):
-        return [_copy(one) for one in answer]
-    return answer
 
 
 def _revision(side: Side) -> int:

@@ -1,0 +1,85 @@
+"""Calls that are open while users or roles change: streams, and waits for a lock or an election.
+
+Each function begins its call on both servers, runs `change`, and compares what the call gets next.
+"""
+
+from contextlib import ExitStack, contextmanager
+
+from kvstore.testing.launch.processes import wait_until
+from tests.differential.access.callers import ADMIN
+from tests.differential.access.known import Case
+from tests.differential.access.requests import Request
+from tests.differential.access.responses import comparable
+from tests.differential.sides import ANSWER_SECONDS, Failure
+
+
+def queue_of(name):
+    return {"key": name + b"/", "range_end": name + b"0"}
+
+
+def put_leader(sides, name):
+    sides.admin("DeleteRange", **queue_of(name))
+    sides.admin("Put", key=name + b"/first")
+
+
+@contextmanager
+def _opened(sides, request, caller):
+    with ExitStack() as stack:
+        yield [stack.enter_context(server.open(caller, request)) for server in sides.servers]
+
+
+def _compare_next(sides, request, caller, calls):
+    """Compare the next responses, and return whether both servers have served the call."""
+    pairs = zip(sides.servers, calls, strict=True)
+    responses = [comparable(server, request, call.read()) for server, call in pairs]
+    sides.judge(Case(request, caller, *responses))
+    return not any(isinstance(each, Failure) for each in responses)
+
+
+def repeat_on_stream(sides, request, caller, change):
+    """Send a Watch or LeaseKeepAlive request before and after the change."""
+    with _opened(sides, request, caller) as calls:
+        if not _compare_next(sides, request, caller, calls):
+            return
+        change()
+        if request.name == "Watch":
+            sides.admin("Put", **request.fields["create_request"])
+            _compare_next(sides, request, caller, calls)
+        for call in calls:
+            call.write(request)
+        _compare_next(sides, request, caller, calls)
+
+
+def observe(sides, request, caller, change):
+    """Let another candidate win after the change."""
+    name = request.fields["name"]
+    put_leader(sides, name)
+    with _opened(sides, request, caller) as calls:
+        if _compare_next(sides, request, caller, calls):
+            sides.admin("Put", key=name + b"/second")
+            change()
+            sides.admin("DeleteRange", key=name + b"/first")
+            _compare_next(sides, request, caller, calls)
+
+
+def wait_in_queue(sides, request, caller, change):
+    """Let a Lock or Campaign call reach the head of its queue after the change."""
+    name = request.fields["name"]
+    put_leader(sides, name)
+    with _opened(sides, request, caller) as calls:
+        for server, call in zip(sides.servers, calls, strict=True):
+            _wait_until_queued(server, call, name)
+        change()
+        for server in sides.servers:
+            server.send(Request("DeleteRange", key=name + b"/first"), ADMIN)
+        _compare_next(sides, request, caller, calls)
+    # The key of a refused waiter is deleted once on each side, but at different moments.
+    for server in sides.servers:
+        server.send(Request("DeleteRange", **queue_of(name)), ADMIN)
+
+
+def _wait_until_queued(server, call, name):
+    def is_queued():
+        return call.is_done() or server.send(Request("Range", **queue_of(name)), ADMIN).count > 1
+
+    wait_until(is_queued, ANSWER_SECONDS, "the call waits or has failed", poll_s=0.002)
