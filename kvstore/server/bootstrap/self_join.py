@@ -106,11 +106,13 @@ def join(config: Config, incarnation: DirectoryIncarnation | None = None) -> tup
                     f" from the others, name more endpoints in --join ({error.details()})."
                     f" {_VOTER_ADVICE}"
                 )
-            except (AuthenticationFailed, PermissionDenied) as error:
-                advice = "--join-user or --join-cert must have the role root"
-                raise JoinError(f"{_REFUSED}{error.details()}; {advice}") from None
             except ClientError as error:
-                if (why := error.details()) not in _TRANSIENT_ERRORS:
+                why = error.details()
+                names_no_user = why == errors.USER_NOT_FOUND.message  # as a peer certificate does
+                if names_no_user or isinstance(error, AuthenticationFailed | PermissionDenied):
+                    advice = "--join-user or --join-cert must have the role root"
+                    raise JoinError(f"{_REFUSED}{why}; {advice}") from None
+                if why not in _TRANSIENT_ERRORS:
                     raise JoinError(f"{_REFUSED}{why}") from None
             if why != logged_reason or time.monotonic() > logged_at + REPEAT_S:
                 logged_reason, logged_at = why, time.monotonic()

@@ -140,3 +140,14 @@ def test_a_cluster_of_etcd_is_left_as_it_is(tmp_path):
     with joiner(tmp_path, program=[etcd_binary("etcd")]) as new:
         assert "they are etcd's" in new.refusal()
         assert new.listed() == []
+
+
+@pytest.mark.medium
+def test_a_certificate_that_names_no_user_gets_the_advice_to_log_in(tmp_path):
+    with joiner(tmp_path, users={"app": "secret"}, tls="mutual") as new:
+        tls = new.cluster.tls
+        flags = [f"--join=https://{new.cluster.members[0].endpoint}", f"--join-cacert={tls.cacert}"]
+        flags += [f"--join-cert={tls.cert}", f"--join-key={tls.key}"]
+        assert "user name not found; --join-user" in new.refusal(*flags)
+        new.start(*flags, "--join-user=root:root")
+        new.logs("has joined the cluster, and votes")
