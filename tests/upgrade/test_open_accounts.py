@@ -38,3 +38,4 @@ def test_an_open_account_is_found_and_closed_also_on_members_of_the_old_release(
         for password in ("new", ""):
             change_password(password)
             assert not any(map(is_open, cluster.endpoints))
+        assert cluster.members[0].log_path.read_text().count("change had no password") == 1

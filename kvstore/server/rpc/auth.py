@@ -8,6 +8,7 @@ round-robin: a flood of logins on one of them delays the others by one password 
 from __future__ import annotations
 
 import asyncio
+import logging
 import random
 from collections.abc import Callable
 from concurrent.futures import Executor, ThreadPoolExecutor
@@ -30,6 +31,8 @@ from kvstore.server.front.calls import Call
 from kvstore.server.node.request import Kind
 from kvstore.server.rpc.core import Core
 from kvstore.server.rpc.lanes import Lanes
+
+log = logging.getLogger("server")
 
 Result = TypeVar("Result")
 
@@ -107,7 +110,11 @@ class AuthService:
         hashed = await self._run_queued(
             call, partial(passwords.without_password, request, self._cost)
         )
-        return await self._change(call, hashed)
+        response = await self._change(call, hashed)
+        if isinstance(hashed, rpc_pb2.AuthUserChangePasswordRequest) and not hashed.hashedPassword:
+            text = "a password change had no password, so none logs this user in until one is set"
+            log.warning(text, extra={"user-name": request.name})
+        return response
 
     async def authenticate(self, call: Call, request: rpc_pb2.AuthenticateRequest) -> bytes:
         """Give a token to a user who knows the password (AUT-12).
