@@ -102,3 +102,26 @@ def test_root_sees_the_keys_of_a_lease_even_with_an_outdated_jwt(guarded, store)
     change(guarded, "RoleAdd", name="other")
     [response] = Call(guarded, token, "Lease/LeaseTimeToLive", ID=7, keys=True).responses
     assert response.keys == [KEY]
+
+
+@pytest.mark.parametrize(
+    ("event", "end"),
+    [("other role", OK), ("permission", PERMISSION_DENIED), ("password", AUTH_OLD_REVISION)],
+)
+def test_a_waiter_with_a_jwt_fails_only_for_its_own_revocation(guarded, token, store, event, end):
+    def new_token(user):
+        return store.tokens.issue(Identity(user, store.revision), "", 0, 0.0)
+
+    waiter = Call(guarded, new_token("reader"), "v3lockpb.Lock/Lock", name=b"q")
+    EVENTS[event][0](guarded)
+    Call(guarded, new_token("root"), "KV/DeleteRange", key=b"q/first")
+    assert [each.message for each in waiter.ends] == [end.message]
+
+
+def test_a_waiter_without_a_login_fails_if_authentication_is_turned_on(guarded, token):
+    change(guarded, "AuthDisable")
+    waiter = Call(guarded, "none", "v3lockpb.Lock/Lock", name=b"q")
+    change(guarded, "AuthEnable")
+    assert waiter.ends == []
+    as_root(guarded, "KV/DeleteRange", key=b"q/first")
+    assert [each.message for each in waiter.ends] == [INVALID_AUTH_TOKEN.message]

@@ -226,6 +226,10 @@ class AuthStore:
         """Return the user's roles, ascending. Raises EtcdError: USER_NOT_FOUND."""
         return self._user(name).roles
 
+    def stored_hash(self, name: str) -> bytes | None:
+        """Return a user's password hash, or None if there is no such user."""
+        return self._users[name].password if name in self._users else None
+
     def takes_password(self, name: str) -> bool:
         """Return whether a user may have a password. Raises EtcdError: USER_NOT_FOUND."""
         return not self._user(name).no_password

@@ -178,6 +178,26 @@ class Callers:
             if identity is not None and identity.revision != self.revision:
                 raise EtcdError(AUTH_OLD_REVISION)
 
+    def check_before_wait(self, call: Call, key: bytes, end: bytes) -> Callable[[], None]:
+        """Authorize the read of a queue, and return the check that ends each wait in it.
+
+        That check fails once the user has lost the permission or the password. Unlike in etcd, the
+        token may expire meanwhile, or be outdated by a change of other users.
+        """
+        store, read = self._users.store, rpc_pb2.RangeRequest(key=key, range_end=end)
+        self.check_again(call, read)
+        caller = self.identify(call) if self.on else None
+        hashed = caller and store.stored_hash(caller.user)
+
+        def check_after_wait() -> None:
+            if caller and store.stored_hash(caller.user) == hashed:
+                current = Identity(caller.user, store.revision)
+                self._users.authorizer.check(_PATHS[rpc_pb2.RangeRequest], read, current)
+            else:
+                self.check_again(call, read)
+
+        return check_after_wait
+
     def catch_up(self) -> asyncio.Future[None]:
         """Return a future that is done once this member has applied all committed changes."""
         return self._read_index()

@@ -135,10 +135,12 @@ class ElectionService:
         core, seen = self._core, (b"", 0)
         request = await single_request(requests)
         await core.read_index_with_retry()
+        with errors_as_unknown():
+            check_after_wait = core.callers.check_before_wait(call, *interval_of(request.name))
         while True:
             key = await self._leader_key(call, request.name)
-            with errors_as_unknown():  # as in etcd, each new leader takes a new, authorized read
-                core.callers.check_again(call, request)
+            with errors_as_unknown():
+                check_after_wait()
             watch = LocalWatch(core)
             try:
                 # Nothing is applied between `_leader_key` and the start of the watch.

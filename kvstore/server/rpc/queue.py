@@ -109,8 +109,10 @@ class WaitQueues:
         If this member stops, the key stays, so that the client can retry through another member.
 
         Raises:
-            EtcdError: any error of the transaction, LEASE_NOT_FOUND for an unknown lease.
+            EtcdError: any error of the transaction, LEASE_NOT_FOUND for an unknown lease, or a
+                denial if the caller's access is revoked while the body waits.
         """
+        check_after_wait = self._core.callers.check_before_wait(call, *interval_of(name))
         scheduler = self._core.scheduler
         await scheduler.turn()
         # Pick the id here, so that the lease can be revoked even if the grant is cancelled.
@@ -124,6 +126,7 @@ class WaitQueues:
                 await scheduler.turn()
             await self._waiters.take(waiter, value)
             yield waiter
+            check_after_wait()
             granted = True
         finally:
             self._waiters.end(waiter, granted=granted, stopped=call.stopped)
@@ -135,12 +138,11 @@ class WaitQueues:
             None as soon as the waiter's own key is gone: deleted, or expired with its lease.
 
         Raises:
-            EtcdError: STOPPED, NO_SPACE, or a denial if the caller may no longer read the queue.
+            EtcdError: STOPPED, NO_SPACE.
         """
         core, waiters = self._core, self._waiters
         start, end = interval_of(waiter.name)
         await core.scheduler.turn()
-        has_waited = False
         while True:
             older = await core.reader.search(
                 waiter.call,
@@ -150,13 +152,8 @@ class WaitQueues:
                 return None
             if older is not None:
                 await self._wait_for_deletion(waiter, older)
-                has_waited = True
             elif await waiters.confirm(waiter):
-                header = await self._grant(waiter)
-                if has_waited:  # as in etcd, a wait ends with a new, authorized read of the queue
-                    queue = rpc_pb2.RangeRequest(key=start, range_end=end)
-                    core.callers.check_again(waiter.call, queue)
-                return header
+                return await self._grant(waiter)
 
     async def _grant(self, waiter: Waiter) -> bytes | None:
         """Confirm by a linearizable read that the waiter has won; return that read's header.

@@ -87,6 +87,15 @@ def _is_empty_txn(case):
     return case.calls("Txn") and not any(hasattr(each, "key") for each in case.messages)
 
 
+def _is_refused_as_ahead(case):
+    """Whether we refuse a read that etcd makes part of a write, which it checks less."""
+    is_nested = sum(hasattr(each, "compare") for each in case.messages) > 1
+    is_ahead = case.caller.token == "future revision" and failed(
+        case.ours, errors.AUTH_OLD_REVISION
+    )
+    return is_ahead and (is_nested or case.calls("Lock", "Campaign"))
+
+
 WITHHELD = (
     Known("unknown alarm type or action", lambda c: _says(c.ours, "unknown alarm")),
     Known(
@@ -99,6 +108,7 @@ WITHHELD = (
         lambda c: c.request.rpc.client_streaming and c.ours == BAD_JSON,
     ),
     Known("empty transaction without a token", lambda c: is_denied(c.ours) and _is_empty_txn(c)),
+    Known("JWT from before a restore", _is_refused_as_ahead),
     Known("RangeStream has fewer options", lambda c: _says(c.ours, "RangeStream does not"), (3, 7)),
 )
 """Requests that we refuse, and that would end or change etcd. It does not get them."""
@@ -106,6 +116,8 @@ WITHHELD = (
 
 def _as_range(case):
     request = Request("Range", **case.request.fields)
+    if not isinstance(case.ours, Failure):
+        request.fields.pop("sort_target", None)  # a stream is always in key order
     return case.calls("RangeStream") and replace(case.sent_by(json=False), request=request)
 
 

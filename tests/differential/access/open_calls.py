@@ -1,6 +1,7 @@
 """Calls that are open while users or roles change: streams, and waits for a lock or an election.
 
 Each function begins its call on both servers, runs `change`, and compares what the call gets next.
+`callers` has our caller, and then etcd's.
 """
 
 from contextlib import ExitStack, contextmanager
@@ -23,56 +24,57 @@ def put_leader(sides, name):
 
 
 @contextmanager
-def _opened(sides, request, caller):
+def _opened(sides, request, callers):
     with ExitStack() as stack:
-        yield [stack.enter_context(server.open(caller, request)) for server in sides.servers]
+        pairs = zip(sides.servers, callers, strict=True)
+        yield [stack.enter_context(server.open(caller, request)) for server, caller in pairs]
 
 
-def _compare_next(sides, request, caller, calls):
+def _compare_next(sides, request, callers, calls):
     """Compare the next responses, and return whether both servers have served the call."""
     pairs = zip(sides.servers, calls, strict=True)
     responses = [comparable(server, request, call.read()) for server, call in pairs]
-    sides.judge(Case(request, caller, *responses))
+    sides.judge(Case(request, callers[0], *responses))
     return not any(isinstance(each, Failure) for each in responses)
 
 
-def repeat_on_stream(sides, request, caller, change):
+def repeat_on_stream(sides, request, callers, change):
     """Send a Watch or LeaseKeepAlive request before and after the change."""
-    with _opened(sides, request, caller) as calls:
-        if not _compare_next(sides, request, caller, calls):
+    with _opened(sides, request, callers) as calls:
+        if not _compare_next(sides, request, callers, calls):
             return
         change()
         if request.name == "Watch":
             sides.admin("Put", **request.fields["create_request"])
-            _compare_next(sides, request, caller, calls)
+            _compare_next(sides, request, callers, calls)
         for call in calls:
             call.write(request)
-        _compare_next(sides, request, caller, calls)
+        _compare_next(sides, request, callers, calls)
 
 
-def observe(sides, request, caller, change):
+def observe(sides, request, callers, change):
     """Let another candidate win after the change."""
     name = request.fields["name"]
     put_leader(sides, name)
-    with _opened(sides, request, caller) as calls:
-        if _compare_next(sides, request, caller, calls):
+    with _opened(sides, request, callers) as calls:
+        if _compare_next(sides, request, callers, calls):
             sides.admin("Put", key=name + b"/second")
             change()
             sides.admin("DeleteRange", key=name + b"/first")
-            _compare_next(sides, request, caller, calls)
+            _compare_next(sides, request, callers, calls)
 
 
-def wait_in_queue(sides, request, caller, change):
+def wait_in_queue(sides, request, callers, change):
     """Let a Lock or Campaign call reach the head of its queue after the change."""
     name = request.fields["name"]
     put_leader(sides, name)
-    with _opened(sides, request, caller) as calls:
+    with _opened(sides, request, callers) as calls:
         for server, call in zip(sides.servers, calls, strict=True):
             _wait_until_queued(server, call, name)
         change()
         for server in sides.servers:
             server.send(Request("DeleteRange", key=name + b"/first"), ADMIN)
-        _compare_next(sides, request, caller, calls)
+        _compare_next(sides, request, callers, calls)
     # The key of a refused waiter is deleted once on each side, but at different moments.
     for server in sides.servers:
         server.send(Request("DeleteRange", **queue_of(name)), ADMIN)

@@ -191,7 +191,7 @@ class Sequence:
         for user in users:
             self._try_keys(Caller(user))  # with the token from before the change
         for user, password in dict.fromkeys(logins):
-            sides.compare(Request("Authenticate", name=user, password=password), Caller())
+            self._log_in(user, password)
         for user in users:
             self._try_keys(random.choice((Caller(user), Caller(certificate=user))))
 
@@ -221,12 +221,22 @@ class Sequence:
             interval = {"key": held["key"], "range_end": held["range_end"]}
             change = Request("RoleRevokePermission", role=concerned, **interval)
         caller = random.choice((Caller(user), Caller(certificate=user)))
-        run(self._sides, request, caller, lambda: self._sides.compare(change, ADMIN))
+        if isinstance(self._log_in(user), Failure):
+            caller = Caller(certificate=user)
+        callers = [caller, caller]
+        ends_password = concerned == user and change.name in ("UserDelete", "UserChangePassword")
+        if run is not open_calls.repeat_on_stream and not ends_password:
+            # Any change outdates a JWT, which fails only etcd's waiters (compatibility.md).
+            callers[1] = Caller(certificate=user)
+        run(self._sides, request, callers, lambda: self._sides.compare(change, ADMIN))
         self._forget_history()
         self._try_effects(users=[concerned])
         self._add_user(concerned)
         for each in USERS:
-            self._sides.compare(Request("Authenticate", name=each, password=PASSWORD), Caller())
+            self._log_in(each)
+
+    def _log_in(self, user, password=PASSWORD):
+        return self._sides.compare(Request("Authenticate", name=user, password=password), Caller())
 
 
 def _then_create(server, request, caller):

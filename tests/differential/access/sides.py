@@ -4,7 +4,7 @@ from collections import Counter
 from contextlib import ExitStack
 from dataclasses import dataclass, field, replace
 
-from kvstore.testing.launch.processes import PROGRAM
+from kvstore.testing.launch.processes import PROGRAM, wait_until
 from tests.differential import known as known_without_users
 from tests.differential.access import known, older_etcd
 from tests.differential.access.callers import ADMIN
@@ -14,7 +14,8 @@ from tests.differential.access.requests import Request
 from tests.differential.access.responses import comparable
 from tests.differential.access.servers import Keys, Server
 from tests.differential.comparison import align_remaining, copied
-from tests.differential.sides import Failure, reference_program
+from tests.differential.sides import ANSWER_SECONDS, Failure, reference_program
+from tests.harness.http_client import ask
 
 WITHHELD = known.WITHHELD + older_etcd.WITHHELD
 REPLACED = known.REPLACED + older_etcd.REPLACED
@@ -63,6 +64,11 @@ class Sides(ExitStack):
         # All locks and elections in etcd share one internal watch stream, with the credentials of
         # the call that opened it. Otherwise, timing would decide whose token that is.
         self.enter_context(self.etcd.open(ADMIN, Request("Observe", name=b"unused"), None))
+        wait_until(self._etcd_watches, ANSWER_SECONDS, "etcd has opened its watch stream")
+
+    def _etcd_watches(self):
+        metrics = ask(int(self.etcd.endpoints[0].rpartition(":")[2]), "/metrics").body
+        return "mvcc_watcher_total 1" in metrics and "mvcc_slow_watcher_total 0" in metrics
 
     def call_member(self, number):
         """Send our calls to another member. It catches up first, to be comparable with etcd."""
