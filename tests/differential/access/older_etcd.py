@@ -69,7 +69,14 @@ REPLACED = (
     ),
 )
 
+
+def _is_outdated_root(case):
+    is_outdated = "revision in header is old" in str(case.theirs)
+    return case.calls("LeaseRevoke") and is_outdated and not is_denied(case.ours)
+
+
 REPEATED = (
+    Known("even root needs a current JWT to revoke a lease", _is_outdated_root, V3_5_30),
     Known(
         "only root may ask for the status",
         lambda c: c.calls("Status") and is_denied(c.theirs) and not is_denied(c.ours),

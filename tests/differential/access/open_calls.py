@@ -8,10 +8,14 @@ from contextlib import ExitStack, contextmanager
 
 from kvstore.testing.launch.processes import wait_until
 from tests.differential.access.callers import ADMIN
+from tests.differential.access.fields import LONG_TTL_S
 from tests.differential.access.known import Case
 from tests.differential.access.requests import Request
 from tests.differential.access.responses import comparable
 from tests.differential.sides import ANSWER_SECONDS, Failure
+
+WAITER_LEASE = 4
+"""No drawn request uses this lease."""
 
 
 def queue_of(name):
@@ -68,6 +72,7 @@ def wait_in_queue(sides, request, callers, change):
     """Let a Lock or Campaign call reach the head of its queue after the change."""
     name = request.fields["name"]
     put_leader(sides, name)
+    sides.admin("LeaseGrant", ID=WAITER_LEASE, TTL=LONG_TTL_S)
     with _opened(sides, request, callers) as calls:
         for server, call in zip(sides.servers, calls, strict=True):
             _wait_until_queued(server, call, name)
@@ -77,7 +82,7 @@ def wait_in_queue(sides, request, callers, change):
         _compare_next(sides, request, callers, calls)
     # The key of a refused waiter is deleted once on each side, but at different moments.
     for server in sides.servers:
-        server.send(Request("DeleteRange", **queue_of(name)), ADMIN)
+        server.send(Request("LeaseRevoke", ID=WAITER_LEASE), ADMIN)
 
 
 def _wait_until_queued(server, call, name):

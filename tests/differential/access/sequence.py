@@ -17,7 +17,8 @@ from tests.differential.access.fields import (
     Symbol,
     peer_url,
 )
-from tests.differential.access.open_calls import queue_of
+from tests.differential.access.known import is_denied
+from tests.differential.access.open_calls import WAITER_LEASE, queue_of
 from tests.differential.access.requests import Request, draw, draw_round
 from tests.differential.access.sides import ANY_READ, Sides, send
 from tests.differential.known import ends_etcd
@@ -105,6 +106,8 @@ class Sequence:
         self._prepare(request)
         is_unanswered = request.name == "Watch" and "create_request" not in request.fields
         response = self._sides.compare(request, caller, _then_create if is_unanswered else send)
+        if request.name in CHANGES and is_denied(response):
+            response = self._sides.compare(request, ADMIN)  # every form must show its effect
         is_served = not isinstance(response, Failure)
         if request.name in CHANGES and is_served:
             self._try_effects(request)
@@ -185,9 +188,10 @@ class Sequence:
         """Try who can log in, read, write and watch, at a drawn member of ours."""
         sides, random = self._sides, self._random
         sides.call_member(random.randrange(len(sides.ours.members)))
-        logins = [(user, password) for user in users for password in PASSWORDS]
-        if change is not None and "password" in change.fields:
-            logins.append((change.fields["name"], change.fields["password"]))
+        logins = [(user, PASSWORD) for user in users]
+        if change and change.name in ("UserAdd", "UserChangePassword"):
+            sent = change.parsed()
+            logins += [(sent.name, password) for password in (*PASSWORDS, sent.password)]
         for user in users:
             self._try_keys(Caller(user))  # with the token from before the change
         for user, password in dict.fromkeys(logins):
@@ -209,8 +213,8 @@ class Sequence:
                 (open_calls.repeat_on_stream, Request("Watch", create_request={"key": name})),
                 (open_calls.repeat_on_stream, Request("LeaseKeepAlive", ID=1)),
                 (open_calls.observe, Request("Observe", name=name)),
-                (open_calls.wait_in_queue, Request("Lock", name=name, lease=1)),
-                (open_calls.wait_in_queue, Request("Campaign", name=name, lease=1)),
+                (open_calls.wait_in_queue, Request("Lock", name=name, lease=WAITER_LEASE)),
+                (open_calls.wait_in_queue, Request("Campaign", name=name, lease=WAITER_LEASE)),
             ]
         )
         change = draw(random, random.choice(REVOCATIONS))
@@ -230,7 +234,7 @@ class Sequence:
             callers[1] = Caller(certificate=user)
         run(self._sides, request, callers, lambda: self._sides.compare(change, ADMIN))
         self._forget_history()
-        self._try_effects(users=[concerned])
+        self._try_effects(change, [concerned])
         self._add_user(concerned)
         for each in USERS:
             self._log_in(each)

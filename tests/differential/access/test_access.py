@@ -38,4 +38,4 @@ def test_drawn_requests_by_drawn_callers_have_the_same_effects_as_on_etcd(seed, 
 def test_a_fault_that_shows_only_in_a_later_login_is_found(tmp_path):
     program = (sys.executable, "-c", WITH_EMPTY_PASSWORDS, "server")
     with pytest.raises(Difference, match=r"Authenticate .*\n.*authentication failed"):
-        run_seed(0, 3, tmp_path, Totals(), program=program)
+        run_seed(0, 1, tmp_path, Totals(), program=program)
