@@ -164,15 +164,16 @@ REPEATED = (Known("empty range (`range_end` ≤ `key`)", _is_denied_empty_range)
 """Requests that etcd has denied, and gets again from root."""
 
 
-def _is_malformed_and_denied(case):
+def _is_refused_before_the_check(case):
     starts_below_zero = case.watch.get("start_revision") == -1
     names_nobody = case.calls("UserGet") and not case.request.fields
     is_malformed = failed(case.theirs, *_MALFORMED) or starts_below_zero or names_nobody
-    return is_denied(case.ours) and is_malformed
+    meets_alarm = failed(case.theirs, errors.CORRUPT, errors.NO_SPACE)
+    return is_denied(case.ours) and (is_malformed or meets_alarm)
 
 
 EXCUSED = (
-    Known("request both malformed and unauthorized", _is_malformed_and_denied),
+    Known("unauthorized request, malformed or during an alarm", _is_refused_before_the_check),
     Known(
         "`Observe` without permission",
         lambda c: c.calls("Observe") and is_denied(c.ours) and c.theirs == ENDED,

@@ -28,6 +28,9 @@ _JSON_ERROR = re.compile(r"proto:|json:|invalid value|unknown value")
 
 def comparable(server, request, response):
     if isinstance(response, Failure):
+        # Timing decides whether etcd's wait fails in its read or in its watch, which wraps errors.
+        if request.name in ("Lock", "Campaign") and (wrapped := _WRAPPED.match(response.text)):
+            return Failure(response.code, wrapped[2])
         return BAD_JSON if _JSON_ERROR.match(response.text) else response
     if request.name == "Watch" and (refusal := _WRAPPED.match(response.cancel_reason)):
         code = re.sub(r"\B([A-Z])", r"_\1", refusal[1]).upper()
