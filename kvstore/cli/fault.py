@@ -7,10 +7,13 @@ import getpass
 import os
 import sys
 from collections.abc import Iterator, Sequence
+from dataclasses import asdict
+from functools import partial
 from pathlib import Path
 from typing import Final
 
 from kvstore.cli import fault_options
+from kvstore.cli.local_cluster import questions, repair_options
 from kvstore.cli.local_cluster.fault_socket import (
     DEFAULT_DATA_DIR,
     DEFAULT_TLS_DIR,
@@ -20,6 +23,7 @@ from kvstore.cli.local_cluster.fault_socket import (
     connect,
     send_request,
 )
+from kvstore.cli.local_cluster.options_file import stored_flags
 from kvstore.cli.parser import Parser
 from kvstore.testing.access.security import ROOT
 from kvstore.testing.kinds.catalogue import CATALOGUE, KINDS
@@ -28,7 +32,7 @@ from kvstore.text import quantities
 EXIT_INTERRUPTED: Final = 130
 _OWN_COMMANDS: Final = {
     "heal": "End all faults and start ended members. Fails if a fault has hit nothing.",
-    "repair": "Bring back members whose data is lost or damaged. Deletes nothing.",
+    "repair": "Bring back members whose data is lost or damaged. Warns if writes may be lost.",
     "list": "Show the faults that exist, and the injected ones with their hits.",
 }
 
@@ -75,6 +79,8 @@ def parser() -> Parser:
                 text_and_variable = f"{text}, if authentication is enabled ({variable})"
                 default = os.environ.get(variable, "")
                 command.add_argument(f"--{flag}", default=default, help=text_and_variable)
+        if name == "repair":
+            repair_options.add_arguments(command)
         if name == "rollback":
             command.add_argument("--yes", action="store_true", help="do not ask for confirmation")
         command.add_argument(
@@ -132,12 +138,11 @@ def _is_own(path: Path) -> bool:
 def _confirm_rollback(data_dir: Path, snapshot: Path) -> None:
     if not sys.stdin.isatty():
         raise FaultError("rollback discards data, and there is no terminal to ask on: pass --yes")
-    sys.stderr.write(
+    question = (
         f"The cluster in {data_dir} will lose all writes since {snapshot.name} was saved.\n"
-        "Its present data is kept in a backup directory. Roll back? [y/N] "
+        "Its present data is kept in a backup directory. Roll back?"
     )
-    sys.stderr.flush()
-    if sys.stdin.readline().strip().lower() not in ("y", "yes"):
+    if not questions.confirm(question):
         raise FaultError("not confirmed, so nothing has changed")
 
 
@@ -155,7 +160,26 @@ def _catalogue() -> str:
     return f"Faults (see kvstore fault NAME --help):\n{''.join(lines)}\n"
 
 
+def _repair(options: argparse.Namespace) -> Response:
+    try:
+        data_dir = _find_cluster(options.data_dir)
+    except NoCluster as error:
+        groups = [[options.data_dir]] if options.data_dir else _default_directories()
+        stopped = (flags for group in groups for flags in map(stored_flags, group) if flags)
+        commands = "".join(f"\n  kvstore local {flags} --repair" for flags in stopped)
+        advice = commands or " kvstore local --repair"
+        raise NoCluster(f"{error}. To repair a stopped cluster, run:{advice}") from None
+    keywords = asdict(repair_options.from_arguments(options))
+    request = Request("repair", keywords=keywords | {"has_terminal": questions.has_terminal()})
+    with connect(data_dir) as connection:
+        return send_request(
+            connection, request, partial(print, end="", flush=True), questions.confirm
+        )
+
+
 def _send(options: argparse.Namespace) -> Response:
+    if options.name == "repair":
+        return _repair(options)
     if options.name == "list":
         sys.stdout.write(_catalogue())
         sys.stdout.flush()
@@ -181,7 +205,12 @@ def main(arguments: Sequence[str]) -> int:
     except EOFError:
         response = Response(error="there is no password: pass --user root:PASSWORD")
     except KeyboardInterrupt:
-        sys.stderr.write("\nkvstore fault: interrupted; kvstore fault list shows what is active\n")
+        state = "kvstore fault list shows what is active"
+        if options.name == "repair":
+            state = (
+                "the repair goes on in the cluster's terminal, unless it needs your confirmation"
+            )
+        sys.stderr.write(f"\nkvstore fault: interrupted; {state}\n")
         return EXIT_INTERRUPTED
     sys.stdout.write(response.output)
     sys.stdout.flush()

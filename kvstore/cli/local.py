@@ -14,21 +14,27 @@ from datetime import UTC, datetime
 from pathlib import Path
 from typing import Final
 
+from kvstore.cli.local_cluster import repair_options
 from kvstore.cli.local_cluster.cluster import LocalCluster, check_log_is_inside
 from kvstore.cli.local_cluster.dashboard import LocalDashboard
 from kvstore.cli.local_cluster.directory import (
     CERTS_DIR,
-    OPTIONS_FILE,
     locked,
     prepare_data_dir,
-    temporary_directory,
+    require_cluster,
 )
 from kvstore.cli.local_cluster.errors import Damaged, LocalError
-from kvstore.cli.local_cluster.fault_socket import DEFAULT_DATA_DIR, DEFAULT_TLS_DIR, FaultServer
+from kvstore.cli.local_cluster.fault_socket import (
+    DEFAULT_DATA_DIR,
+    DEFAULT_TLS_DIR,
+    FaultServer,
+    connect,
+)
 from kvstore.cli.local_cluster.kubernetes import LocalControlPlane
 from kvstore.cli.local_cluster.layout import HOST, client_hosts, member_name
-from kvstore.cli.local_cluster.member_flags import parse_flags
-from kvstore.cli.local_cluster.output import Printer, repair_command
+from kvstore.cli.local_cluster.member_flags import advice_for, attach_value, parse_flags
+from kvstore.cli.local_cluster.options_file import OPTIONS_FILE
+from kvstore.cli.local_cluster.output import Printer, fault_command, repair_command
 from kvstore.cli.local_cluster.ports import (
     DEFAULT_BASE_PORT,
     MAX_PORT,
@@ -36,6 +42,7 @@ from kvstore.cli.local_cluster.ports import (
     client_ports,
     parse_client_address,
 )
+from kvstore.cli.local_cluster.repair_options import RepairOptions
 from kvstore.cli.local_cluster.supervisor import Supervisor
 from kvstore.cli.parser import Parser
 from kvstore.server.flags.sources import parse_command_line
@@ -50,6 +57,7 @@ from kvstore.testing.access.security import ROOT
 from kvstore.testing.kube.nodes import MAX_NODES
 from kvstore.testing.kube.programs import APISERVER, ControlPlaneError, require
 from kvstore.testing.launch.environment import child_environment
+from kvstore.testing.launch.scratch import scratch_directory
 
 DEFAULT_SIZE: Final = 3
 MAX_SIZE: Final = 9
@@ -131,18 +139,27 @@ def parser() -> Parser:
     parser.add_argument(
         "--repair",
         action="store_true",
-        help="before starting, rebuild members whose data is lost or damaged; no files are deleted",
+        help="bring back members whose data is lost or damaged; warns if writes may be lost",
     )
+    repair_options.add_arguments(parser)
     ui = parser.add_mutually_exclusive_group()
     ui.add_argument(
         "--ui-port", type=int, default=0, help="port of the dashboard (default: a free one)"
     )
+    # Likewise, --u abbreviated --ui-port before there was --user.
+    ui.add_argument("--u", dest="ui_port", type=int, default=0, help=argparse.SUPPRESS)
     ui.add_argument("--no-ui", action="store_true", help="do not start the dashboard")
     return parser
 
 
 def _arguments(arguments: Sequence[str]) -> argparse.Namespace:
-    options = (local_parser := parser()).parse_args(arguments)
+    local_parser = parser()
+    options: argparse.Namespace
+    options, unknown = local_parser.parse_known_args(attach_value(arguments))
+    if unknown:
+        local_parser.error(f"unrecognized arguments: {' '.join(unknown)}{advice_for(unknown)}")
+    if (options.user or options.password or options.gone) and not options.repair:
+        local_parser.error("--user, --password and --gone work only with --repair")
     if not 0 <= options.ui_port <= MAX_PORT:
         local_parser.error(f"--ui-port must be 0 to {MAX_PORT} (set to {options.ui_port})")
     if options.nodes and not options.kubernetes:
@@ -172,7 +189,25 @@ def _make_certificates(folder: Folder, client_address: str) -> None:
     make_certificates(folder, hosts, [ROOT], datetime.now(UTC), years=MAX_YEARS, force=lacks_host)
 
 
+def _repair_options(options: argparse.Namespace, printer: Printer) -> RepairOptions | None:
+    """Check that there is something to repair, before anything is created."""
+    if options.ephemeral:
+        printer.write("An ephemeral cluster begins empty, so there is nothing to repair.\n")
+        return None
+    with contextlib.suppress(OSError), connect(options.data_dir):
+        raise LocalError(
+            f"the cluster in {options.data_dir} is running. To repair it:\n"
+            f"  {fault_command(options.data_dir)} repair"
+        )
+    require_cluster(options.data_dir)
+    try:
+        return repair_options.from_arguments(options)
+    except EOFError:
+        raise LocalError("there is no password: pass --user NAME:PASSWORD") from None
+
+
 def _run(options: argparse.Namespace, printer: Printer, to_repair: str) -> None:
+    repairs = _repair_options(options, printer) if options.repair else None
     if options.kubernetes:
         require(APISERVER)
     ports = client_ports(options.size, options.base_port)
@@ -186,7 +221,7 @@ def _run(options: argparse.Namespace, printer: Printer, to_repair: str) -> None:
     with contextlib.ExitStack() as stack:
         data_dir = options.data_dir
         if options.ephemeral:
-            data_dir = stack.enter_context(temporary_directory())
+            data_dir = stack.enter_context(scratch_directory("kvstore-"))
         prepare_data_dir(data_dir, options.size, options.base_port, tls=options.tls)
         stack.enter_context(locked(data_dir))
         folder = Folder(data_dir / CERTS_DIR) if options.tls else None
@@ -223,7 +258,7 @@ def _run(options: argparse.Namespace, printer: Printer, to_repair: str) -> None:
             dashboard=dashboard,
             plane=plane,
         )
-        supervisor.run(server, repairs=options.repair)
+        supervisor.run(server, repairs)
 
 
 def main(arguments: Sequence[str]) -> int:

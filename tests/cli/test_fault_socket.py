@@ -39,7 +39,7 @@ def test_a_cluster_is_reached_by_any_path_although_a_killed_one_left_its_socket(
     (link := tmp_path / "link").symlink_to(data_dir)
     FaultServer(data_dir).server_close()
     with FaultServer(data_dir) as server:
-        server.serve(lambda request: Response(request.name))
+        server.serve(lambda request, _: Response(request.name))
         with fault_socket.connect(link) as connection:
             assert fault_socket.send_request(connection, Request("list")) == Response("list")
         assert not os.listdir(data_dir)

@@ -8,8 +8,9 @@ from pathlib import Path
 
 import pytest
 
-from kvstore.cli.local_cluster.directory import OPTIONS_FILE, prepare_data_dir
+from kvstore.cli.local_cluster.directory import prepare_data_dir
 from kvstore.cli.local_cluster.errors import LocalError
+from kvstore.cli.local_cluster.options_file import OPTIONS_FILE
 from kvstore.cli.main import main
 from kvstore.testing.launch.processes import PROGRAM
 from tests.harness.cluster import Cluster

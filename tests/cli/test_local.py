@@ -19,11 +19,13 @@ import grpc
 import pytest
 
 from kvstore.cli.local import MAX_SIZE, main
-from kvstore.cli.local_cluster.cluster import LocalCluster, blames_data
+from kvstore.cli.local_cluster.cluster import LocalCluster
 from kvstore.cli.local_cluster.directory import prepare_data_dir
 from kvstore.cli.local_cluster.errors import LocalError
+from kvstore.cli.local_cluster.member_data import blames_data
 from kvstore.cli.local_cluster.output import Printer
 from kvstore.cli.local_cluster.ports import check_ports, client_ports
+from kvstore.cli.local_cluster.survey import is_refused
 from kvstore.client import Client
 from kvstore.pb import rpc_pb2
 from kvstore.server import formats
@@ -76,7 +78,7 @@ def test_a_member_counts_as_refused_from_the_servers_advice_until_it_has_a_leade
     forked = advice.no_quorum(1, 1, diverged=True)
     with LocalCluster([4000], tmp_path, None, faults=False) as cluster:
         [member] = cluster.members
-        for log, is_refused in {
+        for log, expected in {
             advice.OTHER_DATA: True,
             advice.left_behind("a", ["b"]): True,
             forked: True,
@@ -84,7 +86,7 @@ def test_a_member_counts_as_refused_from_the_servers_advice_until_it_has_a_leade
             advice.no_quorum(1, 1, diverged=False): False,
         }.items():
             member.log_path.write_text(log)
-            assert cluster.is_refused(member) == is_refused, log
+            assert is_refused(cluster, member) == expected, log
 
 
 def test_no_repair_is_advised_for_sound_data_that_a_member_cannot_use() -> None:

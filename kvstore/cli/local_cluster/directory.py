@@ -4,18 +4,17 @@ from __future__ import annotations
 
 import contextlib
 import json
-import shutil
-import tempfile
 from collections.abc import Iterator
 from pathlib import Path
 from typing import Final
 
+from kvstore.cli.local_cluster import record, swap
 from kvstore.cli.local_cluster.errors import LocalError
+from kvstore.cli.local_cluster.member_data import has_data
+from kvstore.cli.local_cluster.options_file import OPTIONS_FILE, as_flags
+from kvstore.cli.local_cluster.rescue import rescued
 from kvstore.system.posix import fcntl
-from kvstore.testing.launch.watchdog import WATCHDOG
 
-OPTIONS_FILE: Final = "local.json"
-"""File in the data directory that records the options it was made with."""
 CERTS_DIR: Final = "certs"
 
 
@@ -33,20 +32,21 @@ def prepare_data_dir(data_dir: Path, size: int, base_port: int, *, tls: bool = F
         settings["tls"] = True
     try:
         data_dir.mkdir(parents=True, exist_ok=True)
-        if not path.exists():
+        if not path.exists() or not path.stat().st_size:  # a kill can leave it empty
             path.write_text(json.dumps(settings) + "\n")
             return
         stored = json.loads(path.read_text())
-    except (OSError, ValueError) as error:
+    except OSError as error:
         raise LocalError(f"--data-dir {data_dir}: {error}") from error
+    except ValueError as error:
+        raise LocalError(
+            f"--data-dir {data_dir}: {path} is damaged ({error}). If kvstore local wrote it, remove"
+            " it, and start with the same --size, --base-port and --tls as before"
+        ) from error
     if not isinstance(stored, dict) or "size" not in stored:
         raise LocalError(f"{path} was not written by kvstore local: use another --data-dir")
     if stored != settings:
-        options = " ".join(
-            f"--{key.replace('_', '-')}" + ("" if value is True else f" {value}")
-            for key, value in stored.items()
-        )
-        options += "" if "tls" in stored else " without --tls"
+        options = as_flags(stored) + ("" if "tls" in stored else " without --tls")
         raise LocalError(
             f"--data-dir {data_dir} holds a cluster made with {options}: use the same options, "
             f"use another --data-dir, or move the directory aside"
@@ -66,12 +66,13 @@ def locked(data_dir: Path) -> Iterator[None]:
         yield
 
 
-@contextlib.contextmanager
-def temporary_directory() -> Iterator[Path]:
-    path = tempfile.mkdtemp(prefix="kvstore-")
-    WATCHDOG.add(path)
-    try:
-        yield Path(path)
-    finally:
-        shutil.rmtree(path, ignore_errors=True)
-        WATCHDOG.discard(path)
+def require_cluster(data_dir: Path) -> None:
+    """Raise LocalError unless a cluster has run in a directory."""
+    if (data_dir / record.FILE).exists() or rescued(data_dir) or swap.unfinished(data_dir):
+        return
+    if not any(map(has_data, data_dir.glob("infra?.etcd"))):
+        raise LocalError(
+            f"there is nothing to repair, because no cluster has run in {data_dir.absolute()}."
+            " Use the same folder, --data-dir and --tls as before, or omit --repair for a new"
+            " cluster"
+        )

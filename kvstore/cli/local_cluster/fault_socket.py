@@ -1,8 +1,10 @@
 """The Unix socket in a data directory through which ``kvstore fault`` reaches ``kvstore local``.
 
 The server greets with an empty line. Then the client sends a `Request` and gets a `Response`, each
-as one line of JSON. A socket's address holds about 100 bytes, so both ends briefly change into a
-directory with a longer path. They must do that before they start any thread.
+as one line of JSON. Before the response, a repair sends its progress and its questions (`Caller`).
+
+A socket's address holds about 100 bytes, so both ends briefly change into a directory with a longer
+path. They must do that before they start any thread.
 
 Some file systems, such as WSL's /mnt/c, cannot hold a socket or keep it private. Then it is in a
 private directory in /tmp. Both ends compute that path: a file that named it could be forged.
@@ -13,6 +15,7 @@ from __future__ import annotations
 import contextlib
 import json
 import os
+import select
 import socket
 import socketserver
 import stat
@@ -50,6 +53,29 @@ class Response:
 
     output: str = ""
     error: str = ""
+
+
+class Caller:
+    """The client of a request that is under way. The request goes on if the client has left."""
+
+    def __init__(self, connection: socket.socket) -> None:
+        self._connection = connection
+
+    def say(self, text: str) -> None:
+        self._send({"progress": text})
+
+    def confirm(self, question: str, is_cancelled: Callable[[], bool]) -> bool:
+        self._send({"question": question})
+        while not is_cancelled():
+            if select.select([self._connection], [], [], _POLL_S)[0]:
+                with contextlib.suppress(ConnectionError):
+                    return self._connection.recv(1) == b"y"
+                break
+        return False
+
+    def _send(self, message: dict[str, str]) -> None:
+        with contextlib.suppress(ConnectionError):
+            self._connection.sendall(json.dumps(message).encode() + b"\n")
 
 
 def _fallback_path(data_dir: Path) -> Path:
@@ -112,11 +138,22 @@ def connect(data_dir: Path) -> socket.socket:
     return connection
 
 
-def send_request(connection: socket.socket, request: Request) -> Response:
+def send_request(
+    connection: socket.socket,
+    request: Request,
+    say: Callable[[str], object] = lambda _: None,
+    confirm: Callable[[str], bool] = lambda _: False,
+) -> Response:
     with contextlib.suppress(ConnectionError), connection.makefile("rb") as responses:
         connection.sendall(_line(request))
-        if (line := responses.readline()).endswith(b"\n"):
-            return Response(**json.loads(line))
+        while (line := responses.readline()).endswith(b"\n"):
+            match json.loads(line):
+                case {"progress": text}:
+                    say(text)
+                case {"question": question}:
+                    connection.sendall(b"y" if confirm(question) else b"n")
+                case fields:
+                    return Response(**fields)
     return Response(error="the cluster stopped before it answered")
 
 
@@ -127,7 +164,7 @@ class FaultServer(socketserver.ThreadingTCPServer):  # Windows lacks the subclas
 
     def __init__(self, data_dir: Path) -> None:
         self._path = data_dir / SOCKET_FILE
-        self._handler: Callable[[Request], Response] | None = None
+        self._handler: Callable[[Request, Caller], Response] | None = None
         for stale in (socket_path(data_dir), self._path):
             if stale.is_socket():  # left by a run that was killed
                 stale.unlink()
@@ -149,7 +186,7 @@ class FaultServer(socketserver.ThreadingTCPServer):  # Windows lacks the subclas
             return os.path.samestat(self._bound, socket_path(self._data_dir).stat())
         return False
 
-    def serve(self, handler: Callable[[Request], Response]) -> None:
+    def serve(self, handler: Callable[[Request, Caller], Response]) -> None:
         """Begin to answer requests, each in its own thread."""
         self._handler = handler
         threading.Thread(target=self.serve_forever, args=(_POLL_S,), daemon=True).start()
@@ -167,7 +204,7 @@ class FaultServer(socketserver.ThreadingTCPServer):  # Windows lacks the subclas
                     _line(Response(error="the cluster runs another version of kvstore"))
                 )
             else:
-                request.sendall(_line(self._handler(parsed)))
+                request.sendall(_line(self._handler(parsed, Caller(request))))
 
     def __exit__(self, *_: object) -> None:
         if self._handler is not None:

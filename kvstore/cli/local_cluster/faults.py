@@ -9,6 +9,7 @@ import time
 import warnings
 from collections import deque
 from collections.abc import Callable, Iterator, Sequence
+from functools import partial
 from typing import Final
 
 import grpc
@@ -16,10 +17,11 @@ import grpc
 from kvstore.api import errors
 from kvstore.cli.local_cluster.cluster import LocalCluster
 from kvstore.cli.local_cluster.errors import LocalError
-from kvstore.cli.local_cluster.fault_socket import Request, Response
+from kvstore.cli.local_cluster.facts import is_quorum, label
+from kvstore.cli.local_cluster.fault_socket import Caller, Request, Response
 from kvstore.cli.local_cluster.output import fault_command
-from kvstore.cli.local_cluster.repair import repair
-from kvstore.cli.local_cluster.startup import wait_serving
+from kvstore.cli.local_cluster.repair import Dialogue, repair
+from kvstore.cli.local_cluster.repair_options import RepairOptions
 from kvstore.testing.access.rpc_errors import needs_login
 from kvstore.testing.faults.injection import HIT_S, FaultMissed, FaultUnavailable, Injection
 from kvstore.testing.kinds.catalogue import CATALOGUE
@@ -50,7 +52,7 @@ class LocalFaults:
         """The faults that have ended since the last ``heal``."""
         warnings.filterwarnings("ignore", ".* affects no link")  # the caller gets an error instead
 
-    def handle(self, request: Request) -> Response:
+    def handle(self, request: Request, caller: Caller) -> Response:
         """Carry out a request. Faults run one at a time, while ``list`` is answered at once."""
         cluster = self._cluster
         if request.name == "list":
@@ -65,7 +67,7 @@ class LocalFaults:
             try:
                 cluster.rescue()
                 if request.name == "repair":
-                    return self._repair()
+                    return self._repair(request, caller)
                 return self._heal() if request.name == "heal" else self._inject(request)
             except _FAILURES as error:
                 cluster.root_password = previous_password
@@ -93,10 +95,11 @@ class LocalFaults:
     def _inject(self, request: Request) -> Response:
         if request.name not in CATALOGUE:
             raise ValueError("the cluster runs a version of kvstore without this fault")
-        injection = CATALOGUE[request.name](self._cluster, *request.arguments, **request.keywords)
+        if request.name == "kill":
+            self._cluster.observe(self._cluster.members)
         if request.name == "rollback":
-            self._cluster.record_serving(self._cluster.numbers[0])
-            self._cluster.lost_writes(self._cluster.numbers[0])  # intended, so nobody is warned
+            self._require_no_added_quorum()
+        injection = CATALOGUE[request.name](self._cluster, *request.arguments, **request.keywords)
         heals_at = time.monotonic() + (request.for_s or 0)
         if injection.unit == "byte" and not injection.active:
             raise FaultMissed(
@@ -118,6 +121,15 @@ class LocalFaults:
         self._write(f"{text}\n")
         return Response(f"{text}\n")
 
+    def _require_no_added_quorum(self) -> None:
+        found = self._cluster.diagnose()
+        running = list(filter(found.runs_elsewhere, found.members))
+        if is_quorum((info.id for info in running), found.members):
+            names = ", ".join(sorted(map(label, running)))
+            raise LocalError(
+                f"{names} would serve on as a second cluster. Stop them for good first"
+            )
+
     def _heal_at(self, injection: Injection, when: float) -> None:
         def heal() -> None:
             # Lock only if healing starts members: the lock's holder may be waiting for this heal.
@@ -133,7 +145,7 @@ class LocalFaults:
         self._active[injection], self._heals_at[injection] = timer, when
         timer.start()
 
-    def _repair(self) -> Response:
+    def _repair(self, request: Request, caller: Caller) -> Response:
         cluster = self._cluster
         for fault in cluster.faults:
             if fault.name not in ("kill", "nospace"):  # healing these two may need the repair
@@ -141,14 +153,22 @@ class LocalFaults:
         for number, member in enumerate(cluster.members):
             if member.running:  # it may have been paused from outside
                 cluster.resume(number)
-        text = repair(cluster, wait_serving(cluster))
-        self._write(text)
-        return Response(text)
+
+        def say(text: str) -> None:
+            self._write(text)
+            caller.say(text)
+
+        keywords = dict(request.keywords)
+        confirm = partial(caller.confirm, is_cancelled=lambda: cluster.stopping)
+        dialogue = Dialogue(say, confirm if keywords.pop("has_terminal", False) else None)
+        repair(cluster, RepairOptions(**keywords), dialogue)
+        return Response()
 
     def _heal(self) -> Response:
         cluster = self._cluster
         ended_members = [m for m in cluster.members if not m.running and not m.removed]
-        damaged = [m for m in ended_members if cluster.damage(m) or not cluster.may_restart(m)]
+        problems = cluster.diagnose().problems if ended_members else {}
+        damaged = [member for member in ended_members if member.name in problems]
         down = [member.name for member in ended_members if member not in damaged]
         active = cluster.faults
         with _left_out(damaged):
@@ -162,7 +182,10 @@ class LocalFaults:
         ]
         lines += [f"Started: {' '.join(down)}"] if down else []
         if names := " ".join(member.name for member in damaged):
-            lines += [f"Still down: {names}. To repair:", f"  {fault_command(cluster)} repair"]
+            lines += [
+                f"Still down: {names}. To repair:",
+                f"  {fault_command(cluster.directory)} repair",
+            ]
         missed = "; ".join(f"{each} hit no {each.unit}" for each in ended if not each.hits)
         output = "\n".join(lines or ["No fault was active."]) + "\n"
         return Response(output, missed and f"all faults are healed, but {missed}")

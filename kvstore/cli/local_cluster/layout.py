@@ -18,6 +18,7 @@ from kvstore.testing.members.layout import Layout
 from kvstore.tls.certificates import Authority, Pair
 
 HOST: Final = "127.0.0.1"
+TOKEN: Final = "kvstore-local"
 CONTAINER_HOSTS: Final = ("host.docker.internal", "host.containers.internal")
 """Docker's and Podman's names for this machine. No public DNS zone can serve ``.internal``, so a
 web page cannot use them for DNS rebinding."""
@@ -59,7 +60,7 @@ class LocalLayout(Layout):
     def flags(self, member: Member, cluster: Sequence[Member]) -> list[str]:
         return [
             *super().flags(member, cluster),
-            "--initial-cluster-token=kvstore-local",
+            f"--initial-cluster-token={TOKEN}",
             "--log-format=console",
             "--log-outputs=stderr",
         ]

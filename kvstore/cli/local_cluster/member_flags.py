@@ -41,6 +41,26 @@ def parse_flags(text: str) -> list[str]:
     return words
 
 
+def attach_value(arguments: Sequence[str]) -> list[str]:
+    """Turn ``--flags --x`` into ``--flags=--x``, or argparse would take the value for an option."""
+    words: list[str] = []
+    for word in arguments:
+        if words[-1:] == ["--flags"]:
+            words[-1] += f"={word}"
+        else:
+            words.append(word)
+    return words
+
+
+def advice_for(unknown: Sequence[str]) -> str:
+    """Return advice for unknown arguments of ``kvstore local`` that the server knows; else ""."""
+    try:
+        parse_flags(text := shlex.join(unknown))
+    except ArgumentTypeError:
+        return ""
+    return f". To pass that to every member, use --flags={shlex.quote(text)}"
+
+
 def extended_list(name: str, own: Sequence[str], user_flags: Sequence[str]) -> str:
     """Return ``--name=...`` with the items of `own` plus those that the user gave for that flag."""
     given = parse_command_line(user_flags).values.get(name, ())

@@ -21,8 +21,6 @@ from kvstore.testing.launch.no_proxy import exemptions
 from kvstore.testing.launch.processes import Member
 from kvstore.text.table import table
 
-LOG_TAIL_LINES: Final = 3
-
 _COLOURS: Final = ("36", "33", "35", "32", "34", "31", "96", "93", "95")
 
 
@@ -86,7 +84,7 @@ Try it in another terminal:
   export ETCDCTL_ENDPOINTS={endpoints}
 {exports}  {command} put greeting hello
   {command} get greeting
-  {fault_command(cluster)} list
+  {fault_command(cluster.directory)} list
 
 """
 
@@ -104,21 +102,18 @@ def _exposure(cluster: LocalCluster) -> str:
     return f"\n{who} can read and change all data, unless you enable authentication or use --tls.\n"
 
 
-def fault_command(cluster: LocalCluster) -> str:
+def fault_command(directory: Path) -> str:
     """Return the ``kvstore fault`` that reaches this cluster, even if both default clusters run."""
-    others = {DEFAULT_DATA_DIR, DEFAULT_TLS_DIR} - {cluster.directory}
+    others = {DEFAULT_DATA_DIR, DEFAULT_TLS_DIR} - {directory}
     is_only_default = len(others) == 1 and not others.pop().exists()
-    data_dir = "" if is_only_default else f" --data-dir={shlex.quote(str(cluster.directory))}"
+    data_dir = "" if is_only_default else f" --data-dir={shlex.quote(str(directory))}"
     return f"{_command()} fault{data_dir}"
 
 
 def repair_command(arguments: Sequence[str]) -> str:
     """Return the command that repairs and starts a stopped cluster."""
-    return f"{_command()} local {shlex.join([*arguments, '--repair'])}"
-
-
-def log_tail(cluster: LocalCluster, member: Member) -> str:
-    return "".join(f"\n  {line}" for line in cluster.last_lines(member, LOG_TAIL_LINES))
+    words = arguments if "--repair" in arguments else [*arguments, "--repair"]
+    return f"{_command()} local {shlex.join(words)}"
 
 
 def how_it_ended(member: Member) -> str:

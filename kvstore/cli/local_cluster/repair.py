@@ -1,128 +1,151 @@
-"""Brings all members back after their directories were removed, emptied or mixed up.
+"""Brings all members back after their directories were removed, damaged or mixed up.
 
-While a quorum serves, the other members join it anew. Otherwise all members are restored from the
-newest directory. Either way, the previous directories move to a backup directory.
+A repair looks (`survey`), decides (`plan`), and then takes one step, until all members serve.
 """
 
 from __future__ import annotations
 
-import shutil
-import tempfile
-from collections.abc import Sequence
+from collections.abc import Callable
+from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import Final
 
 import grpc
 
-from kvstore.cli.local_cluster.cluster import LocalCluster, blames_data
+from kvstore.cli.local_cluster import swap
+from kvstore.cli.local_cluster.cluster import LocalCluster
+from kvstore.cli.local_cluster.diagnosis import Diagnosis
 from kvstore.cli.local_cluster.errors import LocalError
-from kvstore.cli.local_cluster.member_data import (
-    DATABASE,
-    IDENTITY,
-    OVERWRITTEN,
-    move_aside,
-    segments,
-    stored_progress,
-    usable_progress,
-)
+from kvstore.cli.local_cluster.plan import Done, Plan, Rebuild, Refuse, Replace, Start, plan_repair
+from kvstore.cli.local_cluster.rebuild import UnusableDatabase, UnusableLog, rebuild
+from kvstore.cli.local_cluster.record import missing_writes
+from kvstore.cli.local_cluster.rejoin import rejoin
+from kvstore.cli.local_cluster.repair_options import RepairOptions
 from kvstore.cli.local_cluster.rescue import rescued
-from kvstore.cli.local_cluster.startup import wait_serving
-from kvstore.client import Rpcs
-from kvstore.pb import rpc_pb2
-from kvstore.testing.access.rpc_errors import needs_login
-from kvstore.testing.clusters.cluster import Cluster
-from kvstore.testing.clusters.member_faults import kill_together
-from kvstore.testing.clusters.rollback import restore
-from kvstore.testing.launch.processes import MemberEnded
+from kvstore.cli.local_cluster.startup import MAX_STEPS, UNSTEADY, resume, start
+from kvstore.cli.local_cluster.survey import Attempts, survey
+from kvstore.testing.access.certs import AUTHORITY, PEER, SERVER
+from kvstore.testing.access.security import ROOT
+from kvstore.testing.launch.processes import NotInTime
 
-STEP_S: Final = 120.0
-"""Timeout of one step of a repair, such as a member's join."""
+QUESTION: Final = "The present directories will be kept in a backup. Go on, and accept that loss?"
 
 
-def repair(cluster: LocalCluster, serving: set[int]) -> str:
-    """Repair the members that are not in `serving`, and return a report for the user."""
-    members = cluster.members
-    stopped = [i for i, m in enumerate(members) if not m.running and not cluster.damage(m)]
-    if serving and stopped:
-        cluster.start(*stopped, wait=False)
-        serving = wait_serving(cluster)
-    broken = [number for number in range(len(members)) if number not in serving]
-    backups = set(cluster.directory.glob("backup-*"))
-    if not broken:
-        text = ""
-    elif not serving:
-        text = _rebuild(cluster, [*(m.data_dir for m in members), *rescued(cluster.directory)])
-    elif _join_needs_password(cluster, min(serving)):
-        text = _rebuild(cluster, [members[number].data_dir for number in sorted(serving)])
-    else:
-        text = _replace(cluster, broken, sorted(serving))
-    cluster.record_serving(0)
-    text += cluster.lost_writes(0)
-    for backup in sorted(set(cluster.directory.glob("backup-*")) - backups):
-        text += f"Previous data is kept in {backup}\n"
-    return f"{text}All members serve.\n"
+@dataclass(frozen=True, slots=True)
+class Dialogue:
+    """The way to the user. `confirm` asks a question, and is None without a terminal."""
+
+    say: Callable[[str], None]
+    confirm: Callable[[str], bool] | None
 
 
-def _join_needs_password(cluster: LocalCluster, number: int) -> bool:
-    list_users = Rpcs(cluster.channel(number))["Auth/UserList"]  # like a join, it needs root
+def repair(cluster: LocalCluster, options: RepairOptions, dialogue: Dialogue) -> None:
+    """Make all members serve. Raises LocalError, and InterruptedError if the cluster stops."""
+    _require_certificates(cluster)
+    backup = resume(cluster, dialogue.say) or swap.new_backup(cluster.directory)
+    dialogue.say("Checking the members and their directories...\n")
     try:
-        list_users(rpc_pb2.AuthUserListRequest(), timeout=STEP_S)
-    except grpc.RpcError as error:
-        return needs_login(error)
-    return False
+        _Repair(cluster, options, dialogue, backup).run()
+    except (NotInTime, grpc.RpcError) as error:
+        cluster.raise_if_stopping()
+        raise LocalError(f"a step failed, and nothing is deleted. Try again: {error}") from error
+    finally:
+        if backup.exists():
+            dialogue.say(f"Previous data is kept in {backup}\n")
+    cluster.refresh_proxies()
+    dialogue.say("All members serve.\n")
 
 
-def _replace(cluster: LocalCluster, broken: Sequence[int], serving: Sequence[int]) -> str:
-    members = [cluster.members[number] for number in broken]
-    kill_together(members)
-    move_aside((member.data_dir for member in members), cluster.directory)
-    cluster.join(broken, serving)
-    cluster.wait_ready(*broken, timeout_s=STEP_S)
-    return f"Replaced {', '.join(member.name for member in members)}.\n"
+class _Repair:
+    def __init__(
+        self, cluster: LocalCluster, options: RepairOptions, dialogue: Dialogue, backup: Path
+    ) -> None:
+        self._cluster, self._options, self._backup = cluster, options, backup
+        self._say, self._confirm = dialogue.say, dialogue.confirm
+        self._attempts = Attempts()
+        self._said: set[str] = set()
+        self._has_rebuilt = False
 
+    def run(self) -> None:
+        cluster = self._cluster
+        for _ in range(MAX_STEPS):
+            with survey(cluster, self._attempts, for_repair=True) as facts:
+                cluster.raise_if_stopping()
+                plan = plan_repair(replace(facts, gone=frozenset(self._options.gone)))
+                self._say_once([f"{finding}.\n" for finding in plan.findings])
+                must_ask = self._say_once(_warnings(plan)) and self._confirm is not None
+                if not must_ask:
+                    self._record_warnings(plan)
+                    if isinstance(plan.step, Rebuild):  # while the members are still paused
+                        self._rebuild(plan.step)
+            if must_ask and self._confirm:
+                if not self._confirm(QUESTION):
+                    cluster.raise_if_stopping()
+                    raise LocalError("not confirmed, so no directory was replaced")
+                continue  # look again, because the user may have taken any time to answer
+            match plan.step:
+                case Refuse(reason):
+                    raise LocalError(reason)
+                case Start(names):
+                    down = [member.name for member in cluster.named(names) if not member.running]
+                    self._say(
+                        f"{'Starting' if down else 'Waiting for'} {', '.join(down or names)}...\n"
+                    )
+                    start(cluster, plan.step, self._attempts)
+                case Replace():
+                    rejoin(cluster, plan.step, self._options, self._backup, self._say)
+                    self._attempts.stalled.clear()
+                case Done():
+                    swap.move_aside(rescued(cluster.directory), self._backup)
+                    serving = Diagnosis(facts).serving[0]
+                    self._say(missing_writes(facts.last_seen, serving))
+                    cluster.record.reset(serving)
+                    return
+        raise LocalError(UNSTEADY)
 
-def _rebuild(cluster: LocalCluster, candidates: Sequence[Path]) -> str:
-    kill_together(cluster.members)
-    for member in cluster.members:
-        member.removed = False
-    data_dirs, current = [m.data_dir for m in cluster.members], cluster.last_incarnation()
-    usable = {path: found for path in candidates if (found := usable_progress(path, current))}
-    if not usable:
-        move_aside([*data_dirs, *rescued(cluster.directory)], cluster.directory)
-        cluster.start(timeout_s=STEP_S)
-        return "No directory has a readable database, so the cluster begins empty.\n"
-    newest = max(usable, key=lambda path: (not (path / OVERWRITTEN).exists(), usable[path]))
-    text = f"Restored all members from {newest.name}, which has the newest usable data.\n"
-    if (newest / OVERWRITTEN).exists():
-        text += "It was overwritten while in use, so it may lack any write since the copy.\n"
-    for path in candidates:
-        if (stored := stored_progress(path, current)) and stored > usable[newest]:
-            text += f"The log of {path.name} has later entries, but no database that fits it.\n"
-    with tempfile.TemporaryDirectory(prefix="repairing-", dir=cluster.directory) as scratch:
-        database = _apply_log(newest, Path(scratch), cluster.user_flags)
-        if database is None:
-            text += f"The log of {newest.name} is unusable, so its last writes may be missing.\n"
-        move_aside((path for path in data_dirs if not path.is_dir()), cluster.directory)
-        restore(cluster, database or newest / DATABASE, ["--skip-hash-check"])
-    return text
-
-
-def _apply_log(data_dir: Path, scratch: Path, flags: Sequence[str]) -> Path | None:
-    """Return a clone of the database with the whole log applied; None if the log is unusable."""
-    if not segments(data_dir):
-        return None
-    # Mutual TLS keeps all other clients away from the clone.
-    forced = [*flags, "--force-new-cluster", "--log-format=console"]
-    with Cluster(1, scratch, flags=forced, links=False, tls="mutual") as alone:
-        [clone] = alone.members
-        shutil.copytree(data_dir / "member", clone.data_dir / "member")
-        (clone.data_dir / IDENTITY).unlink(missing_ok=True)  # it may be another directory's
+    def _rebuild(self, step: Rebuild) -> None:
+        if self._has_rebuilt:
+            raise LocalError("the restored members do not serve; see their logs")
+        name = step.source.name if step.source else ""
         try:
-            alone.start(timeout_s=STEP_S)
-        except MemberEnded:
-            if blames_data(clone.log_tail(), clone.data_dir):
-                return None
-            raise
-        if alone.stop(0, STEP_S):
-            raise LocalError(f"cannot apply the log of {data_dir}:\n{clone.log_tail()}")
-    return clone.data_dir / DATABASE
+            rebuild(self._cluster, step.source, self._backup, self._say)
+        except UnusableLog as error:
+            self._say(f"The log of {name} is unusable: {error}\n")
+            self._attempts.unusable_logs.add(name)
+        except UnusableDatabase as error:
+            self._say(f"The database of {name} is unusable: {error}\n")
+            self._attempts.unusable_databases.add(name)
+        else:
+            self._attempts, self._has_rebuilt = Attempts(), True
+
+    def _say_once(self, lines: list[str]) -> bool:
+        """Print the lines that are new, and return whether there were any."""
+        new = "".join(line for line in lines if line not in self._said)
+        self._said.update(lines)
+        self._say(new)
+        return bool(new)
+
+    def _record_warnings(self, plan: Plan) -> None:
+        """Keep the warnings for the next run, which could not derive them after this step."""
+        if warnings := _warnings(plan):
+            record = self._cluster.record
+            record.set(replace(record.last_seen, warnings=tuple(warnings)))
+
+
+def _warnings(plan: Plan) -> list[str]:
+    lines = [f"Writes may be missing after the repair: {loss}.\n" for loss in plan.losses]
+    if plan.dropped:
+        lines.append(
+            f"The repair drops the members that you added: {', '.join(plan.dropped)}. Stop them,"
+            " and let them --join again with empty directories.\n"
+        )
+    return lines
+
+
+def _require_certificates(cluster: LocalCluster) -> None:
+    """Without them, members that serve would look like silent ones."""
+    if folder := cluster.folder:
+        pairs = map(folder.files, (PEER, SERVER, f"client-{ROOT}"))
+        for path in (folder.files(AUTHORITY)[0], *(path for pair in pairs for path in pair)):
+            if not path.is_file():
+                raise LocalError(f"{path} is missing. Stop the cluster, and start it with --repair")

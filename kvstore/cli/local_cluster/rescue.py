@@ -25,7 +25,7 @@ _CHUNK_BYTES: Final = 64 << 10
 
 
 def rescued(directory: Path) -> list[Path]:
-    """Return the member directories that were rescued since the cluster last served."""
+    """Return the member directories that were rescued, and that no repair has used yet."""
     return sorted(directory.glob("infra?.rescued-*"))
 
 

@@ -1,118 +1,117 @@
-"""Starts the members so that the newest data wins the first election.
-
-If most directories were put back to old copies, those members could elect one of themselves and
-overwrite the end of the newest log. So fewer of them than a quorum run until the cluster serves.
-"""
+"""Carries out `plan.Start`, and with it the plain start of a local cluster."""
 
 from __future__ import annotations
 
-import contextlib
 import time
-from collections.abc import Callable
-from typing import Final
+from collections.abc import Callable, Sequence
+from pathlib import Path
+from typing import Final, NamedTuple
 
+from kvstore.cli.local_cluster import swap
+from kvstore.cli.local_cluster.answers import ask, confirmed_read
 from kvstore.cli.local_cluster.cluster import LocalCluster
+from kvstore.cli.local_cluster.diagnosis import Diagnosis
 from kvstore.cli.local_cluster.errors import Damaged, LocalError
-from kvstore.cli.local_cluster.member_data import OVERWRITTEN, applied_entry, stored_progress
-from kvstore.cli.local_cluster.output import log_tail
-from kvstore.cli.local_cluster.rescue import rescued
-from kvstore.testing.launch.processes import MemberEnded
-from kvstore.testing.members import probes
+from kvstore.cli.local_cluster.member_data import OVERWRITTEN
+from kvstore.cli.local_cluster.plan import Done, Refuse, Start, plan_start
+from kvstore.cli.local_cluster.record import missing_writes
+from kvstore.cli.local_cluster.survey import POLL_S, Attempts, is_refused, survey
+from kvstore.testing.launch.processes import Member
+from kvstore.testing.members.probes import PROBE_TIMEOUT_S
 
-POLL_S: Final = 0.05
 START_TIMEOUT_S: Final = 60.0
-"""How long to wait for the cluster to serve. A restart may have to replay a long log."""
-MINORITY_S: Final = 10.0
-"""The shorter timeout once most members have exited. If they were removed from the cluster, the
-rest may still form a quorum."""
+"""How long to wait for members to serve. A restart may have to replay a long log."""
+MAX_STEPS: Final = 40
+"""More steps than nine members need if each fails in turn."""
+UNSTEADY: Final = "the members keep losing their quorum; see their logs"
 
 
-def start_members(cluster: LocalCluster, on_poll: Callable[[], object]) -> set[int]:
-    """Start all members; return those that serve. Raises LocalError, InterruptedError."""
-    behind, allowed = _members_behind(cluster)
-    delayed = behind[allowed:]
+class Outcome(NamedTuple):
+    """The names of the members that serve, and of those for which the time ran out."""
 
-    def poll() -> None:
-        on_poll()
-        if delayed and sum(cluster.members[i].running for i in behind) < allowed:
-            cluster.start(delayed.pop(0), wait=False)
-
-    cluster.start(*(i for i in cluster.numbers if i not in delayed), wait=False)
-    serving = wait_serving(cluster, poll)
-    if serving and delayed:
-        cluster.start(*delayed, wait=False)
-        serving = wait_serving(cluster, on_poll)
-    if not serving:
-        raise _failure(cluster, has_old_majority=bool(delayed))
-    return serving
+    serving: set[str]
+    stalled: set[str]
 
 
-def wait_serving(cluster: LocalCluster, on_poll: Callable[[], object] | None = None) -> set[int]:
-    """Wait until each member serves, has ended or is refused; return those that serve."""
-    give_up_at = time.monotonic() + START_TIMEOUT_S
-    serving: set[int] = set()
-    while time.monotonic() < give_up_at:
+def resume(cluster: LocalCluster, say: Callable[[str], None]) -> Path | None:
+    """Finish the swap of a rebuild that was killed, and return its backup directory."""
+    swap.remove_scratch(cluster.directory)
+    if backup := swap.finish(cluster.directory):
+        cluster.record.reload()
+        say("Finished an interrupted restore of all members.\n")
+    if warnings := cluster.record.last_seen.warnings:
+        say("  ".join(["An earlier repair did not finish. It had warned:\n", *warnings]))
+    return backup
+
+
+def start_members(
+    cluster: LocalCluster, say: Callable[[str], None], on_poll: Callable[[], object]
+) -> set[str]:
+    """Start all sound members; return those that serve. Raises LocalError, InterruptedError."""
+    resume(cluster, say)
+    attempts = Attempts()
+    for _ in range(MAX_STEPS):
+        with survey(cluster, attempts, for_repair=False) as facts:
+            step = plan_start(facts)
+        cluster.raise_if_stopping()
+        match step:
+            case Refuse(reason, needs_repair):
+                raise Damaged(reason) if needs_repair else LocalError(reason)
+            case Start():
+                if facts.last_seen.incarnation and not facts.directories and not step.members:
+                    say("No member has any data left, so the cluster begins empty.\n")
+                if step.awaited:
+                    say(f"The quorum needs {', '.join(step.awaited)}, which you must start...\n")
+                serving = start(cluster, step, attempts, on_poll)
+            case Done():
+                serving = {answer.owner for answer in Diagnosis(facts).serving if answer.owner}
+        if isinstance(step, Done) or len(serving) == len(cluster.members):
+            if answer := ask(cluster.named(serving)[0], cluster.folder):
+                say(missing_writes(facts.last_seen, answer))
+                cluster.record.reset(answer)
+            return serving
+    raise LocalError(UNSTEADY)
+
+
+def start(
+    cluster: LocalCluster,
+    step: Start,
+    attempts: Attempts,
+    on_poll: Callable[[], object] | None = None,
+) -> set[str]:
+    """Start members, note the outcome in `attempts`, and return those that serve."""
+    members = cluster.named(step.names)
+    cluster.launch_all([member for member in members if not member.running], step.members)
+    outcome = wait_serving(cluster, members, START_TIMEOUT_S, on_poll)
+    attempts.started.update(step.names)
+    attempts.stalled.update(outcome.stalled)
+    return outcome.serving
+
+
+def wait_serving(
+    cluster: LocalCluster,
+    members: Sequence[Member],
+    timeout_s: float,
+    on_poll: Callable[[], object] | None = None,
+) -> Outcome:
+    """Wait until all members serve, or until one ends or is refused, which needs a new plan."""
+    give_up_at, pending = time.monotonic() + timeout_s, list(members)
+    accepted = [member for member in members if not is_refused(cluster, member)]
+    serving: set[str] = set()
+    while pending and all(member.running for member in pending):
+        if any(is_refused(cluster, member) for member in pending if member in accepted):
+            break
+        if time.monotonic() > give_up_at:
+            return Outcome(serving, {member.name for member in pending})
+        time.sleep(POLL_S)
         if on_poll:
             on_poll()
-        starting = [
-            number
-            for number, member in enumerate(cluster.members)
-            if member.running and number not in serving and not cluster.is_refused(member)
-        ]
-        if not starting:
-            break
-        if not serving and not cluster.majority_runs():
-            give_up_at = min(give_up_at, time.monotonic() + MINORITY_S)
-        for number in starting:
-            if serves(cluster, number):
-                serving.add(number)
-                # Its database fits its log, so a later repair must not prefer an older directory.
-                (cluster.members[number].data_dir / OVERWRITTEN).unlink(missing_ok=True)
+        for member in pending:
+            cluster.raise_if_stopping()
+            if confirmed_read(cluster.listen_urls(member)[0], cluster.folder, PROBE_TIMEOUT_S):
+                serving.add(member.name)
+                (member.data_dir / OVERWRITTEN).unlink(missing_ok=True)  # it has caught up
                 cluster.watch_directories()  # clients can write from now on
-            if cluster.stopping:
-                raise InterruptedError("the cluster is stopping")
-        time.sleep(POLL_S)
-    return serving
-
-
-def serves(cluster: LocalCluster, number: int) -> bool:
-    """Return whether a member answers a linearizable read."""
-    with contextlib.suppress(MemberEnded):
-        return probes.serves(cluster, number)
-    return False
-
-
-def _members_behind(cluster: LocalCluster) -> tuple[list[int], int]:
-    """Return the members that lack the newest entry, newest first, and how many of them may run."""
-    current = cluster.last_incarnation()
-    progress = {
-        number: found
-        for number, member in enumerate(cluster.members)
-        if not cluster.was_removed(member) and (found := stored_progress(member.data_dir, current))
-    }
-    order = sorted(progress, key=progress.__getitem__, reverse=True)
-    for path in rescued(cluster.directory):
-        saved = stored_progress(path, current)
-        if saved and (not order or saved > progress[order[0]]):
-            raise Damaged(
-                f"the newest data is in {path.parent}/*.rescued-*, saved from directories that were"
-                " removed or replaced while in use (move it away to go on without it)"
-            )
-    behind = [number for number in order if progress[number] < progress[order[0]]]
-    if len(behind) <= 1:
-        return behind, 1
-    applied = applied_entry(cluster.members[order[0]].data_dir)
-    return behind, len(applied.conf_state.voters if applied else cluster.members) // 2
-
-
-def _failure(cluster: LocalCluster, *, has_old_majority: bool) -> LocalError:
-    started = [member for member in cluster.members if member.process]
-    damage = [f"{member.name} {why}" for member in started if (why := cluster.damage(member))]
-    for member in started:
-        if not member.running and not cluster.damage(member):
-            return LocalError(f"{member.name} ended before it served{log_tail(cluster, member)}")
-    if has_old_majority:
-        damage.append("most members lack the newest data")
-    if damage:
-        return Damaged(f"the cluster has no quorum, because {' and '.join(damage)}")
-    return LocalError(f"the cluster is not ready after {START_TIMEOUT_S:.0f} s")
+        pending = [member for member in pending if member.name not in serving]
+    cluster.raise_if_stopping()
+    return Outcome(serving, set())

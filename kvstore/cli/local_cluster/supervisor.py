@@ -7,15 +7,20 @@ can try out failures.
 from __future__ import annotations
 
 import contextlib
+import itertools
 import signal
 import threading
 import time
 from collections.abc import Callable
+from functools import partial
 from typing import Final
 
+from kvstore.cli.local_cluster import questions, swap
 from kvstore.cli.local_cluster.cluster import LocalCluster
 from kvstore.cli.local_cluster.dashboard import LocalDashboard
+from kvstore.cli.local_cluster.diagnosis import REMOVED
 from kvstore.cli.local_cluster.errors import Damaged, LocalError
+from kvstore.cli.local_cluster.facts import is_quorum
 from kvstore.cli.local_cluster.fault_socket import FaultServer
 from kvstore.cli.local_cluster.faults import LocalFaults
 from kvstore.cli.local_cluster.kubernetes import LocalControlPlane
@@ -28,15 +33,17 @@ from kvstore.cli.local_cluster.output import (
     how_it_ended,
     pid,
 )
-from kvstore.cli.local_cluster.repair import repair
+from kvstore.cli.local_cluster.repair import Dialogue, repair
+from kvstore.cli.local_cluster.repair_options import RepairOptions
 from kvstore.cli.local_cluster.rescue import rescued
-from kvstore.cli.local_cluster.startup import POLL_S, serves, start_members
+from kvstore.cli.local_cluster.startup import start_members
+from kvstore.cli.local_cluster.survey import POLL_S, is_refused, signal_all
 from kvstore.system.stop_signals import stop_signals
-from kvstore.testing.launch.processes import Member, MemberEnded, NotInTime
+from kvstore.testing.launch.processes import Member
 from kvstore.testing.members import probes
 
-DIAGNOSE_S: Final = 1.0
-"""How often the supervisor looks for damaged members."""
+OBSERVE_S: Final = 1.0
+"""How often the supervisor records the cluster's progress, and looks for damaged members."""
 HEAL_S: Final = 5.0
 """Time allowed for healing faults before the members are stopped."""
 STOP_TIMEOUT_S: Final = 10.0
@@ -60,8 +67,12 @@ class Supervisor:
         self._cluster, self._printer = cluster, printer
         self._members = cluster.members
         self._show_logs, self._repair_command = show_logs, repair_command
+        self._problems: dict[str, str] = {}
+        self._symptoms: object = None
+        """What the members looked like when `_problems` was found."""
         self._reported_damage: set[str] = set()
-        self._diagnose_at = 0.0
+        self._observe_at = 0.0
+        self._to_observe = itertools.cycle(self._members)
         self._rescue_failed = False
         self._server: FaultServer | None = None
         self._logs = Logs(cluster.members, printer.line if show_logs else None)
@@ -71,7 +82,7 @@ class Supervisor:
         self._pids: dict[str, int] = {}
         """Member name -> its last reported pid, or 0 once its exit has been reported."""
 
-    def run(self, server: FaultServer | None, *, repairs: bool = False) -> None:
+    def run(self, server: FaultServer | None, repairs: RepairOptions | None = None) -> None:
         """Run until one of `stop_signals` comes, then give the members time to stop.
 
         After a second signal it returns at once. The caller closes the cluster, which kills them.
@@ -86,7 +97,7 @@ class Supervisor:
             with self._cluster.busy:
                 if server is not None:
                     server.serve(self._faults.handle)
-                self._greet(self._start_repaired() if repairs else self._start())
+                self._greet(self._start(repairs))
             while not self._cluster.stopping:
                 self._report()
                 time.sleep(POLL_S)
@@ -97,7 +108,6 @@ class Supervisor:
             if self._cluster.busy.acquire(blocking=False):
                 self._cluster.rescue()
                 self._cluster.busy.release()
-            self._cluster.save_revision()
 
     def _on_signal(self, number: int, _frame: object) -> None:
         if number == signal.SIGUSR1:
@@ -105,35 +115,22 @@ class Supervisor:
         else:
             self._skip_graceful_stop, self._cluster.stopping = self._cluster.stopping, True
 
-    def _start(self) -> set[int]:
-        cluster = self._cluster
-        was_wiped = cluster.has_served() and not any(has_data(m.data_dir) for m in self._members)
-        serving = start_members(cluster, self._logs.read)
-        cluster.record_serving(min(serving))
-        if was_wiped:
-            self._printer.write("No member has any data left, so the cluster begins empty.\n")
-        self._printer.write(cluster.lost_writes(min(serving)))
-        return serving
+    def _start(self, repairs: RepairOptions | None) -> set[str]:
+        cluster, say = self._cluster, self._printer.write
+        if repairs is None:
+            return start_members(cluster, say, self._logs.read)
+        confirm = partial(questions.confirm, is_cancelled=lambda: cluster.stopping)
+        repair(cluster, repairs, Dialogue(say, confirm if questions.has_terminal() else None))
+        return {member.name for member in self._members}
 
-    def _start_repaired(self) -> set[int]:
-        serving: set[int] = set()
-        with contextlib.suppress(Damaged):
-            serving = self._start()
-        try:
-            self._printer.write(repair(self._cluster, serving))
-        except (MemberEnded, NotInTime, ValueError) as error:
-            raise LocalError(f"the repair failed, and has deleted nothing: {error}") from error
-        return set(self._cluster.numbers)
-
-    def _greet(self, serving: set[int]) -> None:
+    def _greet(self, serving: set[str]) -> None:
         cluster = self._cluster
-        if cluster.calls is not None:
-            cluster.calls.refresh()  # or the fault proxy might refuse the first connection
+        cluster.refresh_proxies()
         self._logs.read()  # skip earlier elections: the table shows the current leader
         roles = []
         for number, member in enumerate(self._members):
             self._pids[member.name] = pid(member)
-            if number not in serving:
+            if member.name not in serving:
                 roles.append("starting" if member.running else "ended")
             elif probes.claims_to_lead(cluster, number):
                 roles.append("leader")
@@ -154,12 +151,14 @@ class Supervisor:
             self._printer.write(ended)
         if self._plane and (ended := self._plane.report_ends()):
             self._printer.write(ended)
+        if is_due := time.monotonic() > self._observe_at:
+            self._cluster.observe([next(self._to_observe)])
+            self._observe_at = time.monotonic() + OBSERVE_S
         if self._cluster.busy.acquire(blocking=False):
             try:
                 self._faults.report()
                 if self._rescue():
-                    self._report_members()
-                    self._diagnose()
+                    self._report_members(is_due)
                 if self._restart_requested and not self._rescue_failed:
                     self._restart_requested = False
                     self._restart_ended()
@@ -186,64 +185,76 @@ class Supervisor:
         return not self._rescue_failed
 
     def _diagnose(self) -> None:
-        """Report each damaged member once, and archive rescued data if a quorum still serves."""
-        if time.monotonic() < self._diagnose_at:
+        """Update `_problems`. That reads directories, so it happens only on a sign of damage."""
+        cluster, saved = self._cluster, rescued(self._cluster.directory)
+        suspects = [
+            (member.name, pid(member), member.running, has_data(member.data_dir))
+            for member in self._members
+            if (is_refused(cluster, member) if member.running else not _was_only_killed(member))
+        ]
+        runs_again = any(member.running for member in cluster.named([path.stem for path in saved]))
+        if (suspects, saved) == self._symptoms and not runs_again:
             return
-        cluster = self._cluster
-        active = (number for number, member in enumerate(self._members) if member.active)
-        if rescued(cluster.directory) and cluster.majority_runs():
-            serving = next((number for number in active if serves(cluster, number)), None)
-            if serving is not None:
-                with contextlib.suppress(OSError):  # the next search tries again
-                    cluster.record_serving(serving)
-        hint = f"To replace it:\n  {fault_command(cluster)} repair"
-        if not self._takes_requests():
-            hint = f"To replace it, stop the cluster with Ctrl-C and run:\n  {self._repair_command}"
-        damage = {member.name: why for member in self._members if (why := cluster.damage(member))}
-        for name in sorted(damage.keys() - self._reported_damage):
-            self._printer.write(f"{name} {damage[name]}. {hint}\n")
-        self._reported_damage = set(damage)
-        self._diagnose_at = time.monotonic() + DIAGNOSE_S
+        self._symptoms, self._problems = (suspects, saved), {}
+        if suspects or saved:
+            found = cluster.diagnose()
+            self._problems = found.problems
+            serving = {answer.owner for answer in found.serving}
+            with contextlib.suppress(OSError):  # the next diagnosis tries again
+                needless = (path for path in saved if path.stem in serving)
+                swap.move_aside(needless, swap.new_backup(cluster.directory))
 
     def _takes_requests(self) -> bool:
         return self._server is not None and self._server.is_reachable()
 
-    def _report_members(self) -> None:
-        """Report members that have started or ended. Raises LocalError if none is left."""
-        cluster, killed = self._cluster, self._faults.killed()
-        ended = False
-        for member in self._members:
-            current_pid = pid(member) if member.running else 0
-            if current_pid == self._pids[member.name]:
-                continue
-            self._pids[member.name] = current_pid
+    def _report_members(self, is_due: bool) -> None:
+        """Report members that start, end or are damaged. Raises LocalError if none is left."""
+        pids = {member.name: pid(member) if member.running else 0 for member in self._members}
+        changed = [
+            member for member in self._members if pids[member.name] != self._pids[member.name]
+        ]
+        if not changed and not is_due:
+            return
+        self._pids, killed = pids, self._faults.killed()
+        self._diagnose()
+        for member in changed:
             self._reported_damage.discard(member.name)
-            if current_pid:
-                self._printer.write(f"{member.name} runs again (pid {current_pid})\n")
-                continue
-            ended = True
-            member.removed = cluster.was_removed(member)
-            if member.name not in killed and not cluster.damage(member):
+            member.removed = not pids[member.name] and self._problems.get(member.name) == REMOVED
+            if pids[member.name]:
+                self._printer.write(f"{member.name} runs again (pid {pid(member)})\n")
+            elif member.name not in killed and member.name not in self._problems:
                 self._printer.write(how_it_ended(member))
-        if not any(self._pids.values()):
-            is_damaged = any(map(cluster.damage, self._members))
-            if is_damaged and not self._takes_requests():
+        has_ended = any(not pids[member.name] for member in changed)
+        if not any(pids.values()):
+            if self._problems and not self._takes_requests():
                 raise Damaged("no member is left, because their directories were changed")
-            if not is_damaged and not killed:
+            if not self._problems and not killed:
                 raise LocalError("no member is left")
-        elif ended and not cluster.majority_runs():
+        elif has_ended and not self._majority_may_run():
             self._printer.write(
                 "Without a majority, nothing can be written, and read only with --consistency=s.\n"
             )
+        hint = f"To replace it:\n  {fault_command(self._cluster.directory)} repair"
+        if not self._takes_requests():
+            hint = f"To replace it, stop the cluster with Ctrl-C and run:\n  {self._repair_command}"
+        for name in sorted(self._problems.keys() - self._reported_damage):
+            self._printer.write(f"{name} {self._problems[name]}. {hint}\n")
+        self._reported_damage = set(self._problems)
+
+    def _majority_may_run(self) -> bool:
+        removed = {m.peer_url for m in self._members if self._problems.get(m.name) == REMOVED}
+        down = {member.peer_url for member in self._members if not member.running}
+        listed = self._cluster.record.last_seen.members
+        members = tuple(info for info in listed if removed.isdisjoint(info.peer_urls))
+        return is_quorum((info.id for info in members if down.isdisjoint(info.peer_urls)), members)
 
     def _restart_ended(self) -> None:
-        cluster = self._cluster
+        self._symptoms = None
         self._reported_damage.clear()
-        for number, member in enumerate(self._members):
-            if not member.running and cluster.may_restart(member):
-                cluster.start(number, wait=False)
-                self._pids[member.name] = pid(member)
-                self._printer.write(f"{member.name} runs again (pid {pid(member)})\n")
+        if ended := [member.name for member in self._members if not member.running]:
+            with contextlib.suppress(Damaged):  # the next report names the damage
+                self._cluster.start(*ended, wait=False)
+        self._report_members(is_due=True)
         if self._plane:
             self._printer.write(self._plane.restart_ended())
 
@@ -254,8 +265,7 @@ class Supervisor:
             self._plane.close()
         if self._skip_graceful_stop:
             return
-        for member in self._members:
-            _signal(member, signal.SIGCONT)
+        signal_all(self._members, signal.SIGCONT)
         if self._dashboard:  # stop it before the members, so that it can delete its probe keys
             self._dashboard.close()
         if cluster.faults:  # heal first: alarms persist, and partitions delay the stop
@@ -265,9 +275,8 @@ class Supervisor:
             if any(fault.name == "nospace" for fault in cluster.faults):
                 self._printer.write("NOSPACE stays. After the next start: kvstore alarm disarm\n")
         if self._pids:  # the cluster has served
-            cluster.note_revision([m for m in self._members if not cluster.is_refused(m)])
-        for member in self._members:
-            _signal(member, signal.SIGTERM)
+            cluster.observe(self._members)
+        signal_all(self._members, signal.SIGTERM)
         self._wait(
             lambda: cluster.busy.locked() or any(member.running for member in self._members),
             STOP_TIMEOUT_S,
@@ -281,6 +290,6 @@ class Supervisor:
             time.sleep(POLL_S)
 
 
-def _signal(member: Member, number: signal.Signals) -> None:
-    with contextlib.suppress(RuntimeError):  # it is not running
-        member.signal(number)
+def _was_only_killed(member: Member) -> bool:
+    is_killed = member.process is not None and member.process.returncode == -signal.SIGKILL
+    return is_killed and has_data(member.data_dir)

@@ -11,9 +11,10 @@ because a directory can be rolled back to a backup of any age.
 from __future__ import annotations
 
 from bisect import bisect_right
+from collections.abc import Iterator
 from typing import Final, NamedTuple
 
-from kvstore.server.storage.backend.contract import META, Backend
+from kvstore.server.storage.backend.contract import META, Backend, Readable
 from raft import EntryTerm, untagged
 
 _PREFIX: Final = b"term/"
@@ -27,6 +28,13 @@ class Position(NamedTuple):
     term: EntryTerm
 
 
+def load_terms(tables: Readable) -> Iterator[Position]:
+    """Yield the first entry of each stored term, oldest first."""
+    for key, value in tables.scan(META, _PREFIX, _END):
+        index, term = (int.from_bytes(raw, "big") for raw in (key[len(_PREFIX) :], value))
+        yield Position(index, EntryTerm(term))
+
+
 class AppliedTerms:
     def __init__(self, backend: Backend) -> None:
         self._backend = backend
@@ -34,9 +42,9 @@ class AppliedTerms:
         self._terms: list[EntryTerm] = []
 
     def load(self) -> None:
-        for key, value in self._backend.scan(META, _PREFIX, _END):
-            self._first_indexes.append(int.from_bytes(key[len(_PREFIX) :], "big"))
-            self._terms.append(EntryTerm(int.from_bytes(value, "big")))
+        for index, term in load_terms(self._backend):
+            self._first_indexes.append(index)
+            self._terms.append(term)
 
     def delete(self) -> None:
         """Delete the stored terms, when the database gets a new log."""

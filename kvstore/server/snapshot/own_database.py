@@ -56,9 +56,14 @@ def is_own_database(path: str) -> bool:
 
 
 @contextmanager
-def opened(path: str) -> Iterator[Readable]:
-    """Yield the tables of a database. Raises SnapshotError, also for damage found in them."""
-    _refuse_in_use(path)
+def opened(path: str, *, is_paused: bool = False) -> Iterator[Readable]:
+    """Yield the tables of a database. Raises SnapshotError, also for damage found in them.
+
+    Args:
+        is_paused: the caller keeps the file's member from running meanwhile.
+    """
+    if not is_paused:
+        _refuse_in_use(path)
     try:
         check_pages(path)
         with closing(LmdbFile(path)) as tables:

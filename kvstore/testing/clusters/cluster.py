@@ -34,7 +34,7 @@ from kvstore.testing.access.admin import Admin
 from kvstore.testing.access.security import ROOT, User, parse_users
 from kvstore.testing.calls.own_user import OwnUser
 from kvstore.testing.clusters.member_faults import heal, kill, kill_together, pause, restart
-from kvstore.testing.clusters.rollback import rollback, snapshot
+from kvstore.testing.clusters.rollback import replace_data, rollback, snapshot
 from kvstore.testing.faults.calls import (
     compact_watch,
     cut_watch,
@@ -357,6 +357,7 @@ class Cluster:
     heal = heal
     resolve = resolve
     snapshot = snapshot
+    _replace_data = replace_data
 
     @property
     def faults(self) -> list[Injection]:

@@ -17,6 +17,7 @@ from kvstore.testing.clusters.member_faults import kill_together, require_silenc
 from kvstore.testing.faults.injection import Injection
 from kvstore.testing.launch.environment import child_environment
 from kvstore.testing.launch.processes import PROGRAM, Member, NotInTime
+from kvstore.testing.launch.scratch import scratch_directory
 
 if TYPE_CHECKING:
     from kvstore.testing.clusters.cluster import Cluster
@@ -58,15 +59,10 @@ def restore(cluster: Cluster, snapshot: Path, flags: Sequence[str]) -> Injection
     if not snapshot.is_file():
         raise ValueError(f"snapshot: there is no file {snapshot}")
     members = [cluster.members[number] for number in cluster.numbers]
-    with tempfile.TemporaryDirectory(prefix="restoring-", dir=cluster.directory) as restored:
+    with scratch_directory("restoring-", cluster.directory) as restored:
         for number in cluster.numbers:  # first, so that a bad file leaves the cluster untouched
-            _restore(cluster, number, snapshot, Path(restored), flags)
-        kill_together(members)
-        for number in cluster.numbers:
-            require_silence(cluster, number, "SIGKILL")
-        prefix = time.strftime("backup-%Y%m%d-%H%M%S-")
-        backup = Path(tempfile.mkdtemp(prefix=prefix, dir=cluster.directory))
-        _swap(members, Path(restored), backup)
+            _restore(cluster, number, snapshot, restored, flags)
+        backup = cluster._replace_data(members, restored)
     for member in members:
         member.learner = False
     detail = f"to {snapshot.name}; the previous data is in {backup}"
@@ -80,8 +76,13 @@ def restore(cluster: Cluster, snapshot: Path, flags: Sequence[str]) -> Injection
     return injection
 
 
-def _swap(members: Sequence[Member], restored: Path, backup: Path) -> None:
-    """Replace the data of all members or of none."""
+def replace_data(self: Cluster, members: Sequence[Member], restored: Path) -> Path:
+    """Kill the members, and replace the data of all or of none. Return the backup directory."""
+    kill_together(members)
+    for number in self.numbers:
+        require_silence(self, number, "SIGKILL")
+    prefix = time.strftime("backup-%Y%m%d-%H%M%S-")
+    backup = Path(tempfile.mkdtemp(prefix=prefix, dir=self.directory))
     moves = [(m.data_dir, backup / m.data_dir.name) for m in members if m.data_dir.exists()]
     moves += [(restored / member.name, member.data_dir) for member in members]
     with ExitStack() as undo:
@@ -89,6 +90,7 @@ def _swap(members: Sequence[Member], restored: Path, backup: Path) -> None:
             source.rename(target)
             undo.callback(target.rename, source)
         undo.pop_all()
+    return backup
 
 
 def _restore(

@@ -1,0 +1,139 @@
+"""Carries out `plan.Rebuild`. Nothing changes until all new directories are complete."""
+
+from __future__ import annotations
+
+import shutil
+from collections.abc import Callable
+from contextlib import closing
+from pathlib import Path
+from typing import Final
+
+from kvstore.cli.local_cluster import swap
+from kvstore.cli.local_cluster.answers import confirmed_read
+from kvstore.cli.local_cluster.cluster import LocalCluster
+from kvstore.cli.local_cluster.errors import LocalError
+from kvstore.cli.local_cluster.facts import Answer, Directory, Replica
+from kvstore.cli.local_cluster.layout import HOST, TOKEN
+from kvstore.cli.local_cluster.member_data import (
+    DATABASE,
+    IDENTITY,
+    blames_data,
+    is_damage,
+    read_directory,
+)
+from kvstore.cli.local_cluster.plan import unreadable_member
+from kvstore.cli.local_cluster.rejoin import temporary_certificates
+from kvstore.client import Client, ClientError
+from kvstore.server.bootstrap.errors import DataDirError
+from kvstore.server.config.config import Config
+from kvstore.server.snapshot.errors import SnapshotError
+from kvstore.server.storage.backend.contract import store_format
+from kvstore.server.storage.errors import StorageError
+from kvstore.testing.clusters.cluster import Cluster
+from kvstore.testing.launch.processes import wait_until
+
+APPLY_S: Final = 600.0
+"""Time for a member to load its database and apply its log."""
+SNAPSHOT_S: Final = 10.0
+"""Time for an added member to begin its snapshot."""
+
+
+class UnusableLog(Exception):
+    """A member cannot apply the source's log, although it reads well."""
+
+
+class UnusableDatabase(Exception):
+    """The source's database cannot be restored, although it reads well."""
+
+
+def rebuild(
+    cluster: LocalCluster, source: Replica | None, backup: Path, say: Callable[[str], None]
+) -> None:
+    """Replace the data of all members, and leave them stopped."""
+    cluster.require_replaceable(cluster.members)
+    with swap.scratch_in(cluster.directory) as scratch:
+        try:
+            if source:
+                say(f"Reading {source.name}...\n")
+            database = _database(cluster, source, scratch)
+            say(f"Creating new directories for {', '.join(m.name for m in cluster.members)}...\n")
+            _restore(cluster, database, scratch / "restored")
+        except (SnapshotError, DataDirError, StorageError, OSError) as error:
+            cluster.raise_if_stopping()
+            is_of_source = isinstance(source, Directory) and isinstance(error, SnapshotError)
+            if is_of_source and is_damage(str(error), cluster.directory):
+                raise UnusableDatabase(error) from error
+            raise LocalError(
+                f"cannot create new directories, so nothing changed: {error}"
+            ) from error
+        cluster.raise_if_stopping()
+        cluster.install(cluster.members, scratch / "restored", backup, cluster.record.last_seen)
+    if source:
+        say(f"Restored all members from {source.name}, which has the newest usable data.\n")
+
+
+def _database(cluster: LocalCluster, source: Replica | None, scratch: Path) -> Path:
+    """Return a file in `scratch` with all of the source's data."""
+    path = scratch / "db"
+    if isinstance(source, Directory):
+        data_dir = cluster.directory / source.name
+        applied = read_directory(data_dir, verify=False, is_paused=True, skips_log=True)
+        if not (applied and applied.log and source.log and applied.log.rank == source.log.rank):
+            return _apply_log(cluster, data_dir, scratch)
+        shutil.copyfile(data_dir / DATABASE, path)
+    elif isinstance(source, Answer):
+        try:
+            client = Client(source.client_url, tls=cluster.tls, timeout_s=SNAPSHOT_S)
+            with client, path.open("wb") as file:
+                file.writelines(part.blob for part in client.snapshot())
+        except ClientError as error:
+            raise LocalError(f"{unreadable_member(source.name)} ({error.details()})") from error
+    else:
+        from kvstore.server.storage.backend.lmdb import LmdbBackend  # Windows cannot import it
+
+        with closing(LmdbBackend(str(path))) as backend:
+            store_format(backend)
+            backend.commit()
+    return path
+
+
+def _apply_log(cluster: LocalCluster, data_dir: Path, scratch: Path) -> Path:
+    """Run a clone of a directory as a cluster of one, which commits its whole log."""
+    folder = temporary_certificates(scratch)  # they keep all other clients and peers away
+    flags = [*cluster.user_flags, *folder.server_flags(), "--listen-metrics-urls="]
+    flags += ["--force-new-cluster", "--log-format=console"]
+    with closing(Cluster(1, scratch, flags=flags, links=False, tls="mutual")) as alone:
+        [clone] = alone.members
+        shutil.copytree(data_dir / "member", clone.data_dir / "member")
+        (clone.data_dir / IDENTITY).unlink(missing_ok=True)  # it may be another directory's
+        alone.start(wait=False)
+
+        def has_served_or_ended() -> bool:
+            cluster.raise_if_stopping()
+            url = f"https://{HOST}:{clone.place.client_port}"
+            return not clone.running or confirmed_read(url, folder) is not None
+
+        wait_until(has_served_or_ended, APPLY_S, f"the log of {data_dir} is applied")
+        if clone.running and alone.stop(0, APPLY_S) == 0:
+            return clone.data_dir / DATABASE
+        log = clone.log_tail()
+        if blames_data(log, clone.data_dir) or "permanently removed" in log:
+            raise UnusableLog(log.rpartition("\n")[2])
+        raise LocalError(f"cannot apply the log of {data_dir}, so nothing changed:\n{log}")
+
+
+def _restore(cluster: LocalCluster, database: Path, restored: Path) -> None:
+    from kvstore.server.bootstrap.restore import Restore, restore_member  # not on Windows
+
+    restore = Restore(
+        str(database), check_digest=False, progress=lambda *_: cluster.raise_if_stopping()
+    )
+    for member in cluster.members:
+        config = Config(
+            name=member.name,
+            data_dir=str(restored / member.name),
+            initial_advertise_peer_urls=(member.peer_url,),
+            initial_cluster=tuple((each.name, (each.peer_url,)) for each in cluster.members),
+            initial_cluster_token=TOKEN,
+        )
+        restore_member(config, restore)

@@ -1,0 +1,85 @@
+"""The file ``served``, which holds `LastSeen` as JSON.
+
+It tells this cluster's directories from those of another, shows that all of them are old copies,
+and names the added members if all are lost. Without the file, the directories alone decide.
+"""
+
+from __future__ import annotations
+
+import json
+import threading
+from contextlib import suppress
+from dataclasses import asdict, replace
+from pathlib import Path
+from typing import Final
+
+from kvstore.cli.local_cluster.facts import Answer, LastSeen
+from kvstore.server.members.cluster import MemberInfo
+
+FILE: Final = "served"
+_OLD_REVISION_FILE: Final = "revision"
+"""Release 0.8.0 kept the revision here, and only the incarnation's id in `FILE`."""
+
+
+def encode(seen: LastSeen) -> str:
+    return json.dumps(asdict(seen)) + "\n"
+
+
+def missing_writes(seen: LastSeen, serving: Answer) -> str:
+    """Return a warning if the revision has gone back, or else ""."""
+    if not 0 < serving.revision < seen.revision:
+        return ""
+    return (
+        f"Writes are missing: the cluster had reached revision {seen.revision}, but the data in its"
+        f" directories ends at revision {serving.revision}.\n"
+    )
+
+
+class Record:
+    """A directory's `LastSeen`. A full or deleted directory only keeps it from being saved."""
+
+    def __init__(self, directory: Path) -> None:
+        self._path = directory / FILE
+        self._lock = threading.RLock()
+        self.reload()
+
+    def reload(self) -> None:
+        with self._lock:
+            self.last_seen = _load(self._path)
+
+    def advance(self, answer: Answer) -> None:
+        """Note how far a member has come, unless it is behind or of another cluster."""
+        with self._lock:
+            seen, log = self.last_seen, answer.log
+            if answer.incarnation == seen.incarnation and log and log.committed > seen.committed:
+                revision, members = max(seen.revision, answer.revision), answer.lists[0]
+                self.set(replace(seen, committed=log.committed, revision=revision, members=members))
+
+    def reset(self, serving: Answer) -> None:
+        """Go on from a member that serves, even if it is behind."""
+        committed = serving.log.committed if serving.log else 0
+        self.set(LastSeen(serving.incarnation, committed, serving.revision, serving.lists[0]))
+
+    def set(self, seen: LastSeen) -> None:
+        with self._lock, suppress(OSError):
+            self.last_seen = seen
+            draft = self._path.with_name(f".{FILE}.tmp")
+            draft.write_text(encode(seen))
+            draft.replace(self._path)
+
+
+def _load(path: Path) -> LastSeen:
+    seen = LastSeen()
+    with suppress(OSError, ValueError, KeyError, TypeError):
+        if not (text := path.read_text()).startswith("{"):
+            seen = LastSeen(int(text, 16))
+            return replace(seen, revision=int(path.with_name(_OLD_REVISION_FILE).read_text()))
+        stored = json.loads(text)
+        members = tuple(
+            MemberInfo(m["id"], m["name"], tuple(m["peer_urls"]), is_learner=m["is_learner"])
+            for m in stored["members"]
+        )
+        incarnation, committed = int(stored["incarnation"]), int(stored["committed"])
+        warnings = tuple(stored["warnings"])
+        return LastSeen(incarnation, committed, int(stored["revision"]), members, warnings)
+    return seen
