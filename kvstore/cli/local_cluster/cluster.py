@@ -18,7 +18,7 @@ from kvstore.cli.local_cluster import swap
 from kvstore.cli.local_cluster.answers import ask
 from kvstore.cli.local_cluster.diagnosis import Diagnosis
 from kvstore.cli.local_cluster.errors import Damaged, LocalError
-from kvstore.cli.local_cluster.facts import LastSeen, MemberList
+from kvstore.cli.local_cluster.facts import Answer, LastSeen, MemberList
 from kvstore.cli.local_cluster.layout import HOST, LocalLayout, client_hosts
 from kvstore.cli.local_cluster.member_data import (
     OVERWRITTEN,
@@ -199,12 +199,13 @@ class LocalCluster(Cluster):
         exited = {m.name for m in self.members if m.process and (m.process.poll() or 0) >= 0}
         return Diagnosis(quick_survey(self, Attempts(started=exited)))
 
-    def observe(self, members: Iterable[Member]) -> None:
+    def observe(self, members: Iterable[Member]) -> list[Answer]:
         """Record how far members have come. Their files may say less once they are replaced."""
-        for member in members:
-            is_in_step = member.active and not is_refused(self, member)
-            if is_in_step and (answer := ask(member, self.folder, OBSERVE_TIMEOUT_S)):
-                self.record.advance(answer)
+        in_step = [member for member in members if member.active and not is_refused(self, member)]
+        answers = [each for m in in_step if (each := ask(m, self.folder, OBSERVE_TIMEOUT_S))]
+        for answer in answers:
+            self.record.advance(answer)
+        return answers
 
     # Directories.
 

@@ -17,7 +17,7 @@ from kvstore.cli.local_cluster.facts import (
     Replica,
     State,
     entry_of,
-    is_quorum,
+    log_of,
     voters,
 )
 from kvstore.server.members.cluster import MemberInfo
@@ -29,12 +29,14 @@ FORKED: Final = "has other data than its peers"
 
 
 class Diagnosis:
-    """Attributes:
-    incarnation: the cluster incarnation that counts as this cluster; 0 if none is known.
-    directories, answers, serving: only those of this cluster.
-    newest: a member that serves, or else the replica with the newest usable data.
-    members: the latest member list of `newest`.
-    problems: name of a local member -> why it must not start, such as "has no data".
+    """The conclusions from one set of facts.
+
+    Attributes:
+        incarnation: the cluster incarnation that counts as this cluster; 0 if none is known.
+        directories, answers, serving: only those of this cluster.
+        newest: a member that serves, or else the replica with the newest usable data.
+        members: the latest member list of `newest`.
+        problems: name of a local member -> why it must not start, such as "has no data".
     """
 
     def __init__(self, facts: Facts) -> None:
@@ -77,6 +79,11 @@ class Diagnosis:
     def entry(self, member: LocalMember) -> MemberInfo | None:
         return entry_of(member.name, member.peer_url, self.members)
 
+    def member_id(self, member: LocalMember) -> int:
+        """Return the id under which a member would start; 0 if it is unknown."""
+        directory, entry = self.directory(member), self.entry(member)
+        return (directory.member_id if directory else 0) or (entry.id if entry else 0)
+
     def serves(self, member: LocalMember) -> bool:
         return any(answer.owner == member.name for answer in self.serving)
 
@@ -84,6 +91,11 @@ class Diagnosis:
         """Return the members of a list that ``kvstore local`` cannot stop."""
         local = [entry_of(m.name, m.peer_url, members) for m in self.facts.members]
         return [info for info in members if info not in local or self.runs_elsewhere(info)]
+
+    def silent_voters(self) -> list[MemberInfo]:
+        """Return the added voters that do not answer."""
+        added = self.added(self.members)
+        return [info for info in added if not info.is_learner and not self.runs_elsewhere(info)]
 
     def runs_elsewhere(self, info: MemberInfo) -> bool:
         return any(not answer.owner and answer.member_id == info.id for answer in self.answers)
@@ -95,24 +107,14 @@ class Diagnosis:
             return False
         twins = (d.log for d in self.directories if d.member_id == directory.member_id and d.log)
         recorded = (info.dir_incarnation for info in self.members if info.id == directory.member_id)
+        # A sole voter stores the entry that adds a second one.
+        is_sole_voter = voters(directory.lists[-1]) == {directory.member_id}
+        has_grown = voters(self.members) != {directory.member_id}
         return (
             any(twin.rank > log.rank for twin in twins)
             or (identity is not None and any(map(identity.is_superseded_by, recorded)))
-            or self._is_in_stale_quorum(directory)
+            or (is_sole_voter and has_grown and 0 < log.last < log_of(self.newest).committed)
         )
-
-    def _is_in_stale_quorum(self, directory: Directory) -> bool:
-        """A change of voters needs a quorum of the old ones, so only copies can all lack it."""
-        newest, old = self.newest, directory.lists[-1]
-        if newest is None or newest.log is None or voters(old) == voters(newest.lists[0]):
-            return False
-        unaware = [
-            d.member_id
-            for d in self.directories
-            if d.log and d.has_log and 0 < d.log.last < newest.log.committed
-            if voters(d.lists[-1]) == voters(old)
-        ]
-        return directory.member_id in unaware and is_quorum(unaware, old)
 
     def _problem(self, member: LocalMember) -> str:
         if self.serves(member) or (self.is_new and member.state is not State.STOPPED):

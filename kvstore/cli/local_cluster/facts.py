@@ -79,6 +79,15 @@ class Replica:
     log: Log | None = None
     lists: tuple[MemberList, ...] = ()
 
+    @property
+    def may_vote(self) -> bool:
+        return any(self.member_id in voters(members) for members in self.lists)
+
+
+def log_of(replica: Replica | None) -> Log:
+    """Return a replica's log, or else an empty one."""
+    return replica.log if replica and replica.log else Log()
+
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Directory(Replica):
@@ -91,6 +100,7 @@ class Directory(Replica):
         damage: why no member can run on it, such as "has no log".
         obstacle: why it cannot be read here, although it may be intact.
         has_log: `log` includes a log file that fits the database.
+        is_replaced: somebody has copied or moved it here since its member last ran.
     """
 
     identity: Identity | None = None
@@ -101,6 +111,7 @@ class Directory(Replica):
     obstacle: str = ""
     has_log: bool = False
     is_rescued: bool = False
+    is_replaced: bool = False
     is_overwritten: bool = False
 
 
@@ -151,7 +162,7 @@ class LastSeen:
     """The cluster as it last served, which its directories cannot show once they are replaced.
 
     Attributes:
-        committed, revision: lower bounds.
+        is_running: it has not been stopped in order, so it may have come further.
         warnings: those of a repair that has not finished.
     """
 
@@ -159,14 +170,17 @@ class LastSeen:
     committed: int = 0
     revision: int = 0
     members: MemberList = ()
+    is_running: bool = False
     warnings: tuple[str, ...] = ()
 
 
 @dataclass(frozen=True, slots=True)
 class Facts:
-    """Attributes:
-    directories: while a quorum serves, those of running members are left out.
-    gone: the added members that the user has declared lost for good.
+    """All inputs of a decision.
+
+    Attributes:
+        directories: while a quorum serves, those of running members are left out.
+        gone: the added members that the user has declared lost for good.
     """
 
     members: tuple[LocalMember, ...]

@@ -1,4 +1,4 @@
-"""Carries out `plan.Rebuild`. Nothing changes until all new directories are complete."""
+"""Carries out `steps.Rebuild`. Nothing changes until all new directories are complete."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ from kvstore.cli.local_cluster.member_data import (
     is_damage,
     read_directory,
 )
-from kvstore.cli.local_cluster.plan import unreadable_member
+from kvstore.cli.local_cluster.refusals import unreadable_member
 from kvstore.cli.local_cluster.rejoin import temporary_certificates
 from kvstore.client import Client, ClientError
 from kvstore.server.bootstrap.errors import DataDirError

@@ -53,12 +53,27 @@ class Record:
             seen, log = self.last_seen, answer.log
             if answer.incarnation == seen.incarnation and log and log.committed > seen.committed:
                 revision, members = max(seen.revision, answer.revision), answer.lists[0]
-                self.set(replace(seen, committed=log.committed, revision=revision, members=members))
+                self.set(
+                    replace(
+                        seen,
+                        committed=log.committed,
+                        revision=revision,
+                        members=members,
+                        is_running=True,
+                    )
+                )
 
     def reset(self, serving: Answer) -> None:
         """Go on from a member that serves, even if it is behind."""
         committed = serving.log.committed if serving.log else 0
-        self.set(LastSeen(serving.incarnation, committed, serving.revision, serving.lists[0]))
+        self.set(
+            LastSeen(
+                serving.incarnation, committed, serving.revision, serving.lists[0], is_running=True
+            )
+        )
+
+    def note_stop(self) -> None:
+        self.set(replace(self.last_seen, is_running=False))
 
     def set(self, seen: LastSeen) -> None:
         with self._lock, suppress(OSError):
@@ -80,6 +95,8 @@ def _load(path: Path) -> LastSeen:
             for m in stored["members"]
         )
         incarnation, committed = int(stored["incarnation"]), int(stored["committed"])
-        warnings = tuple(stored["warnings"])
-        return LastSeen(incarnation, committed, int(stored["revision"]), members, warnings)
+        is_running, warnings = bool(stored["is_running"]), tuple(stored["warnings"])
+        return LastSeen(
+            incarnation, committed, int(stored["revision"]), members, is_running, warnings
+        )
     return seen

@@ -1,4 +1,4 @@
-"""Carries out `plan.Replace`: members join a serving cluster anew, with empty directories."""
+"""Carries out `steps.Replace`: members join a serving cluster anew, with empty directories."""
 
 from __future__ import annotations
 
@@ -17,9 +17,9 @@ from kvstore.cli.local_cluster.cluster import LocalCluster
 from kvstore.cli.local_cluster.errors import LocalError
 from kvstore.cli.local_cluster.facts import Answer, MemberList, label
 from kvstore.cli.local_cluster.layout import HOST
-from kvstore.cli.local_cluster.plan import Replace
 from kvstore.cli.local_cluster.repair_options import RepairOptions
 from kvstore.cli.local_cluster.startup import wait_serving
+from kvstore.cli.local_cluster.steps import Replace
 from kvstore.client import AuthenticationFailed, Client, ClientError, Tls
 from kvstore.pb import rpc_pb2
 from kvstore.server.members.cluster import MemberInfo
@@ -51,7 +51,7 @@ class _Access:
         """Return why this caller may not change the member list, or ""."""
         try:
             with self.connect() as client:
-                client.call("Auth/UserList", rpc_pb2.AuthUserListRequest())  # it needs root, too
+                client.list_users()  # it needs root, too
         except ClientError as error:
             if isinstance(error, AuthenticationFailed) or needs_login(error):
                 return error.details()

@@ -16,13 +16,14 @@ from kvstore.cli.local_cluster import swap
 from kvstore.cli.local_cluster.cluster import LocalCluster
 from kvstore.cli.local_cluster.diagnosis import Diagnosis
 from kvstore.cli.local_cluster.errors import LocalError
-from kvstore.cli.local_cluster.plan import Done, Plan, Rebuild, Refuse, Replace, Start, plan_repair
+from kvstore.cli.local_cluster.plan import plan_repair
 from kvstore.cli.local_cluster.rebuild import UnusableDatabase, UnusableLog, rebuild
 from kvstore.cli.local_cluster.record import missing_writes
 from kvstore.cli.local_cluster.rejoin import rejoin
 from kvstore.cli.local_cluster.repair_options import RepairOptions
 from kvstore.cli.local_cluster.rescue import rescued
 from kvstore.cli.local_cluster.startup import MAX_STEPS, UNSTEADY, resume, start
+from kvstore.cli.local_cluster.steps import Done, Plan, Rebuild, Refuse, Replace, Start
 from kvstore.cli.local_cluster.survey import Attempts, survey
 from kvstore.testing.access.certs import AUTHORITY, PEER, SERVER
 from kvstore.testing.access.security import ROOT
@@ -139,6 +140,9 @@ def _warnings(plan: Plan) -> list[str]:
             f"The repair drops the members that you added: {', '.join(plan.dropped)}. Stop them,"
             " and let them --join again with empty directories.\n"
         )
+    if isinstance(plan.step, Rebuild) and plan.step.down:
+        names = ", ".join(plan.step.down)
+        lines.append(f"The data and the votes of {names} count only if you start them first.\n")
     return lines
 
 

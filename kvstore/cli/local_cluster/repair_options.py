@@ -11,9 +11,11 @@ from dataclasses import dataclass
 
 @dataclass(frozen=True, slots=True)
 class RepairOptions:
-    """Attributes:
-    is_login_explicit: the login is from a flag. A variable may be meant for another program.
-    gone: the names of added members that will never run again.
+    """The user's input to a repair.
+
+    Attributes:
+        is_login_explicit: the login is from a flag. A variable may be meant for another program.
+        gone: the names of added members that will never run again.
     """
 
     user: str = ""

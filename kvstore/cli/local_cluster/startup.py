@@ -1,4 +1,4 @@
-"""Carries out `plan.Start`, and with it the plain start of a local cluster."""
+"""Carries out `steps.Start`, and with it the plain start of a local cluster."""
 
 from __future__ import annotations
 
@@ -13,8 +13,9 @@ from kvstore.cli.local_cluster.cluster import LocalCluster
 from kvstore.cli.local_cluster.diagnosis import Diagnosis
 from kvstore.cli.local_cluster.errors import Damaged, LocalError
 from kvstore.cli.local_cluster.member_data import OVERWRITTEN
-from kvstore.cli.local_cluster.plan import Done, Refuse, Start, plan_start
+from kvstore.cli.local_cluster.plan import plan_start
 from kvstore.cli.local_cluster.record import missing_writes
+from kvstore.cli.local_cluster.steps import Done, Refuse, Start
 from kvstore.cli.local_cluster.survey import POLL_S, Attempts, is_refused, survey
 from kvstore.testing.launch.processes import Member
 from kvstore.testing.members.probes import PROBE_TIMEOUT_S
@@ -60,6 +61,7 @@ def start_members(
             case Start():
                 if facts.last_seen.incarnation and not facts.directories and not step.members:
                     say("No member has any data left, so the cluster begins empty.\n")
+                say("".join(f"Writes may be missing: {doubt}.\n" for doubt in step.doubts))
                 if step.awaited:
                     say(f"The quorum needs {', '.join(step.awaited)}, which you must start...\n")
                 serving = start(cluster, step, attempts, on_poll)

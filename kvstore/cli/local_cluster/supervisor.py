@@ -42,7 +42,7 @@ from kvstore.system.stop_signals import stop_signals
 from kvstore.testing.launch.processes import Member
 from kvstore.testing.members import probes
 
-OBSERVE_S: Final = 1.0
+OBSERVE_S: Final = 0.5
 """How often the supervisor records the cluster's progress, and looks for damaged members."""
 HEAL_S: Final = 5.0
 """Time allowed for healing faults before the members are stopped."""
@@ -72,7 +72,7 @@ class Supervisor:
         """What the members looked like when `_problems` was found."""
         self._reported_damage: set[str] = set()
         self._observe_at = 0.0
-        self._to_observe = itertools.cycle(self._members)
+        self._turns = itertools.count()
         self._rescue_failed = False
         self._server: FaultServer | None = None
         self._logs = Logs(cluster.members, printer.line if show_logs else None)
@@ -152,7 +152,8 @@ class Supervisor:
         if self._plane and (ended := self._plane.report_ends()):
             self._printer.write(ended)
         if is_due := time.monotonic() > self._observe_at:
-            self._cluster.observe([next(self._to_observe)])
+            if active := [member for member in self._members if member.active]:
+                self._cluster.observe([active[next(self._turns) % len(active)]])
             self._observe_at = time.monotonic() + OBSERVE_S
         if self._cluster.busy.acquire(blocking=False):
             try:
@@ -274,8 +275,9 @@ class Supervisor:
             self._wait(healing.is_alive, HEAL_S)
             if any(fault.name == "nospace" for fault in cluster.faults):
                 self._printer.write("NOSPACE stays. After the next start: kvstore alarm disarm\n")
-        if self._pids:  # the cluster has served
-            cluster.observe(self._members)
+        has_served = bool(self._pids)
+        if has_served and any(each.reaches_quorum for each in cluster.observe(self._members)):
+            cluster.record.note_stop()
         signal_all(self._members, signal.SIGTERM)
         self._wait(
             lambda: cluster.busy.locked() or any(member.running for member in self._members),

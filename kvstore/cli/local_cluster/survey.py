@@ -24,9 +24,8 @@ from kvstore.cli.local_cluster.facts import (
     MemberList,
     Replica,
     State,
-    voters,
 )
-from kvstore.cli.local_cluster.member_data import blames_data, read_directory
+from kvstore.cli.local_cluster.member_data import IDENTITY, blames_data, read_directory
 from kvstore.cli.local_cluster.rescue import rescued
 from kvstore.server.config.urls import same_address
 from kvstore.testing.launch.processes import Member
@@ -147,8 +146,19 @@ def _read(
             found = replace(found, log=None, has_log=False, damage="cannot be restored")
         is_rescued = path.suffix != ".etcd"
         owner = path.stem if is_rescued or path.stem in names else ""
-        directories.append(replace(found, owner=owner, is_rescued=is_rescued))
+        is_replaced = not is_rescued and any(map(_is_replaced, cluster.named([owner])))
+        directories.append(
+            replace(found, owner=owner, is_rescued=is_rescued, is_replaced=is_replaced)
+        )
     return directories
+
+
+def _is_replaced(member: Member) -> bool:
+    """A member changes these paths only as it starts, and logs after that."""
+    with suppress(OSError):
+        changed_ns = max((member.data_dir / part).stat().st_ctime_ns for part in ("", IDENTITY))
+        return not member.running and changed_ns > member.log_path.stat().st_mtime_ns
+    return False
 
 
 def _ask_added(
@@ -179,7 +189,7 @@ def _ask(cluster: LocalCluster, patience_s: float, peer: Member | str) -> Answer
     give_up_at = time.monotonic() + patience_s
     while True:
         answer = ask(peer, cluster.folder)
-        may_serve = answer and answer.reaches_quorum and answer.member_id in voters(answer.lists[0])
+        may_serve = answer and answer.reaches_quorum and answer.may_vote
         if answer and may_serve and (status := confirmed_read(answer.client_url, cluster.folder)):
             answer = ask(peer, cluster.folder) or answer  # only now is its list known to be current
             has_alarm = status is grpc.StatusCode.DATA_LOSS

@@ -80,7 +80,7 @@ def found_cluster(members: Sequence[Member], restored: Path, seen: LastSeen) -> 
         first = DirectoryIncarnation(1, nonces[header.member_id])
         identity = Identity(header.directory, first, incarnation, FORCED, urls=(member.peer_url,))
         identity_file.save(restored / member.name / SNAP, identity)
-    seen = replace(seen, incarnation=incarnation.id, committed=0, members=())
+    seen = replace(seen, incarnation=incarnation.id, committed=0, members=(), is_running=False)
     with (restored / record.FILE).open("w") as file:
         print(record.encode(seen), end="", file=file, flush=True)
         sync_file(file.fileno())

@@ -1,0 +1,83 @@
+"""The reasons why a step may lose acknowledged writes. This module has no I/O."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Sequence
+
+from kvstore.cli.local_cluster.diagnosis import (
+    OTHER_CLUSTER,
+    Diagnosis,
+)
+from kvstore.cli.local_cluster.facts import (
+    Directory,
+    Replica,
+    State,
+    is_quorum,
+    label,
+    log_of,
+    voters,
+)
+
+
+def rebuild_losses(found: Diagnosis, source: Replica | None) -> Iterator[str]:
+    """Yield nothing only if `source` is shown to have every acknowledged write."""
+    if source is None:
+        yield "no directory has a readable database, so the cluster begins empty"
+    else:
+        yield from known_losses(found, source)
+        if names := ", ".join(_unaccounted(found, found.directories)):
+            yield f"the last state of {names} is unknown, and may be newer than {source.name}"
+    if isinstance(source, Directory) and source.is_overwritten:
+        yield f"{source.name} was overwritten while in use"
+    for each in found.facts.directories:
+        if each.owner and each not in found.directories:
+            yield f"{each.name} {OTHER_CLUSTER}, which is left out"
+
+
+def known_losses(found: Diagnosis, kept: Replica | None) -> Iterator[str]:
+    """Yield the evidence that `kept` lacks committed entries."""
+    seen = found.facts.last_seen
+    if seen.incarnation not in (0, found.incarnation):
+        yield "the data that is left is not from the cluster that served last"
+    elif kept and kept.log and seen.committed > kept.log.last:
+        yield "the cluster had come further than the data that is left"
+    yield from later_entries(found, kept)
+
+
+def later_entries(found: Diagnosis, kept: Replica | None) -> Iterator[str]:
+    if kept is None or kept.log is None:
+        return
+    for each in found.directories:
+        if each.reached > kept.log.last or not kept.log.holds(log_of(each)):
+            why = f", but it {each.damage}" if each.damage else ""
+            yield f"{each.name} has later entries{why}"
+
+
+def decisive_copies(found: Diagnosis, quorum: Sequence[Replica]) -> tuple[str, ...]:
+    """Return a reason for each directory that may be an old copy, if the quorum relies on them."""
+    copies = [r for r in quorum if isinstance(r, Directory) and _may_be_old(found, r)]
+    if not _unaccounted(found, quorum):
+        return ()
+    return tuple(f"{each.name} was replaced after a crash, and may be old" for each in copies)
+
+
+def _may_be_old(found: Diagnosis, directory: Directory) -> bool:
+    """After an orderly stop, `known_losses` finds old copies. A kill leaves the record behind."""
+    return directory.is_replaced and found.facts.last_seen.is_running
+
+
+def _unaccounted(found: Diagnosis, replicas: Sequence[Replica]) -> list[str]:
+    """Return the voters without an intact replica, if they could have committed a write alone."""
+    rejected = [found.directory(m) for m in found.facts.members if m.state is State.DAMAGED]
+
+    def is_intact(replica: Replica) -> bool:
+        if not isinstance(replica, Directory):
+            return True
+        is_whole = replica.has_log and not replica.damage and replica not in rejected
+        return is_whole and not found.is_outdated(replica) and not _may_be_old(found, replica)
+
+    intact = {replica.member_id for replica in replicas if is_intact(replica)}
+    for members in found.possible_lists:
+        if is_quorum(lost := voters(members) - intact, members):
+            return sorted(label(info) for info in members if info.id in lost)
+    return []

@@ -1,0 +1,98 @@
+"""The reasons for which `plan` changes nothing, each with advice. This module has no I/O."""
+
+from __future__ import annotations
+
+import shlex
+from collections.abc import Iterable
+
+from kvstore.cli.local_cluster.diagnosis import (
+    Diagnosis,
+)
+from kvstore.cli.local_cluster.facts import (
+    MemberList,
+    State,
+    is_quorum,
+    label,
+    voters,
+)
+from kvstore.cli.local_cluster.steps import Refuse
+from kvstore.server.members.cluster import MemberInfo
+
+
+def split(found: Diagnosis) -> Refuse | None:
+    """Refuse if added members could serve beside a cluster that goes on without them."""
+    for members in found.possible_lists:
+        added = [info for info in found.added(members) if not info.is_learner]
+        left = [i for i in added if label(i) not in found.facts.gone or found.runs_elsewhere(i)]
+        # After --force-new-cluster, a member keeps its id and needs nobody else.
+        forced = {a.member_id for a in found.facts.answers if a.serves and not a.owner}
+        if alone := [info for info in left if info.id in forced]:
+            return Refuse(f"{_at(alone)} serves a cluster of its own. Stop it first")
+        if is_quorum((info.id for info in left), members):
+            gone = shlex.quote(",".join(sorted(map(label, added))))
+            return Refuse(
+                f"{_at(left)} can form a quorum, so going on without them could split the cluster."
+                " Start them, and try again. If they have stopped and will never run again, add"
+                f" --gone={gone} to `kvstore fault repair` or `kvstore local --repair`"
+            )
+    return None
+
+
+def failure(found: Diagnosis) -> Refuse | None:
+    """Refuse if members fail for a reason that new directories would not remove."""
+    answering = {answer.owner for answer in found.facts.answers}
+    for member in (m for m in found.facts.members if m.name not in found.problems):
+        directory = found.directory(member)
+        is_replaceable = bool(found.serving and directory and directory.obstacle)
+        if member.state in (State.FAILED, State.DAMAGED) and not is_replaceable:
+            return Refuse(f"{member.name} ended before it served{member.log_tail}")
+        is_slow = member.name not in answering or any(a.reaches_quorum for a in found.answers)
+        if member.state is State.STALLED and is_slow and not found.serving:
+            return Refuse(f"a quorum runs, but {member.name} is not ready{member.log_tail}")
+    return None
+
+
+def obstacle(found: Diagnosis) -> Refuse | None:
+    for each in found.directories:
+        if each.obstacle and each.owner:
+            return Refuse(
+                f"{each.name} may have the newest data, but cannot be read: {each.obstacle}."
+                " Correct that, or move it away to go on without it"
+            )
+    return None
+
+
+def cannot_join(found: Diagnosis, old: MemberList, rest: MemberList) -> Refuse | None:
+    if running := [info for info in old if found.runs_elsewhere(info)]:
+        return Refuse(f"{_at(running)} is running outside of kvstore local. Stop it first")
+    reachable = {i for answer in found.serving for i in (answer.member_id, *answer.connected)}
+    count = len(voters(rest))
+    if count > 1 and 2 * len(voters(rest) & reachable) <= count + 1:  # see `rules.check_add`
+        down = [info for info in rest if info.id in voters(rest) - reachable]
+        return Refuse(
+            f"the cluster takes no further member without {_at(down)}. Start what is down, or run"
+            f" `kvstore member remove {down[0].id:x}` while the cluster runs without --repair"
+        )
+    return None
+
+
+def alarm(found: Diagnosis) -> Refuse | None:
+    if not any(answer.has_corrupt_alarm for answer in found.serving):
+        return None
+    return Refuse(
+        "a CORRUPT alarm is set. While the cluster runs (start it without --repair), see `kvstore"
+        " alarm list`. Unless that member is replaced already, move its directory away and repair"
+        " again. Then run `kvstore alarm disarm`"
+    )
+
+
+def unreadable_member(name: str) -> str:
+    """Return the advice for an added member that has the newest data, but cannot hand it out."""
+    return (
+        f"{name} has the newest data, which cannot be read while it runs. Stop it, copy its data"
+        f" directory next to infra1.log as {shlex.quote(f'{name}.etcd')}, and repair again"
+    )
+
+
+def _at(members: Iterable[MemberInfo]) -> str:
+    return ", ".join(sorted(f"{label(info)} ({info.peer_urls[0]})" for info in members))

@@ -1,0 +1,78 @@
+"""The steps that `plan` chooses from."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+
+from kvstore.cli.local_cluster.facts import (
+    Answer,
+    MemberList,
+    Replica,
+)
+
+
+@dataclass(frozen=True, slots=True)
+class Done:
+    """Nothing is left to do."""
+
+
+@dataclass(frozen=True, slots=True)
+class Refuse:
+    """Change nothing. `needs_repair`: a repair can go on where this start cannot."""
+
+    reason: str
+    needs_repair: bool = False
+
+
+@dataclass(frozen=True, slots=True)
+class Start:
+    """Start the members that do not run yet, and wait until all of `names` serve.
+
+    Attributes:
+        members: the list that a member without data joins; empty to found a cluster.
+        awaited: added members that are down, and without which there is no quorum.
+        doubts: why the members may lack writes, although nothing shows that they do.
+    """
+
+    names: tuple[str, ...]
+    members: MemberList
+    awaited: tuple[str, ...] = ()
+    doubts: tuple[str, ...] = ()
+
+
+@dataclass(frozen=True, slots=True)
+class Replace:
+    """Remove `old` from the member list, and let `names` join the `serving` members anew."""
+
+    names: tuple[str, ...]
+    old: MemberList
+    serving: tuple[Answer, ...]
+    as_learners: bool
+
+
+@dataclass(frozen=True, slots=True)
+class Rebuild:
+    """Restore all local members from `source` as a new cluster, which is empty without one.
+
+    Attributes:
+        down: added members that could still supply data or a quorum, if the user started them.
+    """
+
+    source: Replica | None
+    down: tuple[str, ...] = ()
+
+
+@dataclass(frozen=True, slots=True)
+class Plan:
+    """A step, and what the user must be told before it.
+
+    Attributes:
+        findings: what is wrong with the members.
+        losses: the reasons why acknowledged writes may be missing after the step.
+        dropped: the added members that the step leaves out of the cluster.
+    """
+
+    step: Done | Refuse | Start | Replace | Rebuild
+    findings: tuple[str, ...] = ()
+    losses: tuple[str, ...] = ()
+    dropped: tuple[str, ...] = ()

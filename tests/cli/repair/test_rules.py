@@ -1,0 +1,215 @@
+"""One short story on real processes for each rule of the repair."""
+
+import contextlib
+import os
+import pty
+import shlex
+import shutil
+import signal
+import socket
+import subprocess
+
+import pytest
+
+from kvstore.pb import rpc_pb2
+from kvstore.testing import wait_until
+from tests.cli.here import run_here
+from tests.cli.repair.machine import PASSWORD, WAIT_S, Machine
+
+
+@pytest.fixture
+def started(tmp_path):
+    """Starts a cluster that has one write."""
+    with contextlib.ExitStack() as stack:
+
+        def start(size=3, *options, added=()):
+            machine = stack.enter_context(contextlib.closing(Machine(tmp_path, size, *options)))
+            machine.start()
+            for name in added:
+                machine.add(name)
+            machine.write()
+            return machine
+
+        yield start
+
+
+def repaired_without_rebuild(machine, *words, **more):
+    text = machine.repair(*words, **more)
+    assert "All members serve" in text
+    assert "Creating" not in text
+    assert "missing" not in text
+    assert machine.stored_keys() >= machine.acknowledged
+    return text
+
+
+@pytest.mark.parametrize("options", [[], ["--tls"], ["--data-dir=."]])
+def test_a_repair_in_a_wrong_directory_creates_nothing(tmp_path, monkeypatch, options):
+    monkeypatch.chdir(tmp_path)
+    done = run_here(["local", "--repair", *options], {})
+    assert (done.returncode, os.listdir()) == (1, [])
+    assert "nothing to repair" in done.stderr
+
+
+@pytest.mark.medium
+def test_each_command_names_the_other_one_where_only_that_works(started):
+    machine = started(1)
+
+    def follow_advice(*words):
+        refused = machine.run(*words)
+        assert refused.process.wait(WAIT_S) == 1
+        advised = shlex.split(refused.text.splitlines()[-1].rpartition("kvstore ")[2])
+        assert machine.run(*advised).prints("All members serve")
+
+    follow_advice("local", *machine.options, "--repair")
+    machine.local.end()
+    follow_advice("fault", "--data-dir=d", "repair")
+    assert not list(machine.data.glob("backup-*"))
+
+
+@pytest.mark.long
+def test_killed_members_are_started_although_the_lost_leader_had_a_further_entry(started):
+    machine = started()
+    with machine.client() as client:
+        leader_id = client.status().leader
+    [leader] = [name for name, each in machine.members().items() if leader_id == each.ID]
+    machine.fault("kill", *machine.own.keys() - {leader})
+    assert not machine.try_write(leader)
+    machine.remove(leader)
+    repaired_without_rebuild(machine)
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("options", [[], ["--tls", "--faults"]])
+def test_added_members_that_serve_are_found_although_no_file_names_them(started, options):
+    machine = started(1, *options, added=["m1", "m2"])
+    machine.local.end()
+    machine.remove("infra1")
+    (machine.data / "served").write_text("")
+    machine.write("m1")
+    repaired_without_rebuild(machine)
+
+
+@pytest.mark.long
+def test_nothing_starts_beside_a_stopped_quorum_of_added_members_until_they_are_gone(started):
+    machine = started(1, added=["m1", "m2"])
+    machine.local.end()
+    for added in machine.added.values():
+        added.end(signal.SIGKILL)
+    (machine.data / "infra1.etcd").rename(machine.cwd / "away")
+    assert not machine.launch().prints("Ctrl-C stops")
+    assert "--gone=m1,m2" in machine.repair()
+    (machine.cwd / "away").rename(machine.data / "infra1.etcd")
+    assert "--gone=m1,m2" in machine.repair()
+    assert "drops the members that you added: m1, m2" in machine.repair("--gone=m1,m2")
+    assert machine.stored_keys() >= machine.acknowledged
+
+
+@pytest.mark.long
+def test_a_rebuild_takes_the_data_of_an_added_member_that_runs(started):
+    machine = started(2, added=["m1"])
+    machine.write("m1")
+    machine.local.end(signal.SIGKILL)
+    machine.remove("infra1", "infra2")
+    assert "Restored all members from m1" in machine.repair()
+    assert machine.stored_keys() >= machine.acknowledged
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("login", ["", f"root:{PASSWORD}", "another:user", "root"])
+def test_a_serving_cluster_with_users_keeps_its_learner_with_or_without_a_login(started, login):
+    machine = started()
+    machine.enable_authentication()
+    machine.add("learner", learner=True, starts=False)
+    before = machine.members()
+    machine.remove("infra1")
+    assert "authentication failed" in machine.repair("--user=root:wrong")
+    assert machine.members() == before
+    text = repaired_without_rebuild(machine, variables={"ETCDCTL_USER": login})
+    assert ("Restarting" in text) == (PASSWORD not in login)
+    assert machine.members().keys() == before.keys()
+    processes = subprocess.check_output(["ps", "-Awwo", "args"], text=True)
+    assert f"{machine.data}/.repairing" not in processes, "the temporary certificate still works"
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("is_stopped", [False, True])
+def test_a_possible_loss_needs_a_yes_on_a_terminal(started, is_stopped):
+    machine = started(1)
+    machine.local.end() if is_stopped else machine.fault("kill", "infra1")
+    next(machine.data.rglob("*.wal")).write_text("damaged")
+    keyboard, terminal = pty.openpty()
+    for reply, goes_on in ((b"\n", False), (b"yes\n", True)):
+        os.write(keyboard, reply)
+        text = machine.repair(stdin=terminal, stderr=terminal)
+        assert "Writes may be missing" in text
+        assert b"[y/N]" in os.read(keyboard, 4096)
+        assert ("All members serve" in text) == any(machine.data.glob("backup-*")) == goes_on
+    os.close(keyboard)
+    os.close(terminal)
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("is_copy", [False, True])
+def test_after_a_crash_only_a_directory_that_was_put_back_gets_a_warning(started, is_copy):
+    machine = started(1)
+    machine.local.process.send_signal(signal.SIGSTOP)  # so that it cannot record the write
+    machine.copy("old")
+    machine.write()
+    machine.local.end(signal.SIGKILL)
+    if is_copy:
+        machine.remove("infra1")
+        shutil.move(machine.cwd / "old" / "infra1.etcd", machine.data)
+    assert ("Writes may be missing" in machine.repair()) == is_copy
+
+
+@pytest.mark.long
+def test_writes_after_a_killed_rebuild_survive_the_next_repair(started):
+    machine = started()
+    machine.remove(*machine.own)
+    repair = machine.begin_repair()
+    assert repair.prints("Restored")
+    size = (log := machine.data / "infra3.log").stat().st_size
+    wait_until(lambda: log.stat().st_size > size or not repair.runs, WAIT_S, "the members start")
+    machine.local.process.send_signal(signal.SIGSTOP)
+    machine.write()
+    machine.local.end(signal.SIGKILL)
+    repaired_without_rebuild(machine)
+
+
+@pytest.mark.long
+def test_a_taken_port_stops_a_repair_before_its_first_change(started):
+    machine = started()
+    before = machine.members()
+    machine.remove("infra3")
+    assert machine.local.prints("infra3 lost")
+    with socket.create_server(("127.0.0.1", machine.own["infra3"] + 1)):
+        assert "another program listens" in machine.repair()
+    assert machine.members() == before
+    assert not list(machine.data.glob("backup-*"))
+
+
+@pytest.mark.long
+def test_a_cluster_with_a_corrupt_alarm_starts_and_is_repaired_as_advised(started):
+    machine = started()
+    alarm = {"memberID": machine.members()["infra3"].ID, "alarm": rpc_pb2.CORRUPT}
+    with machine.client() as client:
+        client.call("Maintenance/Alarm", rpc_pb2.AlarmRequest(action="ACTIVATE", **alarm))
+    machine.local.end()
+    machine.start()
+    assert "alarm disarm" in machine.repair()
+    machine.remove("infra3")
+    assert "Replaced infra3" in machine.repair()
+    with machine.client() as client:
+        client.call("Maintenance/Alarm", rpc_pb2.AlarmRequest(action="DEACTIVATE", **alarm))
+    repaired_without_rebuild(machine)
+
+
+@pytest.mark.long
+def test_no_rollback_leaves_a_serving_quorum_of_added_members_behind(started):
+    machine = started(1, added=["m1", "m2"])
+    with machine.client() as client:
+        (machine.cwd / "saved").write_bytes(b"".join(part.blob for part in client.snapshot()))
+    assert machine.run("fault", "--data-dir=d", "rollback", "saved", "--yes").prints(
+        "second cluster"
+    )
+    assert machine.write("m1") in machine.stored_keys()
