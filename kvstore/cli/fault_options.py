@@ -9,6 +9,7 @@ from __future__ import annotations
 import argparse
 import inspect
 import re
+import sys
 from collections.abc import Callable, Mapping
 from inspect import Parameter
 from pathlib import Path
@@ -18,12 +19,21 @@ from kvstore.text.quantities import seconds_or_zero
 
 Fault = Callable[..., object]
 
+_LIKELY_MILLISECONDS: Final = 20
+"""A delay of this many seconds outlasts the usual timeouts, so it is rarely what was meant."""
 _METAVARS: Final = {"number": "MEMBER", "numbers": "MEMBER", "groups": "GROUP", "leases": "LEASE"}
 _SYNTAX: Final = {
     "Target": 'Give a member\'s name, or the word "leader" or "follower".',
     "Iterable[Target]": "Commas separate the members of a group: infra1,infra2 or leader,follower.",
 }
 """Parameter annotation -> a syntax hint to append to the parameter's help."""
+
+
+def _duration(text: str) -> float:
+    seconds = seconds_or_zero(text)
+    if text.isdecimal() and seconds >= _LIKELY_MILLISECONDS:
+        sys.stderr.write(f"Note: {text} means {text} seconds. For milliseconds, write {text}ms.\n")
+    return seconds
 
 
 def _lease(text: str) -> int:
@@ -64,7 +74,7 @@ def add_parameters(parser: argparse.ArgumentParser, fault: Fault) -> None:
         word, text = name.removesuffix("_s").rstrip("_"), texts.get(name, "")
         kind, syntax = _TYPES[annotation], _SYNTAX.get(annotation, "")
         if name.endswith("_s"):
-            kind, syntax = seconds_or_zero, "A duration such as 200ms."
+            kind, syntax = _duration, "A duration such as 200ms; a bare number is in seconds."
         elif name == "leases":
             kind, syntax = _lease, "Ids are hex."
         options: dict[str, Any] = {

@@ -40,10 +40,10 @@ def byte_count(text: str) -> int:
 
 def _seconds(text: str) -> float:
     try:
-        return parse_duration_ns(text) / 1e9
+        return parse_duration_ns(f"{text}s" if text.replace(".", "").isdecimal() else text) / 1e9
     except ValueSyntaxError:
         raise argparse.ArgumentTypeError(
-            f"{text!r} is not a duration with a unit, such as 1.5s"
+            f"{text!r} is not a duration such as 30, 500ms or 1.5s"
         ) from None
 
 

@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import time
+from argparse import ArgumentTypeError
+from contextlib import suppress
 from typing import Final
 
 from kvstore.api.errors import LEASE_NOT_FOUND
@@ -22,6 +24,7 @@ from kvstore.cli.output import fields_of
 from kvstore.client import Unavailable
 from kvstore.pb import rpc_pb2
 from kvstore.system.console import decode_word
+from kvstore.text.quantities import whole_seconds
 
 RENEW_AFTER: Final = 1 / 3
 """Fraction of the TTL after which ``keep-alive`` renews a lease."""
@@ -31,8 +34,15 @@ def _id(call: Invocation) -> int:
     return number(call.words[0], "the lease's ID", base=16)
 
 
+def _ttl(text: str) -> int:
+    if text.endswith(("s", "m", "h")):  # etcdctl takes only a number
+        with suppress(ArgumentTypeError):
+            return whole_seconds(text)
+    return number(text, "the TTL in seconds")
+
+
 def _grant(call: Invocation) -> None:
-    ttl = number(call.words[0], "the TTL in seconds")
+    ttl = _ttl(call.words[0])
     with failing_as(EXIT_ERROR, call.options.endpoints, "failed to grant lease ({})"):
         lease = call.client.grant_lease(ttl)
     record = fields_of(lease.header) | {"ID": lease.ID, "TTL": lease.TTL, "Error": lease.error}

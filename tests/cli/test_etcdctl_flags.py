@@ -49,7 +49,7 @@ def test_every_flag_in_the_help_of_etcdctl_is_known(name):
         ("put refused 1 --insecure-skip-tls-verify --insecure-transport=0", 128, "always verifies"),
         ("put refused 1 --insecure-transport=false --dial-timeout 1ms", 1, "no connection"),
         ("status --insecure-transport=false --endpoints http://{}", 2, "demands TLS"),
-        ("snapshot save none/f --dial-timeout 5", 2, "not a duration"),
+        ("snapshot save none/f --dial-timeout 5x", 2, "not a duration"),
         ("--max-request-bytes 5 put refused 1", 1, "larger than max"),
         ("member list --max-recv-bytes=5", 1, "larger than max"),
         ("put refused 1 -w protobuf", 2, "choose from"),
@@ -146,6 +146,7 @@ def test_the_flags_of_newer_versions_select_keys(shared_etcd):
     [
         ("", 30_000, 20_000),
         ("--keepalive-time 2s --keepalive-timeout 6s", 10_000, 6_000),
+        ("--keepalive-time 30 --keepalive-timeout 1.5", 30_000, 1_500),
         ("--keepalive-time 0 --keepalive-timeout 9999h", 2**31 - 1, 2**31 - 1),
     ],
 )
@@ -197,3 +198,8 @@ def test_defragmenting_a_cluster_leaves_out_its_learner(tmp_path):
     assert (done.returncode, alone.returncode) == (0, 1)
     assert done.stdout == f"Finished defragmenting etcd member[{voter}]\n"
     assert done.stderr.startswith(f"Left out etcd member[{learner}]")
+
+
+@pytest.mark.medium
+def test_a_ttl_may_have_a_unit(shared_etcd):
+    assert "TTL(120s)" in str(kvstore(shared_etcd, "lease grant 2m").stdout)
