@@ -54,7 +54,9 @@ def section(parser, summary):
     operands = [a.metavar or a.dest.upper() for a in parser._actions if not a.option_strings]
     usage = (parser.usage or " ".join([parser.prog, *operands])) % {"prog": parser.prog}
     text = parser.description or f"{summary.capitalize()}."
-    return [f"### `{usage.replace(' [options]', '')}`", cell(text), *flags_of(parser._actions)]
+    has_own_login = parser.prog in ("kvstore local", "kvstore fault repair")
+    flags = flags_of(parser._actions, {"-h"} if has_own_login else SHARED)
+    return [f"### `{usage.replace(' [options]', '')}`", cell(text), *flags]
 
 
 def render_chaos():
@@ -79,6 +81,8 @@ def render():
                     f"### `kvstore {name}`",
                     f"{command.summary.capitalize()}. {ELSEWHERE[name]}",
                 ]
+                if name == "fault":
+                    parts += section(parser_of(name).commands()["repair"], "")
             else:
                 parts += section(parser_of(name), command.summary)
     return "\n\n".join(parts) + "\n"

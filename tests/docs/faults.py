@@ -33,6 +33,7 @@ names with underscores. In Python, durations are in seconds, and their arguments
 `cluster.slow("leader", 0.2, jitter_s=0.1)`. All faults work on real etcd too.
 
 A fault *hits* the calls, watches or members that it affects. To *heal* a fault is to end it.
+Damaged directories need [`kvstore fault repair`](../local-cluster.md#repair-it) instead.
 
 {catalogue}
 
