@@ -68,25 +68,25 @@ def ask(peer: Member | str, folder: Folder | None, timeout_s: float = TIMEOUT_S)
         found = (re.search(rb"^%b (\S+)" % name, page, re.MULTILINE) for name in _METRICS)
         term, last, committed, revision, size = (int(float(each[1])) for each in found if each)
         return replace(
-            answer, log=Log(term, last, committed), revision=revision, database_bytes=size
+            answer,
+            log=Log(term, last, committed),
+            revision=revision,
+            database_bytes=size,
+            has_corrupt_alarm=b'alarm_type="CORRUPT"' in page,
         )
     return answer
 
 
-def confirmed_read(
-    url: str, folder: Folder | None, timeout_s: float = TIMEOUT_S
-) -> grpc.StatusCode | None:
-    """Return the status of a linearizable read, or None unless a quorum has confirmed it."""
+def serves(url: str, folder: Folder | None, timeout_s: float = TIMEOUT_S) -> bool:
+    """Return whether a quorum confirms a linearizable read at a client URL."""
     try:
         with open_channel(url, folder.of_user(ROOT) if folder else None) as channel:
             Rpcs(channel)["KV/Range"](rpc_pb2.RangeRequest(key=b"health"), timeout=timeout_s)
     except (InvalidSetting, OSError):
-        return None
+        return False
     except grpc.RpcError as error:
-        # A member checks permissions and the CORRUPT alarm only after the confirmation.
-        is_confirmed = needs_login(error) or error.code() is grpc.StatusCode.DATA_LOSS
-        return error.code() if is_confirmed else None
-    return grpc.StatusCode.OK
+        return needs_login(error)  # a member checks permissions only after the confirmation
+    return True
 
 
 def dialing_peers(stopped: Iterable[Member], folder: Folder | None) -> set[str]:

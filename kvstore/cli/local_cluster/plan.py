@@ -8,6 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import replace
+from typing import Final
 
 from kvstore.cli.local_cluster import refusals
 from kvstore.cli.local_cluster.diagnosis import (
@@ -38,12 +39,18 @@ from kvstore.cli.local_cluster.losses import (
 )
 from kvstore.cli.local_cluster.steps import Done, Plan, Rebuild, Refuse, Replace, Start
 
+_CORRUPT: Final = (
+    "A CORRUPT alarm refuses all writes. If `kvstore status` names a present member, move its"
+    " directory away and repair again. Then run `kvstore alarm disarm`"
+)
+
 
 def plan_repair(facts: Facts) -> Plan:
     """Return the next step towards a cluster in which all local members serve."""
     found = Diagnosis(facts)
     plan = _with_quorum(found) if found.serving else _start_quorum(found) or _rebuild(found)
-    return replace(plan, findings=_findings(found))
+    has_alarm = isinstance(plan.step, Done) and found.serving[0].has_corrupt_alarm
+    return replace(plan, findings=(_CORRUPT,) if has_alarm else _findings(found))
 
 
 def plan_start(facts: Facts) -> Done | Refuse | Start:
@@ -89,7 +96,7 @@ def _with_quorum(found: Diagnosis) -> Plan:
         return Plan(Start(_names(pending), found.members))
     broken = [member for member in found.facts.members if not found.serves(member)]
     if not broken:
-        return Plan(refusals.alarm(found) or Done())
+        return Plan(Done())
     old = tuple(entry for member in broken if (entry := found.entry(member)))
     rest = tuple(info for info in found.members if info not in old)
     if refusal := refusals.failure(found) or refusals.cannot_join(found, old, rest):

@@ -9,7 +9,7 @@ from pathlib import Path
 from typing import Final
 
 from kvstore.cli.local_cluster import swap
-from kvstore.cli.local_cluster.answers import confirmed_read
+from kvstore.cli.local_cluster.answers import serves
 from kvstore.cli.local_cluster.cluster import LocalCluster
 from kvstore.cli.local_cluster.errors import LocalError
 from kvstore.cli.local_cluster.facts import Answer, Directory, Replica
@@ -111,7 +111,7 @@ def _apply_log(cluster: LocalCluster, data_dir: Path, scratch: Path) -> Path:
         def has_served_or_ended() -> bool:
             cluster.raise_if_stopping()
             url = f"https://{HOST}:{clone.place.client_port}"
-            return not clone.running or confirmed_read(url, folder) is not None
+            return not clone.running or serves(url, folder)
 
         wait_until(has_served_or_ended, APPLY_S, f"the log of {data_dir} is applied")
         if clone.running and alone.stop(0, APPLY_S) == 0:

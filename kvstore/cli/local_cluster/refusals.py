@@ -76,16 +76,6 @@ def cannot_join(found: Diagnosis, old: MemberList, rest: MemberList) -> Refuse |
     return None
 
 
-def alarm(found: Diagnosis) -> Refuse | None:
-    if not any(answer.has_corrupt_alarm for answer in found.serving):
-        return None
-    return Refuse(
-        "a CORRUPT alarm is set. While the cluster runs (start it without --repair), see `kvstore"
-        " alarm list`. Unless that member is replaced already, move its directory away and repair"
-        " again. Then run `kvstore alarm disarm`"
-    )
-
-
 def unreadable_member(name: str) -> str:
     """Return the advice for an added member that has the newest data, but cannot hand it out."""
     return (

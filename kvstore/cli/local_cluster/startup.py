@@ -8,7 +8,7 @@ from pathlib import Path
 from typing import Final, NamedTuple
 
 from kvstore.cli.local_cluster import swap
-from kvstore.cli.local_cluster.answers import ask, confirmed_read
+from kvstore.cli.local_cluster.answers import ask, serves
 from kvstore.cli.local_cluster.cluster import LocalCluster
 from kvstore.cli.local_cluster.diagnosis import Diagnosis
 from kvstore.cli.local_cluster.errors import Damaged, LocalError
@@ -110,7 +110,7 @@ def wait_serving(
             on_poll()
         for member in pending:
             cluster.raise_if_stopping()
-            if confirmed_read(cluster.listen_urls(member)[0], cluster.folder, PROBE_TIMEOUT_S):
+            if serves(cluster.listen_urls(member)[0], cluster.folder, PROBE_TIMEOUT_S):
                 serving.add(member.name)
                 (member.data_dir / OVERWRITTEN).unlink(missing_ok=True)  # it has caught up
                 cluster.watch_directories()  # clients can write from now on

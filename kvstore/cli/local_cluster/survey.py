@@ -13,9 +13,7 @@ from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
-import grpc
-
-from kvstore.cli.local_cluster.answers import ask, confirmed_read, dialing_peers
+from kvstore.cli.local_cluster.answers import ask, dialing_peers, serves
 from kvstore.cli.local_cluster.facts import (
     Answer,
     Directory,
@@ -190,10 +188,9 @@ def _ask(cluster: LocalCluster, patience_s: float, peer: Member | str) -> Answer
     while True:
         answer = ask(peer, cluster.folder)
         may_serve = answer and answer.reaches_quorum and answer.may_vote
-        if answer and may_serve and (status := confirmed_read(answer.client_url, cluster.folder)):
+        if answer and may_serve and serves(answer.client_url, cluster.folder):
             answer = ask(peer, cluster.folder) or answer  # only now is its list known to be current
-            has_alarm = status is grpc.StatusCode.DATA_LOSS
-            return replace(answer, serves=True, has_corrupt_alarm=has_alarm)
+            return replace(answer, serves=True)
         is_loading = answer is None and isinstance(peer, Member) and peer.running
         if not (may_serve or is_loading) or cluster.stopping or time.monotonic() > give_up_at:
             return answer

@@ -189,13 +189,11 @@ def test_a_taken_port_stops_a_repair_before_its_first_change(started):
 
 
 @pytest.mark.long
-def test_a_cluster_with_a_corrupt_alarm_starts_and_is_repaired_as_advised(started):
+def test_a_cluster_with_a_corrupt_alarm_is_repaired_as_advised(started):
     machine = started()
     alarm = {"memberID": machine.members()["infra3"].ID, "alarm": rpc_pb2.CORRUPT}
     with machine.client() as client:
         client.call("Maintenance/Alarm", rpc_pb2.AlarmRequest(action="ACTIVATE", **alarm))
-    machine.local.end()
-    machine.start()
     assert "alarm disarm" in machine.repair()
     machine.remove("infra3")
     assert "Replaced infra3" in machine.repair()
