@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from kvstore.server.storage.backend.contract import LEASES, REVISIONS
+from kvstore.server.storage.backend.contract import LEASES, META, REVISIONS
 from kvstore.server.storage.backend.lmdb import MIN_MAP_BYTES, LmdbBackend
 from kvstore.server.storage.backend.readonly import LmdbFile
 from kvstore.server.storage.errors import BackendFailed, CorruptBackend
@@ -150,4 +150,23 @@ def test_deleted_space_is_reused(path):
         backend.commit()
         sizes.append(backend.size())
     assert sizes[-1] == sizes[-2], "an open read transaction would make the file grow on and on"
+    backend.close()
+
+
+@pytest.mark.parametrize("names", [["db"], ["db", "db-lock"]])
+@pytest.mark.parametrize("commits_since", [1, 2, 5])
+def test_no_commit_builds_on_an_old_copy_that_was_written_over_the_file(
+    tmp_path, names, commits_since
+):
+    backend = LmdbBackend(tmp_path / "db")
+    old = {name: (tmp_path / name).read_bytes() for name in names}
+    for number in range(commits_since):
+        backend.put(META, b"%d" % number, b"lost")
+        backend.commit()
+    for name, content in old.items():
+        with (tmp_path / name).open("r+b") as file:
+            file.write(content)
+    backend.put(META, b"later", b"1")
+    with pytest.raises(BackendFailed, match="overwritten while in use"):
+        backend.commit()
     backend.close()

@@ -126,6 +126,7 @@ class LmdbBackend:
             if not self._syncs:
                 self._complete_sums()
             self._take_snapshot(self._env.begin())
+            self._last_txn_id = self._stored_txn_id()
         except (lmdb.Error, OSError) as error:
             if is_damage(error):
                 raise CorruptBackend("", b"", f"{self._path}: {error}") from error
@@ -376,12 +377,19 @@ class LmdbBackend:
     def _page_bytes(self) -> int:
         return int(self._env.stat()["psize"])
 
+    def _stored_txn_id(self) -> int:
+        return int(self._env.info()["last_txnid"])
+
     def _write(self, frozen: Writes) -> None:
         """Run one write transaction, durable on return."""
         if self._failure is not None:
             raise self._failure
         if self._packed:
             raise BackendFailed("commit", self._path, "a packed file has taken its place")
+        # On an older copy, a commit would succeed, and hide that the writes in between are gone.
+        if self._stored_txn_id() != self._last_txn_id:
+            self._failure = BackendFailed("commit", self._path, "it was overwritten while in use")
+            raise self._failure
         try:
             with self._env.begin(write=True) as txn:
                 write_changes(txn, self._tables, frozen)
@@ -389,6 +397,7 @@ class LmdbBackend:
             # Raise this again at every later commit, in case the current caller catches it.
             self._failure = BackendFailed("commit", self._path, write_cause(self._path, error))
             raise self._failure from error
+        self._last_txn_id = self._stored_txn_id()
         self._committed = True
 
 
