@@ -32,7 +32,7 @@ from kvstore.text import quantities
 EXIT_INTERRUPTED: Final = 130
 _OWN_COMMANDS: Final = {
     "heal": "End all faults and start ended members. Fails if a fault has hit nothing.",
-    "repair": "Bring back members whose data is lost or damaged. Warns if writes may be lost.",
+    "repair": "End faults, and bring back members with lost or damaged data. Warns of any loss.",
     "list": "Show the faults that exist, and the injected ones with their hits.",
 }
 
@@ -190,7 +190,7 @@ def _send(options: argparse.Namespace) -> Response:
     arguments, keywords = fault_options.bind(fault, options) if fault else ([], {})
     request = Request(options.name, arguments, keywords, options.for_s, _root_password(options))
     with connect(data_dir) as connection:
-        return send_request(connection, request)
+        return send_request(connection, request, sys.stderr.write)
 
 
 def main(arguments: Sequence[str]) -> int:

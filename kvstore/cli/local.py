@@ -22,6 +22,7 @@ from kvstore.cli.local_cluster.directory import (
     locked,
     prepare_data_dir,
     require_cluster,
+    require_same_layout,
 )
 from kvstore.cli.local_cluster.errors import Damaged, LocalError
 from kvstore.cli.local_cluster.fault_socket import (
@@ -200,6 +201,9 @@ def _repair_options(options: argparse.Namespace, printer: Printer) -> RepairOpti
             f"  {fault_command(options.data_dir)} repair"
         )
     require_cluster(options.data_dir)
+    require_same_layout(
+        options.data_dir, client_ports(options.size, options.base_port), options.tls
+    )
     try:
         return repair_options.from_arguments(options)
     except EOFError:
@@ -239,6 +243,7 @@ def _run(options: argparse.Namespace, printer: Printer, to_repair: str) -> None:
             faults=options.faults,
             client_address=options.client_address,
             user_flags=options.flags,
+            say=printer.write,
         )
         stack.callback(cluster.close)
         cluster._disposable = options.ephemeral

@@ -20,6 +20,7 @@ from kvstore.client import InvalidSetting, Rpcs, open_channel
 from kvstore.pb import rpc_pb2
 from kvstore.server.bootstrap import peer_pages
 from kvstore.server.bootstrap.join import fetch
+from kvstore.server.members.urls import split_host_port
 from kvstore.server.peer.handshake import MAX_URLS_BYTES, take_handshake
 from kvstore.server.storage.errors import CodecError
 from kvstore.testing.access.certs import AUTHORITY, PEER, Folder
@@ -72,7 +73,7 @@ def ask(peer: Member | str, folder: Folder | None, timeout_s: float = TIMEOUT_S)
             log=Log(term, last, committed),
             revision=revision,
             database_bytes=size,
-            has_corrupt_alarm=b'alarm_type="CORRUPT"' in page,
+            alarms=frozenset(re.findall(r'alarm_type="(\w+)"', page.decode())),
         )
     return answer
 
@@ -87,6 +88,13 @@ def serves(url: str, folder: Folder | None, timeout_s: float = TIMEOUT_S) -> boo
     except grpc.RpcError as error:
         return needs_login(error)  # a member checks permissions only after the confirmation
     return True
+
+
+def listens(url: str) -> bool:
+    """Return whether a port takes connections, as that of a paused member does."""
+    with suppress(OSError, ValueError), socket.create_connection(split_host_port(url), TIMEOUT_S):
+        return True
+    return False
 
 
 def dialing_peers(stopped: Iterable[Member], folder: Folder | None) -> set[str]:

@@ -9,7 +9,7 @@ import sys
 import threading
 import time
 from collections import deque
-from collections.abc import Collection, Iterable, Sequence
+from collections.abc import Callable, Collection, Iterable, Sequence
 from functools import partial
 from pathlib import Path
 from typing import Final
@@ -20,7 +20,9 @@ from kvstore.cli.local_cluster.diagnosis import Diagnosis
 from kvstore.cli.local_cluster.errors import Damaged, LocalError
 from kvstore.cli.local_cluster.facts import Answer, LastSeen, MemberList
 from kvstore.cli.local_cluster.layout import HOST, LocalLayout, client_hosts
+from kvstore.cli.local_cluster.losses import may_go_back
 from kvstore.cli.local_cluster.member_data import (
+    IDENTITY,
     OVERWRITTEN,
     has_data,
     segments,
@@ -28,6 +30,7 @@ from kvstore.cli.local_cluster.member_data import (
 from kvstore.cli.local_cluster.member_flags import extended_list
 from kvstore.cli.local_cluster.record import Record
 from kvstore.cli.local_cluster.rescue import OpenFiles, rescued
+from kvstore.cli.local_cluster.startup import start_members
 from kvstore.cli.local_cluster.survey import Attempts, is_refused, quick_survey
 from kvstore.system.ports import has_listener
 from kvstore.testing.access.certs import Folder
@@ -67,6 +70,7 @@ class LocalCluster(Cluster):
         busy: held while members are being stopped or started on purpose.
         client_address: where clients reach the members, besides on 127.0.0.1.
         folder: the certificates, with TLS.
+        say: prints for the user, also on the terminal of a ``kvstore fault`` that is under way.
         stopping: once it is set, no member starts.
         user_flags: the words of ``--flags``.
     """
@@ -82,6 +86,7 @@ class LocalCluster(Cluster):
         faults: bool,
         client_address: str = HOST,
         user_flags: Sequence[str] = (),
+        say: Callable[[str], None] = print,
     ) -> None:
         self._new_layout = partial(LocalLayout, ports, folder)
         super().__init__(
@@ -94,7 +99,7 @@ class LocalCluster(Cluster):
         )
         self.folder, self.client_address, self.user_flags = folder, client_address, user_flags
         self.busy = threading.Lock()
-        self.stopping = False
+        self.stopping, self.say = False, say
         self.record = Record(directory)
         self._log_start_offsets: dict[str, int] = {}
         self._open_files = {member.name: OpenFiles(member.data_dir) for member in self.members}
@@ -142,9 +147,12 @@ class LocalCluster(Cluster):
         members = [self.members[number] for number in chosen]
         self.rescue()
         found = Diagnosis(quick_survey(self, Attempts()))
-        self.launch_all([m for m in members if m.name not in found.problems], found.members)
+        if may_go_back(found):
+            start_members(self)  # it lets the newest data win, and warns of a loss
+        else:
+            self.launch_all([m for m in members if m.name not in found.problems], found.members)
         for member in members:
-            if problem := found.problems.get(member.name):
+            if not member.running and (problem := found.problems.get(member.name)):
                 raise Damaged(f"{member.name} {problem}, so it needs kvstore fault repair")
         if wait:
             self.wait_ready(*chosen, timeout_s=timeout_s)
@@ -205,9 +213,22 @@ class LocalCluster(Cluster):
         answers = [each for m in in_step if (each := ask(m, self.folder, OBSERVE_TIMEOUT_S))]
         for answer in answers:
             self.record.advance(answer)
+        for member in in_step:
+            with contextlib.suppress(OSError):
+                os.utime(member.log_path)  # see `is_replaced`; a member may log nothing
         return answers
 
     # Directories.
+
+    def is_replaced(self, member: Member) -> bool:
+        """Return whether a directory may have been copied or moved here since its member ran."""
+        if member.running or self._open_files[member.name].are_in_place():
+            return False
+        with contextlib.suppress(OSError):
+            # A member changes these paths only as it starts. `observe` touches its log after that.
+            changed_ns = max((member.data_dir / part).stat().st_ctime_ns for part in ("", IDENTITY))
+            return changed_ns > member.log_path.stat().st_mtime_ns
+        return False
 
     def require_replaceable(self, members: Sequence[Member]) -> None:
         """Raise LocalError unless the members' directories can move, and their ports are free."""
@@ -231,7 +252,7 @@ class LocalCluster(Cluster):
         self, members: Sequence[Member], restored: Path, backup: Path, seen: LastSeen
     ) -> None:
         """Kill members, and replace the directories of all or none with those in `restored`."""
-        swap.found_cluster(members, restored, seen)
+        swap.assign_identities(members, restored, seen)
         self.release(members)
         swap.commit(restored, backup)
         self.record.set(LastSeen())  # or a late answer could overwrite the new record
@@ -239,6 +260,7 @@ class LocalCluster(Cluster):
         self.record.reload()
 
     def _replace_data(self, members: Sequence[Member], restored: Path) -> Path:
+        self.require_replaceable(members)
         self.install(members, restored, backup := swap.new_backup(self.directory), LastSeen())
         return backup
 

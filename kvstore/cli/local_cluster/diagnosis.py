@@ -17,6 +17,7 @@ from kvstore.cli.local_cluster.facts import (
     Replica,
     State,
     entry_of,
+    is_quorum,
     log_of,
     voters,
 )
@@ -48,8 +49,12 @@ class Diagnosis:
         self.newest = (
             self.serving[0] if self.serving else newest_of([*self.directories, *self.answers])
         )
-        self.members: MemberList = self.newest.lists[-1] if self.newest else ()
+        self.members: MemberList = self.newest.latest_members if self.newest else ()
         self.problems = {m.name: why for m in facts.members if (why := self._problem(m))}
+
+    @property
+    def findings(self) -> list[str]:
+        return [f"{name} {problem}" for name, problem in self.problems.items()]
 
     @property
     def is_new(self) -> bool:
@@ -64,7 +69,7 @@ class Diagnosis:
         seen, newest = self.facts.last_seen, self.newest
         lists = [
             *(newest.lists if newest else ()),
-            *(a.lists[0] for a in self.answers if not a.log),
+            *(a.committed_members for a in self.answers if not a.log),
         ]
         committed = newest.log.committed if newest and newest.log else 0
         if seen.members and (seen.incarnation != self.incarnation or seen.committed > committed):
@@ -92,6 +97,9 @@ class Diagnosis:
         local = [entry_of(m.name, m.peer_url, members) for m in self.facts.members]
         return [info for info in members if info not in local or self.runs_elsewhere(info)]
 
+    def has_added_majority(self, members: MemberList) -> bool:
+        return is_quorum((info.id for info in self.added(members)), members)
+
     def silent_voters(self) -> list[MemberInfo]:
         """Return the added voters that do not answer."""
         added = self.added(self.members)
@@ -108,7 +116,7 @@ class Diagnosis:
         twins = (d.log for d in self.directories if d.member_id == directory.member_id and d.log)
         recorded = (info.dir_incarnation for info in self.members if info.id == directory.member_id)
         # A sole voter stores the entry that adds a second one.
-        is_sole_voter = voters(directory.lists[-1]) == {directory.member_id}
+        is_sole_voter = voters(directory.latest_members) == {directory.member_id}
         has_grown = voters(self.members) != {directory.member_id}
         return (
             any(twin.rank > log.rank for twin in twins)
@@ -194,17 +202,29 @@ def _incarnation(facts: Facts) -> int:
     ]
     if serving:
         return last if last in serving else serving[0]
+    if _is_restored_by_user(facts):
+        return 0
     usable = [d for d in facts.directories if d.log or d.obstacle]
     # A directory that has only lost its identity file may still have the newest writes.
     has_unidentified = any(d.owner and not d.incarnation and not _is_unused(d) for d in usable)
     if last and (has_unidentified or any(r.incarnation == last for r in (*usable, *facts.answers))):
         return last
     urls = {member.peer_url for member in facts.members}
-    peers = [a for a in facts.answers if any(urls.intersection(i.peer_urls) for i in a.lists[0])]
+    peers = [
+        a for a in facts.answers if any(urls.intersection(i.peer_urls) for i in a.committed_members)
+    ]
     counts = Counter(r.incarnation for r in (*peers, *(d for d in usable if d.owner)))
     del counts[0]
     serving = [answer.incarnation for answer in peers if answer.serves]
     return max(counts, key=lambda each: (each in serving, counts[each]), default=0)
+
+
+def _is_restored_by_user(facts: Facts) -> bool:
+    """Return whether a restore has replaced a quorum that had outlived any rescued directories."""
+    local = [d for d in facts.directories if d.owner]
+    restored = [d for d in local if d.seed and not d.incarnation and _is_unused(d)]
+    rescued = {d.owner for d in local if d.is_rescued}
+    return len(restored) == len(facts.members) > 2 * len(rescued)
 
 
 def _directories_of(incarnation: int, directories: Sequence[Directory]) -> list[Directory]:

@@ -4,15 +4,18 @@ from __future__ import annotations
 
 import contextlib
 import json
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from pathlib import Path
 from typing import Final
 
 from kvstore.cli.local_cluster import record, swap
 from kvstore.cli.local_cluster.errors import LocalError
-from kvstore.cli.local_cluster.member_data import has_data
+from kvstore.cli.local_cluster.layout import HOST, member_name
+from kvstore.cli.local_cluster.member_data import SNAP, has_data
 from kvstore.cli.local_cluster.options_file import OPTIONS_FILE, as_flags
 from kvstore.cli.local_cluster.rescue import rescued
+from kvstore.server.bootstrap import identity_file
+from kvstore.server.bootstrap.errors import DataDirError
 from kvstore.system.posix import fcntl
 
 CERTS_DIR: Final = "certs"
@@ -75,4 +78,22 @@ def require_cluster(data_dir: Path) -> None:
             f"there is nothing to repair, because no cluster has run in {data_dir.absolute()}."
             " Use the same folder, --data-dir and --tls as before, or omit --repair for a new"
             " cluster"
+        )
+
+
+def require_same_layout(data_dir: Path, ports: Sequence[int], tls: bool) -> None:
+    """If `OPTIONS_FILE` is lost, raise LocalError unless the members' files fit the options."""
+    if (data_dir / OPTIONS_FILE).exists():
+        return
+    paths = [*data_dir.glob("infra[1-9].etcd"), *rescued(data_dir)]
+    stored: set[str] = set()
+    for path in paths:
+        with contextlib.suppress(DataDirError, OSError):
+            stored.update(identity.urls if (identity := identity_file.load(path / SNAP)) else ())
+    given = {f"{'https' if tls else 'http'}://{HOST}:{port + 1}" for port in ports}
+    last = max((path.stem for path in paths), default="")
+    if last > member_name(len(ports) - 1) or (stored and stored.isdisjoint(given)):
+        raise LocalError(
+            f"{data_dir} has members up to {last}, with the peer URLs {', '.join(sorted(stored))}:"
+            " use the same --size, --base-port and --tls as before"
         )

@@ -80,6 +80,14 @@ class Replica:
     lists: tuple[MemberList, ...] = ()
 
     @property
+    def committed_members(self) -> MemberList:
+        return self.lists[0]
+
+    @property
+    def latest_members(self) -> MemberList:
+        return self.lists[-1]
+
+    @property
     def may_vote(self) -> bool:
         return any(self.member_id in voters(members) for members in self.lists)
 
@@ -124,11 +132,11 @@ class Answer(Replica):
     revision: int = 0
     database_bytes: int = 0
     serves: bool = False
-    has_corrupt_alarm: bool = False
+    alarms: frozenset[str] = frozenset()
 
     @property
     def reaches_quorum(self) -> bool:
-        return is_quorum({self.member_id, *self.connected}, self.lists[0])
+        return is_quorum({self.member_id, *self.connected}, self.committed_members)
 
 
 class State(Enum):

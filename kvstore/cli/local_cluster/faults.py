@@ -4,11 +4,12 @@ from __future__ import annotations
 
 import contextlib
 import json
+import signal
 import threading
 import time
 import warnings
 from collections import deque
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Iterator
 from functools import partial
 from typing import Final
 
@@ -20,12 +21,14 @@ from kvstore.cli.local_cluster.errors import LocalError
 from kvstore.cli.local_cluster.facts import is_quorum, label
 from kvstore.cli.local_cluster.fault_socket import Caller, Request, Response
 from kvstore.cli.local_cluster.output import fault_command
-from kvstore.cli.local_cluster.repair import Dialogue, repair
+from kvstore.cli.local_cluster.repair import repair
 from kvstore.cli.local_cluster.repair_options import RepairOptions
+from kvstore.cli.local_cluster.steps import dropping
+from kvstore.cli.local_cluster.survey import signal_all
 from kvstore.testing.access.rpc_errors import needs_login
+from kvstore.testing.clusters.member_faults import start_again
 from kvstore.testing.faults.injection import HIT_S, FaultMissed, FaultUnavailable, Injection
 from kvstore.testing.kinds.catalogue import CATALOGUE
-from kvstore.testing.launch.processes import Member
 from kvstore.text.table import table
 
 MAX_ENDED: Final = 20
@@ -59,7 +62,7 @@ class LocalFaults:
             return Response(self._list())
         if request.name == "state":
             return Response(json.dumps(self._state()))
-        with cluster.busy:
+        with self._exclusively_for(caller):
             if cluster.stopping:
                 return Response(error="the cluster is stopping")
             previous_password = cluster.root_password  # a scheduled heal may still need it
@@ -72,6 +75,21 @@ class LocalFaults:
             except _FAILURES as error:
                 cluster.root_password = previous_password
                 return Response(error=_explain(request.name, error))
+
+    @contextlib.contextmanager
+    def _exclusively_for(self, caller: Caller) -> Iterator[None]:
+        """Hold ``cluster.busy``, and let the cluster's messages reach the caller too."""
+
+        def say(text: str) -> None:
+            self._write(text)
+            caller.say(text)
+
+        with self._cluster.busy:
+            self._cluster.say = say
+            try:
+                yield
+            finally:
+                self._cluster.say = self._write
 
     def report(self) -> None:
         """Print the faults that have ended. The caller holds ``cluster.busy``."""
@@ -98,7 +116,7 @@ class LocalFaults:
         if request.name == "kill":
             self._cluster.observe(self._cluster.members)
         if request.name == "rollback":
-            self._require_no_added_quorum()
+            self._check_added_members()
         injection = CATALOGUE[request.name](self._cluster, *request.arguments, **request.keywords)
         heals_at = time.monotonic() + (request.for_s or 0)
         if injection.unit == "byte" and not injection.active:
@@ -121,7 +139,7 @@ class LocalFaults:
         self._write(f"{text}\n")
         return Response(f"{text}\n")
 
-    def _require_no_added_quorum(self) -> None:
+    def _check_added_members(self) -> None:
         found = self._cluster.diagnose()
         running = list(filter(found.runs_elsewhere, found.members))
         if is_quorum((info.id for info in running), found.members):
@@ -129,6 +147,8 @@ class LocalFaults:
             raise LocalError(
                 f"{names} would serve on as a second cluster. Stop them for good first"
             )
+        if added := {label(info) for each in found.possible_lists for info in found.added(each)}:
+            self._cluster.say(dropping(sorted(added)))
 
     def _heal_at(self, injection: Injection, when: float) -> None:
         def heal() -> None:
@@ -153,15 +173,10 @@ class LocalFaults:
         for number, member in enumerate(cluster.members):
             if member.running:  # it may have been paused from outside
                 cluster.resume(number)
-
-        def say(text: str) -> None:
-            self._write(text)
-            caller.say(text)
-
         keywords = dict(request.keywords)
         confirm = partial(caller.confirm, is_cancelled=lambda: cluster.stopping)
-        dialogue = Dialogue(say, confirm if keywords.pop("has_terminal", False) else None)
-        repair(cluster, RepairOptions(**keywords), dialogue)
+        has_terminal = keywords.pop("has_terminal", False)
+        repair(cluster, RepairOptions(**keywords), confirm if has_terminal else None)
         return Response()
 
     def _heal(self) -> Response:
@@ -171,8 +186,10 @@ class LocalFaults:
         damaged = [member for member in ended_members if member.name in problems]
         down = [member.name for member in ended_members if member not in damaged]
         active = cluster.faults
-        with _left_out(damaged):
-            cluster.heal(members=True)
+        if damaged:  # the others may have no quorum, so do not wait until they serve
+            signal_all(cluster.members, signal.SIGCONT)
+            start_again(cluster, cluster.resolve(*down))
+        cluster.heal(members=not damaged)
         self.report()
         ended = list(self._ended)
         self._ended.clear()
@@ -211,18 +228,6 @@ class LocalFaults:
         if not rows:
             return "No fault is active.\n"
         return table([("FAULT", "STATE", "HITS"), *rows]) + "\n"
-
-
-@contextlib.contextmanager
-def _left_out(members: Sequence[Member]) -> Iterator[None]:
-    """Keep members out of `Cluster.numbers`, so that healing does not start them."""
-    for member in members:
-        member.removed = True
-    try:
-        yield
-    finally:
-        for member in members:
-            member.removed = False
 
 
 def _with_hits(injection: Injection) -> str:

@@ -22,11 +22,11 @@ from kvstore.cli.local_cluster.facts import (
 def rebuild_losses(found: Diagnosis, source: Replica | None) -> Iterator[str]:
     """Yield nothing only if `source` is shown to have every acknowledged write."""
     if source is None:
-        yield "no directory has a readable database, so the cluster begins empty"
+        yield "no directory has a readable database, so the cluster begins empty, without any key"
     else:
         yield from known_losses(found, source)
-        if names := ", ".join(_unaccounted(found, found.directories)):
-            yield f"the last state of {names} is unknown, and may be newer than {source.name}"
+        if names := ", ".join(_unaccounted(found, [*found.directories, source])):
+            yield f"no intact directory shows what {names} acknowledged last"
     if isinstance(source, Directory) and source.is_overwritten:
         yield f"{source.name} was overwritten while in use"
     for each in found.facts.directories:
@@ -58,7 +58,17 @@ def decisive_copies(found: Diagnosis, quorum: Sequence[Replica]) -> tuple[str, .
     copies = [r for r in quorum if isinstance(r, Directory) and _may_be_old(found, r)]
     if not _unaccounted(found, quorum):
         return ()
-    return tuple(f"{each.name} was replaced after a crash, and may be old" for each in copies)
+    return tuple(
+        f"{each.name} was put there after its member had ended, and may be old" for each in copies
+    )
+
+
+def may_go_back(found: Diagnosis) -> bool:
+    """Return whether starting members in any order could bring up older or other data."""
+    sound = [d for d in found.directories if not d.is_rescued and d.owner not in found.problems]
+    if found.serving or not sound:
+        return False
+    return any(known_losses(found, found.newest)) or any(_may_be_old(found, d) for d in sound)
 
 
 def _may_be_old(found: Diagnosis, directory: Directory) -> bool:

@@ -111,7 +111,7 @@ def read_directory(
         with suppress(DataDirError, IsADirectoryError, NotADirectoryError):
             identity = identity_file.load(data_dir / SNAP)
         return _read(data_dir, identity, verify, is_paused, skips_log)
-    except (_Obstacle, OSError) as error:
+    except (_Obstacle, OSError, StorageError) as error:
         return Directory(
             name=data_dir.name, incarnation=_incarnation(identity), obstacle=str(error)
         )

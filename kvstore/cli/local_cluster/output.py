@@ -63,7 +63,7 @@ def greeting(cluster: LocalCluster, roles: Sequence[str]) -> str:
     urls = [f"{scheme}://{member.endpoint}" for member in cluster.members]
     rows = [("NAME", "CLIENT URL", "PEER URL", "PID", "ROLE")]
     rows += [
-        (member.name, cluster.client_url(member), member.peer_url, str(pid(member)), role)
+        (member.name, cluster.client_url(member), member.peer_url, str(pid(member) or "-"), role)
         for member, role in zip(cluster.members, roles, strict=True)
     ]
     if cluster.folder is None:

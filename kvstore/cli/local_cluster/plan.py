@@ -20,7 +20,6 @@ from kvstore.cli.local_cluster.diagnosis import (
 )
 from kvstore.cli.local_cluster.facts import (
     Answer,
-    Directory,
     Facts,
     LastSeen,
     LocalMember,
@@ -39,51 +38,51 @@ from kvstore.cli.local_cluster.losses import (
 )
 from kvstore.cli.local_cluster.steps import Done, Plan, Rebuild, Refuse, Replace, Start
 
-_CORRUPT: Final = (
-    "A CORRUPT alarm refuses all writes. If `kvstore status` names a present member, move its"
-    " directory away and repair again. Then run `kvstore alarm disarm`"
-)
+_ALARM_ADVICE: Final = {
+    "CORRUPT": "A CORRUPT alarm refuses all writes. If `kvstore status` names a present member,"
+    " move its directory away and repair again. Then run `kvstore alarm disarm`",
+    "NOSPACE": "A NOSPACE alarm refuses all puts. `kvstore status` says how to end it",
+}
 
 
 def plan_repair(facts: Facts) -> Plan:
     """Return the next step towards a cluster in which all local members serve."""
     found = Diagnosis(facts)
     plan = _with_quorum(found) if found.serving else _start_quorum(found) or _rebuild(found)
-    has_alarm = isinstance(plan.step, Done) and found.serving[0].has_corrupt_alarm
-    return replace(plan, findings=(_CORRUPT,) if has_alarm else _findings(found))
+    alarms = found.serving[0].alarms if isinstance(plan.step, Done) else ()
+    advice = (text for alarm, text in _ALARM_ADVICE.items() if alarm in alarms)
+    return replace(plan, findings=(*found.findings, *advice))
 
 
-def plan_start(facts: Facts) -> Done | Refuse | Start:
+def plan_start(facts: Facts) -> Plan:
     """Return the next step of a plain start, which leaves damaged members down."""
     # A copy that was put back in place is as good as any other, if its log fits its database.
-    copies = (
+    unmarked = (
         replace(d, damage="") if d.is_overwritten and d.has_log else d for d in facts.directories
     )
-    facts = replace(facts, directories=tuple(copies))
-    found = Diagnosis(facts)
-    if not found.is_new and found.incarnation != facts.last_seen.incarnation:
-        # The user has replaced all data, as in a restore.
-        found = Diagnosis(replace(facts, last_seen=LastSeen()))
+    found = Diagnosis(replace(facts, directories=tuple(unmarked)))
+    if found.is_new or found.incarnation == facts.last_seen.incarnation:
+        return _plain_step(found)
+    # The user has replaced all data, as in a restore, and so has left the added members behind.
+    plan = _plain_step(Diagnosis(replace(found.facts, last_seen=LastSeen())))
+    listed = {info.peer_urls for info in found.members}
+    left = (info for info in found.added(facts.last_seen.members) if info.peer_urls not in listed)
+    return replace(plan, dropped=tuple(map(label, left)))
+
+
+def _plain_step(found: Diagnosis) -> Plan:
+    members = found.facts.members
     if found.serving:
         if pending := _pending(found):
-            return Start(_names(pending), found.members)
-        if any(map(found.serves, facts.members)):
-            return Done()
-    elif found.is_new and all(member.state is State.STOPPED for member in facts.members):
-        return refusals.split(found) or Start(_names(facts.members), ())
-    elif plan := _start_quorum(found) or _start_quorum(found, awaits_added=True):
-        assert isinstance(plan.step, Start | Refuse)
-        if not any(later_entries(found, found.newest)):
-            return plan.step
-    reasons = [*_findings(found), *later_entries(found, found.newest)]
-    reasons += [f"{label(info)} does not answer" for info in found.silent_voters()]
-    if isinstance(found.newest, Directory) and found.newest.is_rescued:
-        reasons.append("the newest data is in *.rescued-* (move it away to go on without it)")
-    because = " and ".join(reasons) or "its members lack the newest data, or refuse each other"
-    if found.serving:
-        return refusals.failure(found) or Refuse(f"no local member serves, because {because}", True)
-    no_quorum = Refuse(f"the cluster has no quorum, because {because}", needs_repair=True)
-    return refusals.failure(found) or refusals.split(found) or no_quorum
+            return Plan(Start(_names(pending), found.members))
+        if any(map(found.serves, members)):
+            return Plan(Done())
+    elif found.is_new and all(member.state is State.STOPPED for member in members):
+        return Plan(refusals.split(found) or Start(_names(members), ()))
+    elif not any(later_entries(found, found.newest)):
+        plan = _start_quorum(found) or _start_quorum(found, awaits_added=True)
+        return plan or Plan(refusals.no_plain_start(found))
+    return Plan(refusals.no_plain_start(found))
 
 
 # A quorum serves.
@@ -137,27 +136,32 @@ def _start_quorum(found: Diagnosis, *, awaits_added: bool = False) -> Plan | Non
         return Plan(Start(unread, ())) if unread else None  # a member can convert etcd's data
     added = [answer for answer in found.answers if not answer.owner]
     first = newest_of([replica for replica in (*directories, *added) if replica.may_vote])
-    logs = map(log_of, (*found.directories, *found.answers))
-    if first is None or not all(map(log_of(first).holds, filter(log_of(found.newest).holds, logs))):
+    if first is None or not _has_all_committed(found, first):
         return None
-    copies = decisive_copies(found, [*directories, *added])
-    if copies and log_of(first).rank < log_of(found.newest).rank:
+    doubts = decisive_copies(found, [*directories, *added])
+    if doubts and log_of(first).rank < log_of(found.newest).rank:
         return None  # the entries that they lack may be committed
     # The others need a removed member's vote until they know that the removal is committed.
     retiring = [m for m in able if found.problems.get(m.name) == REMOVED]
-    sound += [m for m in retiring if found.member_id(m) in voters(first.lists[0])]
+    sound += [m for m in retiring if found.member_id(m) in voters(first.committed_members)]
     chosen = list(_safe_to_start(found, sound, added, first))
     awaited = found.silent_voters() if awaits_added else []
     present = {*map(found.member_id, chosen), *(answer.member_id for answer in added)}
     present |= {info.id for info in awaited}
-    members = next((each for each in first.lists if is_quorum(present, each)), None)
-    if members is None or not chosen:
+    if not chosen or not any(is_quorum(present, members) for members in first.lists):
         return None
-    needs_added = is_quorum((info.id for info in found.added(members)), members)
-    if not needs_added and (refusal := refusals.split(found)):
+    # Members that know of an added majority cannot leave it behind.
+    knows_added_majority = any(map(found.has_added_majority, first.lists))
+    if not knows_added_majority and (refusal := refusals.split(found)):
         return Plan(refusal)
-    step = Start(_names(chosen), found.members, tuple(map(label, awaited)), copies)
-    return Plan(step, losses=(*known_losses(found, first), *copies))
+    step = Start(_names(chosen), found.members, tuple(map(label, awaited)))
+    return Plan(step, losses=(*known_losses(found, first), *doubts))
+
+
+def _has_all_committed(found: Diagnosis, replica: Replica) -> bool:
+    """Return whether a replica has each entry of the newest data that anyone knows as committed."""
+    newest, logs = log_of(found.newest), map(log_of, (*found.directories, *found.answers))
+    return all(log_of(replica).holds(log) for log in logs if newest.holds(log))
 
 
 def _safe_to_start(
@@ -181,7 +185,7 @@ def _safe_to_start(
 def _can_elect(replicas: Sequence[Replica]) -> bool:
     for candidate in replicas:
         votes = [r.member_id for r in replicas if log_of(r).rank <= log_of(candidate).rank]
-        if candidate.may_vote and is_quorum(votes, candidate.lists[-1]):
+        if candidate.may_vote and is_quorum(votes, candidate.latest_members):
             return True
     return False
 
@@ -207,10 +211,6 @@ def _may_have_more_writes(running: Replica, directory: Replica | None) -> bool:
     # A leader's first entry is empty, as when the local members have handed over at their stop.
     has_only_taken_over = theirs.term > ours.term and theirs.last == ours.committed + 1
     return theirs.rank > ours.rank and not has_only_taken_over
-
-
-def _findings(found: Diagnosis) -> tuple[str, ...]:
-    return tuple(f"{name} {problem}" for name, problem in found.problems.items())
 
 
 def _names(members: Iterable[LocalMember]) -> tuple[str, ...]:

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import shutil
-from collections.abc import Callable
 from contextlib import closing
 from pathlib import Path
 from typing import Final
@@ -12,7 +11,7 @@ from kvstore.cli.local_cluster import swap
 from kvstore.cli.local_cluster.answers import serves
 from kvstore.cli.local_cluster.cluster import LocalCluster
 from kvstore.cli.local_cluster.errors import LocalError
-from kvstore.cli.local_cluster.facts import Answer, Directory, Replica
+from kvstore.cli.local_cluster.facts import Answer, Directory, LastSeen, Replica
 from kvstore.cli.local_cluster.layout import HOST, TOKEN
 from kvstore.cli.local_cluster.member_data import (
     DATABASE,
@@ -46,17 +45,17 @@ class UnusableDatabase(Exception):
     """The source's database cannot be restored, although it reads well."""
 
 
-def rebuild(
-    cluster: LocalCluster, source: Replica | None, backup: Path, say: Callable[[str], None]
-) -> None:
+def rebuild(cluster: LocalCluster, source: Replica | None, seen: LastSeen, backup: Path) -> None:
     """Replace the data of all members, and leave them stopped."""
     cluster.require_replaceable(cluster.members)
     with swap.scratch_in(cluster.directory) as scratch:
         try:
             if source:
-                say(f"Reading {source.name}...\n")
+                cluster.say(f"Reading {source.name}...\n")
             database = _database(cluster, source, scratch)
-            say(f"Creating new directories for {', '.join(m.name for m in cluster.members)}...\n")
+            cluster.say(
+                f"Creating new directories for {', '.join(m.name for m in cluster.members)}...\n"
+            )
             _restore(cluster, database, scratch / "restored")
         except (SnapshotError, DataDirError, StorageError, OSError) as error:
             cluster.raise_if_stopping()
@@ -67,9 +66,10 @@ def rebuild(
                 f"cannot create new directories, so nothing changed: {error}"
             ) from error
         cluster.raise_if_stopping()
-        cluster.install(cluster.members, scratch / "restored", backup, cluster.record.last_seen)
+        cluster.say(f"Moving any old directories to {backup}...\n")
+        cluster.install(cluster.members, scratch / "restored", backup, seen)
     if source:
-        say(f"Restored all members from {source.name}, which has the newest usable data.\n")
+        cluster.say(f"Restored all members from {source.name}, which has the newest usable data.\n")
 
 
 def _database(cluster: LocalCluster, source: Replica | None, scratch: Path) -> Path:

@@ -15,14 +15,18 @@ from typing import Final
 
 from kvstore.cli.local_cluster.facts import Answer, LastSeen
 from kvstore.server.members.cluster import MemberInfo
+from kvstore.system.files import sync_file
 
 FILE: Final = "served"
 _OLD_REVISION_FILE: Final = "revision"
 """Release 0.8.0 kept the revision here, and only the incarnation's id in `FILE`."""
 
 
-def encode(seen: LastSeen) -> str:
-    return json.dumps(asdict(seen)) + "\n"
+def save(path: Path, seen: LastSeen, *, syncs: bool = True) -> None:
+    with path.open("w") as file:
+        print(json.dumps(asdict(seen)), file=file, flush=True)
+        if syncs:
+            sync_file(file.fileno())
 
 
 def missing_writes(seen: LastSeen, serving: Answer) -> str:
@@ -52,7 +56,7 @@ class Record:
         with self._lock:
             seen, log = self.last_seen, answer.log
             if answer.incarnation == seen.incarnation and log and log.committed > seen.committed:
-                revision, members = max(seen.revision, answer.revision), answer.lists[0]
+                revision, members = max(seen.revision, answer.revision), answer.committed_members
                 self.set(
                     replace(
                         seen,
@@ -68,7 +72,11 @@ class Record:
         committed = serving.log.committed if serving.log else 0
         self.set(
             LastSeen(
-                serving.incarnation, committed, serving.revision, serving.lists[0], is_running=True
+                serving.incarnation,
+                committed,
+                serving.revision,
+                serving.committed_members,
+                is_running=True,
             )
         )
 
@@ -77,9 +85,10 @@ class Record:
 
     def set(self, seen: LastSeen) -> None:
         with self._lock, suppress(OSError):
-            self.last_seen = seen
-            draft = self._path.with_name(f".{FILE}.tmp")
-            draft.write_text(encode(seen))
+            old, self.last_seen = self.last_seen, seen
+            # Progress changes all the time, and its syncs would compete with those of the members.
+            is_progress = seen == replace(old, committed=seen.committed, revision=seen.revision)
+            save(draft := self._path.with_name(f".{FILE}.tmp"), seen, syncs=not is_progress)
             draft.replace(self._path)
 
 

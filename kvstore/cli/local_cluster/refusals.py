@@ -9,12 +9,14 @@ from kvstore.cli.local_cluster.diagnosis import (
     Diagnosis,
 )
 from kvstore.cli.local_cluster.facts import (
+    Directory,
     MemberList,
     State,
     is_quorum,
     label,
     voters,
 )
+from kvstore.cli.local_cluster.losses import later_entries
 from kvstore.cli.local_cluster.steps import Refuse
 from kvstore.server.members.cluster import MemberInfo
 
@@ -32,7 +34,7 @@ def split(found: Diagnosis) -> Refuse | None:
             gone = shlex.quote(",".join(sorted(map(label, added))))
             return Refuse(
                 f"{_at(left)} can form a quorum, so going on without them could split the cluster."
-                " Start them, and try again. If they have stopped and will never run again, add"
+                " Start or resume them, and try again. If they have ended for good, add"
                 f" --gone={gone} to `kvstore fault repair` or `kvstore local --repair`"
             )
     return None
@@ -50,6 +52,17 @@ def failure(found: Diagnosis) -> Refuse | None:
         if member.state is State.STALLED and is_slow and not found.serving:
             return Refuse(f"a quorum runs, but {member.name} is not ready{member.log_tail}")
     return None
+
+
+def no_plain_start(found: Diagnosis) -> Refuse:
+    reasons = [*found.findings, *later_entries(found, found.newest)]
+    reasons += [f"{label(info)} does not answer" for info in found.silent_voters()]
+    if isinstance(found.newest, Directory) and found.newest.is_rescued:
+        reasons.append("the newest data is in *.rescued-* (move it away to go on without it)")
+    because = " and ".join(reasons) or "its members lack the newest data, or refuse each other"
+    what = "no local member serves" if found.serving else "the cluster has no quorum"
+    damaged = Refuse(f"{what}, because {because}", needs_repair=True)
+    return failure(found) or (None if found.serving else split(found)) or damaged
 
 
 def obstacle(found: Diagnosis) -> Refuse | None:

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import shutil
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
 from dataclasses import dataclass
 from datetime import UTC, datetime
@@ -71,20 +71,19 @@ def rejoin(
     step: Replace,
     login: RepairOptions,
     backup: Path,
-    say: Callable[[str], None],
 ) -> None:
     """Replace members, and wait until they serve."""
     members = cluster.named(step.names)
     cluster.require_replaceable(members)
     _require_space(cluster, len(members), step.serving[0].database_bytes)
-    with _as_root(cluster, step.serving[0], login, say) as access, access.connect() as client:
+    with _as_root(cluster, step.serving[0], login) as access, access.connect() as client:
         cluster.release(members)
         swap.move_aside((member.data_dir for member in members), backup)
         for info in step.old:
-            say(f"Removing the old {label(info)} from the member list...\n")
+            cluster.say(f"Removing the old {label(info)} from the member list...\n")
             retry(partial(_remove, cluster, client, info), STEP_S, f"{label(info)} is removed")
         for member in members:
-            say(f"Adding {member.name} again...\n")
+            cluster.say(f"Adding {member.name} again...\n")
             if step.as_learners:
                 _join(cluster, member, access)
             else:
@@ -93,7 +92,7 @@ def rejoin(
                 )
                 cluster.launch(member, _member_list(client))
             _require_serving(cluster, member)
-    say(f"Replaced {', '.join(step.names)}.\n")
+    cluster.say(f"Replaced {', '.join(step.names)}.\n")
 
 
 def _require_space(cluster: LocalCluster, count: int, database_bytes: int) -> None:
@@ -110,9 +109,7 @@ def _require_space(cluster: LocalCluster, count: int, database_bytes: int) -> No
 
 
 @contextmanager
-def _as_root(
-    cluster: LocalCluster, serving: Answer, login: RepairOptions, say: Callable[[str], None]
-) -> Iterator[_Access]:
+def _as_root(cluster: LocalCluster, serving: Answer, login: RepairOptions) -> Iterator[_Access]:
     access = _Access(serving.client_url, cluster.tls)
     refusal = access.refusal()
     if refusal and login.user:
@@ -121,7 +118,7 @@ def _as_root(
             why = f"the user {login.user!r} cannot change the member list ({refusal})"
             if login.is_login_explicit:
                 raise LocalError(f"{why}: pass --user root:PASSWORD")
-            say(f"Ignoring ETCDCTL_USER, because {why}.\n")
+            cluster.say(f"Ignoring ETCDCTL_USER, because {why}.\n")
     if not refusal:
         yield access
         return
@@ -134,13 +131,15 @@ def _as_root(
         folder, url = temporary_certificates(scratch), f"https://{HOST}:{free_ports(1)[0]}"
         flags = [flag for flag in folder.server_flags() if not flag.startswith("--peer-")]
         flags.append(f"--listen-client-urls={','.join([*cluster.listen_urls(member), url])}")
-        say(f"Restarting {member.name} with a temporary root certificate (or pass --user)...\n")
+        cluster.say(
+            f"Restarting {member.name} with a temporary root certificate (or pass --user)...\n"
+        )
         try:
             _restart(cluster, member, flags)
             yield _Access(url, folder.of_user(ROOT))
         finally:
             cluster.raise_if_stopping()
-            say(f"Restarting {member.name} without that certificate...\n")
+            cluster.say(f"Restarting {member.name} without that certificate...\n")
             _restart(cluster, member, ())
 
 

@@ -6,16 +6,18 @@ A repair looks (`survey`), decides (`plan`), and then takes one step, until all 
 from __future__ import annotations
 
 from collections.abc import Callable
-from dataclasses import dataclass, replace
+from dataclasses import replace
 from pathlib import Path
 from typing import Final
 
 import grpc
 
 from kvstore.cli.local_cluster import swap
+from kvstore.cli.local_cluster.answers import listens
 from kvstore.cli.local_cluster.cluster import LocalCluster
 from kvstore.cli.local_cluster.diagnosis import Diagnosis
 from kvstore.cli.local_cluster.errors import LocalError
+from kvstore.cli.local_cluster.facts import Facts, LastSeen, label
 from kvstore.cli.local_cluster.plan import plan_repair
 from kvstore.cli.local_cluster.rebuild import UnusableDatabase, UnusableLog, rebuild
 from kvstore.cli.local_cluster.record import missing_writes
@@ -23,46 +25,44 @@ from kvstore.cli.local_cluster.rejoin import rejoin
 from kvstore.cli.local_cluster.repair_options import RepairOptions
 from kvstore.cli.local_cluster.rescue import rescued
 from kvstore.cli.local_cluster.startup import MAX_STEPS, UNSTEADY, resume, start
-from kvstore.cli.local_cluster.steps import Done, Plan, Rebuild, Refuse, Replace, Start
+from kvstore.cli.local_cluster.steps import Done, Plan, Rebuild, Refuse, Replace, Start, warnings_of
 from kvstore.cli.local_cluster.survey import Attempts, survey
 from kvstore.testing.access.certs import AUTHORITY, PEER, SERVER
 from kvstore.testing.access.security import ROOT
 from kvstore.testing.launch.processes import NotInTime
 
-QUESTION: Final = "The present directories will be kept in a backup. Go on, and accept that loss?"
+QUESTION: Final = "Any directory that the repair replaces is kept in a backup. Go on?"
 
 
-@dataclass(frozen=True, slots=True)
-class Dialogue:
-    """The way to the user. `confirm` asks a question, and is None without a terminal."""
-
-    say: Callable[[str], None]
-    confirm: Callable[[str], bool] | None
+Confirm = Callable[[str], bool]
 
 
-def repair(cluster: LocalCluster, options: RepairOptions, dialogue: Dialogue) -> None:
-    """Make all members serve. Raises LocalError, and InterruptedError if the cluster stops."""
+def repair(cluster: LocalCluster, options: RepairOptions, confirm: Confirm | None) -> None:
+    """Make all members serve. `confirm` asks the user, and is None without a terminal.
+
+    Raises LocalError, and InterruptedError if the cluster stops.
+    """
     _require_certificates(cluster)
-    backup = resume(cluster, dialogue.say) or swap.new_backup(cluster.directory)
-    dialogue.say("Checking the members and their directories...\n")
+    backup = resume(cluster) or swap.new_backup(cluster.directory)
+    cluster.say("Checking the members and their directories...\n")
     try:
-        _Repair(cluster, options, dialogue, backup).run()
+        _Repair(cluster, options, confirm, backup).run()
     except (NotInTime, grpc.RpcError) as error:
         cluster.raise_if_stopping()
         raise LocalError(f"a step failed, and nothing is deleted. Try again: {error}") from error
     finally:
         if backup.exists():
-            dialogue.say(f"Previous data is kept in {backup}\n")
+            cluster.say(f"Previous data is kept in {backup}\n")
     cluster.refresh_proxies()
-    dialogue.say("All members serve.\n")
+    cluster.say("All members serve.\n")
 
 
 class _Repair:
     def __init__(
-        self, cluster: LocalCluster, options: RepairOptions, dialogue: Dialogue, backup: Path
+        self, cluster: LocalCluster, options: RepairOptions, confirm: Confirm | None, backup: Path
     ) -> None:
         self._cluster, self._options, self._backup = cluster, options, backup
-        self._say, self._confirm = dialogue.say, dialogue.confirm
+        self._say, self._confirm = cluster.say, confirm
         self._attempts = Attempts()
         self._said: set[str] = set()
         self._has_rebuilt = False
@@ -72,18 +72,18 @@ class _Repair:
         for _ in range(MAX_STEPS):
             with survey(cluster, self._attempts, for_repair=True) as facts:
                 cluster.raise_if_stopping()
-                plan = plan_repair(replace(facts, gone=frozenset(self._options.gone)))
+                plan = plan_repair(replace(facts, gone=self._gone(facts)))
                 self._say_once([f"{finding}.\n" for finding in plan.findings])
-                must_ask = self._say_once(_warnings(plan)) and self._confirm is not None
-                if not must_ask:
-                    self._record_warnings(plan)
-                    if isinstance(plan.step, Rebuild):  # while the members are still paused
-                        self._rebuild(plan.step)
+                must_ask = self._say_once(warnings_of(plan)) and self._confirm is not None
+                if isinstance(plan.step, Rebuild) and not must_ask:  # while the members are paused
+                    self._rebuild(plan.step, self._record_with(plan))
             if must_ask and self._confirm:
                 if not self._confirm(QUESTION):
                     cluster.raise_if_stopping()
                     raise LocalError("not confirmed, so no directory was replaced")
                 continue  # look again, because the user may have taken any time to answer
+            if plan.losses and not isinstance(plan.step, Rebuild):
+                cluster.record.set(self._record_with(plan))
             match plan.step:
                 case Refuse(reason):
                     raise LocalError(reason)
@@ -94,7 +94,7 @@ class _Repair:
                     )
                     start(cluster, plan.step, self._attempts)
                 case Replace():
-                    rejoin(cluster, plan.step, self._options, self._backup, self._say)
+                    rejoin(cluster, plan.step, self._options, self._backup)
                     self._attempts.stalled.clear()
                 case Done():
                     swap.move_aside(rescued(cluster.directory), self._backup)
@@ -104,12 +104,12 @@ class _Repair:
                     return
         raise LocalError(UNSTEADY)
 
-    def _rebuild(self, step: Rebuild) -> None:
+    def _rebuild(self, step: Rebuild, seen: LastSeen) -> None:
         if self._has_rebuilt:
             raise LocalError("the restored members do not serve; see their logs")
         name = step.source.name if step.source else ""
         try:
-            rebuild(self._cluster, step.source, self._backup, self._say)
+            rebuild(self._cluster, step.source, seen, self._backup)
         except UnusableLog as error:
             self._say(f"The log of {name} is unusable: {error}\n")
             self._attempts.unusable_logs.add(name)
@@ -126,24 +126,25 @@ class _Repair:
         self._say(new)
         return bool(new)
 
-    def _record_warnings(self, plan: Plan) -> None:
+    def _record_with(self, plan: Plan) -> LastSeen:
         """Keep the warnings for the next run, which could not derive them after this step."""
-        if warnings := _warnings(plan):
-            record = self._cluster.record
-            record.set(replace(record.last_seen, warnings=tuple(warnings)))
+        seen = self._cluster.record.last_seen
+        return replace(seen, warnings=tuple(dict.fromkeys([*seen.warnings, *warnings_of(plan)])))
 
-
-def _warnings(plan: Plan) -> list[str]:
-    lines = [f"Writes may be missing after the repair: {loss}.\n" for loss in plan.losses]
-    if plan.dropped:
-        lines.append(
-            f"The repair drops the members that you added: {', '.join(plan.dropped)}. Stop them,"
-            " and let them --join again with empty directories.\n"
+    def _gone(self, facts: Facts) -> frozenset[str]:
+        """Return the members in ``--gone``, unless their ports show that they are still there."""
+        found, named = Diagnosis(facts), set(self._options.gone)
+        added = {label(info): info for each in found.possible_lists for info in found.added(each)}
+        notes = (
+            {}
+            if self._has_rebuilt
+            else dict.fromkeys(named - added.keys(), "no added member has that name")
         )
-    if isinstance(plan.step, Rebuild) and plan.step.down:
-        names = ", ".join(plan.step.down)
-        lines.append(f"The data and the votes of {names} count only if you start them first.\n")
-    return lines
+        for name in named & added.keys():
+            for url in filter(listens, added[name].peer_urls):
+                notes[name] = f"a process still listens at {url}"
+        self._say_once([f"Ignoring --gone={name}: {why}.\n" for name, why in sorted(notes.items())])
+        return frozenset(named - notes.keys())
 
 
 def _require_certificates(cluster: LocalCluster) -> None:

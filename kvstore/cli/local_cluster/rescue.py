@@ -36,7 +36,7 @@ class OpenFiles:
         self._data_dir = data_dir
         self._descriptors: dict[Path, int] = {}
         self._seen_at: dict[Path, float] = {}
-        self._identity_mtime_ns = 0
+        self._stats: dict[Path, os.stat_result] = {}
 
     def refresh(self) -> bool:
         """Open the member's new files. Return False if somebody else has changed the directory."""
@@ -61,9 +61,20 @@ class OpenFiles:
         return True
 
     def are_overwritten(self) -> bool:
-        """Return whether somebody wrote into the identity file, which a member only replaces."""
-        identity = self._descriptors.get(IDENTITY)
-        return identity is not None and os.fstat(identity).st_mtime_ns != self._identity_mtime_ns
+        """Return whether somebody has copied other files into the open ones."""
+        if not self._descriptors.keys() >= {IDENTITY, DATABASE}:
+            return False
+        identity, database = (os.fstat(self._descriptors[path]) for path in (IDENTITY, DATABASE))
+        # A member only ever replaces its identity file. `cp -a` keeps that file's time, though.
+        is_rewritten = identity.st_mtime_ns != self._stats[IDENTITY].st_mtime_ns
+        return is_rewritten or self._is_backdated(database)
+
+    def are_in_place(self) -> bool:
+        """Return whether the directory that was open last is there, even if it was away."""
+        with suppress(OSError, KeyError):
+            now, then = (self._data_dir / IDENTITY).stat(), self._stats[IDENTITY]
+            return os.path.samestat(now, then) and now.st_ctime_ns == then.st_ctime_ns
+        return False
 
     def are_deleted(self) -> bool:
         """Return whether the database or the last log segment has been unlinked."""
@@ -100,6 +111,11 @@ class OpenFiles:
         overwritten = IDENTITY not in self._descriptors or self.are_overwritten()
         return has_end_of_log and not overwritten and self._is_open(WAL) and self._is_open(SNAP)
 
+    def _is_backdated(self, database: os.stat_result) -> bool:
+        # A write after the clock was set back gives an older time too, but then both are equal.
+        is_older = database.st_mtime_ns < self._stats[DATABASE].st_mtime_ns
+        return is_older and database.st_mtime_ns != database.st_ctime_ns
+
     def _last_segment(self) -> Path:
         return max((path for path in self._descriptors if path.parent == WAL), default=WAL)
 
@@ -109,13 +125,17 @@ class OpenFiles:
 
     def _open(self, path: Path) -> None:
         if self._is_open(path):
+            if path == DATABASE and not self._is_backdated(
+                now := os.fstat(self._descriptors[path])
+            ):
+                self._stats[path] = now
             return
         descriptor = os.open(self._data_dir / path, os.O_RDONLY)
         if path in self._descriptors:
             os.close(self._descriptors[path])
         self._descriptors[path] = descriptor
-        if path == IDENTITY:
-            self._identity_mtime_ns = os.fstat(descriptor).st_mtime_ns
+        if path in (IDENTITY, DATABASE):
+            self._stats[path] = os.fstat(descriptor)
 
 
 def _copy_sparse(descriptor: int, target: Path) -> None:

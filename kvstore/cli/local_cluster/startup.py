@@ -5,20 +5,22 @@ from __future__ import annotations
 import time
 from collections.abc import Callable, Sequence
 from pathlib import Path
-from typing import Final, NamedTuple
+from typing import TYPE_CHECKING, Final, NamedTuple
 
 from kvstore.cli.local_cluster import swap
 from kvstore.cli.local_cluster.answers import ask, serves
-from kvstore.cli.local_cluster.cluster import LocalCluster
 from kvstore.cli.local_cluster.diagnosis import Diagnosis
 from kvstore.cli.local_cluster.errors import Damaged, LocalError
 from kvstore.cli.local_cluster.member_data import OVERWRITTEN
 from kvstore.cli.local_cluster.plan import plan_start
 from kvstore.cli.local_cluster.record import missing_writes
-from kvstore.cli.local_cluster.steps import Done, Refuse, Start
+from kvstore.cli.local_cluster.steps import Done, Refuse, Start, warnings_of
 from kvstore.cli.local_cluster.survey import POLL_S, Attempts, is_refused, survey
 from kvstore.testing.launch.processes import Member
 from kvstore.testing.members.probes import PROBE_TIMEOUT_S
+
+if TYPE_CHECKING:
+    from kvstore.cli.local_cluster.cluster import LocalCluster
 
 START_TIMEOUT_S: Final = 60.0
 """How long to wait for members to serve. A restart may have to replay a long log."""
@@ -34,42 +36,43 @@ class Outcome(NamedTuple):
     stalled: set[str]
 
 
-def resume(cluster: LocalCluster, say: Callable[[str], None]) -> Path | None:
+def resume(cluster: LocalCluster) -> Path | None:
     """Finish the swap of a rebuild that was killed, and return its backup directory."""
     swap.remove_scratch(cluster.directory)
     if backup := swap.finish(cluster.directory):
         cluster.record.reload()
-        say("Finished an interrupted restore of all members.\n")
+        cluster.say("Finished an interrupted rebuild.\n")
     if warnings := cluster.record.last_seen.warnings:
-        say("  ".join(["An earlier repair did not finish. It had warned:\n", *warnings]))
+        cluster.say("".join(["An earlier repair did not finish. It had warned:\n", *warnings]))
     return backup
 
 
-def start_members(
-    cluster: LocalCluster, say: Callable[[str], None], on_poll: Callable[[], object]
-) -> set[str]:
+def start_members(cluster: LocalCluster, on_poll: Callable[[], object] | None = None) -> set[str]:
     """Start all sound members; return those that serve. Raises LocalError, InterruptedError."""
-    resume(cluster, say)
+    resume(cluster)
     attempts = Attempts()
     for _ in range(MAX_STEPS):
         with survey(cluster, attempts, for_repair=False) as facts:
-            step = plan_start(facts)
+            plan = plan_start(facts)
         cluster.raise_if_stopping()
-        match step:
+        match step := plan.step:
             case Refuse(reason, needs_repair):
                 raise Damaged(reason) if needs_repair else LocalError(reason)
             case Start():
                 if facts.last_seen.incarnation and not facts.directories and not step.members:
-                    say("No member has any data left, so the cluster begins empty.\n")
-                say("".join(f"Writes may be missing: {doubt}.\n" for doubt in step.doubts))
+                    cluster.say("No member has any data left, so the cluster begins empty.\n")
+                if not attempts.started:
+                    cluster.say("".join(warnings_of(plan)))
                 if step.awaited:
-                    say(f"The quorum needs {', '.join(step.awaited)}, which you must start...\n")
+                    cluster.say(
+                        f"The quorum needs {', '.join(step.awaited)}, which you must start...\n"
+                    )
                 serving = start(cluster, step, attempts, on_poll)
             case Done():
                 serving = {answer.owner for answer in Diagnosis(facts).serving if answer.owner}
         if isinstance(step, Done) or len(serving) == len(cluster.members):
             if answer := ask(cluster.named(serving)[0], cluster.folder):
-                say(missing_writes(facts.last_seen, answer))
+                cluster.say(missing_writes(facts.last_seen, answer))
                 cluster.record.reset(answer)
             return serving
     raise LocalError(UNSTEADY)

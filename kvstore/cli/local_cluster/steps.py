@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterable
 from dataclasses import dataclass
 
 from kvstore.cli.local_cluster.facts import (
@@ -31,13 +32,11 @@ class Start:
     Attributes:
         members: the list that a member without data joins; empty to found a cluster.
         awaited: added members that are down, and without which there is no quorum.
-        doubts: why the members may lack writes, although nothing shows that they do.
     """
 
     names: tuple[str, ...]
     members: MemberList
     awaited: tuple[str, ...] = ()
-    doubts: tuple[str, ...] = ()
 
 
 @dataclass(frozen=True, slots=True)
@@ -76,3 +75,24 @@ class Plan:
     findings: tuple[str, ...] = ()
     losses: tuple[str, ...] = ()
     dropped: tuple[str, ...] = ()
+
+
+def warnings_of(plan: Plan) -> list[str]:
+    """Return a plan's warnings, each as whole lines."""
+    texts = []
+    if plan.losses:
+        texts.append(
+            "Writes may be missing, because:\n" + "".join(f"  - {loss}\n" for loss in plan.losses)
+        )
+    if plan.dropped:
+        texts.append(dropping(plan.dropped))
+    if isinstance(plan.step, Rebuild) and (names := ", ".join(plan.step.down)):
+        texts.append(f"The data and the votes of {names} count only if you start them first.\n")
+    return texts
+
+
+def dropping(names: Iterable[str]) -> str:
+    return (
+        f"This drops the members that you added: {', '.join(names)}. Afterwards, keep them stopped"
+        " until you have moved their directories aside, and then let them --join again.\n"
+    )

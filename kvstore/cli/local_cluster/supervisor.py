@@ -33,7 +33,7 @@ from kvstore.cli.local_cluster.output import (
     how_it_ended,
     pid,
 )
-from kvstore.cli.local_cluster.repair import Dialogue, repair
+from kvstore.cli.local_cluster.repair import repair
 from kvstore.cli.local_cluster.repair_options import RepairOptions
 from kvstore.cli.local_cluster.rescue import rescued
 from kvstore.cli.local_cluster.startup import start_members
@@ -116,11 +116,11 @@ class Supervisor:
             self._skip_graceful_stop, self._cluster.stopping = self._cluster.stopping, True
 
     def _start(self, repairs: RepairOptions | None) -> set[str]:
-        cluster, say = self._cluster, self._printer.write
+        cluster = self._cluster
         if repairs is None:
-            return start_members(cluster, say, self._logs.read)
+            return start_members(cluster, self._logs.read)
         confirm = partial(questions.confirm, is_cancelled=lambda: cluster.stopping)
-        repair(cluster, repairs, Dialogue(say, confirm if questions.has_terminal() else None))
+        repair(cluster, repairs, confirm if questions.has_terminal() else None)
         return {member.name for member in self._members}
 
     def _greet(self, serving: set[str]) -> None:
@@ -185,7 +185,7 @@ class Supervisor:
             self._rescue_failed = False
         return not self._rescue_failed
 
-    def _diagnose(self) -> None:
+    def _diagnose(self, *, always: bool) -> None:
         """Update `_problems`. That reads directories, so it happens only on a sign of damage."""
         cluster, saved = self._cluster, rescued(self._cluster.directory)
         suspects = [
@@ -194,10 +194,10 @@ class Supervisor:
             if (is_refused(cluster, member) if member.running else not _was_only_killed(member))
         ]
         runs_again = any(member.running for member in cluster.named([path.stem for path in saved]))
-        if (suspects, saved) == self._symptoms and not runs_again:
+        if (suspects, saved) == self._symptoms and not runs_again and not always:
             return
         self._symptoms, self._problems = (suspects, saved), {}
-        if suspects or saved:
+        if suspects or saved or always:
             found = cluster.diagnose()
             self._problems = found.problems
             serving = {answer.owner for answer in found.serving}
@@ -217,10 +217,11 @@ class Supervisor:
         if not changed and not is_due:
             return
         self._pids, killed = pids, self._faults.killed()
-        self._diagnose()
+        self._diagnose(always=not (any(pids.values()) or killed or self._problems))
+        for member in self._members:
+            member.removed = not pids[member.name] and self._problems.get(member.name) == REMOVED
         for member in changed:
             self._reported_damage.discard(member.name)
-            member.removed = not pids[member.name] and self._problems.get(member.name) == REMOVED
             if pids[member.name]:
                 self._printer.write(f"{member.name} runs again (pid {pid(member)})\n")
             elif member.name not in killed and member.name not in self._problems:
@@ -250,11 +251,13 @@ class Supervisor:
         return is_quorum((info.id for info in members if down.isdisjoint(info.peer_urls)), members)
 
     def _restart_ended(self) -> None:
-        self._symptoms = None
         self._reported_damage.clear()
         if ended := [member.name for member in self._members if not member.running]:
-            with contextlib.suppress(Damaged):  # the next report names the damage
+            try:
                 self._cluster.start(*ended, wait=False)
+            except LocalError as error:
+                self._printer.write(f"Not all members start: {error}\n")
+                self._diagnose(always=True)
         self._report_members(is_due=True)
         if self._plane:
             self._printer.write(self._plane.restart_ended())

@@ -23,7 +23,7 @@ from kvstore.cli.local_cluster.facts import (
     Replica,
     State,
 )
-from kvstore.cli.local_cluster.member_data import IDENTITY, blames_data, read_directory
+from kvstore.cli.local_cluster.member_data import blames_data, read_directory
 from kvstore.cli.local_cluster.rescue import rescued
 from kvstore.server.config.urls import same_address
 from kvstore.testing.launch.processes import Member
@@ -144,19 +144,11 @@ def _read(
             found = replace(found, log=None, has_log=False, damage="cannot be restored")
         is_rescued = path.suffix != ".etcd"
         owner = path.stem if is_rescued or path.stem in names else ""
-        is_replaced = not is_rescued and any(map(_is_replaced, cluster.named([owner])))
+        is_replaced = not is_rescued and any(map(cluster.is_replaced, cluster.named([owner])))
         directories.append(
             replace(found, owner=owner, is_rescued=is_rescued, is_replaced=is_replaced)
         )
     return directories
-
-
-def _is_replaced(member: Member) -> bool:
-    """A member changes these paths only as it starts, and logs after that."""
-    with suppress(OSError):
-        changed_ns = max((member.data_dir / part).stat().st_ctime_ns for part in ("", IDENTITY))
-        return not member.running and changed_ns > member.log_path.stat().st_mtime_ns
-    return False
 
 
 def _ask_added(

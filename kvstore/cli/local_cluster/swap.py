@@ -25,7 +25,7 @@ from kvstore.server.bootstrap import identity_file
 from kvstore.server.formats import TAGS_LEVEL
 from kvstore.server.identity.values import FORCED, ClusterIncarnation, Identity
 from kvstore.server.members.incarnation import DirectoryIncarnation
-from kvstore.system.files import sync_directory, sync_file
+from kvstore.system.files import sync_directory
 from kvstore.testing.launch.processes import Member
 from kvstore.testing.launch.scratch import scratch_directory
 
@@ -67,7 +67,7 @@ def scratch_in(directory: Path) -> AbstractContextManager[Path]:
     return scratch_directory(_SCRATCH, directory)
 
 
-def found_cluster(members: Sequence[Member], restored: Path, seen: LastSeen) -> None:
+def assign_identities(members: Sequence[Member], restored: Path, seen: LastSeen) -> None:
     """Give the directories in `restored` their cluster incarnation, and write its record.
 
     If the members drew it, they could serve before it is recorded, or defer to a dropped member.
@@ -81,9 +81,7 @@ def found_cluster(members: Sequence[Member], restored: Path, seen: LastSeen) -> 
         identity = Identity(header.directory, first, incarnation, FORCED, urls=(member.peer_url,))
         identity_file.save(restored / member.name / SNAP, identity)
     seen = replace(seen, incarnation=incarnation.id, committed=0, members=(), is_running=False)
-    with (restored / record.FILE).open("w") as file:
-        print(record.encode(seen), end="", file=file, flush=True)
-        sync_file(file.fileno())
+    record.save(restored / record.FILE, seen)
     sync_directory(restored)
 
 

@@ -87,7 +87,9 @@ class Machine:
         assert self.launch().prints("Ctrl-C stops")
 
     def fault(self, *words):
-        assert self.run("fault", "--data-dir=d", *words).process.wait(WAIT_S) == 0
+        command = self.run("fault", "--data-dir=d", *words)
+        assert command.process.wait(WAIT_S) == 0
+        return command.text
 
     def begin_repair(self, *words, **more):
         if self.local.runs:
@@ -150,6 +152,10 @@ class Machine:
     def members(self):
         with self.client() as client:
             return {each.name or f"{each.ID:x}": each for each in client.members()}
+
+    def save_snapshot(self):
+        with self.client("infra1") as client:
+            (self.cwd / "saved").write_bytes(b"".join(part.blob for part in client.snapshot()))
 
     def enable_authentication(self):
         with self.client() as client:

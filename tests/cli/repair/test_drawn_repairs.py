@@ -33,6 +33,7 @@ REPLACED = {
     "foreign": "rm -r {own} && cp -R ../foreign/{own} .",
     "clone": "rm -r {own} && cp -R ../old/{other} {own}",
     "overwrite": "cp -R ../old/{own} .",
+    "overwrite-with-times": "cp -a ../old/{own} .",
 }
 CORRUPTED = {
     "old-database": "cp ../old/{own}/member/snap/db {own}/member/snap",

@@ -20,8 +20,8 @@ from kvstore.cli.local_cluster.steps import Done, Rebuild, Refuse, Replace, Star
 from kvstore.server.members.cluster import MemberInfo
 
 OURS, FOREIGN = 7, 8
-RARE = (4183, 7811, 19164)
-"""Old copies among members that lag, and a learner that alone knows the last commit."""
+RARE = (4183, 7811, 19164, 61006)
+"""Old copies among members that lag, and commits that few or no members know of."""
 FATES = ("runs", "stopped", "rescued", "removed", "old", "foreign", "no log", "no database")
 
 
@@ -209,12 +209,14 @@ def test_a_rebuild_from_all_intact_directories_does_not_warn(cases):
     assert not any(plan.losses for _, plan in chosen(cases, lost_nothing))
 
 
-@pytest.mark.parametrize("decide", [plan_start, lambda facts: plan_repair(facts).step])
+@pytest.mark.parametrize("decide", [plan_start, plan_repair])
 def test_no_quorum_of_the_started_members_lacks_an_entry_that_is_known_to_be_committed(
     cases, decide
 ):
-    for world, _ in chosen(cases, lambda w, _: w.readable() and isinstance(decide(w.facts), Start)):
-        started = set(decide(world.facts).names)
+    for world, _ in chosen(
+        cases, lambda w, _: w.readable() and isinstance(decide(w.facts).step, Start)
+    ):
+        started = set(decide(world.facts).step.names)
         assert started <= world.having("runs", "stopped", "old"), world.seed
         replicas = [*world.facts.directories, *world.facts.answers]
         ours = {r.name: r for r in replicas if r.name in world.readable()}
@@ -222,7 +224,7 @@ def test_no_quorum_of_the_started_members_lacks_an_entry_that_is_known_to_be_com
         behind = [n for n in started | world.having("runs") if ours[n].log.last < committed]
         for candidate in (ours[name] for name in behind):
             votes = [name for name in behind if ours[name].log.rank <= candidate.log.rank]
-            assert not is_majority(votes, candidate.lists[-1]), world.seed
+            assert not is_majority(votes, candidate.latest_members), world.seed
 
 
 def test_no_start_makes_a_quorum_of_local_members_beside_one_of_added_members(cases):
@@ -232,13 +234,16 @@ def test_no_start_makes_a_quorum_of_local_members_beside_one_of_added_members(ca
         )
 
     for world, plan in chosen(cases, may_split):
-        for step in (plan.step, *(() if world.having("foreign") else [plan_start(world.facts)])):
+        for step in (
+            plan.step,
+            *(() if world.having("foreign") else [plan_start(world.facts).step]),
+        ):
             if isinstance(step, Start):
                 assert step.members, world.seed
                 started = [d for d in world.facts.directories if d.name in step.names]
                 for each in started:
                     votes = [d.name for d in started if d.log.rank <= each.log.rank]
-                    assert not is_majority(votes, each.lists[-1]), world.seed
+                    assert not is_majority(votes, each.latest_members), world.seed
 
 
 def test_members_that_are_slow_or_fail_for_other_reasons_than_their_data_are_not_rebuilt(cases):

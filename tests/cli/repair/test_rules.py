@@ -94,6 +94,9 @@ def test_nothing_starts_beside_a_stopped_quorum_of_added_members_until_they_are_
     machine = started(1, added=["m1", "m2"])
     machine.local.end()
     for added in machine.added.values():
+        added.process.send_signal(signal.SIGSTOP)
+    assert "could split" in machine.repair("--gone=m1,m2")
+    for added in machine.added.values():
         added.end(signal.SIGKILL)
     (machine.data / "infra1.etcd").rename(machine.cwd / "away")
     assert not machine.launch().prints("Ctrl-C stops")
@@ -205,9 +208,97 @@ def test_a_cluster_with_a_corrupt_alarm_is_repaired_as_advised(started):
 @pytest.mark.long
 def test_no_rollback_leaves_a_serving_quorum_of_added_members_behind(started):
     machine = started(1, added=["m1", "m2"])
-    with machine.client() as client:
-        (machine.cwd / "saved").write_bytes(b"".join(part.blob for part in client.snapshot()))
+    machine.save_snapshot()
     assert machine.run("fault", "--data-dir=d", "rollback", "saved", "--yes").prints(
         "second cluster"
     )
     assert machine.write("m1") in machine.stored_keys()
+
+
+def restore_by_hand(machine):
+    peers = {name: f"http://127.0.0.1:{port + 1}" for name, port in machine.own.items()}
+    for name, url in peers.items():
+        with contextlib.suppress(FileNotFoundError):
+            (machine.data / f"{name}.etcd").rename(machine.cwd / f"{name}.before")
+        words = [
+            f"--name={name}",
+            f"--data-dir=d/{name}.etcd",
+            f"--initial-advertise-peer-urls={url}",
+        ]
+        words.append(f"--initial-cluster={','.join(map('='.join, peers.items()))}")
+        assert machine.run("snapshot", "restore", "saved", *words).process.wait(WAIT_S) == 0
+
+
+@pytest.mark.long
+def test_an_outlived_rescue_does_not_block_a_restore_by_hand(started):
+    machine = started()
+    machine.remove("infra3")
+    assert machine.local.prints("infra3 lost")
+    machine.write("infra1")
+    machine.save_snapshot()
+    machine.local.end()
+    restore_by_hand(machine)
+    machine.start()
+    assert machine.stored_keys() >= machine.acknowledged
+
+
+@pytest.mark.long
+def test_the_record_follows_a_restore_that_a_heal_starts(started):
+    machine = started(1)
+    machine.save_snapshot()
+    machine.fault("kill", "infra1")
+    restore_by_hand(machine)
+    machine.fault("heal")
+    machine.write()
+    machine.local.end()
+    machine.remove("infra1")
+    (machine.cwd / "infra1.before").rename(machine.data / "infra1.etcd")
+    assert "Writes may be missing" in machine.repair()
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("put_back", ["away", "old/infra1.etcd"])
+def test_a_heal_warns_of_an_old_copy_but_not_of_a_directory_that_was_away(started, put_back):
+    machine = started(1)
+    machine.copy("old")
+    with machine.client() as client:
+        client.add_user("without-a-revision", PASSWORD)
+    machine.fault("kill", "infra1")
+    (machine.data / "infra1.etcd").rename(machine.cwd / "away")
+    assert machine.local.prints("infra1 has no data")
+    (machine.cwd / put_back).rename(machine.data / "infra1.etcd")
+    assert ("Writes may be missing" in machine.fault("heal")) == (put_back != "away")
+
+
+@pytest.mark.long
+def test_a_heal_that_cannot_regain_the_quorum_advises_a_repair_that_works(started):
+    machine = started()
+    machine.fault("kill", *machine.own)
+    for name in ("infra1", "infra2"):
+        (machine.data / f"{name}.etcd/member/snap/db").write_text("damaged")
+    assert "Still down: infra1 infra2" in machine.fault("heal")
+    assert "All members serve" in machine.repair()
+
+
+@pytest.mark.long
+def test_files_that_are_put_back_in_place_with_their_times_are_noticed(started):
+    machine = started()
+    machine.copy("old")
+    size = (database := machine.data / "infra1.etcd/member/snap/db").stat().st_size
+    wait_until(lambda: machine.write() and database.stat().st_size > size, WAIT_S, "it commits")
+    subprocess.run(
+        "chmod -R go-w d/*.etcd && cp -al d links", shell=True, cwd=machine.cwd, check=True
+    )
+    assert "lost" not in repaired_without_rebuild(machine)
+    subprocess.run(["cp", "-a", "old/infra1.etcd", "d"], cwd=machine.cwd, check=True)
+    assert "Replaced infra1" in repaired_without_rebuild(machine)
+
+
+@pytest.mark.long
+def test_wrong_options_are_refused_although_their_file_is_lost(started):
+    machine = started(2)
+    machine.local.end()
+    (machine.data / "local.json").unlink()
+    for wrong in ("--size=1", "--tls"):
+        assert "use the same --size" in machine.repair(wrong)
+    repaired_without_rebuild(machine)
