@@ -18,6 +18,7 @@ from kvstore.cli.local_cluster.facts import (
     State,
     entry_of,
     is_quorum,
+    label,
     log_of,
     voters,
 )
@@ -96,6 +97,12 @@ class Diagnosis:
         """Return the members of a list that ``kvstore local`` cannot stop."""
         local = [entry_of(m.name, m.peer_url, members) for m in self.facts.members]
         return [info for info in members if info not in local or self.runs_elsewhere(info)]
+
+    def unlisted(self) -> tuple[str, ...]:
+        """Return the added members that were seen last, but are not in the newest data."""
+        listed = {info.peer_urls for info in self.members}
+        seen = self.added(self.facts.last_seen.members)
+        return tuple(label(info) for info in seen if info.peer_urls not in listed)
 
     def has_added_majority(self, members: MemberList) -> bool:
         return is_quorum((info.id for info in self.added(members)), members)

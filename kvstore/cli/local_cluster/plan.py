@@ -65,9 +65,7 @@ def plan_start(facts: Facts) -> Plan:
         return _plain_step(found)
     # The user has replaced all data, as in a restore, and so has left the added members behind.
     plan = _plain_step(Diagnosis(replace(found.facts, last_seen=LastSeen())))
-    listed = {info.peer_urls for info in found.members}
-    left = (info for info in found.added(facts.last_seen.members) if info.peer_urls not in listed)
-    return replace(plan, dropped=tuple(map(label, left)))
+    return replace(plan, dropped=found.unlisted())
 
 
 def _plain_step(found: Diagnosis) -> Plan:
@@ -155,7 +153,9 @@ def _start_quorum(found: Diagnosis, *, awaits_added: bool = False) -> Plan | Non
     if not knows_added_majority and (refusal := refusals.split(found)):
         return Plan(refusal)
     step = Start(_names(chosen), found.members, tuple(map(label, awaited)))
-    return Plan(step, losses=(*known_losses(found, first), *doubts))
+    # Old copies do not list the members that were added after them.
+    losses = (*known_losses(found, first), *doubts)
+    return Plan(step, losses=losses, dropped=found.unlisted() if losses else ())
 
 
 def _has_all_committed(found: Diagnosis, replica: Replica) -> bool:

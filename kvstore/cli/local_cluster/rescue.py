@@ -107,7 +107,9 @@ class OpenFiles:
             os.close(self._descriptors.popitem()[1])
 
     def _is_same_directory(self, log: list[Path]) -> bool:
-        has_end_of_log = bool(log) and log[-1] >= self._last_segment()
+        last = self._last_segment()
+        # Tools such as rsync replace single files. A member never reuses a segment's name.
+        has_end_of_log = bool(log) and (log[-1] > last or self._is_open(last))
         overwritten = IDENTITY not in self._descriptors or self.are_overwritten()
         return has_end_of_log and not overwritten and self._is_open(WAL) and self._is_open(SNAP)
 

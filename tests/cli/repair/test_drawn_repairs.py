@@ -33,6 +33,7 @@ REPLACED = {
     "foreign": "rm -r {own} && cp -R ../foreign/{own} .",
     "clone": "rm -r {own} && cp -R ../old/{other} {own}",
     "overwrite": "cp -R ../old/{own} .",
+    "each-file": "cp -a --remove-destination ../old/{own} .",
     "overwrite-with-times": "cp -a ../old/{own} .",
 }
 CORRUPTED = {
@@ -200,10 +201,12 @@ def test_a_repair_leaves_one_cluster_with_every_write_or_says_what_may_be_missin
 
         said = "".join(each.text for each in machine.commands if "server" not in each.process.args)
         assert "Traceback" not in said
-        for name in added.keys() - machine.members().keys():
-            assert re.search(f"(drops|no further member).*({name}|{added[name]:x})", said)
-        missing = machine.acknowledged - machine.stored_keys()
         is_warned = bool(re.search("Writes (may be|are) missing", said))
+        for name in added.keys() - machine.members().keys():
+            is_named = re.search(f"(drops|no further member).*({name}|{added[name]:x})", said)
+            # A member that never ran is only an entry, which may be lost without any trace.
+            assert is_named or (is_warned and name not in machine.ports)
+        missing = machine.acknowledged - machine.stored_keys()
         print(f"result: rebuilt={'Creating new' in said} warned={is_warned} lost={bool(missing)}")
         if missing:
             assert is_warned

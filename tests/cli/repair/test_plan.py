@@ -183,6 +183,12 @@ def test_a_rebuild_leaves_no_quorum_behind_and_names_the_members_that_it_drops(c
             assert set(plan.dropped) == set(world.added), world.seed
 
 
+def test_a_start_on_old_copies_names_the_members_that_they_lack(cases):
+    for world, plan in with_step(cases, Start):
+        listed = {info.name for info in plan.step.members}
+        assert set(plan.dropped) == set(world.added) - listed, world.seed
+
+
 def test_a_rebuild_keeps_every_write_of_a_readable_replica(cases):
     for world, plan in with_step(cases, Rebuild):
         if readable := world.readable():

@@ -281,16 +281,21 @@ def test_a_heal_that_cannot_regain_the_quorum_advises_a_repair_that_works(starte
 
 
 @pytest.mark.long
-def test_files_that_are_put_back_in_place_with_their_times_are_noticed(started):
+@pytest.mark.parametrize("like_rsync", [[], ["--remove-destination"]])
+def test_files_that_are_put_back_in_place_with_their_times_are_noticed(started, like_rsync):
     machine = started()
     machine.copy("old")
     size = (database := machine.data / "infra1.etcd/member/snap/db").stat().st_size
     wait_until(lambda: machine.write() and database.stat().st_size > size, WAIT_S, "it commits")
     subprocess.run(
-        "chmod -R go-w d/*.etcd && cp -al d links", shell=True, cwd=machine.cwd, check=True
+        "chmod -R go-w d/*.etcd && cp -al d/infra1.etcd links",
+        shell=True,
+        cwd=machine.cwd,
+        check=True,
     )
     assert "lost" not in repaired_without_rebuild(machine)
-    subprocess.run(["cp", "-a", "old/infra1.etcd", "d"], cwd=machine.cwd, check=True)
+    shutil.rmtree(machine.cwd / "links")
+    subprocess.run(["cp", "-a", *like_rsync, "old/infra1.etcd", "d"], cwd=machine.cwd, check=True)
     assert "Replaced infra1" in repaired_without_rebuild(machine)
 
 
