@@ -268,3 +268,50 @@ def test_no_rebuild_passes_over_a_directory_that_only_cannot_be_read(cases):
         assert not isinstance(
             plan_repair(replace(world.facts, directories=directories)).step, Rebuild
         )
+
+
+def test_no_cluster_is_founded_beside_a_stopped_quorum_of_added_members(cases):
+    for world, _ in chosen(cases, lambda world, _: world.has_record and world.added):
+        stopped = tuple(replace(member, state=State.STOPPED) for member in world.facts.members)
+        step = plan_start(Facts(stopped, (), (), world.facts.last_seen)).step
+        assert isinstance(step, Refuse) == is_majority(world.added, world.members), world.seed
+
+
+THREE = tuple(MemberInfo(i, f"infra{i}", (f"//{i}",)) for i in (1, 2, 3))
+STOPPED = tuple(LocalMember(info.name, *info.peer_urls) for info in THREE)
+
+
+def directory(number, last, **more):
+    name = f"infra{number}"
+    known = {"incarnation": OURS, "log": Log(2, last, 5), "lists": (THREE,), "has_log": True}
+    return Directory(name=name, owner=name, member_id=number, **known, **more)
+
+
+@pytest.mark.parametrize("are_copies", [False, True])
+def test_an_entry_that_a_quorum_lacks_counts_only_if_that_quorum_may_be_old(are_copies):
+    longest = directory(1, 6, is_rescued=True)
+    others = (directory(number, 5, is_replaced=are_copies) for number in (2, 3))
+    facts = Facts(STOPPED, (longest, *others), (), LastSeen(OURS, 5, is_running=True))
+    expected = Rebuild(longest) if are_copies else Start(("infra2", "infra3"), THREE)
+    assert plan_repair(facts).step == expected
+
+
+def test_no_member_starts_on_less_than_was_rescued_from_it():
+    found = (directory(1, 6, is_rescued=True), directory(1, 5), directory(2, 6), directory(3, 6))
+    assert plan_repair(Facts(STOPPED, found, (), LastSeen())).step.names == ("infra2", "infra3")
+
+
+def test_a_join_that_the_cluster_would_refuse_is_not_begun():
+    members = (*THREE[:2], MemberInfo(0xAB, "down", ("//down",)))
+    answers = tuple(
+        Answer(
+            name=i.name,
+            owner=i.name,
+            member_id=i.id,
+            incarnation=OURS,
+            lists=(members,),
+            serves=True,
+        )
+        for i in THREE[:2]
+    )
+    assert "member remove ab" in plan_repair(Facts(STOPPED, (), answers, LastSeen())).step.reason
