@@ -213,7 +213,7 @@ class LocalCluster(Cluster):
         answers = [each for m in in_step if (each := ask(m, self.folder, OBSERVE_TIMEOUT_S))]
         for answer in answers:
             self.record.advance(answer)
-        for member in in_step:
+        for member in (each for each in self.members if each.running):
             with contextlib.suppress(OSError):
                 os.utime(member.log_path)  # see `is_replaced`; a member may log nothing
         return answers

@@ -7,7 +7,6 @@ can try out failures.
 from __future__ import annotations
 
 import contextlib
-import itertools
 import signal
 import threading
 import time
@@ -25,7 +24,7 @@ from kvstore.cli.local_cluster.fault_socket import FaultServer
 from kvstore.cli.local_cluster.faults import LocalFaults
 from kvstore.cli.local_cluster.kubernetes import LocalControlPlane
 from kvstore.cli.local_cluster.logs import Logs
-from kvstore.cli.local_cluster.member_data import has_data
+from kvstore.cli.local_cluster.member_data import DATABASE, has_data
 from kvstore.cli.local_cluster.output import (
     Printer,
     fault_command,
@@ -72,7 +71,7 @@ class Supervisor:
         """What the members looked like when `_problems` was found."""
         self._reported_damage: set[str] = set()
         self._observe_at = 0.0
-        self._turns = itertools.count()
+        self._observed_mtimes: dict[str, int] = {}
         self._rescue_failed = False
         self._server: FaultServer | None = None
         self._logs = Logs(cluster.members, printer.line if show_logs else None)
@@ -152,8 +151,7 @@ class Supervisor:
         if self._plane and (ended := self._plane.report_ends()):
             self._printer.write(ended)
         if is_due := time.monotonic() > self._observe_at:
-            if active := [member for member in self._members if member.active]:
-                self._cluster.observe([active[next(self._turns) % len(active)]])
+            self._observe()
             self._observe_at = time.monotonic() + OBSERVE_S
         if self._cluster.busy.acquire(blocking=False):
             try:
@@ -169,6 +167,17 @@ class Supervisor:
             if pid(member) != self._leader_pid:
                 self._leader_pid = pid(member)
                 self._printer.write(f"{member.name} (pid {pid(member)}) leads now.\n")
+
+    def _observe(self) -> None:
+        """Record the progress of one member that has made some, so that idling costs nothing."""
+        for member in self._members:
+            with contextlib.suppress(OSError):
+                mtime_ns = (member.data_dir / DATABASE).stat().st_mtime_ns
+                if self._observed_mtimes.get(member.name) != mtime_ns and self._cluster.observe(
+                    [member]
+                ):
+                    self._observed_mtimes[member.name] = mtime_ns
+                    return
 
     def _rescue(self) -> bool:
         """Save the files of members that have lost their directory; return False if that fails."""
@@ -194,9 +203,10 @@ class Supervisor:
             if (is_refused(cluster, member) if member.running else not _was_only_killed(member))
         ]
         runs_again = any(member.running for member in cluster.named([path.stem for path in saved]))
-        if (suspects, saved) == self._symptoms and not runs_again and not always:
+        symptoms = suspects, saved, self._pids
+        if symptoms == self._symptoms and not runs_again and not always:
             return
-        self._symptoms, self._problems = (suspects, saved), {}
+        self._symptoms, self._problems = symptoms, {}
         if suspects or saved or always:
             found = cluster.diagnose()
             self._problems = found.problems
@@ -257,6 +267,7 @@ class Supervisor:
                 self._cluster.start(*ended, wait=False)
             except LocalError as error:
                 self._printer.write(f"Not all members start: {error}\n")
+                self._report_members(is_due=True)  # first those that have started
                 self._diagnose(always=True)
         self._report_members(is_due=True)
         if self._plane:

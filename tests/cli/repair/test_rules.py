@@ -11,6 +11,7 @@ import subprocess
 
 import pytest
 
+from kvstore.cli.local_cluster.record import Record
 from kvstore.pb import rpc_pb2
 from kvstore.testing import wait_until
 from tests.cli.here import run_here
@@ -307,3 +308,24 @@ def test_wrong_options_are_refused_although_their_file_is_lost(started):
     for wrong in ("--size=1", "--tls"):
         assert "use the same --size" in machine.repair(wrong)
     repaired_without_rebuild(machine)
+
+
+@pytest.mark.long
+def test_damage_to_a_killed_member_is_reported_until_it_is_repaired(started):
+    machine = started(1)
+    machine.fault("kill", "infra1")
+    (machine.data / "infra1.etcd/member/snap/identity").write_text("damaged")
+    machine.local.process.send_signal(signal.SIGUSR1)
+    assert machine.local.prints("identity file. To replace it")
+    machine.repair()
+    assert machine.local.prints("runs again")
+    machine.local.end()
+    assert machine.local.text.count("To replace it") == 1
+
+
+@pytest.mark.medium
+def test_the_record_follows_the_writes(started):
+    machine = started(1)
+    with machine.client() as client:
+        revision = client.put("last", "1").header.revision
+    wait_until(lambda: Record(machine.data).last_seen.revision == revision, WAIT_S, "it is noted")
