@@ -16,11 +16,8 @@ from typing import Final
 
 from kvstore.cli.local_cluster import swap
 from kvstore.cli.local_cluster.answers import ask
-from kvstore.cli.local_cluster.diagnosis import Diagnosis
 from kvstore.cli.local_cluster.errors import Damaged, LocalError
-from kvstore.cli.local_cluster.facts import Answer, LastSeen, MemberList
 from kvstore.cli.local_cluster.layout import HOST, LocalLayout, client_hosts
-from kvstore.cli.local_cluster.losses import may_go_back
 from kvstore.cli.local_cluster.member_data import (
     IDENTITY,
     OVERWRITTEN,
@@ -28,6 +25,9 @@ from kvstore.cli.local_cluster.member_data import (
     segments,
 )
 from kvstore.cli.local_cluster.member_flags import extended_list
+from kvstore.cli.local_cluster.planning.diagnosis import Diagnosis
+from kvstore.cli.local_cluster.planning.facts import Answer, LastSeen, MemberList
+from kvstore.cli.local_cluster.planning.losses import may_go_back
 from kvstore.cli.local_cluster.record import Record
 from kvstore.cli.local_cluster.rescue import OpenFiles, rescued
 from kvstore.cli.local_cluster.startup import start_members

@@ -18,12 +18,12 @@ import grpc
 from kvstore.api import errors
 from kvstore.cli.local_cluster.cluster import LocalCluster
 from kvstore.cli.local_cluster.errors import LocalError
-from kvstore.cli.local_cluster.facts import is_quorum, label
 from kvstore.cli.local_cluster.fault_socket import Caller, Request, Response
 from kvstore.cli.local_cluster.output import fault_command
+from kvstore.cli.local_cluster.planning.facts import is_quorum, label
+from kvstore.cli.local_cluster.planning.steps import dropping
 from kvstore.cli.local_cluster.repair import repair
 from kvstore.cli.local_cluster.repair_options import RepairOptions
-from kvstore.cli.local_cluster.steps import dropping
 from kvstore.cli.local_cluster.survey import signal_all
 from kvstore.testing.access.rpc_errors import needs_login
 from kvstore.testing.clusters.member_faults import start_again

@@ -10,7 +10,7 @@ from dataclasses import replace
 from pathlib import Path
 from typing import TYPE_CHECKING, Final, NamedTuple
 
-from kvstore.cli.local_cluster.facts import Directory, Log, MemberList
+from kvstore.cli.local_cluster.planning.facts import Directory, Log, MemberList
 from kvstore.server.bootstrap import identity_file
 from kvstore.server.bootstrap.errors import DataDirError
 from kvstore.server.identity.values import Identity

@@ -11,7 +11,6 @@ from kvstore.cli.local_cluster import swap
 from kvstore.cli.local_cluster.answers import serves
 from kvstore.cli.local_cluster.cluster import LocalCluster
 from kvstore.cli.local_cluster.errors import LocalError
-from kvstore.cli.local_cluster.facts import Answer, Directory, LastSeen, Replica
 from kvstore.cli.local_cluster.layout import HOST, TOKEN
 from kvstore.cli.local_cluster.member_data import (
     DATABASE,
@@ -20,7 +19,8 @@ from kvstore.cli.local_cluster.member_data import (
     is_damage,
     read_directory,
 )
-from kvstore.cli.local_cluster.refusals import unreadable_member
+from kvstore.cli.local_cluster.planning.facts import Answer, Directory, LastSeen, Replica
+from kvstore.cli.local_cluster.planning.refusals import unreadable_member
 from kvstore.cli.local_cluster.rejoin import temporary_certificates
 from kvstore.client import Client, ClientError
 from kvstore.server.bootstrap.errors import DataDirError

@@ -13,7 +13,7 @@ from dataclasses import asdict, replace
 from pathlib import Path
 from typing import Final
 
-from kvstore.cli.local_cluster.facts import Answer, LastSeen
+from kvstore.cli.local_cluster.planning.facts import Answer, LastSeen
 from kvstore.server.members.cluster import MemberInfo
 from kvstore.system.files import sync_file
 

@@ -15,11 +15,11 @@ from kvstore.api import errors
 from kvstore.cli.local_cluster import swap
 from kvstore.cli.local_cluster.cluster import LocalCluster
 from kvstore.cli.local_cluster.errors import LocalError
-from kvstore.cli.local_cluster.facts import Answer, MemberList, label
 from kvstore.cli.local_cluster.layout import HOST
+from kvstore.cli.local_cluster.planning.facts import Answer, MemberList, label
+from kvstore.cli.local_cluster.planning.steps import Replace
 from kvstore.cli.local_cluster.repair_options import RepairOptions
 from kvstore.cli.local_cluster.startup import wait_serving
-from kvstore.cli.local_cluster.steps import Replace
 from kvstore.client import AuthenticationFailed, Client, ClientError, Tls
 from kvstore.pb import rpc_pb2
 from kvstore.server.members.cluster import MemberInfo

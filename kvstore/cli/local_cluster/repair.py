@@ -15,17 +15,25 @@ import grpc
 from kvstore.cli.local_cluster import swap
 from kvstore.cli.local_cluster.answers import listens
 from kvstore.cli.local_cluster.cluster import LocalCluster
-from kvstore.cli.local_cluster.diagnosis import Diagnosis
 from kvstore.cli.local_cluster.errors import LocalError
-from kvstore.cli.local_cluster.facts import Facts, LastSeen, label
-from kvstore.cli.local_cluster.plan import plan_repair
+from kvstore.cli.local_cluster.planning.diagnosis import Diagnosis
+from kvstore.cli.local_cluster.planning.facts import Facts, LastSeen, label
+from kvstore.cli.local_cluster.planning.plan import plan_repair
+from kvstore.cli.local_cluster.planning.steps import (
+    Done,
+    Plan,
+    Rebuild,
+    Refuse,
+    Replace,
+    Start,
+    warnings_of,
+)
 from kvstore.cli.local_cluster.rebuild import UnusableDatabase, UnusableLog, rebuild
 from kvstore.cli.local_cluster.record import missing_writes
 from kvstore.cli.local_cluster.rejoin import rejoin
 from kvstore.cli.local_cluster.repair_options import RepairOptions
 from kvstore.cli.local_cluster.rescue import rescued
 from kvstore.cli.local_cluster.startup import MAX_STEPS, UNSTEADY, resume, start
-from kvstore.cli.local_cluster.steps import Done, Plan, Rebuild, Refuse, Replace, Start, warnings_of
 from kvstore.cli.local_cluster.survey import Attempts, survey
 from kvstore.testing.access.certs import AUTHORITY, PEER, SERVER
 from kvstore.testing.access.security import ROOT

@@ -17,9 +17,7 @@ from typing import Final
 from kvstore.cli.local_cluster import questions, swap
 from kvstore.cli.local_cluster.cluster import LocalCluster
 from kvstore.cli.local_cluster.dashboard import LocalDashboard
-from kvstore.cli.local_cluster.diagnosis import REMOVED
 from kvstore.cli.local_cluster.errors import Damaged, LocalError
-from kvstore.cli.local_cluster.facts import is_quorum
 from kvstore.cli.local_cluster.fault_socket import FaultServer
 from kvstore.cli.local_cluster.faults import LocalFaults
 from kvstore.cli.local_cluster.kubernetes import LocalControlPlane
@@ -32,6 +30,8 @@ from kvstore.cli.local_cluster.output import (
     how_it_ended,
     pid,
 )
+from kvstore.cli.local_cluster.planning.diagnosis import REMOVED
+from kvstore.cli.local_cluster.planning.facts import is_quorum
 from kvstore.cli.local_cluster.repair import repair
 from kvstore.cli.local_cluster.repair_options import RepairOptions
 from kvstore.cli.local_cluster.rescue import rescued

@@ -14,7 +14,8 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
 from kvstore.cli.local_cluster.answers import ask, dialing_peers, serves
-from kvstore.cli.local_cluster.facts import (
+from kvstore.cli.local_cluster.member_data import blames_data, read_directory
+from kvstore.cli.local_cluster.planning.facts import (
     Answer,
     Directory,
     Facts,
@@ -23,7 +24,6 @@ from kvstore.cli.local_cluster.facts import (
     Replica,
     State,
 )
-from kvstore.cli.local_cluster.member_data import blames_data, read_directory
 from kvstore.cli.local_cluster.rescue import rescued
 from kvstore.server.config.urls import same_address
 from kvstore.testing.launch.processes import Member

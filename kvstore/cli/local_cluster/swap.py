@@ -18,8 +18,8 @@ from typing import Final
 
 from kvstore.cli.local_cluster import record
 from kvstore.cli.local_cluster.errors import LocalError
-from kvstore.cli.local_cluster.facts import LastSeen
 from kvstore.cli.local_cluster.member_data import SNAP, read_wal_header
+from kvstore.cli.local_cluster.planning.facts import LastSeen
 from kvstore.cli.local_cluster.rescue import rescued
 from kvstore.server.bootstrap import identity_file
 from kvstore.server.formats import TAGS_LEVEL

@@ -6,7 +6,7 @@ from dataclasses import dataclass, replace
 
 import pytest
 
-from kvstore.cli.local_cluster.facts import (
+from kvstore.cli.local_cluster.planning.facts import (
     Answer,
     Directory,
     Facts,
@@ -15,8 +15,8 @@ from kvstore.cli.local_cluster.facts import (
     Log,
     State,
 )
-from kvstore.cli.local_cluster.plan import plan_repair, plan_start
-from kvstore.cli.local_cluster.steps import Done, Rebuild, Refuse, Replace, Start
+from kvstore.cli.local_cluster.planning.plan import plan_repair, plan_start
+from kvstore.cli.local_cluster.planning.steps import Done, Rebuild, Refuse, Replace, Start
 from kvstore.server.members.cluster import MemberInfo
 
 OURS, FOREIGN = 7, 8

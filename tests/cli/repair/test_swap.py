@@ -7,7 +7,7 @@ from contextlib import suppress
 import pytest
 
 from kvstore.cli.local_cluster import swap
-from kvstore.cli.local_cluster.facts import LastSeen
+from kvstore.cli.local_cluster.planning.facts import LastSeen
 from kvstore.cli.local_cluster.record import Record
 from kvstore.server.members.cluster import MemberInfo
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterable
 from dataclasses import dataclass
 
-from kvstore.cli.local_cluster.facts import (
+from kvstore.cli.local_cluster.planning.facts import (
     Answer,
     MemberList,
     Replica,

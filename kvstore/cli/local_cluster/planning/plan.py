@@ -1,4 +1,4 @@
-"""Decides the next step of a start or a repair from the facts alone. This module has no I/O.
+"""Decides the next step of a start or a repair from the facts alone.
 
 The mildest step that can work wins: start members, replace members, and last rebuild the cluster.
 The caller looks again after each step, so a run that was killed needs no memory of its progress.
@@ -10,15 +10,15 @@ from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import replace
 from typing import Final
 
-from kvstore.cli.local_cluster import refusals
-from kvstore.cli.local_cluster.diagnosis import (
+from kvstore.cli.local_cluster.planning import refusals
+from kvstore.cli.local_cluster.planning.diagnosis import (
     FORKED,
     OTHER_CLUSTER,
     REMOVED,
     Diagnosis,
     newest_of,
 )
-from kvstore.cli.local_cluster.facts import (
+from kvstore.cli.local_cluster.planning.facts import (
     Answer,
     Facts,
     LastSeen,
@@ -30,13 +30,13 @@ from kvstore.cli.local_cluster.facts import (
     log_of,
     voters,
 )
-from kvstore.cli.local_cluster.losses import (
+from kvstore.cli.local_cluster.planning.losses import (
     decisive_copies,
     known_losses,
     later_entries,
     rebuild_losses,
 )
-from kvstore.cli.local_cluster.steps import Done, Plan, Rebuild, Refuse, Replace, Start
+from kvstore.cli.local_cluster.planning.steps import Done, Plan, Rebuild, Refuse, Replace, Start
 
 _ALARM_ADVICE: Final = {
     "CORRUPT": "A CORRUPT alarm refuses all writes. If `kvstore status` names a present member,"

@@ -1,14 +1,14 @@
-"""The reasons why a step may lose acknowledged writes. This module has no I/O."""
+"""The reasons why a step may lose acknowledged writes."""
 
 from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
 
-from kvstore.cli.local_cluster.diagnosis import (
+from kvstore.cli.local_cluster.planning.diagnosis import (
     OTHER_CLUSTER,
     Diagnosis,
 )
-from kvstore.cli.local_cluster.facts import (
+from kvstore.cli.local_cluster.planning.facts import (
     Directory,
     Replica,
     State,

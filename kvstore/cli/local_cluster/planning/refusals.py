@@ -1,14 +1,14 @@
-"""The reasons for which `plan` changes nothing, each with advice. This module has no I/O."""
+"""The reasons for which `plan` changes nothing, each with advice."""
 
 from __future__ import annotations
 
 import shlex
 from collections.abc import Iterable
 
-from kvstore.cli.local_cluster.diagnosis import (
+from kvstore.cli.local_cluster.planning.diagnosis import (
     Diagnosis,
 )
-from kvstore.cli.local_cluster.facts import (
+from kvstore.cli.local_cluster.planning.facts import (
     Directory,
     MemberList,
     State,
@@ -16,8 +16,8 @@ from kvstore.cli.local_cluster.facts import (
     label,
     voters,
 )
-from kvstore.cli.local_cluster.losses import later_entries
-from kvstore.cli.local_cluster.steps import Refuse
+from kvstore.cli.local_cluster.planning.losses import later_entries
+from kvstore.cli.local_cluster.planning.steps import Refuse
 from kvstore.server.members.cluster import MemberInfo
 
 

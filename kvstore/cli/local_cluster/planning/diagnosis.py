@@ -1,7 +1,4 @@
-"""Concludes from the facts which data belongs to the cluster, and what is wrong with each member.
-
-This module has no I/O.
-"""
+"""Concludes which data belongs to the cluster, and what is wrong with each member."""
 
 from __future__ import annotations
 
@@ -9,7 +6,7 @@ from collections import Counter
 from collections.abc import Sequence
 from typing import Final
 
-from kvstore.cli.local_cluster.facts import (
+from kvstore.cli.local_cluster.planning.facts import (
     Directory,
     Facts,
     LocalMember,
