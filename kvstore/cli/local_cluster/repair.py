@@ -143,11 +143,9 @@ class _Repair:
         """Return the members in ``--gone``, unless their ports show that they are still there."""
         found, named = Diagnosis(facts), set(self._options.gone)
         added = {label(info): info for each in found.possible_lists for info in found.added(each)}
-        notes = (
-            {}
-            if self._has_rebuilt
-            else dict.fromkeys(named - added.keys(), "no added member has that name")
-        )
+        # Once they are dropped, the names are unknown too.
+        unknown = () if self._has_rebuilt or self._attempts.started else named - added.keys()
+        notes = dict.fromkeys(unknown, "no added member has that name")
         for name in named & added.keys():
             for url in filter(listens, added[name].peer_urls):
                 notes[name] = f"a process still listens at {url}"

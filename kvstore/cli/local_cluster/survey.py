@@ -77,8 +77,9 @@ def survey(cluster: LocalCluster, attempts: Attempts, *, for_repair: bool) -> It
         local_dirs = {member.data_dir for member in cluster.members}
         paths += sorted(set(cluster.directory.glob("*.etcd")) - local_dirs)
         dialers = dialing_peers((m for m in cluster.members if m not in running), cluster.folder)
+    active = [member for member in running if member.active]  # a fault's pause must last
     try:
-        signal_all(running, signal.SIGSTOP)
+        signal_all(active, signal.SIGSTOP)
         more = _read(cluster, attempts, paths, verify=for_repair)
         asked = _urls(_lists([*facts.directories, *facts.answers]))
         answers = _ask_added(cluster, dialers | _urls(_lists(more)), asked, ELECTION_S)
@@ -86,7 +87,7 @@ def survey(cluster: LocalCluster, attempts: Attempts, *, for_repair: bool) -> It
             facts, directories=(*facts.directories, *more), answers=(*facts.answers, *answers)
         )
     finally:
-        signal_all(running, signal.SIGCONT)
+        signal_all(active, signal.SIGCONT)
 
 
 def signal_all(members: Iterable[Member], number: signal.Signals) -> None:

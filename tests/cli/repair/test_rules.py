@@ -3,6 +3,7 @@
 import contextlib
 import os
 import pty
+import re
 import shlex
 import shutil
 import signal
@@ -329,3 +330,16 @@ def test_the_record_follows_the_writes(started):
     with machine.client() as client:
         revision = client.put("last", "1").header.revision
     wait_until(lambda: Record(machine.data).last_seen.revision == revision, WAIT_S, "it is noted")
+
+
+@pytest.mark.long
+def test_a_lagging_member_restarts_without_a_warning_while_the_others_stay_paused(started):
+    machine = started()
+    machine.fault("kill", "infra3")
+    with machine.client("infra1") as client:
+        revision = client.get(machine.write("infra1")).header.revision
+    wait_until(lambda: Record(machine.data).last_seen.revision >= revision, WAIT_S, "it is noted")
+    for name in ("infra1", "infra2"):
+        machine.fault("pause", name)
+    assert machine.fault("restart", "infra3") == "Injected: restart infra3 (hit 1 member)\n"
+    assert len(re.findall(r"pause infra\d +active", machine.fault("list"))) == 2

@@ -68,7 +68,11 @@ def may_go_back(found: Diagnosis) -> bool:
     sound = [d for d in found.directories if not d.is_rescued and d.owner not in found.problems]
     if found.serving or not sound:
         return False
-    return any(known_losses(found, found.newest)) or any(_may_be_old(found, d) for d in sound)
+    # A member that is paused, for example, may have the entries that seem to be missing.
+    known = {answer.owner for answer in found.facts.answers if answer.log}
+    knows_all = all(member.name in known for member in found.facts.members if member.state.runs)
+    has_gone_back = knows_all and any(known_losses(found, found.newest))
+    return has_gone_back or any(_may_be_old(found, d) for d in sound)
 
 
 def _may_be_old(found: Diagnosis, directory: Directory) -> bool:
