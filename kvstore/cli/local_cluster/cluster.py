@@ -5,6 +5,7 @@ from __future__ import annotations
 import contextlib
 import os
 import shlex
+import signal
 import sys
 import threading
 import time
@@ -22,6 +23,7 @@ from kvstore.cli.local_cluster.member_data import (
     IDENTITY,
     OVERWRITTEN,
     has_data,
+    lacks_entry,
     segments,
 )
 from kvstore.cli.local_cluster.member_flags import extended_list
@@ -31,7 +33,7 @@ from kvstore.cli.local_cluster.planning.losses import may_go_back
 from kvstore.cli.local_cluster.record import Record
 from kvstore.cli.local_cluster.rescue import OpenFiles, rescued
 from kvstore.cli.local_cluster.startup import start_members
-from kvstore.cli.local_cluster.survey import Attempts, is_refused, quick_survey
+from kvstore.cli.local_cluster.survey import Attempts, is_refused, quick_survey, signal_all
 from kvstore.system.ports import has_listener
 from kvstore.testing.access.certs import Folder
 from kvstore.testing.clusters.cluster import Cluster
@@ -213,7 +215,9 @@ class LocalCluster(Cluster):
         answers = [each for m in in_step if (each := ask(m, self.folder, OBSERVE_TIMEOUT_S))]
         for answer in answers:
             self.record.advance(answer)
-        for member in (each for each in self.members if each.running):
+        for member in (
+            m for m in self.members if m.running and self._open_files[m.name].are_in_place()
+        ):
             with contextlib.suppress(OSError):
                 os.utime(member.log_path)  # see `is_replaced`; a member may log nothing
         return answers
@@ -270,6 +274,8 @@ class LocalCluster(Cluster):
         Raises OSError. The files then stay open, and the next call tries again.
         """
         watched = [m for m in self.members if m.name in self._watched]
+        for member in watched:
+            self._open_files[member.name].check_if_touched(partial(self._has_lost_entries, member))
         lost = [member for member in watched if not self._open_files[member.name].refresh()]
         self._unsaved.update(member.name for member in lost if member.running)
         self.observe(lost)
@@ -278,7 +284,7 @@ class LocalCluster(Cluster):
             time.sleep(REMOVAL_S)
         for member in lost:
             files = self._open_files[member.name]
-            if member.name in self._unsaved or files.are_deleted():
+            if member.name in self._unsaved or files.has_lost_entries or files.are_deleted():
                 saved = files.save()
                 for path in (saved, member.data_dir) if files.are_overwritten() else ():
                     with contextlib.suppress(FileNotFoundError):
@@ -289,6 +295,24 @@ class LocalCluster(Cluster):
             self._unsaved.discard(member.name)
         if lost:  # the same `rm -r` may have reached other members' directories meanwhile
             self.rescue()
+
+    def _has_lost_entries(self, member: Member) -> bool | None:
+        """Return whether a member's log lacks what it has committed; None if unknown."""
+        exit_code = member.process.poll() if member.process else None
+        if exit_code not in (None, 0, -signal.SIGTERM, -signal.SIGKILL):
+            return True  # it cannot be asked, but a change of attributes would not have crashed it
+        answer = ask(member, self.folder) if member.active else None
+        if answer is None or answer.log is None:
+            return None
+        self.record.advance(answer)
+        time.sleep(REMOVAL_S)  # lets a copy finish, and the member write what it has committed
+        if not lacks_entry(member.data_dir, answer.log.committed):
+            return False
+        signal_all([member], signal.SIGSTOP)  # a log that grows meanwhile can look damaged
+        try:
+            return lacks_entry(member.data_dir, answer.log.committed)
+        finally:
+            signal_all([member], signal.SIGCONT)
 
     def watch_directories(self) -> None:
         """Include all running members in `rescue`, and call it."""

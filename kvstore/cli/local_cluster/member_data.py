@@ -94,6 +94,14 @@ def read_wal_header(data_dir: Path) -> Header:
     return read_header(data_dir / WAL, log.metadata if log else b"")
 
 
+def lacks_entry(data_dir: Path, index: int) -> bool:
+    """Return whether a directory's log is damaged, or ends before an index."""
+    with suppress(_Obstacle, OSError):
+        log = _read_log(data_dir, sys.maxsize)
+        return log is None or log.snapshot.index + len(log.entries) < index
+    return False
+
+
 def read_directory(
     data_dir: Path, *, verify: bool, is_paused: bool = False, skips_log: bool = False
 ) -> Directory | None:

@@ -11,6 +11,7 @@ import os
 import shutil
 import tempfile
 import time
+from collections.abc import Callable
 from contextlib import suppress
 from pathlib import Path
 from typing import Final
@@ -37,6 +38,7 @@ class OpenFiles:
         self._descriptors: dict[Path, int] = {}
         self._seen_at: dict[Path, float] = {}
         self._stats: dict[Path, os.stat_result] = {}
+        self.has_lost_entries = False
 
     def refresh(self) -> bool:
         """Open the member's new files. Return False if somebody else has changed the directory."""
@@ -67,7 +69,18 @@ class OpenFiles:
         identity, database = (os.fstat(self._descriptors[path]) for path in (IDENTITY, DATABASE))
         # A member only ever replaces its identity file. `cp -a` keeps that file's time, though.
         is_rewritten = identity.st_mtime_ns != self._stats[IDENTITY].st_mtime_ns
-        return is_rewritten or self._is_backdated(database)
+        return self.has_lost_entries or is_rewritten or self._is_backdated(database)
+
+    def check_if_touched(self, has_lost_entries: Callable[[], bool | None]) -> None:
+        """Tell ``cp -a`` from ``chmod -R``, whose traces are alike. None means: ask again later."""
+        if IDENTITY not in self._descriptors or self.are_overwritten():
+            return
+        now = os.fstat(self._descriptors[IDENTITY])
+        is_touched = now.st_nlink > 0 and now.st_ctime_ns != self._stats[IDENTITY].st_ctime_ns
+        if is_touched and (verdict := has_lost_entries()) is not None:
+            self.has_lost_entries = verdict
+            if not verdict:
+                self._stats[IDENTITY] = now
 
     def are_in_place(self) -> bool:
         """Return whether the directory that was open last is there, even if it was away."""
@@ -103,6 +116,7 @@ class OpenFiles:
     def close(self) -> None:
         """Close all files. The next `refresh` accepts whichever directory is there then."""
         self._seen_at.clear()
+        self.has_lost_entries = False
         while self._descriptors:
             os.close(self._descriptors.popitem()[1])
 

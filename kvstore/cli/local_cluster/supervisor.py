@@ -226,6 +226,8 @@ class Supervisor:
         ]
         if not changed and not is_due:
             return
+        if not self._rescue():  # again, for a member that has ended just now
+            return
         self._pids, killed = pids, self._faults.killed()
         self._diagnose(always=not (any(pids.values()) or killed or self._problems))
         for member in self._members:

@@ -132,7 +132,11 @@ def repair_as_advised(machine, login):
         stopped = [
             name for name, added in machine.added.items() if not added.runs and name in reason
         ]
-        if "pass --user" in reason:
+        if "no member is left" in machine.local.text or "no cluster runs" in text:
+            # The damage has crashed the last member, so the next attempt is `local --repair`.
+            assert machine.local.process.wait(WAIT_S) == 1
+            assert "no member is left" in machine.local.text
+        elif "pass --user" in reason:
             words.append(f"--user=root:{PASSWORD}")
         elif found := re.search(r"(\w+) has the newest data, which", reason):
             machine.added[found[1]].end()

@@ -343,3 +343,20 @@ def test_a_lagging_member_restarts_without_a_warning_while_the_others_stay_pause
         machine.fault("pause", name)
     assert machine.fault("restart", "infra3") == "Injected: restart infra3 (hit 1 member)\n"
     assert len(re.findall(r"pause infra\d +active", machine.fault("list"))) == 2
+
+
+@pytest.mark.medium
+@pytest.mark.parametrize("crashes", [False, True])
+def test_a_log_that_is_put_back_before_the_supervisor_looks_again_gets_a_warning(started, crashes):
+    machine = started(1)
+    machine.local.process.send_signal(signal.SIGSTOP)
+    machine.copy("old")
+    machine.write()
+    # With these two, the member would notice the copy itself, or crash.
+    (machine.cwd / "old/infra1.etcd/member/snap/db").unlink()
+    (machine.cwd / "old/infra1.etcd/member/snap/db-lock").unlink()
+    subprocess.run(["cp", "-a", "old/infra1.etcd", "d"], cwd=machine.cwd, check=True)
+    if crashes:
+        os.kill(machine.pids()["infra1"], signal.SIGBUS)
+    machine.local.process.send_signal(signal.SIGCONT)
+    assert "overwritten while in use" in machine.repair()

@@ -58,9 +58,7 @@ def decisive_copies(found: Diagnosis, quorum: Sequence[Replica]) -> tuple[str, .
     copies = [r for r in quorum if isinstance(r, Directory) and _may_be_old(found, r)]
     if not _unaccounted(found, quorum):
         return ()
-    return tuple(
-        f"{each.name} was put there after its member had ended, and may be old" for each in copies
-    )
+    return tuple(f"{each.name} was replaced, and may be an old copy" for each in copies)
 
 
 def may_go_back(found: Diagnosis) -> bool:
@@ -77,7 +75,7 @@ def may_go_back(found: Diagnosis) -> bool:
 
 def _may_be_old(found: Diagnosis, directory: Directory) -> bool:
     """After an orderly stop, `known_losses` finds old copies. A kill leaves the record behind."""
-    return directory.is_replaced and found.facts.last_seen.is_running
+    return directory.is_overwritten or (directory.is_replaced and found.facts.last_seen.is_running)
 
 
 def _unaccounted(found: Diagnosis, replicas: Sequence[Replica]) -> list[str]:
