@@ -124,7 +124,7 @@ def _as_root(cluster: LocalCluster, serving: Answer, login: RepairOptions) -> It
         return
     if not serving.owner or cluster.tls:
         raise LocalError(f"{serving.name} serves, and asks for a login: pass --user root:PASSWORD")
-    # Whoever owns a member's files and flags can act as root anyway. A rebuild would need no login
+    # The owner of a member's files and flags can act as root anyway. A rebuild would need no login
     # either, but it would drop the added members.
     [member] = cluster.named([serving.owner])
     with swap.scratch_in(cluster.directory) as scratch:

@@ -68,7 +68,7 @@ class Supervisor:
         self._show_logs, self._repair_command = show_logs, repair_command
         self._problems: dict[str, str] = {}
         self._symptoms: object = None
-        """What the members looked like when `_problems` was found."""
+        """The members' state at the last diagnosis."""
         self._reported_damage: set[str] = set()
         self._observe_at = 0.0
         self._observed_mtimes: dict[str, int] = {}

@@ -46,7 +46,7 @@ _REFUSED: Final = re.compile(
 
 @dataclass(slots=True)
 class Attempts:
-    """What one start or repair has tried, by the names of members and directories.
+    """The attempts of one start or repair, by the names of members and directories.
 
     An earlier exit says nothing about a directory, because the user may have corrected it since.
     """

@@ -1,4 +1,4 @@
-"""What `survey` finds out about a local cluster. `diagnosis` and `plan` decide on nothing else."""
+"""The facts that `survey` gathers. They are the only input of `diagnosis` and `plan`."""
 
 from __future__ import annotations
 
@@ -125,7 +125,7 @@ class Directory(Replica):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Answer(Replica):
-    """What a running member says. It `serves` if a quorum has confirmed its read."""
+    """A running member's report. It `serves` if a quorum has confirmed its read."""
 
     client_url: str = ""
     connected: frozenset[int] = frozenset()

@@ -31,7 +31,7 @@ class Start:
 
     Attributes:
         members: the list that a member without data joins; empty to found a cluster.
-        awaited: added members that are down, and without which there is no quorum.
+        awaited: added members that are down, and that the quorum needs.
     """
 
     names: tuple[str, ...]
