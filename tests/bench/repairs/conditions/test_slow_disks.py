@@ -1,0 +1,78 @@
+"""Real members of kvstore keep or elect a leader while their disks are slow or hang."""
+
+import contextlib
+import math
+import time
+
+import grpc
+import pytest
+
+from kvstore.testing.launch.processes import PROGRAM, wait_until
+from tests.bench.repairs.conditions.cluster import ImpairedCluster
+from tests.bench.repairs.conditions.scenario import Condition, Event, Kind, Scenario, Scope
+from tests.bench.repairs.conditions.slow_disk import why_unavailable
+from tests.bench.repairs.conditions.trial import POLL_S, run_trial
+from tests.bench.repairs.conditions.verdict import BOUND_S
+from tests.bench.repairs.fleet import Fleet
+
+pytestmark = [
+    pytest.mark.long,
+    pytest.mark.skipif(bool(why_unavailable()), reason=why_unavailable()),
+]
+
+UNFORKED = ("env", *PROGRAM)
+"""The tests' launcher would fork PROGRAM from a process that lacks the slow disk's filter."""
+STALL_S = 15.0
+"""Outlasts the 7 s after which a disk counts as hung, and several election timeouts after that."""
+
+
+def slow_syncs(delay_s, scope, event=Event.NONE):
+    return Scenario(0, 3, (Condition(Kind.SLOW_SYNCS, delay_s, scope),), event)
+
+
+@contextlib.contextmanager
+def hanging_disks(scope, directory):
+    """Yield a cluster and the member that led it when the disks began to hang."""
+    with ImpairedCluster(slow_syncs(math.inf, scope), directory, UNFORKED) as cluster:
+        for number in cluster.numbers:
+            cluster.launch(number)
+        cluster.wait_ready()
+        for number in cluster.numbers:
+            cluster.client(number).put(b"key", b"value")
+        leader = cluster.leader()
+        cluster.begin_conditions(leader)
+        yield cluster, leader
+
+
+def test_writes_resume_after_the_leader_dies_while_syncs_outlast_the_election_timeout(tmp_path):
+    verdict = run_trial(slow_syncs(1.2, Scope.ALL, Event.KILL_LEADER), UNFORKED, tmp_path)
+
+    assert verdict.recovered, verdict.notes
+    assert not verdict.missing
+
+
+def test_the_leader_stays_and_linearizable_reads_go_on_while_all_disks_hang(tmp_path):
+    with hanging_disks(Scope.ALL, tmp_path) as (cluster, leader):
+        client = cluster.client(leader)
+        term = client.status().raftTerm
+        end = time.monotonic() + STALL_S
+
+        while time.monotonic() < end:
+            with pytest.raises(grpc.RpcError):
+                client.put(b"key", b"never durable", timeout=1.0)
+            assert client.get(b"key").kvs[0].value == b"value"
+
+        assert (cluster.leader(), client.status().raftTerm) == (leader, term)
+
+
+def test_a_leader_whose_disk_alone_hangs_hands_over(tmp_path):
+    with hanging_disks(Scope.LEADER, tmp_path) as (cluster, leader):
+        fleet, follower = Fleet(cluster), cluster.ranked(leader)[1]
+
+        def writes_under_another_leader():
+            is_replaced = cluster.leader_now() not in (None, leader)
+            return fleet.put(follower, "during the hang") and is_replaced
+
+        wait_until(writes_under_another_leader, BOUND_S, "another member leads", POLL_S)
+
+        assert cluster.client(follower).get(b"key").kvs[0].value == b"value"
