@@ -108,12 +108,12 @@ def test_a_leader_whose_disk_hangs_makes_way_for_one_that_can_take_a_new_member(
         add(scenario, NEW)
     fail(scenario, hanging, "has a hanging disk")
     scenario.put(scenario.followers[0])
-    scenario.until(lambda: not hanging.member.is_leader, 5.0)
     if not is_needed:
         scenario.until(lambda: any(node.member.is_leader for node in scenario.followers), 5.0)
         scenario.leader = next(node for node in scenario.followers if node.member.is_leader)
         add(scenario, NEW)
     assert serves(scenario, start(scenario, NEW))
+    scenario.until(lambda: not hanging.member.is_leader, 5.0)
 
 
 @pytest.mark.parametrize("size", [1, 3])
@@ -136,10 +136,13 @@ def test_a_first_start_that_would_make_a_bare_majority_waits_and_all_say_why(kin
     new = start(scenario, NEW)
     scenario.run(20.0)
     advice = scenario.leader.parts.identities.waiting.advice
-    assert f"half a vote until the cluster has recorded its first start ({NEW:x})" in advice
-    # A member whose disk hangs still answers, and says so in its own log.
-    assert (f"does not reach {scenario.followers[0].name}." in advice) != ("hanging" in kind)
-    assert "--force-new-cluster" in new.parts.identities.waiting.advice
+    if "hanging" in kind:  # such a member keeps the leader in office, until it is stopped
+        assert scenario.followers[0].member.log_stall.is_stalled
+        assert "no disk hangs" in new.parts.identities.waiting.advice
+    else:
+        assert f"half a vote until the cluster has recorded its first start ({NEW:x})" in advice
+        assert f"does not reach {scenario.followers[0].name}." in advice
+        assert "--force-new-cluster" in new.parts.identities.waiting.advice
     scenario.simulation.operator.outages.end()
     assert serves(scenario, new)
 

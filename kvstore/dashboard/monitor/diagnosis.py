@@ -15,7 +15,7 @@ from kvstore.dashboard.monitor.histories import (
     incarnation_problems,
 )
 from kvstore.dashboard.monitor.quorum import quorum_problem
-from kvstore.dashboard.monitor.remedies import REPLACE, WAIT_LONGER, with_quorum
+from kvstore.dashboard.monitor.remedies import CHECK_AGAIN, REPLACE, WAIT_LONGER, with_quorum
 from kvstore.dashboard.monitor.silence import REFUSED, TIMED_OUT, is_about_tls
 from kvstore.dashboard.monitor.state import ClusterState, MemberState, Problem
 from kvstore.dashboard.monitor.waiting import (
@@ -189,6 +189,12 @@ def _doubt_about_data(state: ClusterState) -> str:
 
 
 def _cluster_problems(state: ClusterState, endpoints: Sequence[MemberState]) -> Iterator[Problem]:
+    if stalled := [member.name for member in state.members if member.log_stalled]:
+        text = (
+            f"A write of the log hangs on {listing(stalled)}. Nothing can be written unless a"
+            " majority has working disks. Check each disk, and stop a member whose disk has failed."
+        )
+        yield Problem("disk", text, CHECK_AGAIN)
     yield from waiting_problems(state)
     if problem := quorum_problem(state, comparable=not have_different_data(endpoints)):
         yield problem

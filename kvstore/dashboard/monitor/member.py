@@ -271,6 +271,7 @@ def take_metrics(state: MemberState, metrics: Metrics) -> None:
     state.last_log_term = integer("kvstore_server_last_log_term")
     state.last_log_index = integer("kvstore_server_last_log_index")
     state.others_serve = bool(integer("kvstore_server_others_serve"))
+    state.log_stalled = bool(integer("kvstore_server_log_stalled"))
     state.watchers = integer("etcd_debugging_mvcc_watcher_total")
     state.keys = integer("etcd_debugging_mvcc_keys_total")
     state.is_kvstore = integer("kvstore_reads_refused_total") is not None

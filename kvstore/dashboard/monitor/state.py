@@ -72,6 +72,8 @@ class MemberState:
     """Ids of all members that its metrics name. Empty on etcd 3.5."""
     alarms_known: bool = False
     """Whether the member has reported its alarms, even if there are none."""
+    log_stalled: bool = False
+    """Whether a write of its log hangs. It may serve reads all the same."""
 
 
 @dataclass(frozen=True, slots=True)

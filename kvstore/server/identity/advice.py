@@ -149,7 +149,7 @@ def _explain_other_data(own: Identity, theirs: Introduction, has_quorum: bool) -
         text = (
             f"its data is of {_describe_incarnation(other)}, and this member's of"
             f" {_describe_incarnation(own)}. One of the two was founded again on an empty disk,"
-            " restored or forced to be a new cluster."
+            " restored or forced to be a new cluster, or was cut off during the founding."
             " Stop the wrong one and check that its disk is mounted. If it serves, first export the"
             " keys that you need"
         )
@@ -274,15 +274,18 @@ def not_admitted(own: Identity, cluster_exists: bool, others_serve: bool) -> str
             " majority of the other voters, because they may have writes that it lacks"
         )
         if others_serve:
-            return f"{text}. If this lasts, check that their leader reaches this member's peer URL"
+            return (
+                f"{text}. If this lasts, check that their leader reaches this member's peer URL,"
+                " and that no disk hangs"
+            )
         return (
             f"{text}. Start the members that are down, and check the network. If they are lost for"
             f" good, {_force_steps()}"
         )
     if own.pledge is not None:
         return (
-            f"waiting for member {own.pledge[0]:x} to found the cluster. If it is gone for good,"
-            " move this data directory aside, restore it again if it was restored, and restart"
+            f"waiting for member {own.pledge[0]:x} to found the cluster. If it stays silent, a"
+            " majority of --initial-cluster goes on without it. Start the members that are down"
         )
     return (
         "waiting for a majority of --initial-cluster, to found the cluster. Start the others. If"

@@ -30,7 +30,7 @@ class HealthChecks:
         self._counts = ProbeCounts()
 
     async def health(self, excluded: frozenset[str], serializable: bool) -> tuple[bool, str]:
-        """Run the checks of /health: alarms, leader, a read, in this order (HTP-02).
+        """Run the checks of /health: alarms, leader, disk, a read, in this order (HTP-02).
 
         Args:
             excluded: names of alarms to ignore.
@@ -53,6 +53,9 @@ class HealthChecks:
                 return f"ALARM {name}"
         if not serializable and not self._core.member.raft.leader:
             return "RAFT NO LEADER"
+        # A read would succeed while the disks of a majority hang, because nothing new is committed.
+        if not serializable and self._core.member.log_stall.is_stalled:
+            return "LOG WRITE STALLED"
         failure = await self._local_read() if serializable else await self._quorum_read()
         return f"RANGE ERROR:{failure}" if failure else ""
 

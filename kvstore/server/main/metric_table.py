@@ -69,6 +69,9 @@ _SERVER: Final = {
     ),
     "kvstore_server_last_log_index": _gauge("Index of the last entry in the log."),
     "kvstore_server_last_log_term": _gauge("Term of the last entry in the log."),
+    "kvstore_server_log_stalled": _gauge(
+        "1 while a write of the log has lasted longer than the request timeout."
+    ),
     "kvstore_server_member_waiting": _gauge(
         "1 for each member that cannot take part fully; the reason label says why.",
         *("server_id", "reason"),

@@ -124,6 +124,7 @@ class ServerMetrics:
             "etcd_server_slow_read_indexes_total": member.reads.slow,
             "kvstore_server_last_log_index": raft.last_index,
             "kvstore_server_last_log_term": untagged(raft.log.last_term),
+            "kvstore_server_log_stalled": int(member.log_stall.is_stalled),
             "kvstore_loop_iteration_duration_seconds": core.scheduler.iterations,
             "kvstore_reads_refused_total": core.reader.refused,
             "etcd_server_slow_apply_total": member.apply_times.slow_count,
