@@ -16,13 +16,21 @@ from kvstore.tls.contexts import ClientTls
 from kvstore.tls.stream import TlsProtocol
 
 DIAL_TIMEOUT_S = 2.0
-"""Time allowed for a connection and its handshake."""
+"""Least time allowed for a connection, and then again for its handshake."""
 
 P = TypeVar("P", bound=asyncio.Protocol)
 
 
 class NobodyListens(ConnectionRefusedError):
     """Every address of a URL refused the connection: no process listens there."""
+
+
+def dial_timeout_s(election_s: float) -> float:
+    """Return the time for a connection with TLS, or for its handshake.
+
+    Each takes two round trips, and Raft works with round trips of up to one election timeout.
+    """
+    return max(DIAL_TIMEOUT_S, 2 * election_s)
 
 
 def address_of(url: str) -> tuple[str, int]:
@@ -34,7 +42,11 @@ def address_of(url: str) -> tuple[str, int]:
 
 
 async def connect(
-    url: str, protocol: Callable[[], P], resolver: Resolver, tls: ClientTls | None = None
+    url: str,
+    protocol: Callable[[], P],
+    resolver: Resolver,
+    tls: ClientTls | None = None,
+    timeout_s: float = DIAL_TIMEOUT_S,
 ) -> tuple[asyncio.Transport, P]:
     """Connect to the first address of a URL that answers.
 
@@ -65,7 +77,7 @@ async def connect(
     for address in addresses:
         try:
             # Give each address a share of the time: the first one may not answer.
-            async with asyncio.timeout(DIAL_TIMEOUT_S / len(addresses)):
+            async with asyncio.timeout(timeout_s / len(addresses)):
                 plain = await loop.create_connection(protocol, address, port)
                 return await _secure(*plain, context, host)
         except ConnectionRefusedError as refusal:

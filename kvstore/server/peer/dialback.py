@@ -16,7 +16,6 @@ import logging
 from typing import TYPE_CHECKING, Final
 
 from kvstore.server.peer import codec
-from kvstore.server.peer.dial import DIAL_TIMEOUT_S
 from kvstore.server.peer.handshake import Purpose
 from kvstore.server.peer.streams import Incoming, Outgoing
 from kvstore.tls.failures import describe
@@ -101,7 +100,7 @@ class DialBack:
     async def _dial(self, peer: int, url: str) -> None:
         owner, transport = self._owner, None
         try:
-            async with asyncio.timeout(DIAL_TIMEOUT_S):
+            async with asyncio.timeout(owner.dial_timeout_s):
                 transport, _ = await self._connect(peer, url, lambda: Outgoing(owner, peer))
             self._tls.check_dialed(transport)
         except (OSError, Refused) as error:

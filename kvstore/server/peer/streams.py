@@ -374,7 +374,8 @@ class Outgoing(Connection):
         assert self._transport is not None
         self._transport.write(handshake)
         try:
-            await self.accepted
+            async with asyncio.timeout(self._owner.dial_timeout_s):
+                await self.accepted
         except BaseException:
             self._transport.abort()
             raise
