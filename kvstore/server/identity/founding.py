@@ -2,18 +2,20 @@
 
 A *pledge* is a durable vote among the initial members, the founders. A founder that sees a majority
 pledges to the unpledged founder with the lowest id. The founder that collects a majority of pledges
-draws the random incarnation, and lists all founders that it sees. A pledge ends only when its
-receiver is seen to have given up or finished, so the founders never draw two incarnations.
+draws the random incarnation, and lists all founders that it sees. A pledge ends when its receiver
+is seen to have given up or finished, and lapses if the receiver stays silent.
 
-Safety does not depend on this agreement: a directory keeps its cluster incarnation, and members of
-different incarnations refuse each other. The trade-off: if the receiver of the pledges is lost in
-the milliseconds before it founds the cluster, the others wait for it.
+Safety does not depend on this agreement. A directory takes one cluster incarnation for good,
+members of different incarnations refuse each other, and only one incarnation can get a majority of
+the directories. The trade-off: a founder that falls silent just after it has drawn is refused when
+it returns, and must be replaced. It has acknowledged nothing.
 """
 
 from __future__ import annotations
 
 from collections.abc import Callable, Collection
 from dataclasses import replace
+from typing import Final
 
 from kvstore.server.formats import INCARNATIONS_LEVEL, TAGS_LEVEL
 from kvstore.server.identity.decisions import Action, Decision
@@ -27,17 +29,30 @@ from kvstore.server.identity.values import (
 )
 from kvstore.server.members.incarnation import DirectoryIncarnation
 
+PLEDGE_S: Final = 10.0
+"""Seconds of silence after which a pledge lapses. They outlast a restart of its receiver."""
+PLEDGE_ELECTIONS: Final = 10
+"""Lower bound on that time, in election timeouts: a founder is also silent while it syncs."""
+
 
 class Founding:
     """The state of a directory before admission. `founders`: the ids in its first member list."""
 
-    def __init__(self, own_id: int, founders: Collection[int], draw: Callable[[], int]) -> None:
+    def __init__(
+        self,
+        own_id: int,
+        founders: Collection[int],
+        draw: Callable[[], int],
+        election_s: float = 1.0,
+    ) -> None:
         self.drawn: ClusterIncarnation | None = None
         self._own_id = own_id
         self._founders = frozenset(founders)
         self._draw = draw
         self._seen: dict[int, tuple[Identity, float]] = {}
         self._postponed_until = 0.0
+        self._pledge_s = max(PLEDGE_S, PLEDGE_ELECTIONS * election_s)
+        self._pledge_lapses_at: float | None = None
         self._level = TAGS_LEVEL  # tag terms from the start, even if a founder connects late
         self._grants: dict[int, tuple[int, int]] = {}
         """Voter that has granted this member's id -> (its cluster incarnation, voter count)."""
@@ -95,9 +110,11 @@ class Founding:
         seed = own.seed
         seen = {i: each for i, (each, at) in self._seen.items() if now < at + INTRODUCTION_TTL_S}
         if own.pledge is not None:
-            if _is_binding(own.pledge, seen):
+            if self._pledge_lapses_at is None or own.pledge[0] in seen:
+                self._pledge_lapses_at = now + self._pledge_s
+            if _is_binding(own.pledge, seen) and now < self._pledge_lapses_at:
                 return own
-            own = replace(own, pledge=None)
+            own, self._pledge_lapses_at = replace(own, pledge=None), None
         peers = {i: p for i, p in seen.items() if p.cluster_incarnation is None and p.seed == seed}
         present, majority = {**peers, self._own_id: own}, len(self._founders) // 2 + 1
         if len(present) < majority or self.is_postponed(now):

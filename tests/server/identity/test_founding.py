@@ -8,7 +8,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from kvstore.server.formats import TAGS_LEVEL
-from kvstore.server.identity.founding import Founding
+from kvstore.server.identity.founding import PLEDGE_S, Founding
 from kvstore.server.identity.values import INTRODUCTION_TTL_S, NO_DATA, ClusterIncarnation, Identity
 from kvstore.server.members.incarnation import DirectoryIncarnation
 
@@ -120,7 +120,7 @@ def test_an_introduction_counts_and_a_founding_is_put_off_only_for_a_while():
         assert waiting.is_postponed(NOW + age_s) == recent
 
 
-def test_a_pledge_ends_only_when_its_receiver_is_seen_to_have_given_up_or_finished():
+def test_a_pledge_ends_early_only_when_its_receiver_is_seen_to_have_given_up_or_finished():
     own = founder(3, pledge=pledge_to(2))
     endings = (
         {"dir_incarnation": DirectoryIncarnation(1, 999)},
@@ -133,6 +133,18 @@ def test_a_pledge_ends_only_when_its_receiver_is_seen_to_have_given_up_or_finish
         view.note_introduction(2, founder(2, **state), NOW - age_s)
         released = founder(3, pledge=pledge_to(1) if size == 3 else None)
         assert view.step(own, NOW) == (released if state and not age_s else own)
+
+
+@pytest.mark.parametrize(("election_s", "lapse_s"), [(0.1, PLEDGE_S), (1, PLEDGE_S), (5, 50)])
+def test_a_pledge_lapses_once_its_receiver_has_been_silent_for_long(election_s, lapse_s):
+    own, view = founder(3, pledge=pledge_to(1)), Founding(3, (1, 2, 3), draw, election_s)
+    assert view.step(own, NOW) == own
+    last_seen = NOW + 10 * lapse_s
+    view.note_introduction(1, founder(1), last_seen)
+    assert view.step(own, last_seen) == view.step(own, last_seen + lapse_s - 0.25) == own
+    view.note_introduction(2, founder(2), last_seen + lapse_s)
+    renewed = view.step(own, last_seen + lapse_s)
+    assert renewed == view.step(renewed, last_seen + lapse_s + 1) == founder(3, pledge=pledge_to(2))
 
 
 def test_a_founder_that_has_pledged_no_longer_counts_on_the_pledges_that_it_had():
