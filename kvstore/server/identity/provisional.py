@@ -4,18 +4,42 @@ The others may need that vote to commit anything. Yet they cannot know that the 
 first: an earlier one may have worked with members that are now out of reach, and been wiped. So it
 is *provisional*, and counts half until the candidate or leader has applied its incarnation.
 
-No id then votes twice. Count in halves: a quorum of n voters has more than n, so two quorums have
-more than 2n together, and more than 2n + 2 if one of them has a further voter. Some id therefore
-gives them more than two halves, which means that it is in both and counts in full in one. So its
-incarnation was committed before. The other quorum's candidate or leader has that entry in its log
-too (Raft's Leader Completeness), and accepts no other directory
-(`admissions.effective_incarnation`). The two quorums thus share a directory, which is all that
-Raft's proof asks of them.
+Raft's proof needs quorums to share a directory, not just an id. Count in halves: a quorum of n
+voters has more than n, so two quorums have more than 2n together, and more than 2n + 2 if one of
+them has a further voter. Some id therefore gives them more than two halves: it is in both, and
+counts in full in one. A directory counts in full only if its incarnation is committed, or listed in
+the cluster incarnation. And a candidate or leader with an incarnation in its log accepts no other
+directory for that id (`admissions.effective_incarnation`).
+
+That settles it for two members that hold all committed entries. A candidate or a deposed leader L
+may lack some. Assume by induction that the commits so far form one log. Let e be the first entry of
+that log which L lacks, and P the quorum that first committed e. L has all entries before e, so its
+configuration is at most one change away from P's, and any quorum Q of L shares an id with P:
+
+- If the id counts in full in P, its incarnation was committed before e. So L has that entry, and
+  accepts only P's directory.
+- Otherwise it counts half in P, and in full in Q. P's leader has logged the incarnation of P's
+  directory, and committed it in one step with e (`pending_proposals`, `Raft.commit_together`). No
+  other first directory is ever committed for the id, so Q has that directory too.
+
+Q thus includes a directory that stores e in P's term, and Raft's argument applies. L wins no later
+term, because that directory refuses its vote. As leader of an earlier term, L gets no further
+acknowledgement from it, so L commits nothing in place of e, and confirms no read that begins after
+e's commit. Two candidates of one term both need all commits of earlier terms, so they share a
+directory, which votes once. (If a later term has committed already, it has deposed both.)
 
 A later directory is provisional too, but its predecessor may count in full, so this argument does
 not cover it. It needs the grants of `admissions`.
 
-The trade-off: a bare majority of an odd number of voters cannot include a provisional one.
+The trade-off: a bare majority of an odd number of voters cannot include a provisional one. No flag
+lets the operator declare a directory the first, because a false declaration can go unnoticed:
+
+1. While B is down, A commits a write with the first directory of C, and acknowledges it.
+2. A crashes before it has stored the new commit index, and C is wiped.
+3. B and the second directory of C, declared the first, commit other entries.
+4. A returns. It takes the write for uncommitted, so it sees no fork, and drops the last copy.
+
+A forced cluster has a new cluster incarnation, so there A is refused and keeps its data.
 """
 
 from __future__ import annotations
