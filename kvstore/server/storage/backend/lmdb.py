@@ -19,7 +19,7 @@ from __future__ import annotations
 import os
 import struct
 from collections.abc import Callable, Iterator, Sequence
-from contextlib import closing, contextmanager, suppress
+from contextlib import closing, contextmanager, nullcontext, suppress
 from itertools import islice, repeat
 from typing import Any
 from zlib import crc32
@@ -118,9 +118,12 @@ class LmdbBackend:
         self._packed = False
         try:
             self._env = _open(self._path, map_size, least, syncs=self._syncs)
-            self._tables: dict[str, Table] = {
-                table: (self._env.open_db(table.encode()), seed) for table, seed in SEEDS.items()
-            }
+            # Create the tables in one commit. Each would otherwise take two syncs of its own.
+            with self._env.begin(write=True) if created else nullcontext() as txn:
+                self._tables: dict[str, Table] = {
+                    table: (self._env.open_db(table.encode(), txn=txn), seed)
+                    for table, seed in SEEDS.items()
+                }
             if created:
                 sync_directory(os.path.dirname(self._path) or ".")
             if not self._syncs:
