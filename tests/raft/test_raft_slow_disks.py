@@ -56,6 +56,13 @@ def test_a_voter_supports_no_other_campaign_until_its_vote_is_durable():
     assert [m.reject for m in settle(raft)] == [False]
 
 
+def test_a_pre_candidate_that_grants_a_vote_gives_up_its_own_campaign():
+    raft = time_out(make(term=1, vote=2, **AS_SHIPPED))
+    raft.step(Message(K.VOTE, 1, 2, 1))
+    raft.step(Message(K.PRE_VOTE_RESPONSE, 1, 3, 2))
+    assert (raft.role, raft.term, raft.vote) == (Role.FOLLOWER, 1, 2)
+
+
 def test_a_member_whose_disk_hangs_still_forgets_a_silent_leader():
     raft = make(**AS_SHIPPED)
     raft.step(Message(K.HEARTBEAT, 1, 2, 1))
