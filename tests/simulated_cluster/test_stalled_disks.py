@@ -1,4 +1,4 @@
-"""A leader whose disk hangs hands over if the others can elect a successor, and only then."""
+"""A leader whose disk hangs hands over unless too many other disks hang as well."""
 
 from itertools import product
 
@@ -46,7 +46,7 @@ def test_a_leader_stays_if_its_disk_is_only_the_last_to_recover():
     leader, term = scenario.leader, scenario.leader.member.raft.term
     timeout_s = leader.limits.request_timeout_s
     for node in scenario.nodes:
-        stall(scenario, node, (2.5 if node is leader else 2) * timeout_s)
+        stall(scenario, node, (2.25 if node is leader else 2) * timeout_s)
 
     scenario.put(leader)
     scenario.run(4 * timeout_s)
@@ -54,6 +54,20 @@ def test_a_leader_stays_if_its_disk_is_only_the_last_to_recover():
     assert put(scenario, leader, b"after")
     assert leader.member.raft.term == term
     assert not leader.member.log_stall.is_stalled
+
+
+@pytest.mark.parametrize("is_needed", [False, True])
+def test_a_leader_whose_disk_alone_is_slow_stays_only_if_the_quorum_needs_it(is_needed):
+    scenario = Scenario(0)
+    leader, timeout_s = scenario.leader, scenario.leader.limits.request_timeout_s
+    if is_needed:
+        scenario.leave_behind(scenario.followers[0])
+    stall(scenario, leader, 0.8 * timeout_s)
+
+    scenario.put(leader)
+    scenario.run(timeout_s)
+
+    assert leader.member.is_leader == is_needed
 
 
 def test_a_voter_that_waits_for_a_snapshot_from_the_hanging_disk_helps_to_elect_a_successor():

@@ -34,6 +34,7 @@ def cluster(links=(), **last):
         ({}, []),
         ({"lag": MAX_LAG}, []),
         ({"lag": MAX_LAG + 1}, ["lag"]),
+        ({"log_stalled": True}, ["disk"]),
         ({"db_bytes": 79}, []),
         ({"db_bytes": 80}, ["quota"]),
         ({"db_bytes": 120, "alarms": [("NOSPACE", "c")]}, ["nospace"]),

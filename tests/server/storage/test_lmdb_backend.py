@@ -170,3 +170,10 @@ def test_no_commit_builds_on_an_old_copy_that_was_written_over_the_file(
     with pytest.raises(BackendFailed, match="overwritten while in use"):
         backend.commit()
     backend.close()
+
+
+def test_a_new_file_takes_one_commit_and_opening_it_again_takes_none(path):
+    for _ in range(2):
+        backend = LmdbBackend(path)
+        assert backend._stored_txn_id() == 1
+        backend.close()

@@ -45,13 +45,11 @@ def test_a_cluster_is_founded_on_slow_disks() -> None:
 
 
 @pytest.mark.medium
-@pytest.mark.xfail(raises=Violation, reason="the leader counts only the voters that it hears")
 def test_a_leader_whose_disk_hangs_hands_over_although_it_reaches_only_one_follower() -> None:
     run(Case(1, "none", sync_s={0: HANG_S}, cuts=((0, 2),)))
 
 
 @pytest.mark.medium
-@pytest.mark.xfail(raises=Violation, reason="the leader stays, and applies grants too late")
 def test_new_leases_are_renewed_while_the_leaders_syncs_take_almost_the_request_timeout() -> None:
     for seed in range(3):
         run(Case(seed, "none", sync_s={0: 6.8}))

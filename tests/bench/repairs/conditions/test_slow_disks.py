@@ -1,7 +1,11 @@
 """Real members of kvstore keep or elect a leader while their disks are slow or hang."""
 
 import contextlib
+import http.client
+import json
 import math
+import subprocess
+import sys
 import time
 
 import grpc
@@ -63,6 +67,13 @@ def test_the_leader_stays_and_linearizable_reads_go_on_while_all_disks_hang(tmp_
             assert client.get(b"key").kvs[0].value == b"value"
 
         assert (cluster.leader(), client.status().raftTerm) == (leader, term)
+        endpoint = cluster.members[leader].endpoint
+        with contextlib.closing(http.client.HTTPConnection(endpoint, timeout=BOUND_S)) as health:
+            health.request("GET", "/health")
+            assert json.load(health.getresponse())["reason"] == "LOG WRITE STALLED"
+        command = [sys.executable, "-m", "kvstore", "status", f"--endpoints={endpoint}"]
+        status = subprocess.run(command, capture_output=True, text=True, check=False)
+        assert status.returncode == 1 and "A write of the log hangs" in status.stdout
 
 
 def test_a_leader_whose_disk_alone_hangs_hands_over(tmp_path):
