@@ -3,12 +3,14 @@
 import pytest
 
 from jepsen.sim.outages import KINDS
+from kvstore.pb import rpc_pb2
 from kvstore.server.members import changes
 from kvstore.server.members.cluster import MemberInfo
+from kvstore.server.members.rules import HEALTH_INTERVAL_S
 from kvstore.server.node.request import Kind
 from kvstore.testing.world.random_config import RandomConfig
 from tests.harness.scenario import Scenario
-from tests.harness.scenario_requests import put
+from tests.harness.scenario_requests import call, put
 
 NEW, NEXT = 101, 102
 either_transport = pytest.mark.parametrize("streams", [False, True])
@@ -166,3 +168,19 @@ def test_a_removed_leader_that_restarts_votes_however_late_the_other_one_boots(l
     staying.start()
     assert serves(scenario, staying)
     scenario.until(lambda: leaving.gone, 5.0)
+
+
+def test_a_membership_change_catches_up_with_the_leader_once():
+    """Each further round would cost a follower two round trips of the caller's timeout."""
+    scenario = cluster()
+    asked, other = scenario.followers
+    scenario.run(2 * HEALTH_INTERVAL_S)
+    for method, request in (
+        ("MemberAdd", rpc_pb2.MemberAddRequest(peerURLs=["http://x:1"], isLearner=True)),
+        ("MemberRemove", rpc_pb2.MemberRemoveRequest(ID=other.id)),
+    ):
+        rounds = asked.member.reads._context
+        responses = call(scenario, asked, f"/etcdserverpb.Cluster/{method}", request)
+        scenario.until(responses.__len__)
+        assert not responses[0][0].code
+        assert asked.member.reads._context == rounds + 1

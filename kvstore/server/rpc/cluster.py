@@ -74,7 +74,7 @@ class ClusterService:
     async def member_add(self, call: Call, request: rpc_pb2.MemberAddRequest) -> bytes:
         """Add a voter or a learner (CLU-03..08)."""
         core, learner = self._core, request.isLearner
-        await core.admit(call, request)
+        has_caught_up = await core.admit(call, request)
         urls = rules.check_peer_urls(request.peerURLs)
         self._strict(
             "add",
@@ -88,15 +88,16 @@ class ClusterService:
         )
         info = MemberInfo(fresh_member_id(urls, core.random.getrandbits(64)), "", urls, (), learner)
         # An id whose addition fails when applied can never be used, so check before proposing.
-        await core.confirm(call, request)
+        if not has_caught_up:
+            await core.confirm(call, request)
         core.cluster.check_add(info, self._checks.max_learners)
         body = changes.encode_add(info, self._checks.max_learners)
-        return await core.change(Kind.MEMBER_ADD, body, call, request)
+        return await core.change(Kind.MEMBER_ADD, body, call, request, has_caught_up=True)
 
     async def member_remove(self, call: Call, request: rpc_pb2.MemberRemoveRequest) -> bytes:
         """Remove a member (CLU-09..11)."""
         core = self._core
-        await core.admit(call, request)
+        has_caught_up = await core.admit(call, request)
         _check_id(request.ID)
         self._strict(
             "remove",
@@ -108,7 +109,10 @@ class ClusterService:
                 now=core.loop.time(),
             ),
         )
-        return await core.change(Kind.MEMBER_REMOVE, changes.encode_id(request.ID), call, request)
+        body = changes.encode_id(request.ID)
+        return await core.change(
+            Kind.MEMBER_REMOVE, body, call, request, has_caught_up=has_caught_up
+        )
 
     async def member_update(self, call: Call, request: rpc_pb2.MemberUpdateRequest) -> bytes:
         """Replace a member's peer URLs (CLU-12). Unlike etcd, refuse anything that is not a URL."""

@@ -97,23 +97,29 @@ class Core:
         await self.read_index()
         self.callers.check(call, request)
 
-    async def admit(self, call: Call, request: Any) -> None:
+    async def admit(self, call: Call, request: Any) -> bool:
         """Like `confirm`, but without a leader use the local permissions, which may be stale.
 
         This lets the only surviving member serve a backup. This check is too weak for anything that
         takes effect once a leader is back.
 
+        Returns:
+            Whether this member has caught up, so that the check was as good as `confirm`.
+
         Raises:
             EtcdError: see `Callers.check`.
         """
-        await self.try_to_catch_up()
+        has_caught_up = await self.try_to_catch_up()
         self.callers.check(call, request)
+        return has_caught_up
 
-    async def try_to_catch_up(self) -> None:
-        """Catch up with the leader, if there is one that answers."""
+    async def try_to_catch_up(self) -> bool:
+        """Catch up with the leader, if there is one that answers. Return whether there was."""
         if self.member.raft.leader:
             with contextlib.suppress(EtcdError):
                 await self.read_index()
+                return True
+        return False
 
     async def wait_for_level(self, level: int) -> None:
         """Wait for the cluster's feature level. A new cluster raises it once its members connect.
@@ -217,12 +223,22 @@ class Core:
         self.leases.renew(lease_ids, partial(_resolve_renewals, future))
         return future
 
-    async def change(self, kind: Kind, body: bytes, call: Call | None, request: Any) -> bytes:
+    async def change(
+        self,
+        kind: Kind,
+        body: bytes,
+        call: Call | None,
+        request: Any,
+        *,
+        has_caught_up: bool = False,
+    ) -> bytes:
         """Replicate a membership change. Only the caller's own timeout applies (CLU-15).
 
-        Its entry names no user, so this is the last check of the caller.
+        Its entry names no user, so this is the last check of the caller. Pass `has_caught_up` only
+        if nothing was awaited since: it saves two round trips, which matter on slow links.
         """
-        await self.read_index_with_retry()
+        if not has_caught_up:
+            await self.read_index_with_retry()
         if call is not None:
             self.callers.check(call, request)
         future: asyncio.Future[bytes] = self.loop.create_future()

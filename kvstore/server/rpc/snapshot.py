@@ -53,7 +53,7 @@ class Backup(Protocol):
 OpenBackup = Callable[[], AbstractAsyncContextManager[Backup]]
 """Takes a backup of the current state. Raises EtcdError."""
 
-Admit = Callable[[Call, rpc_pb2.SnapshotRequest], Awaitable[None]]
+Admit = Callable[[Call, rpc_pb2.SnapshotRequest], Awaitable[object]]
 """Raises EtcdError if the caller may not have the data."""
 
 
