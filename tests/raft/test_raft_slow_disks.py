@@ -5,7 +5,16 @@ from itertools import count
 from random import Random
 
 import pytest
-from raft_builder import ELECTION_TICK, answer, elected, make, of_kind, settle
+from raft_builder import (
+    ELECTION_TICK,
+    ack,
+    answer,
+    elected,
+    make,
+    of_kind,
+    settle,
+    streaming_leader,
+)
 
 from raft import Message, MessageKind, Role
 
@@ -94,6 +103,19 @@ def test_late_votes_do_not_reopen_a_term_that_may_have_had_a_leader(past):
     time_out(raft)
     raft.step(vote_of(2))
     assert raft.role is Role.PRE_CANDIDATE
+
+
+@pytest.mark.parametrize("is_committed", [False, True])
+def test_a_transfer_waits_for_its_target_while_no_other_disk_is_faster(is_committed):
+    leader = streaming_leader(voters=(1, 2, 3, 4, 5))
+    leader.propose([b"a"])
+    assert leader.ready().token
+    leader.transfer_leadership(2)
+    for follower in (3, 4, 5) if is_committed else ():
+        ack(leader, follower)
+    for _ in range(3 * ELECTION_TICK):
+        leader.tick()
+    assert bool(of_kind(ack(leader, 2), K.TIMEOUT_NOW)) != is_committed
 
 
 def ticks_until_a_commit(size, sync_ticks, random, limit):
