@@ -7,9 +7,10 @@ is *provisional*, and counts half until the candidate or leader has applied its 
 Raft's proof needs quorums to share a directory, not just an id. Count in halves: a quorum of n
 voters has more than n, so two quorums have more than 2n together, and more than 2n + 2 if one of
 them has a further voter. Some id therefore gives them more than two halves: it is in both, and
-counts in full in one. A directory counts in full only if its incarnation is committed, or listed in
-the cluster incarnation. And a candidate or leader with an incarnation in its log accepts no other
-directory for that id (`admissions.effective_incarnation`).
+counts in full in one. A founder that the cluster incarnation lists has only one first directory,
+as no other gets an `offer`. Any other directory counts in full only once its incarnation is
+committed. And a candidate or leader with an incarnation in its log accepts no other directory for
+that id (`admissions.effective_incarnation`).
 
 That settles it for two members that hold all committed entries. A candidate or a deposed leader L
 may lack some. Assume by induction that the commits so far form one log. Let e be the first entry of
@@ -19,14 +20,20 @@ configuration is at most one change away from P's, and any quorum Q of L shares 
 - If the id counts in full in P, its incarnation was committed before e. So L has that entry, and
   accepts only P's directory.
 - Otherwise it counts half in P, and in full in Q. P's leader has logged the incarnation of P's
-  directory, and committed it in one step with e (`pending_proposals`, `Raft.commit_together`). No
+  directory, and committed it no later than e (`pending_proposals`, `Raft.commit_together`). No
   other first directory is ever committed for the id, so Q has that directory too.
 
-Q thus includes a directory that stores e in P's term, and Raft's argument applies. L wins no later
-term, because that directory refuses its vote. As leader of an earlier term, L gets no further
-acknowledgement from it, so L commits nothing in place of e, and confirms no read that begins after
-e's commit. Two candidates of one term both need all commits of earlier terms, so they share a
-directory, which votes once. (If a later term has committed already, it has deposed both.)
+Q thus includes a directory that stores e in P's term, and Raft's argument applies:
+
+- L wins no later term, because that directory refuses its vote.
+- As leader of an earlier term, L gets no further acknowledgement from it. So L commits nothing in
+  place of e, and confirms no read that begins after e's commit.
+- L does not win P's term as well. Both winners hold all commits of earlier terms, so they share a
+  directory, which votes once. An incarnation that is committed meanwhile adds no weight to a vote
+  that was cast before (`Provisional.accept`).
+
+The argument begins at the cluster level that records incarnations. A new cluster serves no client
+before that.
 
 A later directory is provisional too, but its predecessor may count in full, so this argument does
 not cover it. It needs the grants of `admissions`.
