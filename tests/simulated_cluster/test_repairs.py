@@ -4,6 +4,7 @@ import pytest
 
 from jepsen.sim.outages import KINDS
 from kvstore.pb import rpc_pb2
+from kvstore.server.identity.admissions import last_logged
 from kvstore.server.members import changes
 from kvstore.server.members.cluster import MemberInfo
 from kvstore.server.members.rules import HEALTH_INTERVAL_S
@@ -94,6 +95,17 @@ def test_a_new_voter_is_admitted_although_only_one_member_knows_of_it():
     assert serves(scenario, start(scenario, NEW))
 
 
+def test_a_leader_logs_a_new_voters_incarnation_at_once_even_during_a_transfer():
+    scenario = cluster()
+    leader, failed = scenario.leader, scenario.followers[0]
+    add(scenario, NEW)
+    fail(scenario, failed)
+    leader.member.transfer_leadership(failed.id)
+    start(scenario, NEW)
+    scenario.until(lambda: NEW in leader.member.raft.tracker.provisional, 0.8)
+    assert last_logged(leader.parts.identities._view(), NEW)
+
+
 def test_two_new_voters_make_up_for_one_that_has_failed():
     scenario = cluster()
     add(scenario, NEW), add(scenario, NEXT)
@@ -124,7 +136,7 @@ def test_disks_that_are_slow_but_end_their_writes_cause_no_election(size):
     term, timeout_s = scenario.leader.member.raft.term, scenario.leader.limits.request_timeout_s
     for round_ in range(6):
         slow = scenario.nodes[: 1 + round_ % size]
-        share = 0.25 if size > 1 and slow == [scenario.leader] else 0.8
+        share = 0.4 if size > 1 and slow == [scenario.leader] else 0.8
         for node in slow:
             node.disk.stuck_until = scenario.simulation.loop.now + share * timeout_s
         scenario.put(scenario.leader, b"%d" % round_)
@@ -140,13 +152,10 @@ def test_a_first_start_that_would_make_a_bare_majority_waits_and_all_say_why(kin
     new = start(scenario, NEW)
     scenario.run(20.0)
     advice = scenario.leader.parts.identities.waiting.advice
-    if "hanging" in kind:  # such a member keeps the leader in office, until it is stopped
-        assert scenario.followers[0].member.log_stall.is_stalled
-        assert "no disk hangs" in new.parts.identities.waiting.advice
-    else:
-        assert f"half a vote until the cluster has recorded its first start ({NEW:x})" in advice
-        assert f"does not reach {scenario.followers[0].name}." in advice
-        assert "--force-new-cluster" in new.parts.identities.waiting.advice
+    assert f"half a vote until the cluster has recorded its first start ({NEW:x})" in advice
+    # A member whose disk hangs still answers, and says so in its own log.
+    assert (f"does not reach {scenario.followers[0].name}." in advice) != ("hanging" in kind)
+    assert "--force-new-cluster" in new.parts.identities.waiting.advice
     scenario.simulation.operator.outages.end()
     assert serves(scenario, new)
 

@@ -40,6 +40,11 @@ def test_restarted_members_connect_over_slow_links() -> None:
 
 
 @pytest.mark.medium
+def test_a_hanging_follower_does_not_keep_a_leader_that_is_cut_off_from_the_working_disks() -> None:
+    run(Case(1, "none", size=5, sync_s={1: HANG_S}, cuts=((0, 3), (0, 4))))
+
+
+@pytest.mark.medium
 def test_a_cluster_is_founded_on_slow_disks() -> None:
     run(Case(1, "found", sync_s=on_all(2.0)))
 
