@@ -188,7 +188,6 @@ def test_a_member_campaigns_one_time_out_after_its_timer_last_started():
 def test_heartbeats_are_evenly_spaced_until_a_whole_interval_passes_without_a_quorum():
     for every, intervals in product((1, 2, 3), (0, 1, 2)):
         leader = in_role(Role.CANDIDATE, heartbeat_tick=every, check_quorum=True)
-        leader.tick()  # the time of the campaign does not count
         leader.step(Message(K.VOTE_RESPONSE, 1, 2, leader.term))
         settle(leader)
         end = (intervals + 1) * ELECTION_TICK

@@ -91,6 +91,18 @@ def test_a_late_vote_resumes_the_campaign_with_a_fresh_count():
     assert (raft.role, raft.term) == (Role.LEADER, 1)
 
 
+def test_a_new_leader_allows_its_first_responses_the_time_that_the_votes_took():
+    raft, round_trip = time_out(candidate()), 2 * ELECTION_TICK - 1
+    raft.step(vote_of(2))
+    for _ in range(round_trip):
+        raft.tick()
+    raft.step(vote_of(2))
+    for _ in range(round_trip + ELECTION_TICK):
+        assert raft.role is Role.LEADER
+        raft.tick()
+    assert raft.role is Role.FOLLOWER
+
+
 @pytest.mark.parametrize("past", ["has led", "has restarted", "has followed"])
 def test_late_votes_do_not_reopen_a_term_that_may_have_had_a_leader(past):
     if past == "has led":

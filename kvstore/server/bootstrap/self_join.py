@@ -49,6 +49,8 @@ CONTACT_S: Final = 20.0
 """How long to wait for peers to notice that a member died without closing its connections."""
 PEER_TIMEOUT_S: Final = 3.0
 """Longest wait for a member's response at its peer URL."""
+PEER_ELECTIONS: Final = 3
+"""Lower bound on that wait, in election timeouts: TCP, TLS and the request take one each."""
 RESPONSE_TIMEOUT_S: Final = 2.0
 """Timeout for each ``--join`` endpoint when a member that already has data checks its cluster."""
 _REFUSED: Final = "--join: the cluster refuses: "
@@ -184,8 +186,9 @@ def _members(listed: rpc_pb2.MemberListResponse) -> list[MemberInfo]:
 
 def _views(config: Config, members: Iterable[MemberInfo], cluster_id: int) -> Iterator[Remote]:
     """Fetch the member list from each member's peer URLs, skipping members of other clusters."""
+    timeout_s = max(PEER_TIMEOUT_S, PEER_ELECTIONS * config.election_ticks * config.heartbeat_s)
     for member in members:
-        remote = fetch(member.peer_urls, PEER_TIMEOUT_S, config.peer_tls)
+        remote = fetch(member.peer_urls, timeout_s, config.peer_tls)
         if remote is not None and remote.cluster_id == cluster_id:
             yield remote
 

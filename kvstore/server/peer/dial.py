@@ -16,7 +16,7 @@ from kvstore.tls.contexts import ClientTls
 from kvstore.tls.stream import TlsProtocol
 
 DIAL_TIMEOUT_S = 2.0
-"""Least time allowed for a connection, and then again for its handshake."""
+"""Least time allowed per round trip: one for TCP, one for TLS, two for the handshake."""
 
 P = TypeVar("P", bound=asyncio.Protocol)
 
@@ -26,10 +26,7 @@ class NobodyListens(ConnectionRefusedError):
 
 
 def dial_timeout_s(election_s: float) -> float:
-    """Return the time for a connection with TLS, or for its handshake.
-
-    Each takes two round trips, and Raft works with round trips of up to one election timeout.
-    """
+    """Return the time per round trip of a dial: the longest with which Raft still works."""
     return max(DIAL_TIMEOUT_S, 2 * election_s)
 
 

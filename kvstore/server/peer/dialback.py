@@ -100,7 +100,7 @@ class DialBack:
     async def _dial(self, peer: int, url: str) -> None:
         owner, transport = self._owner, None
         try:
-            async with asyncio.timeout(owner.dial_timeout_s):
+            async with asyncio.timeout(owner.connect_timeout_s(url)):
                 transport, _ = await self._connect(peer, url, lambda: Outgoing(owner, peer))
             self._tls.check_dialed(transport)
         except (OSError, Refused) as error:

@@ -374,7 +374,7 @@ class Outgoing(Connection):
         assert self._transport is not None
         self._transport.write(handshake)
         try:
-            async with asyncio.timeout(self._owner.dial_timeout_s):
+            async with asyncio.timeout(2 * self._owner.dial_timeout_s):  # two round trips
                 await self.accepted
         except BaseException:
             self._transport.abort()

@@ -54,7 +54,7 @@ class Case:
         return {
             # A write through a follower can wait for three syncs.
             "sync_s": min(2 * self.election_s, self.request_timeout_s / 3.5),
-            # A new leader checks its quorum nine ticks after its first heartbeat.
+            # A new leader of etcd checks its quorum nine ticks after its first heartbeat.
             "round_trip_s": 0.88 * self.election_s,
             "loss": MAX_LOSS,
             "pause_s": self.election_s / 2,

@@ -35,8 +35,9 @@ def test_a_leader_whose_disk_hangs_hands_over_to_followers_with_slow_disks() -> 
 
 
 @pytest.mark.medium
-def test_restarted_members_connect_over_slow_links() -> None:
-    run(Case(1, "restart", round_trip_s=on_all(0.7)))
+@pytest.mark.parametrize(("election_s", "round_trip_s"), [(1.0, 0.7), (1.0, 1.3), (5.0, 3.0)])
+def test_restarted_members_connect_over_slow_links(election_s: float, round_trip_s: float) -> None:
+    run(Case(1, "restart", election_s=election_s, round_trip_s=on_all(round_trip_s)))
 
 
 @pytest.mark.medium
