@@ -24,7 +24,7 @@ _SAMPLE: Final = re.compile(
     r"|debugging_mvcc_(?:watcher|keys)_total|debugging_server_alarms"
     r"|network_(?:active|known)_peers|disk_wal_fsync_duration_seconds_(?:sum|count))"
     r"|process_start_time_seconds|kvstore_(?:reads_refused_total|network_peer_(?:unreachable|refused)"
-    r"|server_(?:history|last_log_(?:term|index)|member_waiting|others_serve)))"
+    r"|server_(?:history|last_log_(?:term|index)|log_stalled|member_waiting|others_serve)))"
     r"(?:\{(.*)\})? (\d[\d.e+-]*)$",
     re.MULTILINE,
 )

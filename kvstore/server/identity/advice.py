@@ -252,7 +252,8 @@ def no_quorum(
         text += f" It does not reach {', '.join(names)}."
     text += (
         " Start the members that are down, even one that was just removed, and check the network."
-        " If they are lost for good or refuse to start,"
+        " If all run on slow disks or links, wait, or raise --election-timeout."
+        " If members are lost for good or refuse to start,"
     )
     if diverged:
         return (
