@@ -1,5 +1,6 @@
 """A leader whose disk hangs hands over unless too many other disks hang as well."""
 
+from dataclasses import replace
 from itertools import product
 
 import pytest
@@ -56,18 +57,19 @@ def test_a_leader_stays_if_its_disk_is_only_the_last_to_recover():
     assert not leader.member.log_stall.is_stalled
 
 
-@pytest.mark.parametrize("is_needed", [False, True])
-def test_a_leader_whose_disk_alone_is_slow_stays_only_if_the_quorum_needs_it(is_needed):
+@pytest.mark.parametrize("risk", [None, "its vote is needed", "no PreVote"])
+def test_a_leader_whose_disk_alone_is_slow_stays_only_if_an_election_is_a_risk(risk):
     scenario = Scenario(0)
     leader, timeout_s = scenario.leader, scenario.leader.limits.request_timeout_s
-    if is_needed:
+    leader.member.raft.config = replace(leader.member.raft.config, pre_vote=risk != "no PreVote")
+    if risk == "its vote is needed":
         scenario.leave_behind(scenario.followers[0])
     stall(scenario, leader, 0.8 * timeout_s)
 
     scenario.put(leader)
     scenario.run(timeout_s)
 
-    assert leader.member.is_leader == is_needed
+    assert leader.member.is_leader == bool(risk)
 
 
 def test_a_voter_that_waits_for_a_snapshot_from_the_hanging_disk_helps_to_elect_a_successor():
