@@ -50,7 +50,7 @@ CONTACT_S: Final = 20.0
 PEER_TIMEOUT_S: Final = 3.0
 """Longest wait for a member's response at its peer URL."""
 PEER_ELECTIONS: Final = 3
-"""Lower bound on that wait, in election timeouts: TCP, TLS and the request take one each."""
+"""Lower bound on that wait, in election timeouts: one each for TCP, TLS and the request."""
 RESPONSE_TIMEOUT_S: Final = 2.0
 """Timeout for each ``--join`` endpoint when a member that already has data checks its cluster."""
 _REFUSED: Final = "--join: the cluster refuses: "
