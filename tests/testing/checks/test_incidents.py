@@ -159,13 +159,14 @@ def test_a_fresh_start_after_a_lost_watch_gets_not_even_a_warning(service):
     async def scenario(sim):
         sim.spawn("producer", misuse.producer)
         sim.spawn("web", serve, service, 1)
-        await asyncio.sleep(5.5)
+        # Let the look-up at 6 s hit the cache. Reads at 0, 3 and 6 s would look like polling.
+        await asyncio.sleep(6.5)
         with sim.silence_watch():
             await asyncio.sleep(0.5)
             sim.compact_watch()
         await asyncio.sleep(12)
 
-    assert findings(scenario) == set()
+    assert findings(scenario, seeds=range(1, 6)) == set()
 
 
 def test_a_later_fault_that_restarts_the_process_is_no_excuse():
