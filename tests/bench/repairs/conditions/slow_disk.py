@@ -22,6 +22,7 @@ from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
+from kvstore.system import needs_linux
 from kvstore.system.libc import LIBC
 from kvstore.system.posix import fcntl
 
@@ -42,8 +43,10 @@ _POLL_S = 0.1
 
 def why_unavailable() -> str:
     """Return why this machine cannot delay syncs, or "" if it can."""
+    if why := needs_linux("a slow disk"):
+        return why
     version = tuple(map(int, re.findall(r"\d+", platform.release())[:2]))
-    if (platform.system(), platform.machine()) == ("Linux", "x86_64") and version >= (5, 19):
+    if platform.machine() == "x86_64" and version >= (5, 19):
         return ""
     return "a slow disk needs Linux 5.19 or later on x86-64"
 
