@@ -1,7 +1,7 @@
 """Draws a scenario from a seed: conditions that last, and one event that happens under them.
 
 A condition names its members by the roles that they have when it begins. It then stays with those
-members, whoever leads later.
+members, even if the leader changes.
 """
 
 from __future__ import annotations
