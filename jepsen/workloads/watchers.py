@@ -79,8 +79,8 @@ class Watchers(Writers):
     async def end(self, connections: Sequence[Connection]) -> None:
         """Put all keys once more, and wait until the open watches have seen that."""
         self._ending.set()
-        for connection in list(connections):
-            last = await self._put_keys(-1, connection, range(KEYS), "last")
+        for attempt, connection in enumerate(list(connections)):
+            last = await self._put_keys(-1, connection, range(KEYS), f"last-{attempt}")
             if last.outcome is Outcome.OK:
                 await asyncio.gather(*(self._await_last(c, last.revision) for c in connections))
                 break

@@ -5,14 +5,14 @@ from __future__ import annotations
 import pytest
 
 from jepsen.sim.checks import Checks
-from jepsen.sim.clients import CONTENDED, SHARED
+from jepsen.sim.clients import CONTENDED
 from jepsen.sim.plan import Plan
 from jepsen.sim.simulator import Outcome, run
+from jepsen.workloads import WORKLOADS
 from kvstore.server.main.corruption import CorruptionChecker
 from kvstore.server.node.member import Member
 from kvstore.server.node.reads import ReadDone
 from kvstore.testing.world.loop import Violation
-from tests.harness.sampling import rest_long
 
 pytestmark = pytest.mark.medium
 
@@ -32,10 +32,14 @@ def simulate(seed: int, workload: str, clients: int) -> Outcome:
     )
 
 
-@pytest.mark.parametrize("workload", rest_long(sorted({*SHARED})))
+@pytest.mark.parametrize("workload", WORKLOADS)
 def test_every_workload_gets_through_a_simulated_run(workload: str) -> None:
     """JEP-11: under faults, and up to its final reads."""
     assert simulate(3, workload, clients=2).counts[f"{workload} succeeded"] > 5
+
+
+def test_a_repeated_last_write_is_not_taken_for_the_one_that_a_member_refused() -> None:
+    assert run(Plan(100, workload="watchers")).counts["watchers succeeded"]
 
 
 def test_the_lock_and_election_services_are_judged_in_a_simulated_run():
