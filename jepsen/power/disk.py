@@ -22,6 +22,7 @@ from typing import Final
 
 from kvstore.system import needs_linux
 from kvstore.system.posix import fcntl
+from kvstore.testing.launch.watchdog import WATCHDOG
 
 SIZE_BYTES: Final = 256 * 1024 * 1024
 """Size of the sparse image file."""
@@ -58,6 +59,17 @@ def _run(*command: str) -> str:
     return process.stdout.strip()
 
 
+def _unmounting(folder: Path) -> tuple[str, ...]:
+    """Return the command that unmounts a folder as soon as its last file is closed."""
+    return "umount", "--lazy", str(folder.absolute())
+
+
+def _detaching(image: Path) -> tuple[str, ...]:
+    """Return the command that frees the loop devices of an image."""
+    script = 'losetup --associated "$0" --noheadings --output NAME | xargs -r losetup --detach'
+    return "sh", "-c", script, str(image.absolute())
+
+
 class Disk:
     """ext4 in an image file, mounted on a folder."""
 
@@ -82,6 +94,8 @@ class Disk:
         Each time on a loop device of its own: a run in another mount namespace may have copied the
         last mount, and `mount -o loop` would find that file system again, still shut down.
         """
+        WATCHDOG.add(_detaching(self._image))
+        WATCHDOG.add(_unmounting(self.folder))
         device = _run("losetup", "--find", "--show", str(self._image))
         try:
             _run("mount", device, str(self.folder))
@@ -92,14 +106,19 @@ class Disk:
     def unmount(self) -> None:
         if self.mounted:
             _run("umount", str(self.folder))
-            self.mounted = False
+            self._note_unmounted()
+
+    def _note_unmounted(self) -> None:
+        self.mounted = False
+        WATCHDOG.discard(_unmounting(self.folder))
+        WATCHDOG.discard(_detaching(self._image))
 
     def remove(self) -> None:
         try:
             self.unmount()
-        except DiskError:  # still in use, so unmount when the last file is closed
-            _run("umount", "--lazy", str(self.folder))
-            self.mounted = False
+        except DiskError:  # it is still in use
+            _run(*_unmounting(self.folder))
+            self._note_unmounted()
         finally:
             self._image.unlink(missing_ok=True)
 
@@ -123,11 +142,12 @@ class PowerDisk(Disk):
         self._tmpfs = directory / f"{name}.room"
         self._filler = self._tmpfs / "filler"
         self._tmpfs.mkdir(parents=True)
+        WATCHDOG.add(_unmounting(self._tmpfs))
         _run("mount", "-t", "tmpfs", "-o", f"size={capacity_bytes}", "none", str(self._tmpfs))
         try:
             super().__init__(directory / name, self._tmpfs / "image", size_bytes)
         except BaseException:
-            _run("umount", "--lazy", str(self._tmpfs))
+            self._unmount_tmpfs()
             raise
 
     def starve(self) -> None:
@@ -155,4 +175,8 @@ class PowerDisk(Disk):
         try:
             super().remove()
         finally:
-            _run("umount", "--lazy", str(self._tmpfs))
+            self._unmount_tmpfs()
+
+    def _unmount_tmpfs(self) -> None:
+        _run(*_unmounting(self._tmpfs))
+        WATCHDOG.discard(_unmounting(self._tmpfs))

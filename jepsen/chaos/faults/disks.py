@@ -11,6 +11,7 @@ import contextlib
 import errno
 import os
 import re
+import shutil
 import threading
 from collections.abc import Sequence
 from contextlib import ExitStack
@@ -222,6 +223,7 @@ class FullDisk(Call):
             cls._failed = str(error)
             return
         stack.callback(own_disk.remove)
+        stack.callback(_keep_data, own_disk.folder / "data", member.data_dir)
         member.data_dir = own_disk.folder / "data"
 
     @classmethod
@@ -269,6 +271,12 @@ class FullDisk(Call):
         if done.effect:
             self._excuse.ends(done)
         self.start_ended(self._victim)
+
+
+def _keep_data(on_own_disk: Path, usual_place: Path) -> None:
+    """Copy a member's data off its disk, since it may explain a finding."""
+    with contextlib.suppress(OSError):
+        shutil.copytree(on_own_disk, usual_place)
 
 
 def _fill(path: Path) -> int:

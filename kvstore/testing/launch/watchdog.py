@@ -1,4 +1,4 @@
-"""Kills process groups and deletes directories when this process ends, even by SIGKILL.
+"""Kills process groups, unmounts and deletes when this process ends, even by SIGKILL.
 
 The work is done by a child process, which runs this file as a script and so may import only the
 standard library. After each change it gets the whole list through a pipe, as one line of JSON.
@@ -15,10 +15,15 @@ import signal
 import sys
 import threading
 import time
-from typing import Final
+from typing import Any, Final
 
 _POLL_S: Final = 0.2
 _DELETE_ATTEMPTS: Final = 25
+_SETTLE_S: Final = 1.0
+"""Time for a command that the parent had started, such as mount, to finish."""
+
+Target = int | str | tuple[str, ...]
+"""A process group to kill, the absolute path of a directory to delete, or a command to run."""
 
 
 class _Watchdog:
@@ -31,19 +36,19 @@ class _Watchdog:
 
     def _reset(self) -> None:
         self._lock = threading.RLock()
-        self._targets: set[int | str] = set()
+        self._targets: dict[Target, None] = {}
         self._pipe: int | None = None
 
-    def add(self, target: int | str) -> None:
-        """Register the id of a process group, or the absolute path of a directory."""
+    def add(self, target: Target) -> None:
+        """Register a target. Commands run after the kills, the newest first."""
         with self._lock:
-            self._targets.add(target)
+            self._targets[target] = None
             self._send()
 
-    def discard(self, target: int | str) -> None:
+    def discard(self, target: Target) -> None:
         with self._lock:
             if target in self._targets:
-                self._targets.remove(target)
+                del self._targets[target]
                 self._send()
 
     def _send(self) -> None:
@@ -87,7 +92,7 @@ def _spawn() -> int:
     return writer
 
 
-def _wait_for_exit(parent: int) -> list[int | str]:
+def _wait_for_exit(parent: int) -> list[Any]:
     """Return the last complete list that the parent sent before it ended."""
     last, partial = b"[]", b""
     while True:
@@ -101,11 +106,16 @@ def _wait_for_exit(parent: int) -> list[int | str]:
     return list(json.loads(last))
 
 
-def _clean_up(targets: list[int | str]) -> None:
+def _clean_up(targets: list[Any]) -> None:
     for target in targets:
         if isinstance(target, int):
             with contextlib.suppress(OSError):
                 os.killpg(target, signal.SIGKILL)
+    if commands := [target for target in targets if isinstance(target, list)]:
+        time.sleep(_SETTLE_S)
+    for command in reversed(commands):
+        with contextlib.suppress(OSError):
+            os.waitpid(os.posix_spawnp(command[0], command, os.environ), 0)
     directories = [target for target in targets if isinstance(target, str)]
     for _ in range(_DELETE_ATTEMPTS):  # a killed process may still finish creating a file
         if not any(map(os.path.exists, directories)):
