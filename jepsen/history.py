@@ -6,6 +6,9 @@ record with a start and an end, not two events, because checkers work on interva
 the file. Times are integer nanoseconds since the start of the run: on one monotonic clock for real
 processes, in virtual time for the simulation.
 
+The file's first line may give the number of records. A file with fewer is refused, since a missing
+write would make a correct read look wrong.
+
 What an outcome allows you to conclude:
 
     ok    it happened at some moment between start and end; ``result`` is the response
@@ -17,6 +20,7 @@ What an outcome allows you to conclude:
 from __future__ import annotations
 
 import json
+import re
 from collections.abc import Iterable, Iterator
 from dataclasses import asdict, dataclass
 from enum import StrEnum
@@ -66,10 +70,12 @@ _KINDS: dict[str, type[Op] | type[Fault] | type[Sample]] = {
     "sample": Sample,
 }
 _NAMES = {kind: name for name, kind in _KINDS.items()}
+_HEADER = '{"type":"history","records":%d}\n'
+_COUNT = re.compile(r'\{"type": ?"history", ?"records": ?(\d+)\}\s*')
 
 
 class BadHistory(ValueError):
-    """A line of a history file cannot be parsed. The message quotes the line."""
+    """A history file is truncated, or has a line that cannot be parsed."""
 
 
 def encode(record: Record) -> str:
@@ -95,15 +101,29 @@ def decode(line: str) -> Record:
 
 def write(path: Path, records: Iterable[Record]) -> None:
     ordered = sorted(records, key=lambda r: r.time if isinstance(r, Sample) else r.start)
-    with path.open("w") as file:
+    unfinished = path.with_name(f"{path.name}.tmp")
+    with unfinished.open("w") as file:
+        file.write(_HEADER % len(ordered))
         file.writelines(encode(record) + "\n" for record in ordered)
+    unfinished.replace(path)
 
 
 def read(path: Path) -> Iterator[Record]:
     """Read a history file. Raises BadHistory, which names the line number."""
+    expected = found = 0
     with path.open() as file:
         for number, line in enumerate(file, 1):
+            if number == 1 and (header := _COUNT.fullmatch(line)):
+                expected = int(header[1])
+                continue
             try:
                 yield decode(line)
             except BadHistory as error:
+                if expected and not line.endswith("\n"):
+                    break
                 raise BadHistory(f"{path}:{number}: {error}") from None
+            found += 1
+    if found < expected:
+        raise BadHistory(
+            f"{path} is truncated: it has {found} of {expected} records, so it cannot be judged"
+        )
