@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import contextlib
 from collections.abc import Callable, Mapping, Sequence
 from functools import partial
 from typing import Any, Final, Protocol
@@ -14,6 +15,8 @@ from kvstore.testing.access.rpc_errors import ignoring, needs_login, retry
 from kvstore.testing.access.security import ROOT, User, enable_auth
 
 CALL_S: Final = 5.0
+_LOGINS: Final = 20
+"""Most logins for one call. Each change of users or roles can outdate a new token at once."""
 Metadata = tuple[tuple[str, str], ...]
 Send = Callable[[int, str, Any, float, Metadata], Any]
 """Makes one call. Takes a member's number, an RPC name, a request, a timeout and metadata."""
@@ -51,8 +54,19 @@ class Admin:
             if not self._cluster.root_password and not self._metadata:
                 error.add_note("Authentication is enabled: set the cluster's root_password.")
                 raise
-        self._log_in(number)
-        return self._send(number, rpc, request, timeout_s, self._metadata)
+        for _ in range(_LOGINS - 1):
+            with ignoring(errors.AUTH_OLD_REVISION), ignoring(errors.INVALID_AUTH_TOKEN):
+                return self._send(number, rpc, request, timeout_s, self._log_in(number))
+        return self._send(number, rpc, request, timeout_s, self._log_in(number))
+
+    def metadata(self, number: int) -> Metadata:
+        """Return metadata that a member accepts now, for a call that `call` cannot make."""
+        if self._cluster.root_password:
+            with contextlib.suppress(grpc.RpcError):  # the caller's own call will fail too
+                self.call(
+                    number, "KV/Range", rpc_pb2.RangeRequest(key=b"health", serializable=True)
+                )
+        return self._metadata
 
     def add_users(self, number: int, timeout_s: float) -> None:
         """Add the cluster's users, if any, and enable authentication. Raises NotInTime."""
@@ -62,12 +76,14 @@ class Admin:
             retry(partial(self._log_in, number), timeout_s, "root logs in")
         self.users_pending = False
 
-    def _log_in(self, number: int) -> None:
+    def _log_in(self, number: int) -> Metadata:
         """Get a new token from a member, or from the leader on behalf of a learner."""
         cluster = self._cluster
         request = rpc_pb2.AuthenticateRequest(name=ROOT, password=cluster.root_password)
         issuer = cluster.leader() if cluster.members[number].learner else number
-        self._metadata = ()
+        metadata: Metadata = ()
         with ignoring(errors.AUTH_NOT_ENABLED):
             token = self._send(issuer, "Auth/Authenticate", request, CALL_S, ()).token
-            self._metadata = (("token", token),)
+            metadata = (("token", token),)
+        self._metadata = metadata
+        return metadata

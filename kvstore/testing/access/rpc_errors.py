@@ -34,7 +34,7 @@ def needs_login(error: grpc.RpcError) -> bool:
     return str(error.details()).endswith(_NEEDS_LOGIN)
 
 
-def retry(step: Callable[[], bool | None], timeout_s: float, what: str) -> None:
+def retry(step: Callable[[], object], timeout_s: float, what: str) -> None:
     """Repeat `step` while it returns False or a call fails temporarily. Raises NotInTime."""
     last = ""
 
