@@ -11,14 +11,15 @@ from random import Random
 from typing import Final
 
 from jepsen import history
-from jepsen.chaos.judging import judge, summary
+from jepsen.chaos.judging import judge
 from jepsen.chaos.recorder import Recorder
 from jepsen.chaos.runner import HISTORY
 from jepsen.history import BadHistory, Op, Record
 from jepsen.options import output_file
 from jepsen.report import html
+from jepsen.report.terminal import summary
 from jepsen.verdict import worst
-from jepsen.workloads import WORKLOADS
+from jepsen.workloads import ALL_WORKLOADS
 from kvstore.api.version import own_version
 from kvstore.cli.parser import Parser
 from kvstore.testing.recording.records import Validity
@@ -49,9 +50,11 @@ def _check_history(records: list[Record], file: Path, report: Path | None) -> in
     recorder = Recorder()
     recorder.records = records
     present = {record.workload for record in records if isinstance(record, Op)}
-    if unknown := sorted(present - set(WORKLOADS)):
+    if unknown := sorted(present - set(ALL_WORKLOADS)):
         print(f"left out: operations of unknown workloads: {', '.join(unknown)}")
-    workloads = [kind(recorder, Random(0)) for name, kind in WORKLOADS.items() if name in present]
+    workloads = [
+        kind(recorder, Random(0)) for name, kind in ALL_WORKLOADS.items() if name in present
+    ]
     verdicts = judge(records, workloads)
     sys.stdout.write(summary(verdicts, records))
     if report is not None:

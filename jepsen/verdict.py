@@ -25,6 +25,12 @@ class Finding:
     """The operation with the wrong response comes last."""
     cycle: bool = False
     """Whether the operations contradict each other, so that no single one is to blame."""
+    time: int | None = None
+    """When it showed, in nanoseconds of the run, unless that is the end of its last operation."""
+    since: int | None = None
+    """For lasting damage, the last time at which the cluster was known to be free of it."""
+    until: int | None = None
+    """When the cluster was free of that damage again, if it ever was."""
 
     @property
     def wrong(self) -> Op | None:

@@ -8,7 +8,7 @@ from __future__ import annotations
 import asyncio
 import statistics
 from collections import Counter
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from typing import Final
 
 from jepsen.chaos.client import Connection, Failed
@@ -29,13 +29,15 @@ _State = dict[str, object]
 class Agreement:
     """Compares the members' states, and accumulates one verdict for the whole run."""
 
-    def __init__(self) -> None:
+    def __init__(self, clock: Callable[[], int] = lambda: 0) -> None:
         self.verdict = Verdict("hashes", Validity.UNKNOWN)
+        self._clock = clock
+        self._agreed_at = 0
 
     async def compare(self, connections: Sequence[Connection], when: str) -> list[str]:
         """Compare the members, and return the names of those that differ from the majority."""
         verdict, problem = self.verdict, ""
-        differences = 0
+        differences, began = 0, self._clock()
         terms: set[int | None] = set()
         for attempt in range(1, ATTEMPTS + 1):
             try:
@@ -45,16 +47,22 @@ class Agreement:
                 terms.update([await _term(connection) for connection in connections])
             else:
                 if not _outliers(states):
+                    self._agreed_at = began
+                    for earlier in verdict.findings:
+                        earlier.until = earlier.until or self._clock()
                     verdict.checked += len(states)
                     self._conclude(Validity.VALID)
                     return []
                 if (differences := differences + 1) == CONFIRMATIONS:
-                    verdict.add([Finding("members differ", f"{when}, {_describe(states)}")])
+                    text = f"{when}, {_describe(states)}"
+                    verdict.add(
+                        [Finding("members differ", text, time=began, since=self._agreed_at)]
+                    )
                     return _outliers(states)
             await asyncio.sleep(PAUSE_S)
         # An overloaded machine causes elections or timeouts. A stable leader rules that out.
         if not differences and len(terms) == 1 and None not in terms:
-            verdict.add([Finding("requests fail without a fault", problem)])
+            verdict.add([Finding("requests fail without a fault", problem, time=began)])
         self._conclude(Validity.UNKNOWN, problem)
         return []
 

@@ -8,7 +8,7 @@ from collections.abc import Sequence
 from jepsen.chaos.faults import Done
 from jepsen.verdict import Finding, Verdict
 from kvstore.testing import Cluster
-from kvstore.testing.recording.records import Validity
+from kvstore.testing.recording.records import Sample, Validity
 
 _CRASH = re.compile(
     rb'"level":"(?:fatal|critical|panic)"(?:.*?"msg":"([^"]*)")?'
@@ -19,12 +19,15 @@ _CRASH = re.compile(
 """Matches a crash in a member's log, and captures its cause."""
 
 
-def scan_logs(cluster: Cluster, done: Sequence[Done], ended: Sequence[Finding]) -> Verdict:
+def scan_logs(
+    cluster: Cluster, done: Sequence[Done], ended: Sequence[Finding], samples: Sequence[Sample] = ()
+) -> Verdict:
     """Check that no member ended, or logged a traceback or a fatal error, except through a fault.
 
     Args:
         done: faults, with the log sections that they excuse.
         ended: findings about members that ended by themselves.
+        samples: they tell when a line was logged.
     """
     findings = list(ended)
     excused = [excuse for fault in done for excuse in fault.excused]
@@ -35,10 +38,14 @@ def scan_logs(cluster: Cluster, done: Sequence[Done], ended: Sequence[Finding]) 
         for path, start, end in excused:
             if path == member.log_path:
                 log[start:end] = bytes(end - start)
-        causes = dict.fromkeys(found[found.lastindex or 0] for found in _CRASH.finditer(bytes(log)))
-        for cause in causes:
+        causes: dict[bytes, int] = {}
+        for found in _CRASH.finditer(bytes(log)):
+            causes.setdefault(found[found.lastindex or 0], found.start())
+        sizes = [(s.time, s.members.get(member.name, {}).get("log_bytes", 0)) for s in samples]
+        for cause, offset in causes.items():
             text = f"{member.name}: {cause.decode(errors='replace')}"
-            findings.append(Finding("crash in the log", text))
+            time = next((time for time, size in sizes if size > offset), None)
+            findings.append(Finding("crash in the log", text, time=time))
     validity = Validity.INVALID if findings else Validity.VALID
     return Verdict("logs", validity, len(cluster.members), findings)
 

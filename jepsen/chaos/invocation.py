@@ -52,6 +52,13 @@ class Invocation:
         command = ["--", *self.command] if self.command else []
         return shlex.join(["kvstore", "chaos", *added, *kept, *command])
 
+    def without_password(self, command: str) -> str:
+        """Mask the password of --user in a shell command, since reports get shared."""
+        if not (user := self.options.user):
+            return command
+        hidden = f"{user.partition(':')[0]}:PASSWORD"
+        return shlex.join(word.replace(user, hidden) for word in shlex.split(command))
+
     def facts(self) -> dict[str, str]:
         return facts(self.options.seed, self.options.size, self.server, self.options.flags)
 

@@ -8,27 +8,22 @@ from __future__ import annotations
 from collections import Counter
 from collections.abc import Sequence
 
-from jepsen.checkers import durability, monotonic
+from jepsen.checkers import durability, monotonic, terms
 from jepsen.history import Op, Outcome, Record
-from jepsen.report import glossary, headline
-from jepsen.verdict import Verdict, worst
+from jepsen.verdict import Verdict
 from jepsen.workloads import Workload
 from kvstore.testing.recording.records import Fault, Validity
-from kvstore.text.words import printable
 
 MAX_MISSED_SHARE = 0.1
 """Share of the kinds of injected faults that may have had no effect."""
-_PREFIXES = {
-    Validity.VALID: "",
-    Validity.INVALID: "NOT TRUE: ",
-    Validity.UNKNOWN: "unknown whether ",
-}
 
 
 def judge(records: Sequence[Record], workloads: Sequence[Workload]) -> list[Verdict]:
     """Run every checker that needs only the history, and return the verdicts."""
     ops = [record for record in records if isinstance(record, Op)]
     verdicts = [worth(records, workloads), monotonic.check(ops)]
+    if (of_terms := terms.check(records)).checked:  # not every server reports its terms
+        verdicts.append(of_terms)
     if any(workload.name in durability.WORKLOADS for workload in workloads):
         verdicts.append(durability.check(ops))
     for workload in workloads:
@@ -62,25 +57,3 @@ def idle_workloads(ops: Sequence[Op], workloads: Sequence[Workload]) -> list[str
     """Return the names of the workloads in which too few operations succeeded."""
     ok_counts = Counter(op.workload for op in ops if op.outcome is Outcome.OK)
     return [workload.name for workload in workloads if ok_counts[workload.name] < workload.min_ops]
-
-
-def summary(
-    verdicts: Sequence[Verdict], records: Sequence[Record] | None = None, notes: Sequence[str] = ()
-) -> str:
-    """Return verdicts as text, then `notes` and the report's first sentence. The overall verdict is
-    on the last line. With `records`, the sentence of a valid run says what was tried."""
-    lines, groups = [""], headline.fold(verdicts)
-    for verdict in verdicts:
-        meaning = glossary.CHECKS.get(verdict.checker, "")
-        meaning = meaning and f"  {_PREFIXES[verdict.validity]}{meaning}"
-        note = f"  ({verdict.summary})" if verdict.summary else ""
-        checked = f"{verdict.checked or '-':>8} checked"
-        lines.append(f"{verdict.checker:14} {verdict.validity:8} {checked}{meaning}{note}")
-        for group in groups:
-            if group.checker == verdict.checker and group.findings[0] in verdict.findings:
-                first, *others = group.findings
-                more = f" (and {len(others)} similar)" if others else ""
-                lines.append(f"    {headline.explain(first)}{more}")
-                lines += [f"        {line}" for line in first.text.splitlines()[1:]]
-    lines += ["", *notes, headline.sentence(verdicts, records), worst(verdicts).upper()]
-    return printable("\n".join(lines)) + "\n"

@@ -70,6 +70,8 @@ def start_cluster(
             cluster.start()
         except (MemberEnded, NotInTime, NamespaceError, OSError) as error:
             raise NotStarted(str(error)) from error
+        except grpc.RpcError as error:
+            raise NotStarted(f"the users could not be added: {error.details()}") from error
         yield cluster
 
 
@@ -201,17 +203,20 @@ class Nemesis:
             fault.abandon()
             record.end, record.effect = self._recorder.now(), done.effect
             record.detail, self.current, self.has_begun = done.detail, None, False
+            for finding in done.findings:
+                finding.time = record.end
             self.done.append(done)
         return True
 
     async def _await_service(self, after: str) -> None:
         """Wait until the members serve, or record an outage before the next fault can hide it."""
+        began = self._recorder.now()
         try:
             await asyncio.to_thread(self._wait_ready)
         except (NotInTime, MemberEnded) as error:
             if all_running(self._cluster):  # else `_record_exits` reports the cause
                 text = f"after {after}, {error}"
-                self.outages.append(Finding(NO_RECOVERY, text))
+                self.outages.append(Finding(NO_RECOVERY, text, time=began))
                 self._progress.say(f"           {NO_RECOVERY} {text}")
 
     def _wait_ready(self) -> None:
@@ -235,11 +240,11 @@ class Nemesis:
         """Heal the cluster. Return a verdict on whether it recovered after every fault."""
         self._record_exits()
         await asyncio.to_thread(self._heal)
-        findings = list(self.outages)
+        findings, began = list(self.outages), self._recorder.now()
         try:
             await asyncio.to_thread(self._wait_ready)
         except (NotInTime, MemberEnded) as error:
-            findings.append(Finding(NO_RECOVERY, str(error)))
+            findings.append(Finding(NO_RECOVERY, str(error), time=began))
         if findings:
             return [Verdict("recovery", Validity.INVALID, 0, findings)]
         return [Verdict("recovery", Validity.VALID, len(self.done))]
@@ -312,7 +317,7 @@ class Nemesis:
             member = self._cluster.members[number]
             if not member.running and member.process is not None and member.name not in expected:
                 text = f"{member.name} ended with {member.process.returncode}"
-                self.ended.append(Finding(ENDED, text))
+                self.ended.append(Finding(ENDED, text, time=self._recorder.now()))
                 self._cluster.start(number, wait=False)
 
 

@@ -15,7 +15,8 @@ from jepsen.chaos.faults import (
     cluster_options,
 )
 from jepsen.options import above_zero, whole
-from jepsen.workloads import WORKLOADS
+from jepsen.workloads import ALL_WORKLOADS, WORKLOADS
+from jepsen.workloads.users import Users
 from kvstore.testing.kinds.catalogue import KINDS
 from kvstore.testing.kinds.kind import Requires
 from kvstore.text import quantities
@@ -72,7 +73,10 @@ def add(parser: argparse.ArgumentParser) -> None:
         help="mean pause between faults (default: %(default)g)",
     )
     parser.add_argument(
-        "--workloads", type=names_among(WORKLOADS), default=tuple(WORKLOADS), help=_known(WORKLOADS)
+        "--workloads",
+        type=names_among(ALL_WORKLOADS),
+        default=tuple(WORKLOADS),
+        help=_known(ALL_WORKLOADS),
     )
     parser.add_argument(
         "--faults",
@@ -116,6 +120,19 @@ def add(parser: argparse.ArgumentParser) -> None:
         help="extra server flags for every member, as in --flags='--max-txn-ops=200 --pre-vote'",
     )
     parser.add_argument(
+        "--tls",
+        action="store_true",
+        help="serve over TLS. A program gets ETCDCTL_CACERT. In a server test, clients and peers"
+        " must show certificates",
+    )
+    parser.add_argument(
+        "--user",
+        type=_user,
+        metavar="NAME:PASSWORD",
+        help="enable authentication with this user. A program gets ETCDCTL_USER. A server test adds"
+        " the workload users; it uses JWT if the seed is odd, unless --flags sets --auth-token",
+    )
+    parser.add_argument(
         "--out", type=Path, help="directory for history, logs and report (default: a new one)"
     )
 
@@ -134,8 +151,14 @@ def complete(parser: argparse.ArgumentParser, options: argparse.Namespace) -> No
         if workload in misled:
             parser.error(f"the workload {workload} would blame the server for {misled[workload]}")
     options.workloads = options.workloads or tuple(w for w in WORKLOADS if w not in misled)
+    if options.user:
+        options.workloads = tuple(dict.fromkeys([*options.workloads, Users.name]))
+    elif Users.name in options.workloads:
+        parser.error(f"the workload {Users.name} needs --user NAME:PASSWORD")
     options.rate = options.rate or min(MAX_RATE, SUM_OF_RATES / len(options.workloads))
     choose_times(options, IN_EVERY_RUN, SERVER_S, SERVER_FAULT_S)
+    if options.seconds >= SERVER_S and not options.every_fault:
+        options.owed = [name for name in options.faults if name in IN_EVERY_RUN]
 
 
 def choose_times(
@@ -174,3 +197,9 @@ def _words(text: str) -> tuple[str, ...]:
         return tuple(shlex.split(text))
     except ValueError as error:
         raise argparse.ArgumentTypeError(f"{text!r}: {error}") from None
+
+
+def _user(text: str) -> str:
+    if not all(text.partition(":")):
+        raise argparse.ArgumentTypeError("expected NAME:PASSWORD")
+    return text

@@ -10,6 +10,7 @@ from collections.abc import Collection, Iterator, Sequence
 from random import Random
 from typing import Final
 
+from jepsen.chaos.faults import STAND_INS
 from jepsen.chaos.faults.base import Fault, Resource
 
 Round = list[type[Fault]]
@@ -21,6 +22,13 @@ _OVERLAP_SHARES: Final = {
 }
 """Share of the rounds that get a further fault on a resource, if it is free. With more, clients
 would rarely get an answer, and only answers can be wrong."""
+
+
+def possible(required: Collection[str], kinds: Sequence[type[Fault]]) -> set[str]:
+    """Return the required faults that are among `kinds`, and stand-ins for the others."""
+    names = {kind.name for kind in kinds}
+    choices = ([n for n in (name, *STAND_INS.get(name, ())) if n in names] for name in required)
+    return {choice[0] for choice in choices if choice}
 
 
 def rounds(

@@ -6,24 +6,28 @@ import itertools
 import shlex
 import shutil
 import sys
-import textwrap
 from collections.abc import Sequence
+from functools import partial
 from pathlib import Path
 from typing import Final
 
-from jepsen.chaos import judging, tuning
+from jepsen.chaos import tuning
 from jepsen.chaos.invocation import REPORT, Invocation, UsageError, ask, facts
 from jepsen.chaos.progress import Progress
 from jepsen.chaos.runner import HISTORY, Plan, Result, run
 from jepsen.mutants.registry import Chaos, Mutant, mutants
-from jepsen.report import glossary, html
-from jepsen.verdict import Verdict
+from jepsen.report import circumstances, glossary, html, terminal
+from jepsen.verdict import Finding, Verdict
 from kvstore.testing.net import unshare
 from kvstore.testing.recording.records import Fault, Validity
 from kvstore.text.words import count
 
+NARROW_S: Final = 30
+"""Length of a run that looks for one finding."""
+_NEED_COMPACTIONS: Final = {"watch", "kube", "requests"}
+"""Workloads that react to compactions, and make none themselves."""
 TERMS: Final = """\
-the summary has one line for each check:
+the summary has one line for each check (on a terminal, not for valid ones):
   valid     everything observed agrees with the guarantees
   invalid   a guarantee was broken; the findings follow, and the report has their operations
   unknown   too few operations, or the check ran out of budget; this does not mean valid
@@ -81,6 +85,8 @@ def _run_once(invocation: Invocation, seed: int, directory: Path) -> Validity:
         program=invocation.server,
         overlap=True,
         required=tuple(options.owed),
+        tls=options.tls,
+        user=options.user or "",
     )
     command, report = invocation.repeat(seed=seed, until_failure=None), directory / REPORT
     try:
@@ -88,12 +94,19 @@ def _run_once(invocation: Invocation, seed: int, directory: Path) -> Validity:
             progress.say(f"seed {plan.seed}, in {directory}")
             result = run(plan, progress=progress)
             progress.phase("writing the report")
-            html.write(report, page(result, command))
+            html.write(report, page(result, invocation.without_password(command)))
     except KeyboardInterrupt:
         written = directory / HISTORY
         how = f"history so far: {written}" if written.exists() else "clients had done nothing yet"
         raise KeyboardInterrupt(how) from None
-    sys.stdout.write(summary(result))
+    brief = sys.stdout.isatty()  # scripts read the lines of the checks that passed
+    notes = _untested(
+        result, lists_absent=not brief or bool(options.named_faults or options.every_fault)
+    )
+    narrow = partial(_narrower_command, invocation, result)
+    print(
+        terminal.summary(result.verdicts, result.records, notes, brief=brief, narrow=narrow), end=""
+    )
     if options.mutant:
         outcome = mutant_outcome(result.verdicts, mutants()[options.mutant])
         print(f"mutant {options.mutant}: {outcome}")
@@ -101,6 +114,21 @@ def _run_once(invocation: Invocation, seed: int, directory: Path) -> Validity:
     print(f"repeat: {_runnable(command)}")
     print("judge again:", shlex.join([sys.executable, "-m", "jepsen", "check", str(directory)]))
     return result.validity
+
+
+def _narrower_command(invocation: Invocation, result: Result, finding: Finding) -> str:
+    """Return the command for a short run with only the workloads and faults around a finding."""
+    if circumstances.time_of(finding) is None:
+        return ""
+    faults = [fault.name for fault in circumstances.faults_before(finding, result.records)]
+    workloads = circumstances.workloads_of(finding, result.records)
+    is_fewer = 0 < len(workloads) < len(result.plan.workloads)
+    if not faults or (is_fewer and _NEED_COMPACTIONS.intersection(workloads)):
+        faults.append("compact")  # also the mildest fault, for a run that needs none
+    changes: dict[str, object] = {"workloads": ",".join(workloads)} if is_fewer else {}
+    changes["faults"] = ",".join(dict.fromkeys(faults))
+    changes["seconds"] = f"{min(NARROW_S, result.plan.seconds):g}"
+    return _runnable(invocation.repeat(seed=result.plan.seed, until_failure=None, **changes))
 
 
 def _runnable(command: str) -> str:
@@ -140,17 +168,16 @@ def page(result: Result, command: str) -> str:
 
 def summary(result: Result) -> str:
     """Return the verdicts as text, with the kinds of faults that the run has not tested."""
+    return terminal.summary(result.verdicts, result.records, _untested(result, lists_absent=True))
+
+
+def _untested(result: Result, *, lists_absent: bool) -> list[str]:
     hit = {each.name for each in result.records if isinstance(each, Fault) and each.effect}
     untested = [name for name in dict.fromkeys(result.plan.faults) if name not in hit]
     lists = {
         "Faults that cannot work here": [name for name in untested if name in result.left_out],
         "Faults that did not come or hit nothing (--every-fault tries all)": [
-            name for name in untested if name not in result.left_out
+            name for name in untested if lists_absent and name not in result.left_out
         ],
     }
-    notes = [
-        textwrap.fill(f"{title}: {', '.join(names)}.", 100, break_on_hyphens=False)
-        for title, names in lists.items()
-        if names
-    ]
-    return judging.summary(result.verdicts, result.records, notes)
+    return [f"{title}: {', '.join(names)}." for title, names in lists.items() if names]

@@ -8,6 +8,7 @@ read must agree with every write and every read that ended before it began.
     create       an item   its TTL in seconds, 0 for none    all items that it created
     delete       an item
     read         a path    the RPC                           the items at the path or right below it
+    local_read   as read, but not checked (see `excuses`)
     auth_status                                              the revision of users and roles
     alarm
 
@@ -29,6 +30,7 @@ from kvstore.testing.recording.records import Validity
 
 METADATA: Final = "metadata"
 MEMBER: Final = "member"
+LOCAL_READ: Final = "local_read"
 
 MISSING: Final = "item is missing"
 CAME_BACK: Final = "item came back"

@@ -10,14 +10,13 @@ value]``. An operation's key is its contender's key, or else the name of the que
     f                        value                     result
     list                     revision, 0 for now       the entries, oldest first
     lock                                               whether it was granted
-    campaign                 [value, strict]           the key's create revision; 0 if refused
+    campaign                 [value]                   the key's create revision; 0 if refused
     proclaim                 the new value             whether it was accepted
     leader                                             an entry; None if there is no leader
     observe                                            [time, entry] for each response
     unlock, resign, revoke
 
 A response may be delayed, so it need not be true when it arrives, only at some moment of its call.
-etcd elects a candidate whose key is gone. That is a finding only if the campaign is ``strict``.
 """
 
 from __future__ import annotations
@@ -34,7 +33,6 @@ from jepsen.checkers.leases import NS_PER_S
 from jepsen.history import Op, Outcome
 from jepsen.verdict import Finding, Findings, Verdict
 from kvstore.testing.recording.records import Validity
-from kvstore.text.words import count
 
 LOCK_SERVICE: Final = "lock-service"
 ELECTION: Final = "election"
@@ -146,16 +144,12 @@ def check_queue(workload: str, ops: Iterable[Op]) -> Verdict:
     ]
     listings = _Listings(checked_ops)
     responses = [response for op in checked_ops for response in _responses(op, listings)]
-    findings, tolerated = Findings(), 0
+    findings = Findings()
     for response in responses:
         findings += _check_not_early(response, listings)
         findings += _check_not_stale(response, listings)
         findings += _check_holder_key(response, listings)
-        lost = list(_check_reached_head(response, listings))
-        if response.op.f == "campaign" and not response.op.value[1]:
-            tolerated += len(lost)
-        else:
-            findings += lost
+        findings += _check_reached_head(response, listings)
     findings += _check_revisions_rise(responses)
     findings += _check_streams_keep_up(checked_ops)
     for op in checked_ops:
@@ -167,8 +161,7 @@ def check_queue(workload: str, ops: Iterable[Op]) -> Verdict:
     if not findings and not needed <= compared:
         note = f"no answer to {' or '.join(sorted(needed - compared))} could be checked"
         return Verdict(workload, Validity.UNKNOWN, len(checked_ops), note=note)
-    note = f"{count(tolerated, 'candidate')} won without a key, as etcd allows" if tolerated else ""
-    return findings.verdict(workload, len(checked_ops), note)
+    return findings.verdict(workload, len(checked_ops))
 
 
 def _responses(op: Op, listings: _Listings) -> Iterator[_Response]:

@@ -283,6 +283,8 @@ class Watcher:
         self._compactions = compactions
         self._details = details_of(op)
         self._found: set[str] = set()
+        self._time: int | None = None
+        """When the response that is being checked arrived, if that was recorded."""
 
     def check(self) -> None:
         """Check the watch's responses, and report at most one finding of each kind."""
@@ -293,6 +295,7 @@ class Watcher:
         seen: set[tuple[int, str]] = set()
         bookmark = last_event = last = 0
         for number, (header, events) in enumerate(op.result or ()):
+            self._time = details.times[number] if details.times[number:] else None
             if not events:
                 if header < bookmark:
                     self._report("progress went back", f"from {bookmark} to {header}")
@@ -341,11 +344,19 @@ class Watcher:
             if self._reference.known[revision, key].kind not in self._details.filters
         ]
         if missing:
+            self._time = self._time_of_passing(missing[0][0])
             witness = self._reference.known[missing[0]].by
             more = f" and {len(missing) - 1} more" if missing[1:] else ""
             text = f"a watcher reached revision {last} without seeing the change of"
             text += f" {missing[0][1]!r} at revision {missing[0][0]}{more}"
             self._report(self._kind_of_loss(missing[0][0], missing[-1][0], seen), text, witness)
+
+    def _time_of_passing(self, revision: int) -> int | None:
+        """Return when the watch first reported this revision or a later one."""
+        for time, (header, events) in zip(self._details.times, self._op.result, strict=False):
+            if (events[-1][0] if events else header) >= revision:
+                return time
+        return None
 
     def _kind_of_loss(self, first: int, last: int, seen: set[tuple[int, str]]) -> str:
         """Classify the loss of the events from revision `first` to `last`, for the finding."""
@@ -369,12 +380,7 @@ class Watcher:
                 self._report("prev_kv not asked for", f"{event} has a previous value")
         elif details.prev_kv and self._compactions and event.create_revision != event.revision:
             time = details.times[response] if details.times else self._op.end
-            # etcd records the prev_kv option only after it has started the watch, and drops it at a
-            # cancellation, while events may still be queued.
-            early = not response or self._op.result[response][0] <= details.created
-            late = details.cancel_sent is not None and details.cancel_sent <= time
-            promised = details.is_kvstore or not (early or late)
-            if promised and self._compactions.highest(time) < event.revision:
+            if self._compactions.highest(time) < event.revision:
                 self._report("prev_kv missing", f"{event} changed a key, but has no previous value")
 
     def _check_event(self, event: Event) -> None:
@@ -411,7 +417,7 @@ class Watcher:
     def _report(self, kind: str, text: str, *others: Op) -> None:
         if kind not in self._found:
             self._found.add(kind)
-            self._findings.append(Finding(kind, text, [*others, self._op]))
+            self._findings.append(Finding(kind, text, [*others, self._op], time=self._time))
 
 
 def _check_resumptions(watchers: Iterable[Op], findings: Findings) -> None:

@@ -16,7 +16,7 @@ from jepsen.chaos.faults import (
 )
 from jepsen.chaos.server_command import TERMS
 from jepsen.programs import options as program_options
-from jepsen.workloads import WORKLOADS
+from jepsen.workloads import ALL_WORKLOADS
 from kvstore.cli.parser import Parser
 
 _ABBREVIATED: Final = {
@@ -80,7 +80,7 @@ guarantees.
 
 Exit codes: 0 valid (passed), 1 invalid (failed), 2 bad options or failure to
 start, 3 unknown (inconclusive).""",
-        epilog=f"without a command, {TERMS}\nworkloads:\n{_described(WORKLOADS)}",
+        epilog=f"without a command, {TERMS}\nworkloads:\n{_described(ALL_WORKLOADS)}",
         formatter_class=argparse.RawDescriptionHelpFormatter,
     )
     server_options.add(chaos_parser)
@@ -99,7 +99,7 @@ def parse(arguments: Sequence[str]) -> tuple[list[str], argparse.Namespace, list
     options, unknown = chaos_parser.parse_known_args(words)
     if unknown:
         hint = "" if unknown[0].startswith("-") else "; write -- before a command"
-        if unknown[0] in {*ALL_FAULTS, *WORKLOADS}:
+        if unknown[0] in {*ALL_FAULTS, *ALL_WORKLOADS}:
             hint = "; separate names with commas, and write -- before a command"
         chaos_parser.error(f"unrecognized arguments: {' '.join(unknown)}{hint}")
     if options.list_faults:

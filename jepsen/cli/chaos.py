@@ -57,7 +57,10 @@ def main(arguments: Sequence[str]) -> int:
             program_command.require_programs(command, **shell)
         server = _server(options)
         invocation = Invocation(words, options, server, _directory(options.out), command or ())
-        return EXIT_CODES[(program_command if command else server_command).execute(invocation)]
+        validity = (program_command if command else server_command).execute(invocation)
+        if validity is Validity.VALID and options.out is None:
+            _delete_members_data(invocation.directory)
+        return EXIT_CODES[validity]
     except KeyboardInterrupt as interrupt:
         sys.stderr.write("; ".join(["\ninterrupted", *interrupt.args]) + "\n")
         return 128 + ended_by
@@ -68,6 +71,12 @@ def main(arguments: Sequence[str]) -> int:
     except UsageError as error:
         sys.stderr.write(f"{error}\n")
     return 2
+
+
+def _delete_members_data(directory: Path) -> None:
+    """Delete the data directories of a run, which take hundreds of megabytes. The logs stay."""
+    for data_dir in list(directory.glob("**/members/m*.etcd")):
+        shutil.rmtree(data_dir, ignore_errors=True)
 
 
 def _server(options: argparse.Namespace) -> tuple[str, ...]:

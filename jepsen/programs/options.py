@@ -169,13 +169,6 @@ def add(group: argparse._ActionsContainer) -> None:
         help="replay only these faults of the run that --seed selects, each as FAULT@STEP"
         " (fail@3,kill@7); 'none' injects no faults",
     )
-    group.add_argument("--tls", action="store_true", help="serve over TLS, and set ETCDCTL_CACERT")
-    group.add_argument(
-        "--user",
-        type=_user,
-        metavar="NAME:PASSWORD",
-        help="enable authentication with this user, and set ETCDCTL_USER",
-    )
 
 
 def names() -> list[str]:
@@ -297,9 +290,3 @@ def _manifests(path: str) -> list[manifests.Manifest]:
         return manifests.read(path)
     except ValueError as error:
         raise argparse.ArgumentTypeError(str(error)) from None
-
-
-def _user(text: str) -> str:
-    if not all(text.partition(":")):
-        raise argparse.ArgumentTypeError("expected NAME:PASSWORD")
-    return text

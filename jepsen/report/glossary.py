@@ -15,6 +15,7 @@ CHECKS: Final = {
     "faults": "members joined, left and stopped, snapshots restored, and no damage was served",
     "worth": "enough operations succeeded, and the faults hit",
     "monotonic": "the revision in the answers never went back",
+    "terms": "no term had two leaders, and no member forgot its term or its vote",
     "durability": "every acknowledged write is on every member at the end",
     "linearizable": "some order of the reads and writes of each key explains every answer",
     "revisions": "the order that the cluster's revisions claim explains every answer",
@@ -33,6 +34,7 @@ CHECKS: Final = {
     "requests": "every answer to a drawn request was the one that a model of the API gives",
     "keepalive": "no lease ended while its holder kept renewing it, and none came back",
     "metadata": "reads of leases, users, roles, members and alarms were up to date",
+    "users": "revoked permissions and old passwords never worked, and valid ones always did",
 }
 """Checker -> what holds if its verdict is valid."""
 

@@ -2,18 +2,23 @@
 
 from __future__ import annotations
 
+import math
 import re
 from collections.abc import Sequence
 from dataclasses import dataclass
 from typing import Any, Final, NamedTuple
 
 from jepsen.chaos.faults import FAULTS
+from jepsen.checkers.excuses import skipped_rules
 from jepsen.history import Op, Outcome, Record
+from jepsen.report.circumstances import describe, time_of
 from jepsen.verdict import Finding, Verdict, worst
 from kvstore.testing.recording.records import Fault, Validity
 from kvstore.text.words import count, duration, printable
 
 MAX_SENTENCE: Final = 300
+_CAUSES: Final = ("two leaders", "term went back", "vote forgotten", "members differ")
+"""Kinds of findings that explain wrong answers, the deepest cause first."""
 _CLEAREST: Final = ("durability", "linearizable", "revisions", "logs", "set", "lease", "recovery")
 """Checkers whose findings need the least explanation, best first."""
 _PLAIN_KINDS: Final = {"against real time": "outdated answer"}
@@ -27,27 +32,48 @@ class Similar:
     checker: str
     kind: str
     findings: Sequence[Finding]
+    may_follow: bool = False
+    """Whether all overlap a time in which members differed, and so may be mere consequences."""
+
+    def describe(self, records: Sequence[Record]) -> str:
+        """Return the time of the first finding, and what came before it."""
+        caveat = "; it may follow from the difference between members" * self.may_follow
+        return describe(self.findings[0], records) + caveat
 
 
 def fold(verdicts: Sequence[Verdict]) -> list[Similar]:
-    """Group the findings. The first group begins with the best counter-example."""
+    """Group the findings: first a cause of others, or else the best counter-example."""
     pairs = [(verdict, finding) for verdict in verdicts for finding in verdict.findings]
+    damaged = [(f.since, f.until or math.inf) for _, f in pairs if f.since is not None]
+
+    def may_follow(finding: Finding) -> bool:
+        began, ended = (
+            min((op.start for op in finding.ops), default=math.inf),
+            time_of(finding) or 0,
+        )
+        return any(since < ended and began < until for since, until in damaged)
+
     groups: dict[tuple[str, str, str], list[Finding]] = {}
-    for verdict, finding in sorted(pairs, key=lambda pair: _rank(*pair)):
+    for verdict, finding in sorted(pairs, key=lambda pair: (may_follow(pair[1]), _rank(*pair))):
         # All crashes share one kind, so also group by message: each is probably a different bug.
         cause = re.sub(r"\w*\d\w*", "", finding.text) if verdict.checker == "logs" else ""
         groups.setdefault((verdict.checker, finding.kind, cause), []).append(finding)
-    return [Similar(checker, kind, found) for (checker, kind, _), found in groups.items()]
+    return [
+        Similar(checker, kind, found, may_follow(found[0]))
+        for (checker, kind, _), found in groups.items()
+    ]
 
 
-def _rank(verdict: Verdict, finding: Finding) -> tuple[bool, bool, int, int, int]:
+def _rank(verdict: Verdict, finding: Finding) -> tuple[int, ...]:
     stale = _stale_read(finding)
     return (
         verdict.validity is not Validity.INVALID,
+        (*_CAUSES, finding.kind).index(finding.kind),
         stale is None,
         (*_CLEAREST, verdict.checker).index(verdict.checker),
         -stale.late_ns if stale else 0,
         len(finding.ops),
+        time_of(finding) or 0,
     )
 
 
@@ -66,6 +92,12 @@ def sentence(verdicts: Sequence[Verdict], records: Sequence[Record] | None = Non
         return f"Invalid: {explain(groups[0].findings[0])}."
     failed = ", ".join(v.checker for v in verdicts if v.validity is Validity.INVALID)
     return f"Invalid: these checks failed: {failed}."
+
+
+def skipped(records: Sequence[Record]) -> str:
+    """Return a sentence that names the rules that were not applied, or "" if all were."""
+    rules = "; ".join(skipped_rules(records))
+    return rules and f"Not checked, because etcd does not promise them: {rules}."
 
 
 def tried(records: Sequence[Record]) -> str:

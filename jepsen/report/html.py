@@ -52,7 +52,7 @@ def render(
         "Timeline": _timeline(
             ops, faults, samples, groups, cut_short=any(v.found for v in verdicts)
         ),
-        "Findings": "".join(map(_similar, groups)),
+        "Findings": "".join(_similar(group, faults) for group in groups),
         "Checks": _checks(verdicts),
         "Workloads": _workloads(ops, verdicts),
         "Errors": _errors(ops),
@@ -60,6 +60,8 @@ def render(
         "Repeat this run": page.command(command) + page.facts(facts),
     }
     tried = "" if validity is Validity.VALID else f"<p>Tried: {headline.tried(records)}.</p>"
+    if skipped := headline.skipped(records):
+        tried += f"<p>{text(skipped)}</p>"
     sentence = headline.sentence(verdicts, records)
     return page.document(title, validity, sentence, [tried, *page.sections(sections)])
 
@@ -130,13 +132,15 @@ def _latency(buckets: Sequence[Interval]) -> list[str]:
     ]
 
 
-def _similar(group: Similar) -> str:
+def _similar(group: Similar, faults: Sequence[Fault]) -> str:
     first, *others = group.findings
     more = f" <small>and {len(others)} similar</small>" if others else ""
+    when = group.describe(faults)
     items = "".join(f"<li>{text(headline.explain(finding))}" for finding in others)
     return (
         f'<details class="finding"><summary><b>{text(group.checker)}</b>:'
-        f" {text(headline.explain(first))}{more}</summary>{counter_example.draw(first)}"
+        f" {text(headline.explain(first))}{more}</summary>"
+        f'<p class="dim">{text(when)}</p>{counter_example.draw(first)}'
         + (f'<ul class="dim">{items}</ul>' if items else "")
         + "</details>"
     )

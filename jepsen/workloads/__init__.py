@@ -1,5 +1,8 @@
 """The workloads that clients can run, by name."""
 
+from collections import ChainMap
+from collections.abc import Mapping
+
 from jepsen.workloads.append import Append
 from jepsen.workloads.base import Workload
 from jepsen.workloads.burst import Burst
@@ -12,6 +15,7 @@ from jepsen.workloads.queues import Election, LockService
 from jepsen.workloads.register import Register
 from jepsen.workloads.requests import Requests
 from jepsen.workloads.sets import Bank, Set
+from jepsen.workloads.users import Users
 from jepsen.workloads.watch import Watch
 from jepsen.workloads.watchers import Watchers
 
@@ -22,5 +26,7 @@ WORKLOADS: dict[str, type[Workload]] = {
         Watchers, Requests, KeepAlive, Metadata,
     )
 }  # fmt: skip
+ALL_WORKLOADS: Mapping[str, type[Workload]] = ChainMap({Users.name: Users}, WORKLOADS)
+"""`WORKLOADS`, and the workload that needs authentication."""
 
 __all__ = ["WORKLOADS", "Workload"]

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from abc import ABC, abstractmethod
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from random import Random
 from typing import ClassVar
 
@@ -29,9 +29,11 @@ class Workload(ABC):
         self.recorder = recorder
         self.random = random
         self.is_kvstore = True
-        """Whether the server must also keep the rules in which kvstore is stricter than etcd."""
+        """Whether the rules of `checkers.excuses` apply. It must never change a request."""
         self.may_compact = True
         """False while the run needs old revisions, such as to compare the members' hashes."""
+        self._may_change_users: Callable[[], bool] = lambda: True
+        """Returns False while the run needs its tokens, which each such change can outdate."""
         self._tasks: list[asyncio.Task[None]] = []
         """Background tasks that run beside the clients' steps."""
 

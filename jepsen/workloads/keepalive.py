@@ -122,10 +122,6 @@ class _Holder:
         await member.call("put", self.ttl, key=self._key, lease=self.lease)
 
     async def _renew(self, member: Connection, op: Op) -> None:
-        if not self.workload.is_kvstore:
-            # A deposed etcd leader keeps renewing until it notices (LSE-09). This read proves that
-            # any successor is elected after the operation began, and restarts the TTL then.
-            await member.call("range", PATIENCE_S, key=self._key)
         op.result = await member.renew(self.lease, PATIENCE_S)
 
     async def _read_key(self, member: Connection, op: Op) -> None:

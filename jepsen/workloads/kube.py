@@ -208,7 +208,6 @@ class _Cache:
         op = blank(
             self._client, self._workload.name, "watch_cache", self._prefix, [start], connection.name
         )
-        op.value.append({"is_kvstore": self._workload.is_kvstore})
         op.start, op.result = recorder.now(), []
         create = rpc_pb2.WatchCreateRequest(
             key=self._prefix.encode(),

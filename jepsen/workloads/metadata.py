@@ -11,7 +11,7 @@ from typing import Any, Final
 from jepsen.chaos.client import Connection, Failed
 from jepsen.chaos.recorder import Recorder, blank
 from jepsen.checkers.leases import NS_PER_S
-from jepsen.checkers.metadata import MEMBER, METADATA, check_metadata
+from jepsen.checkers.metadata import LOCAL_READ, MEMBER, METADATA, check_metadata
 from jepsen.history import Op, Outcome
 from jepsen.verdict import Verdict
 from jepsen.workloads.base import Workload
@@ -24,10 +24,11 @@ WRITE_SHARE: Final = 0.25
 PAUSES_S: Final = (0, 0, 0, 0, 1, 15)
 """Pauses between an item's writes. Long pauses let the item span restarts and snapshots."""
 PATIENCE_S: Final = 2.0
-_LOCAL_IN_KVSTORE: Final = ("Lease/LeaseLeases",)
-"""RPCs that a kvstore member answers from local state if it cannot reach a leader (LSE-19)."""
-_LOCAL_IN_ETCD: Final = (*_LOCAL_IN_KVSTORE, "Lease/LeaseTimeToLive", "Cluster/MemberList")
-"""RPCs that etcd may answer from local state: leases on a deposed leader, MemberList in 3.4."""
+_ALWAYS_LOCAL: Final = "Lease/LeaseLeases"
+"""Any server may answer this RPC from local state (LSE-19)."""
+_LOCAL_IN_ETCD: Final = ("Lease/LeaseTimeToLive", "Cluster/MemberList")
+"""RPCs that etcd may answer from local state: leases on a deposed leader, MemberList in 3.4. Half
+of these calls follow a write, so that every server must answer them freshly."""
 _NOT_FOUND: Final = (
     errors.LEASE_NOT_FOUND.message,
     errors.USER_NOT_FOUND.message,
@@ -67,7 +68,8 @@ class Metadata(Workload):
 
     async def step(self, client: int, connection: Connection) -> None:
         calls, random = _Calls(self, client, connection), self.random
-        if random.random() < WRITE_SHARE and (plan := self._next_plan()):
+        writes = random.random() < WRITE_SHARE and self._may_change_users()
+        if writes and (plan := self._next_plan()):
             await self._advance(calls, plan)
             return
         idle_items = [plan.item for plan in self._waiting if plan.due]
@@ -178,11 +180,17 @@ class _Calls:
     ) -> Op:
         """Call an RPC. `result` turns the response into the operation's result."""
         rpc, fields = request
-        local = rpc in (_LOCAL_IN_KVSTORE if self.workload.is_kvstore else _LOCAL_IN_ETCD)
+        may_be_local = rpc in _LOCAL_IN_ETCD
+        writes_first = rpc == _ALWAYS_LOCAL or (
+            may_be_local and self.workload.random.random() < 0.5
+        )
+        is_excused = may_be_local and not writes_first and not self.workload.is_kvstore
 
         async def call(op: Op) -> None:
             try:
-                response = await (self._call_caught_up if local else self._call)(rpc, **fields)
+                response = await (self._call_caught_up if writes_first else self._call)(
+                    rpc, **fields
+                )
             except Failed as failure:
                 if f != "read" or not str(failure).endswith(_NOT_FOUND):
                     raise
@@ -191,7 +199,9 @@ class _Calls:
                 op.result = result(response)
                 op.revision = 0 if f == "read" else response.header.revision
 
-        op = blank(self.client, METADATA, f, key, value, self.member.name)
+        op = blank(
+            self.client, METADATA, LOCAL_READ if is_excused else f, key, value, self.member.name
+        )
         return await self.workload.recorder.op(op, call)
 
     async def _call(self, rpc: str, **fields: Any) -> Any:

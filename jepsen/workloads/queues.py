@@ -247,7 +247,7 @@ class Election(_Contenders):
 
     async def _acquire(self, calls: _Calls, key: str) -> Op:
         value = "elected"
-        op = calls.blank("campaign", key, [value, self.is_kvstore])
+        op = calls.blank("campaign", key, [value])
         fields = {"name": self.name.encode(), "lease": _lease_of(key), "value": value.encode()}
         await calls.run(op, lambda won: won.leader.rev, 0, **fields)
         if op.result:

@@ -45,6 +45,11 @@ class Requests(Workload):
         self._active: list[Draws] = []
         self._read_only: list[Draws] = []
         self._has_streams = True
+        self._mixes = True
+
+    def allow_mixed_transactions(self, allowed: bool) -> None:
+        """Set whether, under new prefixes, transactions both write and read at a revision."""
+        self._mixes = allowed
 
     async def step(self, client: int, connection: Connection) -> None:
         if len(self._read_only) > MAX_READ_ONLY:
@@ -56,7 +61,7 @@ class Requests(Workload):
             await self._request(client, connection, draws, draws.read())
         else:
             if not self._active:
-                self._active.append(Draws(self.random, is_kvstore=self.is_kvstore))
+                self._active.append(Draws(self.random, mixes=self._mixes))
             draws = self._active.pop()
             await self._request(client, connection, draws, draws.request())
         if draws.state.known:
@@ -118,7 +123,7 @@ async def _send(connection: Connection, request: Any, op: Op) -> None:
 async def _stream(connection: Connection, request: RangeRequest) -> RangeResponse:
     """Return the merged parts of a RangeStream, which equal the response of Range (RST-03)."""
     merged = RangeResponse()
-    call = connection.rpcs["KV/RangeStream"](request)
+    call = await connection.open("KV/RangeStream", request)
     try:
         async with asyncio.timeout(TIMEOUT_S):
             async for part in call:

@@ -118,7 +118,7 @@ class Watch(Writers):
             attempt += 1
             client = 1000 + number
             op = blank(client, self.name, "watch", PREFIX, [next_revision], connection.name)
-            op.value.append({"is_kvstore": self.is_kvstore, "times": []})
+            op.value.append({"times": []})
             op.result = []
             op.start = self.recorder.now()
             try:

@@ -87,7 +87,7 @@ class WatchStream:
                     self._add_response(watched, response)
         elif watch_id not in self.live:
             # A compaction and the client may both cancel the same watch.
-            if watch_id not in self._ended or (self._workload.is_kvstore and not response.canceled):
+            if watch_id not in self._ended or not response.canceled:
                 self._record_stray(f"a response came for watch {watch_id}, which is not open")
         elif response.canceled:
             self._ended.add(watch_id)

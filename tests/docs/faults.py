@@ -14,7 +14,7 @@ from jepsen.chaos.faults import (
     ONLY_KUBERNETES,
     PROGRAM_MIX,
 )
-from jepsen.workloads import WORKLOADS
+from jepsen.workloads import ALL_WORKLOADS
 from kvstore.cli import fault_options
 from kvstore.testing.kinds.catalogue import CATALOGUE, defaults
 from kvstore.testing.kinds.kind import Mix
@@ -101,7 +101,7 @@ def render() -> str:
         catalogue=catalogue,
         faults="\n".join(f"| `{n}` | {_default(n)} | {_summary(k)} |" for n, k in plain.items()),
         kubernetes=_rows({name: FOR_CONTROLLERS[name] for name in names}),
-        workloads=_rows(WORKLOADS),
+        workloads=_rows(ALL_WORKLOADS),
     )
 
 

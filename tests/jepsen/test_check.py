@@ -10,11 +10,12 @@ from typing import Any
 import pytest
 
 from jepsen import history
-from jepsen.chaos.judging import judge, summary
+from jepsen.chaos.judging import judge
 from jepsen.chaos.recorder import Recorder
 from jepsen.chaos.runner import HISTORY
 from jepsen.check import main
 from jepsen.history import Op, Outcome, Record
+from jepsen.report.terminal import summary
 from jepsen.workloads import WORKLOADS
 from kvstore.testing.recording.records import Fault
 

@@ -82,12 +82,17 @@ FAULTS: dict[str, type[Fault]] = {
 }
 """The default mix for the built-in workloads. It has no faults on calls, whose proxy would stand
 between the workloads and the HTTP/2 server that they test."""
+FAMILIES = ("kill-leader", "pause", "isolate-leader", "add-member", "failing-sync")
+"""One fault of each family. A run that requires one repeats it if it had no effect."""
+STAND_INS = {"failing-sync": ("torn-log", "slow-disk")}
+"""Fault -> those of its family that need no compiler or privilege, the best first."""
 IN_EVERY_RUN = (
-    *("kill-leader", "kill-all", "terminate", "unseat-leaders", "slow-links", "replace-member"),
+    *FAMILIES,
+    *("kill-all", "terminate", "unseat-leaders", "slow-links"),
     *("kill-in-defragment", "kill-in-compact", "kill-in-change", "kill-in-snapshot"),
     *("lag-follower", "stall-leader", "wake-leader", "replace-failing"),
 )
-"""The faults that every default run includes. It draws others as time allows."""
+"""The faults that every run of the default length includes. It draws others as time allows."""
 
 PROGRAM_MIX = defaults(Mix.PROGRAM)
 """The default mix for a command: the whole catalogue except rollback, which discards data."""

@@ -14,8 +14,7 @@ import grpc
 from google.protobuf.message import Message
 
 from jepsen.chaos.faults import changes
-from jepsen.chaos.faults.base import Done, Fault, Resource, fewer_than_three
-from kvstore.client import Rpcs
+from jepsen.chaos.faults.base import Done, Fault, Resource, fewer_than_three, starter
 from kvstore.pb import rpc_pb2
 from kvstore.testing import Cluster
 from kvstore.testing.members import membership
@@ -43,7 +42,7 @@ class KillAtWork(Fault):
         for _ in range(ATTEMPTS):
             try:
                 name, request = self.request(done)
-                call = Rpcs(self.cluster.channel(self.victim))[name].future(request, timeout=CALL_S)
+                call = starter(self.cluster, self.victim, name, CALL_S)(request)
                 began = time.monotonic()
                 call.result(delay_s)
                 delay_s = self.random.uniform(0.0, min(delay_s, time.monotonic() - began))
@@ -77,12 +76,13 @@ class KillInCompaction(KillAtWork):
 
     def request(self, done: Done) -> tuple[str, Message]:
         """Write and delete keys first, so that every attempt has equally much to compact."""
-        rpcs, prefix = Rpcs(self.cluster.channel(self.victim)), b"chaos/deleted/"
+        put, prefix = starter(self.cluster, self.victim, "KV/Put", CALL_S), b"chaos/deleted/"
         puts = [rpc_pb2.PutRequest(key=b"%s%d" % (prefix, n)) for n in range(self._KEYS)]
-        for call in [rpcs["KV/Put"].future(put, timeout=CALL_S) for put in puts]:
-            call.result()
+        for call in [*map(put, puts)]:
+            call.exception()
         delete = rpc_pb2.DeleteRangeRequest(key=prefix, range_end=prefix + b"\xff")
-        revision = rpcs["KV/DeleteRange"](delete, timeout=CALL_S).header.revision
+        deleted = self.cluster._admin.call(self.victim, "KV/DeleteRange", delete, CALL_S)
+        revision = deleted.header.revision
         done.detail = f"at {revision}"  # the checkers read the compacted revision from here
         return "KV/Compact", rpc_pb2.CompactionRequest(revision=revision, physical=True)
 

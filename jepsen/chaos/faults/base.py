@@ -12,11 +12,16 @@ from collections.abc import Callable, Sequence
 from contextlib import ExitStack
 from dataclasses import dataclass, field
 from enum import Flag, auto
+from functools import partial
 from pathlib import Path
 from random import Random
 from typing import ClassVar, Final
 
+import grpc
+from google.protobuf.message import Message
+
 from jepsen.verdict import Finding
+from kvstore.client import Rpcs
 from kvstore.testing import Cluster, MemberEnded, NotInTime
 from kvstore.testing.recording.run import Reach
 
@@ -201,6 +206,14 @@ class Excuse:
     def ends(self, done: Done) -> None:
         """End the excused section here."""
         done.excused.append((self._path, self._start, self._path.stat().st_size))
+
+
+def starter(
+    cluster: Cluster, number: int, rpc: str, timeout_s: float
+) -> Callable[[Message], grpc.Future]:
+    """Return a function that begins a call to a member, as root. Its token is soon outdated."""
+    call = Rpcs(cluster.channel(number))[rpc]
+    return partial(call.future, timeout=timeout_s, metadata=cluster._admin.metadata(number))
 
 
 def runs_kvstore(cluster: Cluster) -> bool:

@@ -13,10 +13,9 @@ import grpc
 
 from jepsen.chaos import tuning
 from jepsen.chaos.faults import changes
-from jepsen.chaos.faults.base import Done, Resource, fewer_than_three
+from jepsen.chaos.faults.base import Done, Resource, fewer_than_three, starter
 from jepsen.chaos.faults.links import LinkFault, cut
 from jepsen.client import PIPELINE
-from kvstore.client import Rpcs
 from kvstore.pb import rpc_pb2
 from kvstore.testing import Cluster, NotInTime, wait_until
 from kvstore.testing.members import membership, probes
@@ -75,24 +74,26 @@ class _Episode(LinkFault):
 
     def leave_behind(self, done: Done, cut_off_s: float = 0.0) -> None:
         """Write until the leader has compacted its log past the follower, then heal the links."""
-        put = Rpcs(self.cluster.channel(self._leader))["KV/Put"]
-        request = rpc_pb2.PutRequest(key=b"chaos/flood")
         target_index = self._last_index() + _kept_entries(self.cluster) + PIPELINE
         while self._last_index() < target_index and time.monotonic() < self._began + FLOOD_S:
-            for call in [put.future(request, timeout=RECEIPT_S) for _ in range(PIPELINE)]:
-                call.exception()
+            self._write(PIPELINE)
             if self.stopped():
                 break
         retention_s = RETENTION_TIMEOUTS * _setting(self.cluster, "election-timeout") / 1000
         heal_at = self._began + max(cut_off_s, retention_s)
         while time.monotonic() < heal_at and not self.stopped():
             time.sleep(POLL_S)
-        put.future(request, timeout=RECEIPT_S).exception()  # only a commit compacts the log
+        self._write(1)  # only a commit compacts the log
         time.sleep(COMMIT_S)
         assert self.cluster.links is not None
         for member, dialer in self.around(self.victim):  # or buffered entries would still arrive
             self.cluster.links.reset(member, dialer)
         LinkFault.end(self, done)
+
+    def _write(self, count: int) -> None:
+        put = starter(self.cluster, self._leader, "KV/Put", RECEIPT_S)
+        for call in [put(rpc_pb2.PutRequest(key=b"chaos/flood")) for _ in range(count)]:
+            call.exception()
 
     def _last_index(self) -> int:
         return int(self.cluster.status(self._leader, FLOOD_S).raftIndex)
@@ -118,8 +119,8 @@ class LagFollower(_Episode):
         learner = changes.spare_member(self.cluster)
         url = self.cluster.members[learner].peer_url
         with contextlib.suppress(grpc.RpcError):  # --strict-reconfig-check refuses this
-            add = Rpcs(self.cluster.channel(self._leader))["Cluster/MemberAdd"]
-            add(rpc_pb2.MemberAddRequest(peerURLs=[url], isLearner=True), timeout=RECEIPT_S)
+            addition = rpc_pb2.MemberAddRequest(peerURLs=[url], isLearner=True)
+            self.cluster._admin.call(self._leader, "Cluster/MemberAdd", addition, RECEIPT_S)
         self.leave_behind(done, CUT_OFF_S)
         done.effect = int(_becomes_true(self.has_snapshot))
         with changes.must_complete(self.cluster):
@@ -151,11 +152,11 @@ class DefragmentInSnapshot(_Episode):
     ends_members = True
 
     def end(self, done: Done) -> None:
-        rpcs = Rpcs(self.cluster.channel(self.victim))
+        request = rpc_pb2.DefragmentRequest()
 
         def has_caught_up() -> bool:
             with contextlib.suppress(grpc.RpcError):
-                rpcs["Maintenance/Defragment"](rpc_pb2.DefragmentRequest(), timeout=RECEIPT_S)
+                self.cluster._admin.call(self.victim, "Maintenance/Defragment", request, RECEIPT_S)
                 return bool(self.cluster.status(self.victim).header.revision >= target_revision)
             return not self.cluster.members[self.victim].running
 

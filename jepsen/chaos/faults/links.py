@@ -63,6 +63,12 @@ class LinkFault(Fault):
         """Return the links between some members and all others."""
         return self.between(list(numbers), [i for i in self.cluster.numbers if i not in numbers])
 
+    def leader_first(self) -> list[int]:
+        """Return the leader, then the others in a drawn order. Only its links carry much."""
+        leader = self.leader()
+        others = [i for i in self.cluster.numbers if i != leader]
+        return [leader, *self.random.sample(others, len(others))]
+
     def between(self, one: list[int], other: list[int]) -> list[tuple[int, int]]:
         return [(a, b) for a in one for b in other] + [(b, a) for a in one for b in other]
 
@@ -119,7 +125,7 @@ class PartitionOneWay(LinkFault):
 
 
 class PartitionRing(LinkFault):
-    """Let each member reach only its two neighbours. With three members, cut one link."""
+    """Let each member reach only its two neighbours. Of three, cut one of the leader's links."""
 
     name = "partition-ring"
 
@@ -128,8 +134,7 @@ class PartitionRing(LinkFault):
         return fewer_than_three(cluster) or super().available(cluster)
 
     def change(self) -> Done:
-        order = self.cluster.numbers
-        self.random.shuffle(order)
+        order = self.leader_first()
         count = len(order)
         neighbours = {(order[i], order[(i + 1) % count]) for i in range(count)}
         if count == 3:
@@ -154,9 +159,7 @@ class PartitionBridge(LinkFault):
         return fewer_than_three(cluster) or super().available(cluster)
 
     def change(self) -> Done:
-        order = self.cluster.numbers
-        self.random.shuffle(order)
-        bridge, rest = order[0], order[1:]
+        *rest, bridge = self.leader_first()
         half = len(rest) // 2
         self.set_links(self.between(rest[:half], rest[half:]), cut)
         return Done(self.names([bridge]), "is the bridge")

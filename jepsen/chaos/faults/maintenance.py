@@ -8,7 +8,6 @@ import grpc
 from google.protobuf.message import Message
 
 from jepsen.chaos.faults.base import Done, Fault, Resource
-from kvstore.client import Rpcs
 from kvstore.pb import rpc_pb2
 from kvstore.testing import Cluster
 
@@ -20,7 +19,7 @@ class Call(Fault):
 
     def call(self, number: int, method: str, request: Message) -> Message | None:
         with contextlib.suppress(grpc.RpcError):
-            response: Message = Rpcs(self.cluster.channel(number))[method](request, timeout=20.0)
+            response: Message = self.cluster._admin.call(number, method, request, 20.0)
             return response
         return None
 

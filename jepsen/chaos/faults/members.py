@@ -19,6 +19,7 @@ from jepsen.chaos.faults.syncs import STALL_S, SyncFault
 from jepsen.verdict import Finding
 from kvstore.pb import rpc_pb2
 from kvstore.testing import Cluster
+from kvstore.testing.access.rpc_errors import retry
 from kvstore.testing.launch.processes import PROGRAM
 from kvstore.testing.members import membership
 
@@ -44,7 +45,7 @@ def _remove(fault: Fault, number: int, done: Done) -> None:
 
 
 class AddMember(Fault):
-    """Add a learner and promote it; later remove it."""
+    """Add a learner and promote it, restart another member, and remove the new one."""
 
     name = "add-member"
     takes_long = True
@@ -60,8 +61,29 @@ class AddMember(Fault):
         return done
 
     def end(self, done: Done) -> None:
+        self._restart_another(done)
         _remove(self, self._added, done)
         done.effect += 1
+
+    def _restart_another(self, done: Done) -> None:
+        """Check that a member still knows of the promotion after a restart."""
+        cluster, added = self.cluster, self.cluster.members[self._added]
+        witness = self.random.choice([i for i in self.up() if i != self._added])
+        name = cluster.members[witness].name
+        done.detail = f"and {name} restarts"
+        cluster.kill(witness)
+
+        def check() -> None:
+            request = rpc_pb2.MemberListRequest(linearizable=True)
+            listed = cluster._admin.call(witness, "Cluster/MemberList", request).members
+            done.checked = 1
+            if not any(added.peer_url in m.peerURLs and not m.isLearner for m in listed):
+                text = f"after a restart, {name} does not list {added.name} as a voter"
+                done.findings.append(Finding("promotion forgotten", text))
+
+        with changes.must_complete(cluster):
+            cluster.start(witness, timeout_s=membership.CHANGE_S)
+            retry(check, membership.CHANGE_S, f"{name} lists the members")
 
 
 class RemoveMember(Fault):

@@ -18,7 +18,6 @@ import grpc
 from jepsen import strace
 from jepsen.chaos.faults import shim
 from jepsen.chaos.faults.base import Fault, Resource
-from kvstore.client import Rpcs
 from kvstore.pb import rpc_pb2
 from kvstore.system import needs_linux, procfs
 from kvstore.testing import Cluster, NotInTime, wait_until
@@ -68,11 +67,11 @@ class SyncFault(Fault):
 def _strace_works(cluster: Cluster) -> bool:
     """Try strace on a member: many systems forbid attaching, and a server may not sync at all."""
     number = cluster.numbers[0]
-    revoke = Rpcs(cluster.channel(number))["Lease/LeaseRevoke"]
+    request = rpc_pb2.LeaseRevokeRequest(ID=0)
 
     def is_hit() -> bool:
         with contextlib.suppress(grpc.RpcError):  # the request forces a sync, and changes no data
-            revoke(rpc_pb2.LeaseRevokeRequest(ID=0), timeout=_ATTACH_S)
+            cluster._admin.call(number, "Lease/LeaseRevoke", request, _ATTACH_S)
         return syncs.hits > 0
 
     with contextlib.suppress(NotInTime, RuntimeError), ExitStack() as stack:

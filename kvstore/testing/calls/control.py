@@ -45,7 +45,7 @@ class Control(Interceptor[Shared]):
         self._call(begin)
         return watches, partial(self._call_if_open, resume)
 
-    def compact(self, watches: list[Watch], revision: int, name: str) -> int:
+    def compact(self, watches: list[Watch], revision: int, name: str = "compact-watch") -> int:
         """End the silent watches that need a revision below `revision`; return how many."""
         streams = self._shared.watch_streams
         ended = (w.stream in streams and w.stream.compact(w, revision, name) for w in watches)

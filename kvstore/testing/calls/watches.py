@@ -139,7 +139,7 @@ class WatchStream:
         if not watch.silenced_by and watch in self._silent:
             self._release(watch)
 
-    def compact(self, watch: Watch, revision: int, name: str) -> bool:
+    def compact(self, watch: Watch, revision: int, name: str = "compact-watch") -> bool:
         """End a silent watch as etcd does after a compaction (WCH-14); return whether it did.
 
         The watch has been silent since before `revision`. So it needs a compacted revision, unless

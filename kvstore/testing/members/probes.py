@@ -126,6 +126,11 @@ def claims_to_lead(cluster: ClusterView, number: int) -> bool:
 
 def metrics(cluster: ClusterView, number: int, timeout_s: float = PROBE_TIMEOUT_S) -> bytes:
     """Return a member's metrics, which need no login; b"" if it does not answer."""
+    return http_get(cluster, number, "/metrics", timeout_s)
+
+
+def http_get(cluster: ClusterView, number: int, path: str, timeout_s: float) -> bytes:
+    """Return a page from a member's client port; b"" if it does not answer."""
     address = cluster.members[number].own_endpoint
     if cluster.tls is None:
         connection = http.client.HTTPConnection(address, timeout=timeout_s)
@@ -136,7 +141,7 @@ def metrics(cluster: ClusterView, number: int, timeout_s: float = PROBE_TIMEOUT_
         connection = http.client.HTTPSConnection(address, timeout=timeout_s, context=context)
     with contextlib.closing(connection):
         try:
-            connection.request("GET", "/metrics")
+            connection.request("GET", path)
             return connection.getresponse().read()
         except (OSError, http.client.HTTPException):
             return b""

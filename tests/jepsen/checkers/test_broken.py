@@ -9,8 +9,8 @@ from collections import Counter
 
 import pytest
 
-from jepsen.chaos.judging import summary
 from jepsen.checkers import append
+from jepsen.report.terminal import summary
 from jepsen.verdict import MAX_FINDINGS, Finding, Findings
 from kvstore.testing.recording.records import Validity
 from tests.jepsen.checkers.broken import BROKEN

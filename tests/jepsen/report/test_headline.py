@@ -7,12 +7,12 @@ from dataclasses import replace
 import pytest
 
 from jepsen.chaos.faults import FAULTS
-from jepsen.chaos.judging import summary
 from jepsen.chaos.server_command import mutant_outcome
 from jepsen.checkers import linearizable, monotonic, revisions
 from jepsen.history import Outcome
 from jepsen.mutants.registry import Chaos, mutants
 from jepsen.report import glossary, headline
+from jepsen.report.terminal import summary
 from jepsen.verdict import Finding, Findings, Verdict
 from kvstore.testing.recording.records import Fault, Validity
 from tests.jepsen.reports import MS, register, stale_read

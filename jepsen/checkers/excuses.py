@@ -1,0 +1,29 @@
+"""The rules that only kvstore must keep, because etcd does not promise them.
+
+Every server gets the same requests. A verdict on another server names the rules that it skipped.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from typing import Final
+
+from jepsen.checkers import watchers
+from jepsen.checkers.metadata import LOCAL_READ
+from jepsen.checkers.watch import details_of
+from jepsen.history import Op, Record
+
+_OF_WATCHES: Final = (
+    "a watch from now shows no event up to the revision of its first response",
+    "a compaction spares a watch whose reported progress has passed it",
+)
+_OF_READS: Final = ("LeaseTimeToLive and MemberList are up to date without a write before them",)
+
+
+def skipped_rules(records: Iterable[Record]) -> list[str]:
+    """Return the rules that the checkers do not apply to this history."""
+    ops = [record for record in records if isinstance(record, Op)]
+    watches = (op for op in ops if op.workload == watchers.CHECKER and op.f == "watch")
+    excuses_watches = any(not details_of(op).is_kvstore for op in watches)
+    excuses_reads = any(op.f == LOCAL_READ for op in ops)
+    return [*_OF_WATCHES * excuses_watches, *_OF_READS * excuses_reads]

@@ -1,0 +1,68 @@
+"""Check that revoked access stays revoked, and that other access keeps working (AUT-14..26).
+
+Workload ``users``, key: a guest's name. A guest has *rights*, such as to read a key or to use a
+password. Each is granted before its first use, and never again after its revocation.
+
+    f        value                                   result
+    add                                              the guest is created
+    revoke   [the RPC, the rights that it ends]
+    use      [the request, the rights that it needs] `SERVED`, `DENIED` or `STALE`
+
+`STALE` asks the client to log in again, which a member may do at any time. The clients of the other
+workloads may use every key, and their password never changes.
+"""
+
+from __future__ import annotations
+
+from collections import Counter, defaultdict
+from collections.abc import Sequence
+from typing import Final
+
+from jepsen.history import Op, Outcome
+from jepsen.verdict import Finding, Findings, Verdict
+from kvstore.testing.recording.records import Validity
+from kvstore.text.words import duration
+
+USERS: Final = "users"
+SERVED, DENIED, STALE = "served", "denied", "stale token"
+REVOKED_WORKS: Final = "revoked access works"
+VALID_DENIED: Final = "valid access denied"
+DENIALS: Final = (
+    "permission denied",
+    "invalid user ID or password",
+    "user name is empty",
+    "authentication is not enabled",
+)
+"""Endings of the errors that a new login does not mend."""
+
+
+def check_users(ops: Sequence[Op]) -> Verdict:
+    revocations: dict[str, list[Op]] = defaultdict(list)
+    for op in ops:
+        if op.workload == USERS and op.f == "revoke" and op.outcome is not Outcome.FAIL:
+            revocations[op.key].append(op)
+    findings, seen = Findings(), Counter[str]()
+    for op in ops:
+        if op.error.endswith(DENIALS):
+            text = f"a client of {op.workload} got {op.error}"
+            findings.append(Finding(VALID_DENIED, text, [op]))
+        if op.workload != USERS or op.f != "use" or op.outcome is not Outcome.OK:
+            continue
+        request, rights = op.value
+        relevant = [each for each in revocations[op.key] if {*each.value[1]} & {*rights}]
+        earlier = [each for each in relevant if each.outcome is Outcome.OK and each.end < op.start]
+        if earlier:
+            seen["revoked"] += 1
+            if op.result == SERVED:
+                text = f"{op.key}'s {request} was served, although it began"
+                text += f" {duration(op.start - earlier[0].end)} after {earlier[0].value[0]}"
+                findings.append(Finding(REVOKED_WORKS, text, [earlier[0], op]))
+        elif all(op.end < each.start for each in relevant) and op.result != STALE:
+            seen["valid"] += 1
+            if op.result == DENIED:
+                text = f"{op.key}'s {request} was denied, although nobody had revoked that right"
+                findings.append(Finding(VALID_DENIED, text, [op]))
+    if not findings and (untried := [kind for kind in ("revoked", "valid") if not seen[kind]]):
+        note = f"no use of a {' or '.join(untried)} right was answered"
+        return Verdict(USERS, Validity.UNKNOWN, seen.total(), note=note)
+    return findings.verdict(USERS, seen.total())

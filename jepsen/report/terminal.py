@@ -1,0 +1,65 @@
+"""The verdicts of a test of the server, as text."""
+
+from __future__ import annotations
+
+import textwrap
+from collections.abc import Callable, Iterator, Sequence
+from typing import Final
+
+from jepsen.history import Record
+from jepsen.report import glossary, headline
+from jepsen.report.headline import Similar
+from jepsen.verdict import Finding, Verdict, worst
+from kvstore.testing.recording.records import Validity
+from kvstore.text.words import printable
+
+_PREFIXES: Final = {
+    Validity.VALID: "",
+    Validity.INVALID: "NOT TRUE: ",
+    Validity.UNKNOWN: "unknown whether ",
+}
+
+
+def summary(
+    verdicts: Sequence[Verdict],
+    records: Sequence[Record] | None = None,
+    notes: Sequence[str] = (),
+    *,
+    brief: bool = False,
+    narrow: Callable[[Finding], str] = lambda finding: "",
+) -> str:
+    """Return the checks with their findings, `notes`, the headline, and last the overall verdict.
+
+    Args:
+        brief: leave out the checks that passed.
+        narrow: returns a shorter command that looks for a finding.
+    """
+    lines, groups = [], headline.fold(verdicts)
+    for verdict in verdicts:
+        if brief and verdict.validity is Validity.VALID:
+            continue
+        meaning = glossary.CHECKS.get(verdict.checker, "")
+        meaning = meaning and f"  {_PREFIXES[verdict.validity]}{meaning}"
+        note = f"  ({verdict.summary})" if verdict.summary else ""
+        checked = f"{verdict.checked or '-':>8} checked"
+        lines.append(f"{verdict.checker:14} {verdict.validity:8} {checked}{meaning}{note}")
+        for group in groups:
+            if group.checker == verdict.checker and group.findings[0] in verdict.findings:
+                lines += _group(group, records or (), narrow)
+    notes = [*notes, headline.skipped(records or ())]
+    lines = ["", *lines, ""] if lines else [""]
+    lines += [textwrap.fill(note, 100, break_on_hyphens=False) for note in notes if note]
+    lines += [headline.sentence(verdicts, records), worst(verdicts).upper()]
+    return printable("\n".join(lines)) + "\n"
+
+
+def _group(
+    group: Similar, records: Sequence[Record], narrow: Callable[[Finding], str]
+) -> Iterator[str]:
+    first, *others = group.findings
+    more = f" (and {len(others)} similar)" if others else ""
+    yield f"    {headline.explain(first)}{more}"
+    details = [*first.text.splitlines()[1:], group.describe(records) if records else ""]
+    if not group.may_follow and (command := narrow(first)):
+        details.append(f"narrow: {command}")
+    yield from (f"        {line}" for line in details if line)
