@@ -6,7 +6,7 @@ from collections.abc import Collection, Sequence
 from dataclasses import dataclass, field
 from typing import Final, NamedTuple
 
-from kvstore.testing.checks.control import confirm, permanent_ns
+from kvstore.testing.checks.control import confirm, permanent_ns, soften
 from kvstore.testing.checks.finding import Finding, Found, Level
 from kvstore.testing.checks.futile import never_wrote
 from kvstore.testing.checks.rules import CHECKS, Check
@@ -135,7 +135,7 @@ def _apply(check: Check, run: Run, control: Run | None, *, strict: bool) -> _Res
     if not strict or any(each.level is Level.ERROR and not each.suspect for each in findings):
         findings = [each for each in findings if not each.is_count]
     reported = {each.suspect for each in findings if not each.is_count}
-    findings = [each for each in findings if not (each.is_count and each.suspect in reported)]
+    findings = [soften(run, f) for f in findings if not (f.is_count and f.suspect in reported)]
     for finding in filter(None, (confirm(run, control, f) if control else f for f in findings)):
         copy = run.incarnation(finding.who, finding.time)
         if finding.time < run.since:

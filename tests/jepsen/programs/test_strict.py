@@ -17,6 +17,7 @@ from tests.jepsen.commands import chaos_here
 
 QUICK = ("--seed=1", "--size=1", "--fault-seconds=0.3", "--pause-seconds=0.5")
 WRITER = "while :; do etcdctl put jobs/$((n += 1)) new; sleep 0.2; done &"
+LOAD = "--load=while :; do etcdctl put a 1; etcdctl get --prefix workers/; sleep 0.5; done"
 GRPC = f"{WRITER} etcdctl get --prefix jobs/; while :; do etcdctl watch --prefix jobs/; done"
 """It lists only once, and watches from "now" again whenever its watch is compacted."""
 GATEWAY = """if True:
@@ -91,6 +92,7 @@ def test_the_next_fault_waits_for_the_answer_or_for_the_end_of_the_patience(
 ):
     script = "etcdctl put a 1; while :; do etcdctl get a; etcdctl watch a; sleep 5; done"
     steps = ["--steps=compact-watch@1,fail@2", f"--patience={patience_s}", "--allow=list-watch-gap"]
+    steps += [LOAD] * code  # a lost watch is an error only if it misses an event
     ended, output = chaos_here(tmp_path, *QUICK, "--strict", *steps, "--", "sh", "-c", script)
     assert ended == code, output
     recording = load(tmp_path / "recording.jsonl")
@@ -123,6 +125,7 @@ def test_a_failing_recovery_finds_a_registration_that_gives_up(tmp_path, tries, 
             sleep 0.1
         done; sleep 99"""
     options = [*QUICK, "--strict", "--patience=4", "--steps=expire-lease@1,expire-lease+fail@2"]
+    options += [LOAD] * code  # a lost key is an error only if somebody looks for it
     ended, output = chaos_here(tmp_path, *options, "--", "sh", "-c", script, script)
     assert ended == code, output
     assert ("key-not-restored after expire-lease+fail" in output) == bool(code)
@@ -132,9 +135,9 @@ def test_a_failing_recovery_finds_a_registration_that_gives_up(tmp_path, tries, 
 @pytest.mark.parametrize(
     ("watch", "code", "message"),
     [
-        ("etcdctl watch eu-1", 1, "The count of such watches was 0, but 1 without faults."),
-        ("timeout 8 etcdctl watch eu-1", 0, "The control run has cleared the program"),
-        ('mkdir "$0" || exit 1; etcdctl watch eu-1', 3, "must be able to start again"),
+        ("etcdctl watch a", 1, "The count of such watches was 0, but 1 without faults."),
+        ("timeout 8 etcdctl watch a", 0, "The control run has cleared the program"),
+        ('mkdir "$0" || exit 1; etcdctl watch a', 3, "must be able to start again"),
     ],
 )
 def test_a_control_run_decides_whether_a_lost_watch_is_an_error(tmp_path, watch, code, message):
@@ -200,7 +203,7 @@ def test_a_load_that_prints_a_servers_not_found_lacks_no_command(tmp_path):
 @pytest.mark.long
 def test_a_first_fault_comes_as_soon_as_a_slow_starter_can_feel_it(tmp_path):
     script = "etcdctl put a 1; sleep 2; etcdctl watch a; sleep 99"
-    options = [*QUICK, "--strict", "--patience=2", "--seconds=300"]
+    options = [*QUICK, "--strict", "--patience=2", "--seconds=300", LOAD]
     code, output = chaos_here(tmp_path, *options, "--", "sh", "-c", script)
     assert code == 1, output
     recording = load(tmp_path / "recording.jsonl")

@@ -56,6 +56,8 @@ class Habits:
         self.backoff_s = random.choice([0.1, 1, random.uniform(0, LONGEST_BACKOFF_S)])
         self.retries_in_place = self.either()
         self.naming = random.choice(["number", "hash", "word"])
+        self.stretch = random.choice([1, 1, 5, 1000])
+        """A factor on the length of its jobs and waits."""
         self._numbers = itertools.count(1)
 
     def either(self):
@@ -239,7 +241,7 @@ async def jobs(habits):
         key = folder + habits.name() + rest
         span = under(key + b"/") if is_range else {"key": key}
         with contextlib.suppress(TimeoutError, *ERRORS):
-            async with asyncio.timeout(habits.random.uniform(1, 20)):
+            async with asyncio.timeout(habits.random.uniform(1, 20) * habits.stretch):
                 start = await habits.list(span) + 1 if read == "before" else 0
                 async with habits.watch(span, start) as events:
                     if read == "after":
@@ -251,8 +253,9 @@ async def jobs(habits):
 async def gate(habits):
     """It waits a while for an optional setting, and then works with or without it."""
     span = {"key": b"boot/override"} if habits.either() else under(b"boot/")
+    wait_s = habits.random.uniform(3, 30) * habits.stretch
     with contextlib.suppress(TimeoutError, *ERRORS):
-        async with asyncio.timeout(habits.random.uniform(3, 30)), habits.watch(span) as events:
+        async with asyncio.timeout(wait_s), habits.watch(span) as events:
             await habits.list(span)
             await anext(events)
     key = b"work/" + habits.name()
@@ -283,10 +286,7 @@ async def leader(habits):
                 await asyncio.sleep(0.5)
             fence = created_at(b"leader", taken.header.revision)
             await habits.call("KV/Put", pb.PutRequest(key=own, lease=lease))
-            # A single term must end by itself. To give up an endless one for good is a bug.
-            for _ in range(40) if once else itertools.count():
-                if renewing.done():
-                    break
+            while not renewing.done():
                 await habits.call("KV/Txn", pb.TxnRequest(compare=fence, success=[put(b"report")]))
                 await asyncio.sleep(0.5)
 

@@ -13,7 +13,7 @@ from kvstore.testing import simulate
 from kvstore.testing.checks.verdict import judge
 from kvstore.testing.recording.calls import Call, Ending, Span, Watch
 from kvstore.testing.recording.records import Fault
-from kvstore.testing.recording.run import Process, Reach, Recording
+from kvstore.testing.recording.run import Change, Process, Reach, Recording
 from kvstore.testing.simulation.settings import Settings, using
 from tests.testing.simulation import misuse
 from tests.testing.simulation.misuse import serve, until_lost
@@ -131,7 +131,9 @@ def test_an_answer_is_an_error_exactly_if_it_comes_after_the_patience(
     backoff_s = patience_s + random.uniform(2.5, 6) if late else random.uniform(0, patience_s - 0.5)
 
     async def scenario(sim):
-        sim.spawn("web", serve, service, backoff_s)  # nobody else writes or waits
+        sim.spawn("web", serve, service, backoff_s)
+        sim.spawn("producer", misuse.producer)
+        sim.spawn("reader", misuse.reader)
         await asyncio.sleep(random.uniform(2.2, 2.8))
         await fault(sim)
         await asyncio.sleep(30)
@@ -203,6 +205,7 @@ def test_the_patience_begins_anew_after_a_fault_that_hides_attempts(fault, error
     watch = Watch(Span(b"a", b"b"), S, first=2, last=1, end=5 * S, ending=Ending.CUT)
     recording = Recording(
         processes=[Process("program", [Call(S, 5 * S, "Watch", watches=[watch])])],
+        changes=[Change(6 * S, 2, b"a", "missed")],
         faults=[Fault(fault, ["m0"], 5 * S, 9 * S, effect=1)],
         reach={fault: Reach.MEMBERS},
         end=18 * S,
@@ -294,12 +297,11 @@ def test_a_write_that_was_in_flight_when_its_lock_ended_is_only_a_warning():
 def test_a_claim_on_a_last_job_may_be_dropped():
     async def worker():
         async with AsyncClient(timeout_s=2) as etcd:
-            for job, work_s in enumerate([0.5, 20]):
+            for job, work_s in enumerate([0.5, 1000]):
                 lease = await etcd.lease(3)
                 await etcd.put(f"claims/{job}", "mine", lease=lease)
                 await asyncio.sleep(work_s)
                 await lease.revoke()
-            await asyncio.Event().wait()
 
     async def scenario(sim):
         await misuse.expired(sim, lambda _: worker(), None)
@@ -366,8 +368,7 @@ def test_a_job_may_give_up_the_first_mutex_that_it_takes():
     async def job(etcd, _):
         async with etcd.lease(3) as lease:
             await etcd.txn(Key("nightly").missing, then=Put("nightly", "", lease=lease))
-            with contextlib.suppress(TimeoutError):
-                await asyncio.wait_for(lease.lost.wait(), 20)
+            await lease.lost.wait()
         await asyncio.sleep(60)
 
     async def scenario(sim):
@@ -398,7 +399,7 @@ def test_a_health_check_at_any_pace_does_not_hide_a_gap(draw):
 
 def test_a_holder_with_fenced_writes_need_not_take_its_lost_lock_again():
     async def scenario(sim):
-        sim.spawn("web", misuse.holder, fenced=True, work_s=25)
+        sim.spawn("web", misuse.holder, fenced=True, work_s=40)
         await asyncio.sleep(2)
         with sim.pause("web"):
             await asyncio.sleep(5)
@@ -491,18 +492,30 @@ def after_compaction(service):
 
 
 @pytest.mark.medium
-@pytest.mark.parametrize("name", ["config/", "builds/17/", "builds/0e5a7c91/log", "{random}/in/"])
-@pytest.mark.parametrize(("lasts_s", "level"), [(None, "error"), (25, "warning")])
-def test_a_lost_watch_is_an_error_if_it_stays_without_faults_whatever_its_name(
-    name, lasts_s, level
-):
-    words = iter(["red", "pink"])
-
+@pytest.mark.parametrize(
+    ("key", "lasts_s", "level"),
+    [("jobs/", None, "error"), ("jobs/", 25, "warning"), ("quiet/", None, "warning")],
+)
+def test_a_lost_watch_is_an_error_if_it_misses_events_and_stays_without_faults(key, lasts_s, level):
     async def service(etcd, _):
-        key = name.format(random=next(words))
         with contextlib.suppress(TimeoutError):
-            await asyncio.wait_for(until_lost(etcd, key, prefix=key.endswith("/")), lasts_s)
+            await asyncio.wait_for(until_lost(etcd, key, prefix=True), lasts_s)
         await asyncio.Event().wait()
+
+    assert after_compaction(service) == {f"{level} watch-abandoned"}
+
+
+@pytest.mark.medium
+@pytest.mark.parametrize(
+    ("key", "works_meanwhile", "level"),
+    [("override", True, "warning"), ("jobs/", False, "warning"), ("jobs/", True, "error")],
+)
+def test_a_wait_for_a_missing_key_or_before_other_work_may_be_given_up(key, works_meanwhile, level):
+    async def service(etcd, _):
+        waiting = asyncio.create_task(until_lost(etcd, key, prefix=key.endswith("/")))
+        if not works_meanwhile:
+            await waiting
+        await again(lambda: etcd.put("progress", "some"), 0.5)
 
     assert after_compaction(service) == {f"{level} watch-abandoned"}
 
@@ -531,8 +544,8 @@ def test_a_process_is_not_judged_before_its_next_renewal_could_tell_it_of_its_lo
 
 
 @pytest.mark.medium
-@pytest.mark.parametrize("tries", [1, 100])
-def test_a_healthy_watch_does_not_hide_a_dead_one_in_its_range(tries):
+@pytest.mark.parametrize(("tries", "level"), [(1, "warning"), (100, "error")])
+def test_a_healthy_watch_does_not_hide_a_dead_one_in_its_range(tries, level):
     async def stuck(etcd):
         for _ in range(tries):
             await until_lost(etcd, "jobs/stop", prefix=True, start_revision=2)
@@ -541,7 +554,7 @@ def test_a_healthy_watch_does_not_hide_a_dead_one_in_its_range(tries):
     async def service(etcd, _):
         await asyncio.gather(stuck(etcd), lists(etcd, 0.1))
 
-    assert after_compaction(service) == {"error watch-abandoned"}
+    assert after_compaction(service) == {f"{level} watch-abandoned"}
 
 
 @pytest.mark.medium

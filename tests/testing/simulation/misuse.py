@@ -143,6 +143,17 @@ async def failed_release(sim, wrong):
         await asyncio.sleep(3)
 
 
+async def reader():
+    """It looks up all keys, so it misses any registration that is lost."""
+    async with AsyncClient(timeout_s=2) as etcd:
+        await forever(lambda _: etcd.get("", prefix=True), 3)
+
+
+async def unregistered(sim, wrong):
+    sim.spawn("reader", reader)
+    await expired(sim, registrant, not wrong)
+
+
 async def expired(sim, service, right):
     sim.spawn("web", service, right)
     await asyncio.sleep(2)
@@ -175,7 +186,7 @@ SCENARIOS = {
     ),
     "read-abandoned": failed_reload,
     "lock-kept": failed_release,
-    "key-not-restored": lambda sim, wrong: expired(sim, registrant, not wrong),
+    "key-not-restored": unregistered,
     "no-recovery": lambda sim, wrong: expired(sim, reporter, not wrong),
     "write-without-lock": slow_holder,
 }

@@ -3,9 +3,16 @@ again in time, and the process did not replace it with another leased key under 
 prefix. A strict run also counts the leased keys at the end, to find keys that a process abandoned
 after an error.
 
-Not every key must be restored: a process may have taken a lock for a single job. So the finding is
-an error only if the program now holds fewer similar keys than it holds permanently in the control
-run. The check ignores the keys of a process that has stepped down as leader. It also ignores a
+Not every key must be restored: a process may have held it for a single job, of any length. So the
+finding is an error only if the control run keeps more similar keys and releases none, and one of
+these is true:
+
+- The process renews a new lease, but has left the key off it.
+- The key is a registration that some process, such as the load, reads or watches while it is
+  missing. That means that a plain Put wrote it, and its owner has neither revoked the lease nor
+  begun other work.
+
+The check ignores the keys of a process that has stepped down as leader. It also ignores a
 ZooKeeper-style directory marker, such as `/services` above the leased key `/services/a`.
 
 When a renewal shows that the lease has ended, grant a new lease and write the key again. Retry both
