@@ -1,6 +1,9 @@
 """Print the exported names and the flags of one version as JSON: ``python exports.py TREE``.
 
 It runs with that version on the path, so it imports nothing from the tests.
+
+A type that an offered name returns or holds is offered too. Its own name may change, so it goes by
+a trail such as ``jepsen.chaos.runner.Result>verdicts``. Further arguments are trails to describe.
 """
 
 from __future__ import annotations
@@ -15,9 +18,10 @@ import io
 import json
 import re
 import sys
+from collections import deque
 from collections.abc import Iterator
 from pathlib import Path
-from typing import Any
+from typing import Any, get_args, get_origin
 
 PACKAGES = ("kvstore", "raft", "jepsen")
 DOCUMENTED = (
@@ -27,6 +31,17 @@ DOCUMENTED = (
     "kvstore.testing.processes",
 )
 """Modules that are public even in a version where they have no ``__all__``."""
+PROTOCOLS = (
+    *("__call__", "__getitem__", "__await__", "__enter__", "__aenter__"),
+    *("__iter__", "__next__", "__aiter__", "__anext__"),
+)
+"""Special methods whose results a program gets."""
+INTERNAL = (
+    "jepsen.sim.node.Node>",
+    "kvstore.testing.Simulation>spawn>dial",
+    "kvstore.testing.Simulation>spawn>loop",
+)
+"""Trails that are not followed. They lead into all of the server's and the simulator's parts."""
 COMMANDS = {
     "kvstore.cli.main": (
         *("server", "local", "fault", "certs", "put", "get", "del", "watch", "version"),
@@ -60,26 +75,129 @@ def signature(thing: Any) -> str:
 
 
 @functools.cache
-def sources_of_classes(module: str) -> dict[str, str]:
-    """Return them by name. `inspect.getsource` would parse the module again for each class."""
-    source = inspect.getsource(sys.modules[module])
-    lines = source.split("\n")
-    return {
-        node.name: "\n".join(lines[node.lineno - 1 : node.end_lineno])
-        for node in ast.parse(source).body
-        if isinstance(node, ast.ClassDef)
-    }
+def syntax(module: str) -> ast.Module:
+    return ast.parse(inspect.getsource(sys.modules[module]))
+
+
+def is_ours(thing: Any) -> bool:
+    """Return whether we wrote a class or function. etcd's protocol fixes the generated ones."""
+    module = str(getattr(thing, "__module__", ""))
+    return module.partition(".")[0] in PACKAGES and not module.endswith("_pb2")
+
+
+@functools.cache
+def scope(module: str) -> dict[str, Any]:
+    """Return a module's names, with those that it imports only for type checkers."""
+    found = dict(vars(sys.modules[module]))
+    for node in syntax(module).body:
+        if isinstance(node, ast.If) and ast.unparse(node.test) == "TYPE_CHECKING":
+            for each in node.body:
+                with contextlib.suppress(ImportError, AttributeError, TypeError, NameError):
+                    exec(ast.unparse(each), found)  # some names exist only in stubs
+    return found
+
+
+def types_in(hint: Any, module: str) -> set[type]:
+    """Return our classes in an annotation, or in the result of a function or property."""
+    hint = getattr(hint, "__forward_arg__", hint)
+    if not isinstance(hint, str):
+        return _classes(hint)
+    found = set()
+    for first, *rest in (word.split(".") for word in re.findall(r"[\w.]+", hint)):
+        thing = scope(module).get(first)
+        for position, name in enumerate(rest, 1):
+            if inspect.isroutine(thing):
+                thing = min(_classes(thing), key=repr, default=None)
+            if position == len(rest) and inspect.isclass(thing) and is_ours(thing):
+                hints = (*inspect.get_annotations(thing).items(), *instance_hints(thing))
+                found.update(*(types_in(h, thing.__module__) for key, h in hints if key == name))
+            thing = getattr(thing, name, None)
+        found |= _classes(thing)
+    return found
+
+
+def _classes(hint: Any) -> set[type]:
+    if origin := get_origin(hint):
+        return {cls for part in (origin, *get_args(hint)) for cls in _classes(part)}
+    if isinstance(hint, property | functools.cached_property):
+        hint = hint.fget if isinstance(hint, property) else hint.func
+    if inspect.isroutine(hint) and is_ours(hint):
+        return types_in(inspect.get_annotations(hint).get("return"), hint.__module__)
+    return {hint} if inspect.isclass(hint) and is_ours(hint) else set()
+
+
+def instance_hints(cls: type) -> Iterator[tuple[str, str]]:
+    """Yield each ``self.name`` with its annotation, or with what an assignment shows of it."""
+    classes = (n for n in syntax(cls.__module__).body if isinstance(n, ast.ClassDef))
+    for method in (m for node in classes if node.name == cls.__name__ for m in node.body):
+        nodes = list(ast.walk(method))
+        variables = {n.arg: _text(n.annotation) for n in nodes if isinstance(n, ast.arg)}
+        values: dict[ast.AST, Any] = {}
+        for node in nodes:
+            match node:
+                case ast.AnnAssign(target, annotation):
+                    values[target] = annotation
+                case ast.Assign([ast.Tuple(targets)], ast.Tuple(parts)):
+                    values.update(zip(targets, parts, strict=False))
+                case ast.Assign(targets, value):
+                    values.update(dict.fromkeys(targets, value))
+                case ast.Name(name, ast.Store()):
+                    variables.setdefault(name, _text(values.get(node)))
+                case ast.Attribute(ast.Name("self"), name):
+                    first, dot, rest = _text(values.get(node)).partition(".")
+                    hint = variables.get(first) or first
+                    yield name, _of_method(cls, hint + dot + rest)
+
+
+def _of_method(cls: type, hint: str) -> str:
+    """Replace ``self.method`` with a name that the class's module can resolve."""
+    own = re.match(r"self\.(\w+)", hint)
+    is_method = own and callable(getattr(cls, own[1], None))
+    return hint.replace("self", cls.__name__, 1) if is_method else hint
+
+
+def _text(node: ast.AST | None) -> str:
+    """Return an expression's source. A call stands for its function."""
+    return ast.unparse(node.func if isinstance(node, ast.Call) else node) if node else ""
+
+
+@functools.cache
+def members(cls: type) -> dict[str, set[type]]:
+    """Return the public names that our code gives a class, with the types that they lead to."""
+    found: dict[str, set[type]] = {}
+    for base in filter(is_ours, cls.__mro__):
+        methods = ((name, getattr(base, name, None)) for name in vars(base))
+        for name, hint in (*methods, *inspect.get_annotations(base).items(), *instance_hints(base)):
+            if name[0] != "_" or name in PROTOCOLS:
+                found.setdefault(name, set()).update(types_in(hint, base.__module__))
+    return found
 
 
 def attributes(cls: type) -> list[str]:
-    """Return the public methods and attributes that our own code gives a class."""
-    found: set[str] = set()
-    for base in cls.__mro__:
-        if base.__module__.partition(".")[0] in PACKAGES:
-            found.update(vars(base), inspect.get_annotations(base))
-            source = sources_of_classes(base.__module__)[base.__qualname__]
-            found.update(re.findall(r"\bself\.(\w+)", source))
-    return [name + signature(getattr(cls, name, None)) for name in found if name[0] != "_"]
+    return [name + signature(getattr(cls, name, None)) for name in members(cls) if name[0] != "_"]
+
+
+def reached(roots: dict[str, set[type]], wanted: list[str]) -> Iterator[tuple[str, list[str]]]:
+    """Yield what the wanted trails offer, and a shortest trail to each type that they miss."""
+    seen = {cls for root, types in roots.items() if not root.endswith(">") for cls in types}
+    for trail in wanted:
+        root, *steps = trail.split(">")
+        types = roots.get(root) or roots.get(f"{root}>", set())
+        for step in filter(None, steps):
+            types = {each for cls in types for each in members(cls).get(step, ())}
+        seen |= types
+        yield trail, [item for cls in types for item in attributes(cls)]
+    queue, visited = deque(sorted(roots.items())), set[type]()
+    while queue:
+        trail, types = queue.popleft()
+        if trail.startswith(INTERNAL):
+            continue
+        if types - seen - visited:
+            yield trail, [item for cls in types for item in attributes(cls)]
+        for name in sorted({name for cls in types - visited for name in members(cls)}):
+            following = {each for cls in types for each in members(cls).get(name, ())}
+            queue.append((f"{trail.removesuffix('>')}>{name}", following))
+        visited |= types
 
 
 def module_name(path: Path) -> str:
@@ -97,8 +215,9 @@ def offered_name(path: Path) -> str:
     return name
 
 
-def names(tree: Path) -> Iterator[tuple[str, list[str]]]:
-    """Yield each public module, class and registry with what it offers."""
+def names(tree: Path, trails: list[str]) -> Iterator[tuple[str, list[str]]]:
+    """Yield each public module, class, registry and trail with what it offers."""
+    roots: dict[str, set[type]] = {}
     for path in (path for package in PACKAGES for path in (tree / package).rglob("*.py")):
         name = offered_name(path.relative_to(tree))
         if name not in DOCUMENTED and "\n__all__" not in path.read_text():
@@ -113,8 +232,13 @@ def names(tree: Path) -> Iterator[tuple[str, list[str]]]:
         for key in exported:
             if inspect.isclass(module[key]):
                 yield f"{name}.{key}", attributes(module[key])
-            elif isinstance(module[key], dict):
+                roots[f"{name}.{key}"] = {module[key]}
+                continue
+            hints = (module[key], type(module[key]), module.get("__annotations__", {}).get(key))
+            roots[f"{name}.{key}>"] = {c for h in hints for c in types_in(h, module["__name__"])}
+            if isinstance(module[key], dict):
                 yield f"{name}.{key}", list(map(str, module[key]))
+    yield from reached(roots, trails)
 
 
 def flags() -> Iterator[tuple[str, list[str]]]:
@@ -135,4 +259,4 @@ def flags() -> Iterator[tuple[str, list[str]]]:
 
 
 if __name__ == "__main__":
-    print(json.dumps(dict([*names(Path(sys.argv[1])), *flags()])))
+    print(json.dumps(dict([*names(Path(sys.argv[1]), sys.argv[2:]), *flags()])))

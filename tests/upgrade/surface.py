@@ -12,7 +12,8 @@ import re
 import subprocess
 import tempfile
 import textwrap
-from collections.abc import Iterator
+from collections import defaultdict
+from collections.abc import Iterable, Iterator
 from contextlib import closing
 from http import HTTPStatus
 from http.client import HTTPConnection
@@ -40,10 +41,11 @@ Surface = set[tuple[str, str]]
 """Pairs of an owner (such as a module, class or command) and an item that it offers."""
 
 
-def measure(version: Version, folder: Path) -> Surface:
+def measure(version: Version, folder: Path, earlier: Iterable[Surface]) -> Surface:
     """Return what a version offers. Its routes are those that a running member answers."""
+    trails = sorted({owner for surface in earlier for owner, _ in surface if ">" in owner})
     printed = subprocess.check_output(
-        [version.python, Path(__file__).with_name("exports.py"), version.tree],
+        [version.python, Path(__file__).with_name("exports.py"), version.tree, *trails],
         env={**os.environ, **version.environment},
         timeout=WAIT_S,
     )
@@ -101,12 +103,13 @@ def _parameters(text: str) -> tuple[list[str], set[str]]:
 
 def broken(old: Surface, new: Surface) -> set[str]:
     """Return the items of `old` that `new` lacks or that take other arguments now."""
-    offered = {(owner, item.partition("(")[0]): item.partition("(")[2] for owner, item in new}
+    offered = defaultdict(list)  # a trail may lead to several types
+    for owner, item in new:
+        offered[owner, item.partition("(")[0]].append(item.partition("(")[2])
     found = set()
     for owner, item in old:
         name, _, before = item.partition("(")
-        now = offered.get((owner, name))
-        if now is None or (before and not (now and accepts(now, before))):
+        if not any(not before or (now and accepts(now, before)) for now in offered[owner, name]):
             found.add(f"{owner}: {name}")
     return found
 
@@ -124,6 +127,7 @@ def recorded() -> dict[str, Surface]:
 def record() -> None:
     """Write `surface.txt`. What it has already stays."""
     lines = ["# Written by `python -m tests.upgrade.surface`. In a signature, = marks a default."]
+    lines += ["# A>b is the type that A.b returns or holds, and f> is the type that f returns."]
     wrapper = textwrap.TextWrapper(
         100, subsequent_indent="    ", break_long_words=False, break_on_hyphens=False
     )
@@ -131,7 +135,8 @@ def record() -> None:
     for release in RELEASES:
         if release not in sections:
             with tempfile.TemporaryDirectory() as folder:
-                found = measure(unpack(release, Path(folder, "tree")), Path(folder, "run"))
+                version = unpack(release, Path(folder, "tree"))
+                found = measure(version, Path(folder, "run"), sections.values())
             sections[release] = found.difference(*sections.values())
         lines += ["", f"## {release}"]
         for owner, pairs in groupby(sorted(sections[release]), key=lambda pair: pair[0]):

@@ -12,8 +12,9 @@ import pytest
 from packaging.requirements import Requirement
 from packaging.utils import canonicalize_name
 
+from jepsen.chaos.runner import Result
 from tests.harness.imports import imports_of
-from tests.upgrade.exports import PACKAGES, offered_name
+from tests.upgrade.exports import PACKAGES, offered_name, reached
 from tests.upgrade.surface import broken, measure, recorded
 from tests.upgrade.versions import PRESENT, RELEASES, ROOT
 
@@ -27,17 +28,28 @@ CHANGED_SIGNATURES = {
         "kvstore.testing.processes: Member",
         # The fifth argument is a different boolean in 0.2.0, which wins.
         "raft: Progress",
-    }
+    },
+    # These hooks of the recorder took internal types that 0.5.0 replaced.
+    "0.3.0": {"kvstore.testing.Cluster>calls: observe"},
+    "0.4.0": {"kvstore.testing.Cluster>calls: follow"},
 }
 PUBLIC_MODULES = {"raft", "kvstore.client", "kvstore.testing"}
 """Only these may gain exported names."""
 
 
 def test_everything_that_a_release_offered_is_still_offered(tmp_path: Path) -> None:
-    releases, present = recorded(), measure(PRESENT, tmp_path)
+    releases = recorded()
+    present = measure(PRESENT, tmp_path, releases.values())
     assert list(releases) == list(RELEASES), "run `python -m tests.upgrade.surface`"
     for release, offered in releases.items():
         assert broken(offered, present) == CHANGED_SIGNATURES.get(release, set()), release
+
+
+def test_the_record_follows_the_types_that_offered_names_return_or_hold() -> None:
+    assert ("jepsen.chaos.runner.Result>verdicts", "told") in set().union(*recorded().values())
+    trails = dict(reached({"Result": {Result}}, []))
+    assert "told" in trails["Result>verdicts"]
+    assert "wrong" in trails["Result>verdicts>findings"]
 
 
 def test_internal_modules_export_only_what_a_release_did() -> None:
