@@ -54,9 +54,7 @@ def check_users(ops: Sequence[Op]) -> Verdict:
         if earlier:
             seen["revoked"] += 1
             if op.result == SERVED:
-                text = f"{op.key}'s {request} was served, although it began"
-                text += f" {duration(op.start - earlier[0].end)} after {earlier[0].value[0]}"
-                findings.append(Finding(REVOKED_WORKS, text, [earlier[0], op]))
+                findings.append(_served_after(earlier[0], op))
         elif all(op.end < each.start for each in relevant) and op.result != STALE:
             seen["valid"] += 1
             if op.result == DENIED:
@@ -66,3 +64,10 @@ def check_users(ops: Sequence[Op]) -> Verdict:
         note = f"no use of a {' or '.join(untried)} right was answered"
         return Verdict(USERS, Validity.UNKNOWN, seen.total(), note=note)
     return findings.verdict(USERS, seen.total())
+
+
+def _served_after(revocation: Op, use: Op) -> Finding:
+    (rpc, ended), (request, needed) = revocation.value, use.value
+    right = next(right for right in needed if right in ended)
+    text = f"{use.key}'s {request} began {duration(use.start - revocation.end)} after {rpc} had"
+    return Finding(REVOKED_WORKS, f"{text} ended its right {right!r}", [revocation, use])

@@ -15,7 +15,8 @@ READ, WRITE, HOME = "read", "write", "home"
 OLD_PASSWORD, NEW_PASSWORD = "old password", "new password"
 """The two passwords, and the names of the rights to log in with them and to use their tokens."""
 LEASE_USE: Final = "put with a lease"
-WATCH_USE: Final = "watch"
+LOCAL_USES: Final = ("watch", "serializable range")
+"""The uses that a member checks against its local state."""
 
 
 class Request(NamedTuple):
@@ -98,5 +99,6 @@ class Guest:
             ),
             "nested txn": Request("KV/Txn", {"success": [nested]}, (WRITE,)),
             LEASE_USE: Request("KV/Put", home, (WRITE, HOME)),
-            WATCH_USE: Request("Watch/Watch", {"create_request": key}, (READ,)),
+            "serializable range": Request("KV/Range", {**key, "serializable": True}, (READ,)),
+            "watch": Request("Watch/Watch", {"create_request": key}, (READ,)),
         }

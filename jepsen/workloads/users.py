@@ -18,7 +18,7 @@ from jepsen.checkers.users import DENIALS, DENIED, SERVED, STALE, USERS, check_u
 from jepsen.history import Op, Outcome
 from jepsen.verdict import Verdict
 from jepsen.workloads.base import Workload
-from jepsen.workloads.guests import LEASE_USE, WATCH_USE, Guest, Request
+from jepsen.workloads.guests import LEASE_USE, LOCAL_USES, Guest, Request
 from kvstore.api.rpcs import find_rpc
 from kvstore.testing.recording.records import NS_PER_S
 
@@ -139,7 +139,8 @@ class _Calls:
         if not (token := self.guest.tokens.get(password)):
             return STALE
         request = self.guest.uses()[name]
-        send = {LEASE_USE: self._attach, WATCH_USE: self._watch}.get(name, self._attempt)
+        special = {LEASE_USE: self._attach} | dict.fromkeys(LOCAL_USES, self._after_write)
+        send = special.get(name, self._attempt)
         value = [name, [*request.rights, password]]
         return (
             await self._record("use", value, partial(send, request=request, token=token))
@@ -170,12 +171,13 @@ class _Calls:
         await self.member.call("put", key=b"%s%x" % (self.guest.prefix, lease), lease=lease)
         await self._attempt(op, request._replace(fields=request.fields | {"lease": lease}), token)
 
-    async def _watch(self, op: Op, request: Request, token: str) -> Any:
-        """Open a watch. A member checks that against its local state, so write through it first."""
+    async def _after_write(self, op: Op, request: Request, token: str) -> Any:
+        """Write through the member first, so that its local state has every earlier revocation."""
         written = await self.member.call("put", key=b"users/barrier")
-        created = await self._attempt(op, request, token)
-        if created and created.header.revision < written.header.revision:
-            raise Failed(Outcome.FAIL, "the member restarted before the watch")
+        op.revision = written.header.revision
+        response = await self._attempt(op, request, token)
+        if response and response.header.revision < op.revision:
+            raise Failed(Outcome.FAIL, "the member restarted after the write")
 
     async def _create_watch(self, rpc: str, request: Any, **options: Any) -> Any:
         call = self.member.rpcs[rpc](**options)

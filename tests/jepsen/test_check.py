@@ -89,3 +89,25 @@ def test_what_is_no_history_is_refused_by_its_line(
     assert main([str(path)]) == 2
     assert f"{path}:1" in capsys.readouterr().err
     assert main([str(tmp_path / "absent")]) == 2
+
+
+def test_a_history_that_is_cut_anywhere_is_not_judged(tmp_path, capsys):
+    path = tmp_path / HISTORY
+    history.write(path, recorded())
+    whole, random = path.read_bytes(), Random(1)
+    line_ends = [at + 1 for at, byte in enumerate(whole[:-1]) if byte == ord("\n")]
+    for size in random.sample(line_ends, 20) + random.sample(range(50, len(whole) - 1), 20):
+        path.write_bytes(whole[:size])
+        assert main([str(path)]) == 2
+        assert "is truncated" in capsys.readouterr().err
+
+
+def test_a_history_of_an_earlier_release_has_no_count_and_is_still_judged(tmp_path):
+    (tmp_path / HISTORY).write_text("".join(f"{history.encode(r)}\n" for r in recorded()))
+    assert main([str(tmp_path)]) == 0
+
+
+def test_a_history_that_could_not_be_written_to_its_end_leaves_no_file_of_that_name(tmp_path):
+    with pytest.raises(TypeError):
+        history.write(tmp_path / HISTORY, [*recorded(), op("write", object(), 9999, None, 0)])
+    assert not (tmp_path / HISTORY).exists()

@@ -67,7 +67,7 @@ def test_a_bad_line_is_named(tmp_path: Path) -> None:
     path = tmp_path / "history.jsonl"
     history.write(path, [Sample(1)])
     path.write_text(path.read_text() + '{"type":"op","outcome":"perhaps"}\n')
-    with pytest.raises(history.BadHistory, match=r"history\.jsonl:2: "):
+    with pytest.raises(history.BadHistory, match=r"history\.jsonl:3: "):
         list(history.read(path))
 
 

@@ -4,6 +4,8 @@ python -m tests.bench.chaos --runs 20                        default runs of kvs
 python -m tests.bench.chaos --runs 10 --jobs 3               the same on a busy machine
 python -m tests.bench.chaos --binary etcd --seconds 600      a long run of another server
 python -m tests.bench.chaos --mutants --runs 20              a fresh draw of mutants
+python -m tests.bench.chaos --secure --runs 2                with TLS and users: both kinds of token
+python -m tests.bench.chaos --secure --mutants --runs 12     the mutants on users
 """
 
 from __future__ import annotations
@@ -26,6 +28,7 @@ from random import Random
 from jepsen import document
 from jepsen.chaos.invocation import ask
 from jepsen.commands import end
+from jepsen.mutants.registry import mutants
 from tests.bench.chaos import ledger
 from tests.bench.chaos.bugs import attribute, revealable_mutants
 
@@ -79,6 +82,7 @@ def main():
     servers = parser.add_mutually_exclusive_group()
     servers.add_argument("--binary", help="an etcd to test instead of kvstore")
     servers.add_argument("--mutants", action="store_true", help="draw a mutant for each run")
+    parser.add_argument("--secure", action="store_true", help="run with --tls and --user")
     parser.add_argument("--runs", type=int, default=1, help="0 only renews the table")
     parser.add_argument("--jobs", type=int, default=1, help="runs at the same time")
     parser.add_argument("--seconds", type=int, default=0, help="of faults (default: as in chaos)")
@@ -89,7 +93,12 @@ def main():
     options.out = options.out or Path(tempfile.mkdtemp(prefix="chaos-bench-"))
     describe = ["git", "rev-parse", "--short=8", "HEAD"]
     options.commit = subprocess.check_output(describe, text=True).strip()
-    if options.mutants:
+    if options.mutants and options.secure:
+        drawn = [name for name, each in mutants().items() if each.topic == "users"][: options.runs]
+        # One of them breaks only simple tokens.
+        words = ["--workloads=users", "--rate=15", "--flags=--auth-token=simple"]
+        runs = [(f"mutant {name}", [f"--mutant={name}", *words]) for name in drawn]
+    elif options.mutants:
         drawn = Random(options.seed).sample(revealable_mutants(), options.runs)
         runs = [(f"mutant {name}", [f"--mutant={name}"]) for name in drawn]
     elif options.binary:
@@ -97,6 +106,8 @@ def main():
         runs = [(f"etcd {version}", [f"--binary={options.binary}"])] * options.runs
     else:
         runs = [("kvstore", [])] * options.runs
+    if options.secure:
+        runs = [(name + ledger.SECURE, [*words, "--tls", "--user=app:pw"]) for name, words in runs]
     length = [f"--seconds={options.seconds}"] * bool(options.seconds)
     print(f"--seed {options.seed}, in {options.out}")
     pool = ThreadPoolExecutor(options.jobs)

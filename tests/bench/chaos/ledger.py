@@ -7,6 +7,7 @@ from collections import Counter, defaultdict, namedtuple
 from pathlib import Path
 
 PATH = Path("jepsen/results/chaos.tsv")
+SECURE = " with TLS and users"
 BUSY_LOAD = 6
 """A run alone keeps the load average of two cores below this."""
 
@@ -28,7 +29,8 @@ def read(path):
 def table(rows):
     groups = defaultdict(list)
     for row in rows:
-        server = "drawn mutants" if row.server.startswith("mutant") else row.server
+        mutants = "mutants on users" if row.server.endswith(SECURE) else "drawn mutants"
+        server = mutants if row.server.startswith("mutant") else row.server
         length = "default" if row.seconds == "default" else f"{row.seconds} s"
         groups[server, length + ", busy" * (float(row.load) > BUSY_LOAD)].append(row)
     lines = [
@@ -43,7 +45,7 @@ def table(rows):
         cells += [f"{statistics.median_low(times)} s", f"{max(times)} s"]
         cells.append(", ".join(sorted({bug for r in runs for bug in r.bugs.split()} - {"-"})))
         lines.append("| " + " | ".join(map(str, cells)) + " |")
-    minutes = sum(int(row.wall_s) for row in rows if row.server == "kvstore") // 60
+    minutes = sum(int(row.wall_s) for row in rows if row.server.startswith("kvstore")) // 60
     lines += ["", f"The runs of kvstore add up to {minutes} minutes."]
     mutants = [row for row in rows if row.server.startswith("mutant")]
     if missed := [f"`{row.server.split()[1]}`" for row in mutants if row.verdict != "invalid"]:

@@ -59,7 +59,7 @@ def test_under_all_faults_and_all_workloads_every_promise_is_kept(tmp_path: Path
 
 
 @pytest.mark.long
-def test_the_lock_and_election_services_of_etcd_are_not_blamed(tmp_path):
+def test_the_lock_and_election_services_of_etcd_are_blamed_only_for_a_win_without_a_key(tmp_path):
     plan = Plan(
         seed=1,
         workloads=("lock-service", "election"),
@@ -72,7 +72,10 @@ def test_the_lock_and_election_services_of_etcd_are_not_blamed(tmp_path):
     )
     result = run(plan)
     valid = {verdict.checker for verdict in result.verdicts if verdict.validity is Validity.VALID}
-    assert valid >= set(plan.workloads), summary(result)
+    assert "lock-service" in valid, summary(result)
+    [election] = [verdict for verdict in result.verdicts if verdict.checker == "election"]
+    found = {(finding.kind, finding.wrong.f) for finding in election.findings}
+    assert found == {("granted after its lease ended", "campaign")}, summary(result)
 
 
 @pytest.mark.long
@@ -81,6 +84,7 @@ def test_the_lock_and_election_services_of_etcd_are_not_blamed(tmp_path):
     [
         (["chaos", "--faults", "earthquake"], "is not one of"),
         (["chaos", "--workloads", "dreams"], "is not one of"),
+        (["chaos", "--workloads", "users"], "needs --user"),
         (["chaos", "--size", "12"], "12 is not 1 to 9"),
         (["chaos", "--rate", "0"], "0 is not greater than 0"),
         (["chaos", "--seconds=-5"], "'-5' is not a duration"),

@@ -4,6 +4,7 @@ import asyncio
 import os
 import sys
 import threading
+from dataclasses import replace
 from random import Random
 
 import pytest
@@ -260,3 +261,43 @@ def test_runs_repeat_with_further_seeds_until_one_fails(tmp_path, monkeypatch):
     assert "chaos --seed=8 --size=1" in output
     assert "--until-failure" not in output
     assert [path.parent.name for path in tmp_path.glob("*/members")] == ["seed-8"]
+
+
+def test_a_promotion_that_a_restart_undoes_is_found(tmp_path):
+    plan = Plan(1, ("set",), ("add-member",), fault_s=2, pause_s=0, in_order=True)
+    broken = program("promotion-not-stored")
+    result = run(replace(plan, flags=QUICK, program=broken, directory=tmp_path))
+    assert "promotion forgotten" in kinds_of_findings(result), summary(result)
+
+
+def test_a_vote_that_a_restart_undoes_is_found(tmp_path):
+    broken = program("term-not-persisted")
+    plan = Plan(1, ("set",), ("kill",) * 2 + ("kill-all",), fault_s=0.1, pause_s=3, in_order=True)
+    result = run(replace(plan, program=broken, directory=tmp_path))
+    assert "vote forgotten" in kinds_of_findings(result), summary(result)
+
+
+@pytest.mark.parametrize("name", ["partition-ring", "partition-bridge"])
+def test_a_partial_partition_of_three_members_cuts_a_link_of_the_leader(name, tmp_path):
+    with Cluster(3, tmp_path) as cluster:
+        cluster.start()
+        for seed in range(10):
+            leader, fault = cluster.leader(), FAULTS[name](cluster, Random(seed))
+            done = fault.begin()
+            assert [leader in pair for pair in cluster.links.cuts()] == [True, True]
+            fault.end(done)
+
+
+def test_a_required_family_that_had_no_effect_comes_again(tmp_path, monkeypatch):
+    hits = iter([0, 1])
+
+    class MissesOnce(Fault):
+        name = "pause"
+
+        def begin(self):
+            return Done([], effect=next(hits))
+
+    monkeypatch.setitem(FAULTS, "pause", MissesOnce)
+    plan = Plan(1, ("set",), ("pause",), size=1, seconds=0, fault_s=0, pause_s=0)
+    result = run(replace(plan, required=("pause",), directory=tmp_path))
+    assert effects(result) == [("pause", False), ("pause", True)]

@@ -8,7 +8,7 @@ import pytest
 from jepsen.chaos import tuning
 from jepsen.chaos.faults import FAULTS, IN_EVERY_RUN, Fault
 from jepsen.chaos.faults.base import Resource
-from jepsen.chaos.schedule import rounds
+from jepsen.chaos.schedule import possible, rounds
 from jepsen.cli.arguments import parse
 
 KINDS = list(FAULTS.values())
@@ -55,12 +55,21 @@ def test_a_callers_own_fault_comes_alone_and_so_do_all_without_overlap():
     [
         ([], IN_EVERY_RUN),
         (["--seconds=5"], ()),
+        (["--seconds=90"], IN_EVERY_RUN),
+        (["--seconds=10m"], IN_EVERY_RUN),
         (["--every-fault"], FAULTS),
         (["--every-fault", "--faults=kill,pause"], ("kill", "pause")),
     ],
 )
 def test_the_options_say_which_faults_must_come(words, required):
     assert set(parse(words)[1].owed) == set(required)
+
+
+def test_a_disk_fault_is_required_even_where_syncs_cannot_be_changed():
+    kinds = KINDS
+    for name in ("failing-sync", "torn-log", "slow-disk"):
+        assert possible(["pause", "failing-sync"], kinds) == {"pause", name}
+        kinds = [kind for kind in kinds if kind.name != name]
 
 
 HELP = (

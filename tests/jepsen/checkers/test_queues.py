@@ -14,7 +14,6 @@ from jepsen.history import Op, Outcome
 from kvstore.testing.recording.records import Validity
 
 A, B, A_LATER = ["a", 2, 2, "v"], ["b", 3, 3, "v"], ["a", 2, 4, "w"]
-STRICT, LIKE_ETCD = ["v", True], ["v", False]
 
 
 def op(f, key, start, end, result, revision=0, value=None):
@@ -60,9 +59,7 @@ def correct_history(random):
         elif holder is None:
             continue
         elif what == "grant" and holder[0] in joined:
-            f, result, value = random.choice(
-                (("lock", True, None), ("campaign", holder[1], STRICT))
-            )
+            f, result, value = random.choice((("lock", True, None), ("campaign", holder[1], ["v"])))
             record(f, holder[0], result, value, since=joined.pop(holder[0]))
             record("list", "", states[revision], revision)
         elif what == "proclaim" and holder[0] not in joined:
@@ -103,7 +100,7 @@ WRONG = {
         queues.TWO_HOLDERS, listing(1, 3, A, B), op("lock", "b", 0, 9, True, 3),
     ),
     "a candidate is elected beside the leader": (
-        queues.TWO_HOLDERS, op("campaign", "b", 0, 1, 3, 3, LIKE_ETCD), listing(2, 3, A, B),
+        queues.TWO_HOLDERS, op("campaign", "b", 0, 1, 3, 3, ["v"]), listing(2, 3, A, B),
     ),
     "a waiting candidate is observed": (queues.TWO_HOLDERS, observe(0, B), listing(2, 3, A, B)),
     "two holders get one revision": (
@@ -117,7 +114,7 @@ WRONG = {
         queues.LEASE_ENDED, op("lock", "b", 0, 1, True, 5), listing(2, 5),
     ),
     "a revoked candidate is elected": (
-        queues.LEASE_ENDED, listing(2, 4, A), op("campaign", "b", 0, 9, 3, 3, STRICT),
+        queues.LEASE_ENDED, listing(2, 4, A), op("campaign", "b", 0, 9, 3, 3, ["v"]),
     ),
     "a former leader proclaims": (
         queues.STALE_HOLDER, listing(1, 2, A), listing(2, 3), op("proclaim", "a", 3, 4, True, 4),
@@ -132,7 +129,7 @@ WRONG = {
         queues.WRONG_HOLDER, op("leader", "", 0, 1, A, 4), listing(2, 4, A_LATER),
     ),
     "a leader gets a wrong create revision": (
-        queues.WRONG_HOLDER, op("campaign", "b", 0, 1, 2, 3, STRICT), listing(2, 4, B),
+        queues.WRONG_HOLDER, op("campaign", "b", 0, 1, 2, 3, ["v"]), listing(2, 4, B),
     ),
     "a stream goes back to a former leader": (queues.OUT_OF_ORDER, observe(0, B, A_LATER)),
     "a stream goes back to a former value": (queues.OUT_OF_ORDER, observe(0, A_LATER, A)),
@@ -154,13 +151,6 @@ def test_what_a_broken_stream_delivered_is_judged():
     stream = observe(0, B, A)
     stream.outcome = Outcome.INFO
     assert kinds([stream]) == {queues.OUT_OF_ORDER}
-
-
-def test_etcd_may_elect_a_candidate_whose_key_is_gone_and_the_verdict_says_so():
-    elected = op("campaign", "b", 0, 9, 3, 3, LIKE_ETCD)
-    verdict = check_queue(ELECTION, [observe(0, A), listing(1, 3, A, B), listing(2, 4, A), elected])
-    assert verdict.validity is Validity.VALID
-    assert verdict.note == "1 candidate won without a key, as etcd allows"
 
 
 def test_a_run_is_unknown_if_no_grant_could_be_compared_with_the_queue():

@@ -12,6 +12,7 @@ from jepsen.chaos.client import Connection
 from jepsen.chaos.recorder import Recorder
 from jepsen.checkers import watchers
 from jepsen.checkers.compactions import FOREVER, Compaction, compactions
+from jepsen.checkers.excuses import skipped_rules
 from jepsen.history import Op, Outcome
 from jepsen.sim.plan import Plan
 from jepsen.sim.simulator import run
@@ -49,9 +50,9 @@ def put(revision: int, *, prev_kv: bool = True) -> list[Any]:
         (3, [put(3)], {"prev_kv": False}, "prev_kv not asked for"),
         (5, [put(5, prev_kv=False)], {"prev_kv": False}, ""),
         (5, [put(5, prev_kv=False)], {"is_kvstore": True}, "prev_kv missing"),
-        (6, [put(6, prev_kv=False)], {}, ""),
+        (6, [put(6, prev_kv=False)], {}, "prev_kv missing"),
         (5, [put(5), put(6, prev_kv=False)], {}, "prev_kv missing"),
-        (5, [put(5), put(6, prev_kv=False)], {"cancel_sent": 20}, ""),
+        (5, [put(5), put(6, prev_kv=False)], {"cancel_sent": 20}, "prev_kv missing"),
         (4, [put(4, prev_kv=False)], {"times": [50], "is_kvstore": True}, ""),
         (4, [put(4, prev_kv=False)], {"times": [49], "is_kvstore": True}, "prev_kv missing"),
         (3, [], {"compact_revision": 4}, ""),
@@ -66,7 +67,7 @@ def put(revision: int, *, prev_kv: bool = True) -> list[Any]:
         (3, [], {"compact_revision": 0, "cancel_sent": 20}, ""),
         (3, [], {"compact_revision": 0}, "watch cancelled without cause"),
         (3, [], {"refusal": ""}, "watch refused"),
-        (-1, [], {}, ""),
+        (-1, [], {}, "negative revision accepted"),
         (-1, [], {"is_kvstore": True, "refusal": "compacted"}, ""),
         (-1, [], {"is_kvstore": True}, "negative revision accepted"),
         (3, [], {"awaited": 8}, "watch fell silent"),
@@ -80,6 +81,7 @@ def test_a_watch_is_judged_by_what_it_asked_for(
     watch = Op(1, "watchers", "watch", "a", value, 10, 100, Outcome.INFO, responses)
     verdict = watchers.check([*WRITES, watch], compactions=COMPACTIONS)
     assert [finding.kind for finding in verdict.findings] == [kind] * bool(kind)
+    assert bool(skipped_rules([watch])) != value[1]["is_kvstore"]
 
 
 def test_compactions_of_clients_count_unless_they_certainly_failed() -> None:
