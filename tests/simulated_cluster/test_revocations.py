@@ -1,12 +1,15 @@
 """Calls that are open, and tokens that are out, when users or roles change."""
 
+from types import SimpleNamespace
+
 import pytest
 
 from jepsen.sim.calls import call_to
-from kvstore.api.errors import AUTH_OLD_REVISION, INVALID_AUTH_TOKEN, PERMISSION_DENIED
+from kvstore.api.errors import AUTH_OLD_REVISION, INVALID_AUTH_TOKEN, PERMISSION_DENIED, EtcdError
 from kvstore.api.rpcs import find_rpc
 from kvstore.server.auth.jwt_tokens import JwtTokens
 from kvstore.server.auth.tokens import Identity
+from kvstore.server.rpc.callers import Callers
 from kvstore.testing.world.rpc import OK
 from tests.harness.scenario_users import KEY, change, log_in
 
@@ -102,6 +105,14 @@ def test_root_sees_the_keys_of_a_lease_even_with_an_outdated_jwt(guarded, store)
     change(guarded, "RoleAdd", name="other")
     [response] = Call(guarded, token, "Lease/LeaseTimeToLive", ID=7, keys=True).responses
     assert response.keys == [KEY]
+
+
+def test_an_outdated_jwt_must_log_in_again_for_a_key_that_has_just_left_its_lease(guarded, store):
+    """The leader's answer to TimeToLive names the key, but this member no longer checks it."""
+    token = store.tokens.issue(Identity("reader", store.revision - 1), "", 0, 0.0)
+    callers = Callers(guarded.leader.member.applier.users, read_index=None)
+    with pytest.raises(EtcdError, match=AUTH_OLD_REVISION.message):
+        callers.check_keys(SimpleNamespace(credentials=token), [KEY])
 
 
 @pytest.mark.parametrize(

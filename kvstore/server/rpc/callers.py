@@ -153,7 +153,7 @@ class Callers:
     def check_keys(self, call: Call, keys: Sequence[bytes]) -> None:
         """Check that the caller may read the keys in a response from another member.
 
-        Raises EtcdError: PERMISSION_DENIED.
+        Raises EtcdError: PERMISSION_DENIED, or AUTH_OLD_REVISION if a new login may help.
         """
         if not self.on:
             return
@@ -161,7 +161,8 @@ class Callers:
         # Root needs no key permission here, so even its outdated JWT will do.
         is_root = identity is not None and self._users.store.permissions.of(identity.user).root
         if not is_root and not all(self.reader(call, key) for key in keys):
-            raise EtcdError(PERMISSION_DENIED)
+            is_outdated = identity is not None and identity.revision != self.revision
+            raise EtcdError(AUTH_OLD_REVISION if is_outdated else PERMISSION_DENIED)
 
     def check_again(self, call: Call, request: Any) -> None:
         """Check a read once more: the state may be newer than when it arrived (AUT-19).
