@@ -22,7 +22,7 @@ from __future__ import annotations
 import json
 import re
 from collections.abc import Iterable, Iterator
-from dataclasses import asdict, dataclass
+from dataclasses import dataclass
 from enum import StrEnum
 from pathlib import Path
 from typing import Any, TypeAlias
@@ -80,7 +80,7 @@ class BadHistory(ValueError):
 
 def encode(record: Record) -> str:
     """Return a record as one line of JSON, without the newline."""
-    fields = {"type": _NAMES[type(record)], **asdict(record)}
+    fields = {"type": _NAMES[type(record)]} | {n: getattr(record, n) for n in record.__slots__}
     return json.dumps(fields, separators=(",", ":"), ensure_ascii=False)
 
 

@@ -3,19 +3,10 @@
 from __future__ import annotations
 
 import asyncio
-from typing import Final
 
-from kvstore.api import errors
 from kvstore.client import Rpcs
 from kvstore.pb import rpc_pb2
 from kvstore.testing.access.admin import Metadata
-
-STALE_TOKEN: Final = (
-    errors.INVALID_AUTH_TOKEN.message.removeprefix("etcdserver: "),
-    errors.AUTH_OLD_REVISION.message.removeprefix("etcdserver: "),
-    "revision in header is old",  # etcd's text in the calls that do not translate it
-)
-"""Endings of the errors after which clients log in again, and repeat the call (AUT-20)."""
 
 
 class Login:

@@ -15,6 +15,7 @@ from jepsen.chaos import tuning
 from jepsen.chaos.invocation import REPORT, Invocation, UsageError, ask, facts
 from jepsen.chaos.progress import Progress
 from jepsen.chaos.runner import HISTORY, Plan, Result, run
+from jepsen.checkers import terms
 from jepsen.mutants.registry import Chaos, Mutant, mutants
 from jepsen.report import circumstances, glossary, html, terminal
 from jepsen.verdict import Finding, Verdict
@@ -122,6 +123,8 @@ def _narrower_command(invocation: Invocation, result: Result, finding: Finding) 
         return ""
     faults = [fault.name for fault in circumstances.faults_before(finding, result.records)]
     workloads = circumstances.workloads_of(finding, result.records)
+    if finding.ops and workloads == ["requests"] and "set" in result.plan.workloads:
+        workloads.append("set")  # alone, it begins with mixed transactions, which hide other bugs
     is_fewer = 0 < len(workloads) < len(result.plan.workloads)
     if not faults or (is_fewer and _NEED_COMPACTIONS.intersection(workloads)):
         faults.append("compact")  # also the mildest fault, for a run that needs none
@@ -174,7 +177,9 @@ def summary(result: Result) -> str:
 def _untested(result: Result, *, lists_absent: bool) -> list[str]:
     hit = {each.name for each in result.records if isinstance(each, Fault) and each.effect}
     untested = [name for name in dict.fromkeys(result.plan.faults) if name not in hit]
+    has_terms = any(verdict.checker == terms.CHECKER for verdict in result.verdicts)
     lists = {
+        "Not checked, because /debug/vars did not report them": [] if has_terms else ["terms"],
         "Faults that cannot work here": [name for name in untested if name in result.left_out],
         "Faults that did not come or hit nothing (--every-fault tries all)": [
             name for name in untested if lists_absent and name not in result.left_out

@@ -15,6 +15,7 @@ from jepsen.history import Op, Record
 
 _OF_WATCHES: Final = (
     "a watch from now shows no event up to the revision of its first response",
+    "a watch from a negative revision is refused",
     "a compaction spares a watch whose reported progress has passed it",
 )
 _OF_READS: Final = ("LeaseTimeToLive and MemberList are up to date without a write before them",)

@@ -3,7 +3,7 @@
 Workload ``watchers``. It records the same operations as `checkers.watch`, with one ``watch`` for
 each watch of a stream. No watch resumes another. Rules, in addition to those for events:
 
-    created     a watch is refused exactly if its revision is negative
+    created     only a watch from a negative revision is refused, and kvstore always refuses it
     cancelled   a watch ends only at its client's request, or with a compact revision that somebody
                 requested and that is above the revision which the watch needed next
     live        a watch that is open at the end reaches the last write
@@ -39,7 +39,7 @@ def check(ops: Iterable[Op], *, compactions: Iterable[Compaction]) -> Verdict:
         if op.value[0] >= 0:
             watch.Watcher(op, reference, findings, requested).check()
             findings += _check_end(op, details, requested)
-        elif details.refusal is None:
+        elif details.is_kvstore and details.refusal is None:
             text = f"a watch from revision {op.value[0]} was created"
             findings.append(Finding("negative revision accepted", text, [op]))
     if not findings and not any(op.result for op in watches):

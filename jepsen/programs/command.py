@@ -230,12 +230,8 @@ def _save(run: ProgramRun, directory: Path, progress: Progress) -> None:
 
 def _write(invocation: Invocation, run: ProgramRun) -> None:
     """Write the report. Mask the password of --user, since reports get shared."""
-    if user := invocation.options.user:
-        hidden = f"{user.partition(':')[0]}:PASSWORD"
-
-        def hide(command: str) -> str:
-            return shlex.join(word.replace(user, hidden) for word in shlex.split(command))
-
+    if invocation.options.user:
+        hide = invocation.without_password
         shrunk = run.shrunk and replace(run.shrunk, command=hide(run.shrunk.command))
         run = replace(run, program=hide(run.program), repeat=hide(run.repeat), shrunk=shrunk)
     html.write(invocation.directory / REPORT, program.render(run))

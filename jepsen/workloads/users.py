@@ -12,14 +12,23 @@ from typing import Any, Final
 import grpc
 
 from jepsen.chaos.client import TIMEOUT_S, Connection, Failed, failed
-from jepsen.chaos.login import STALE_TOKEN
 from jepsen.chaos.recorder import Recorder, blank
-from jepsen.checkers.users import DENIALS, DENIED, SERVED, STALE, USERS, check_users
+from jepsen.checkers.users import (
+    AFTER_LOGIN,
+    DENIALS,
+    DENIED,
+    LAST_LOGINS,
+    SERVED,
+    STALE,
+    USERS,
+    check_users,
+)
 from jepsen.history import Op, Outcome
 from jepsen.verdict import Verdict
 from jepsen.workloads.base import Workload
-from jepsen.workloads.guests import LEASE_USE, LOCAL_USES, Guest, Request
+from jepsen.workloads.guests import LEASE_USE, LOCAL_USES, OLD_PASSWORD, Guest, Request
 from kvstore.api.rpcs import find_rpc
+from kvstore.testing.access.rpc_errors import STALE_TOKEN
 from kvstore.testing.recording.records import NS_PER_S
 
 CHANGE_EVERY_S: Final = 0.15
@@ -66,18 +75,25 @@ class Users(Workload):
         for guest in self._guests[-RECENT:]:
             calls = [_Calls(self.recorder, -1, each, guest) for each in connections]
             await asyncio.gather(*map(self._use_any, calls))
+        if last := await self._add(-1, connections[0]):
+            for member in [*connections] * LAST_LOGINS:
+                fresh = _Calls(self.recorder, AFTER_LOGIN, member, last)
+                if await fresh.log_in(OLD_PASSWORD) == SERVED:
+                    await fresh.use("range", OLD_PASSWORD)
 
     def judge(self, ops: Sequence[Op]) -> list[Verdict]:
         return [check_users(ops)]
 
-    async def _add(self, client: int, connection: Connection) -> None:
+    async def _add(self, client: int, connection: Connection) -> Guest | None:
         self._added += 1
         guest = Guest(f"guest-{self._added}-{self.random.getrandbits(16):04x}", self.random)
         calls = _Calls(self.recorder, client, connection, guest)
-        if await calls.administer("add", None, guest.creation()):
-            await calls.log_in(guest.passwords[-1])
-            self._guests.append(guest)
-            self._waiting += [guest] * bool(guest.revocations)
+        if not await calls.administer("add", None, guest.creation()):
+            return None
+        await calls.log_in(OLD_PASSWORD)
+        self._guests.append(guest)
+        self._waiting += [guest] * bool(guest.revocations)
+        return guest
 
     async def _revoke(self, client: int, connection: Connection) -> None:
         """Revoke some rights, and try them at once on every member, even on one that is cut off."""
@@ -97,15 +113,12 @@ class Users(Workload):
         for member in self._connections:
             calls = _Calls(self.recorder, client, member, guest)
             for name in self.random.sample(ended, USES_AT_ONCE):
-                self._tasks.append(asyncio.create_task(calls.use(name, password)))
+                self._tasks.append(asyncio.create_task(calls.use_or_log_in(name, password)))
 
     async def _use_any(self, calls: _Calls) -> None:
-        """Try a drawn request. As a client does, log in again if the token is stale."""
         passwords = calls.guest.passwords
         password = self.random.choice([*passwords, passwords[-1]])
-        name = self.random.choice([*calls.guest.uses()])
-        if await calls.use(name, password) == STALE and await calls.log_in(password) == SERVED:
-            await calls.use(name, password)
+        await calls.use_or_log_in(self.random.choice([*calls.guest.uses()]), password)
 
 
 @dataclass(frozen=True, slots=True)
@@ -132,7 +145,14 @@ class _Calls:
             if response := await self._attempt(op, request, ""):
                 self.guest.tokens[password] = response.token
 
-        return (await self._record("use", [f"login with its {password}", [password]], send)).result
+        return (
+            await self._record("login", [f"login with its {password}", [password]], send)
+        ).result
+
+    async def use_or_log_in(self, name: str, password: str) -> None:
+        """Send a request. As a client does, log in and repeat it if the token is stale."""
+        if await self.use(name, password) == STALE and await self.log_in(password) == SERVED:
+            await self.use(name, password)
 
     async def use(self, name: str, password: str) -> Any:
         """Send a request with the password's last token. Returns None without an answer."""

@@ -61,7 +61,7 @@ FAULTS: dict[str, type[Fault]] = {
         damage.TornLog,
         damage.DamagedBackend,
         damage.DamagedLog,
-        members.AddMember,
+        members.AddMemberAndRestart,
         members.RemoveMember,
         members.ReplaceMember,
         maintenance.MoveLeader,
@@ -112,7 +112,11 @@ ALL_FAULTS: Mapping[str, type[Fault]] = ChainMap(
     FAULTS, {**catalogue.SCRIPTED, members.Rejoin.name: members.Rejoin, **ONLY_KUBERNETES}
 )
 """Every fault by name. As a live view, it includes faults that a caller adds to `FAULTS`."""
-FOR_PROGRAMS: Mapping[str, type[Fault]] = ChainMap(catalogue.SCRIPTED, ALL_FAULTS)  # type: ignore[arg-type]
+FOR_PROGRAMS: Mapping[str, type[Fault]] = ChainMap(
+    {members.AddMember.name: members.AddMember},
+    catalogue.SCRIPTED,
+    ALL_FAULTS,  # type: ignore[arg-type]
+)
 """`ALL_FAULTS` for testing a program. Kill and pause are the catalogue's, as in the simulation."""
 FOR_CONTROLLERS: Mapping[str, type[Fault]] = ChainMap(catalogue.ON_KUBERNETES, FOR_PROGRAMS)  # type: ignore[arg-type]
 """`FOR_PROGRAMS`, with the variants of the faults that ``--kubernetes`` uses."""

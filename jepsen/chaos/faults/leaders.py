@@ -69,7 +69,6 @@ class WakeLeader(_Episode):
     """Pause the leader until it is replaced. Then deliver the delayed messages, link by link."""
 
     name = "wake-leader"
-    length = 0.5
 
     def change(self) -> Done:
         self._leader = self.leader()

@@ -45,7 +45,7 @@ def _remove(fault: Fault, number: int, done: Done) -> None:
 
 
 class AddMember(Fault):
-    """Add a learner and promote it, restart another member, and remove the new one."""
+    """Add a learner and promote it; later remove it."""
 
     name = "add-member"
     takes_long = True
@@ -61,16 +61,24 @@ class AddMember(Fault):
         return done
 
     def end(self, done: Done) -> None:
-        self._restart_another(done)
         _remove(self, self._added, done)
         done.effect += 1
+
+
+class AddMemberAndRestart(AddMember):
+    """Add and promote a learner, and later remove it. A server test restarts a member between."""
+
+    def end(self, done: Done) -> None:
+        self._restart_another(done)
+        super().end(done)
 
     def _restart_another(self, done: Done) -> None:
         """Check that a member still knows of the promotion after a restart."""
         cluster, added = self.cluster, self.cluster.members[self._added]
         witness = self.random.choice([i for i in self.up() if i != self._added])
         name = cluster.members[witness].name
-        done.detail = f"and {name} restarts"
+        done.targets.append(name)
+        done.detail = f"{name} restarts"
         cluster.kill(witness)
 
         def check() -> None:

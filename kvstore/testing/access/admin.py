@@ -11,7 +11,7 @@ import grpc
 
 from kvstore.api import errors
 from kvstore.pb import rpc_pb2
-from kvstore.testing.access.rpc_errors import ignoring, needs_login, retry
+from kvstore.testing.access.rpc_errors import STALE_TOKEN, ignoring, needs_login, retry
 from kvstore.testing.access.security import ROOT, User, enable_auth
 
 CALL_S: Final = 5.0
@@ -55,8 +55,11 @@ class Admin:
                 error.add_note("Authentication is enabled: set the cluster's root_password.")
                 raise
         for _ in range(_LOGINS - 1):
-            with ignoring(errors.AUTH_OLD_REVISION), ignoring(errors.INVALID_AUTH_TOKEN):
+            try:
                 return self._send(number, rpc, request, timeout_s, self._log_in(number))
+            except grpc.RpcError as error:
+                if not str(error.details()).endswith(STALE_TOKEN):
+                    raise
         return self._send(number, rpc, request, timeout_s, self._log_in(number))
 
     def metadata(self, number: int) -> Metadata:

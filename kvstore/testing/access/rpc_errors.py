@@ -11,13 +11,17 @@ import grpc
 from kvstore.api import errors
 from kvstore.testing.launch.processes import NotInTime, wait_until
 
-_NEEDS_LOGIN: Final = tuple(
+STALE_TOKEN: Final = (
+    errors.INVALID_AUTH_TOKEN.message.removeprefix("etcdserver: "),
+    errors.AUTH_OLD_REVISION.message.removeprefix("etcdserver: "),
+    "revision in header is old",  # etcd's text in the calls that do not translate it
+)
+"""Endings of the errors after which clients log in again, and repeat the call (AUT-20)."""
+_NEEDS_LOGIN: Final = STALE_TOKEN + tuple(
     status.message.removeprefix("etcdserver: ")  # some of etcd's calls say "auth: " instead
     for status in (
         errors.USER_EMPTY,
         errors.PERMISSION_DENIED,
-        errors.INVALID_AUTH_TOKEN,
-        errors.AUTH_OLD_REVISION,
         errors.USER_NOT_FOUND,  # a client certificate names an unknown user
     )
 )

@@ -272,8 +272,11 @@ def test_a_promotion_that_a_restart_undoes_is_found(tmp_path):
 
 def test_a_vote_that_a_restart_undoes_is_found(tmp_path):
     broken = program("term-not-persisted")
-    plan = Plan(1, ("set",), ("kill",) * 2 + ("kill-all",), fault_s=0.1, pause_s=3, in_order=True)
-    result = run(replace(plan, program=broken, directory=tmp_path))
+    plan = Plan(
+        1, ("set",), ("kill", "kill-all", "kill-all"), fault_s=0.1, pause_s=4, in_order=True
+    )
+    flags = ("--election-timeout=3000",)  # the next election would replace the vote
+    result = run(replace(plan, flags=flags, program=broken, directory=tmp_path))
     assert "vote forgotten" in kinds_of_findings(result), summary(result)
 
 

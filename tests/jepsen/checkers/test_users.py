@@ -2,7 +2,16 @@
 
 from random import Random
 
-from jepsen.checkers.users import DENIED, REVOKED_WORKS, SERVED, STALE, VALID_DENIED, check_users
+from jepsen.checkers.users import (
+    AFTER_LOGIN,
+    DENIED,
+    LAST_LOGINS,
+    REVOKED_WORKS,
+    SERVED,
+    STALE,
+    VALID_DENIED,
+    check_users,
+)
 from jepsen.history import Op, Outcome
 from kvstore.testing.recording.records import Validity
 
@@ -63,3 +72,11 @@ def test_a_run_is_unknown_unless_both_a_valid_and_a_revoked_right_were_tried():
     assert check_users([revocation, before]).validity is Validity.UNKNOWN
     assert check_users([revocation, use("read", 0, STALE), after]).validity is Validity.UNKNOWN
     assert check_users([revocation, before, after]).validity is Validity.VALID
+    assert check_users([revocation, before, use("read", 9, STALE)]).validity is Validity.UNKNOWN
+
+
+def test_at_the_end_a_member_may_refuse_some_new_tokens_but_not_all():
+    refused = use("read", 0, STALE)
+    refused.client = AFTER_LOGIN
+    assert kinds(*[refused] * (LAST_LOGINS - 1)) == []
+    assert kinds(*[refused] * LAST_LOGINS) == [VALID_DENIED]

@@ -67,7 +67,7 @@ def put(revision: int, *, prev_kv: bool = True) -> list[Any]:
         (3, [], {"compact_revision": 0, "cancel_sent": 20}, ""),
         (3, [], {"compact_revision": 0}, "watch cancelled without cause"),
         (3, [], {"refusal": ""}, "watch refused"),
-        (-1, [], {}, "negative revision accepted"),
+        (-1, [], {}, ""),
         (-1, [], {"is_kvstore": True, "refusal": "compacted"}, ""),
         (-1, [], {"is_kvstore": True}, "negative revision accepted"),
         (3, [], {"awaited": 8}, "watch fell silent"),
