@@ -58,7 +58,7 @@ runs inject the fault if you omit `--faults`:
 - program: a [test of your program](../chaos.md).
 - `--copies`, `--restartable`: a test of your program with that option.
 - `simulate`: a [simulated test](../simulation.md).
-- server: a [test of the server](../reliability.md#chaos).
+- server: a [test of the server](../test-a-cluster.md).
 
 If the column is empty, the fault runs only when you name it. A *copy* is one process of your
 program. A *step* of its recovery is one kind of call, such as granting a new lease or writing a key

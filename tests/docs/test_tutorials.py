@@ -93,3 +93,7 @@ def test_the_commands_for_tls_and_users_work(terminal):
 
 def test_the_command_that_simulates_the_server_ends_as_shown(terminal):
     terminal.run(command("docs/reliability.md", "make sim"))
+
+
+def test_the_narrowed_command_finds_the_bug_in_etcds_elections_as_shown(terminal):
+    terminal.follow(blocks("docs/test-a-cluster.md", "Narrow it down"))
