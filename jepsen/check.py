@@ -40,6 +40,11 @@ def main(arguments: Sequence[str]) -> int:
     file = options.path / HISTORY if options.path.is_dir() else options.path
     try:
         records = list(history.read(file))
+    except FileNotFoundError:
+        sys.stderr.write(
+            f"there is no {file}: a server test writes it when it ends, unless killed\n"
+        )
+        return 2
     except (OSError, BadHistory, UnicodeDecodeError) as error:
         sys.stderr.write(f"{error}\n")
         return 2

@@ -54,6 +54,7 @@ class Agreement:
                     self._conclude(Validity.VALID)
                     return []
                 if (differences := differences + 1) == CONFIRMATIONS:
+                    verdict.checked += len(states)
                     text = f"{when}, {_describe(states)}"
                     verdict.add(
                         [Finding("members differ", text, time=began, since=self._agreed_at)]

@@ -130,7 +130,8 @@ def add(parser: argparse.ArgumentParser) -> None:
         type=_user,
         metavar="NAME:PASSWORD",
         help="enable authentication with this user. A program gets ETCDCTL_USER. A server test adds"
-        " the workload users; it uses JWT if the seed is odd, unless --flags sets --auth-token",
+        " the workload users; it uses JWT if the seed is odd, unless --flags sets --auth-token."
+        " If NAME is root, its clients log in as app, so that permissions apply to them",
     )
     parser.add_argument(
         "--out", type=Path, help="directory for history, logs and report (default: a new one)"

@@ -128,6 +128,8 @@ def _narrower_command(invocation: Invocation, result: Result, finding: Finding) 
     is_fewer = 0 < len(workloads) < len(result.plan.workloads)
     if not faults or (is_fewer and _NEED_COMPACTIONS.intersection(workloads)):
         faults.append("compact")  # also the mildest fault, for a run that needs none
+    if not is_fewer and {*faults} >= {*result.plan.faults} and result.plan.seconds <= NARROW_S:
+        return ""  # it would be this run again
     changes: dict[str, object] = {"workloads": ",".join(workloads)} if is_fewer else {}
     changes["faults"] = ",".join(dict.fromkeys(faults))
     changes["seconds"] = f"{min(NARROW_S, result.plan.seconds):g}"

@@ -47,4 +47,6 @@ def describe(finding: Finding, records: Sequence[Record]) -> str:
         for fault in faults_before(finding, records)
     ]
     cause = f"after {', '.join(faults)}" if faults else "without a fault"
+    if finding.since is not None:
+        return f"between {finding.since / NS_PER_S:.1f} s and {time / NS_PER_S:.1f} s, {cause}"
     return f"at {time / NS_PER_S:.1f} s, {cause}"

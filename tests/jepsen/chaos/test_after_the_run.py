@@ -25,7 +25,9 @@ def test_etcd_diverges_only_after_the_other_checks_and_the_narrower_command_show
     assert re.search("^durability +valid", output, re.MULTILINE)
     narrower = shlex.split(re.search("narrow: .*kvstore chaos (.*)", output)[1])
     assert "--workloads=requests" in narrower
-    assert "Invalid: members differ" in chaos(tmp_path / "second", *narrower)[1]
+    _, output = chaos(tmp_path / "second", *narrower)
+    assert "Invalid: members differ" in output
+    assert "narrow:" not in output
 
 
 @pytest.mark.parametrize("is_named", [False, True])

@@ -24,6 +24,7 @@ def test_a_difference_between_members_leads_and_its_consequences_are_marked():
     text = printed(lost_at(21))
     assert "Invalid: members differ: after kill." in text
     assert "at 21.0 s, after kill m1 (20.0 s); it may follow from the difference" in text
+    assert "between 19.0 s and 22.0 s, after kill m1 (20.0 s)" in text
     assert "narrow: members differ" in text
     assert "narrow: lost" not in text
 
