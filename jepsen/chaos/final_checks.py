@@ -41,13 +41,18 @@ def scan_logs(
         causes: dict[bytes, int] = {}
         for found in _CRASH.finditer(bytes(log)):
             causes.setdefault(found[found.lastindex or 0], found.start())
-        sizes = [(s.time, s.members.get(member.name, {}).get("log_bytes", 0)) for s in samples]
         for cause, offset in causes.items():
             text = f"{member.name}: {cause.decode(errors='replace')}"
-            time = next((time for time, size in sizes if size > offset), None)
+            time = _time_of_line(member.name, offset, samples)
             findings.append(Finding("crash in the log", text, time=time))
     validity = Validity.INVALID if findings else Validity.VALID
     return Verdict("logs", validity, len(cluster.members), findings)
+
+
+def _time_of_line(name: str, offset: int, samples: Sequence[Sample]) -> int | None:
+    """Return when a member's log first reached past an offset, or else its last sample's time."""
+    sizes = {s.time: s.members[name].get("log_bytes", 0) for s in samples if name in s.members}
+    return next((time for time, size in sizes.items() if size > offset), max(sizes, default=None))
 
 
 def faults_found(done: Sequence[Done], unfinished: str = "") -> list[Verdict]:

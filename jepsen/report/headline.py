@@ -55,8 +55,9 @@ def fold(verdicts: Sequence[Verdict]) -> list[Similar]:
 
     groups: dict[tuple[str, str, str], list[Finding]] = {}
     for verdict, finding in sorted(pairs, key=lambda pair: (may_follow(pair[1]), _rank(*pair))):
-        # All crashes share one kind, so also group by message: each is probably a different bug.
-        cause = re.sub(r"\w*\d\w*", "", finding.text) if verdict.checker == "logs" else ""
+        # Crashes and differences have one kind each, but another message is probably another bug.
+        by_message = verdict.checker in ("logs", "hashes")
+        cause = re.sub(r"\w*\d\w*", "", finding.text) if by_message else ""
         groups.setdefault((verdict.checker, finding.kind, cause), []).append(finding)
     return [
         Similar(checker, kind, found, may_follow(found[0]))

@@ -14,7 +14,7 @@ from jepsen.chaos.recorder import Recorder, blank
 from jepsen.history import Outcome
 from jepsen.workloads.append import LAST_READS, Append
 from kvstore.testing import Cluster
-from kvstore.testing.recording.records import Validity
+from kvstore.testing.recording.records import Sample, Validity
 
 pytestmark = pytest.mark.long
 
@@ -47,3 +47,13 @@ def test_members_that_were_never_started_have_no_log_to_look_at(tmp_path: Path) 
     assert scan_logs(cluster, [], []).validity is Validity.VALID
     cluster.members[0].log_path.write_text("Traceback (most recent call last)\n")
     assert scan_logs(cluster, [], []).validity is Validity.INVALID
+
+
+def test_a_crash_gets_the_time_of_the_sample_that_first_had_it_or_else_of_the_last(tmp_path):
+    samples = [
+        Sample(time, {"m0": {"log_bytes": size}}) for time, size in enumerate([2, 5, 20, 20])
+    ]
+    with Cluster(1, tmp_path, links=False) as cluster:
+        cluster.members[0].log_path.write_text("fine\npanic: no more\n")
+        assert [f.time for f in scan_logs(cluster, [], [], samples).findings] == [2]
+        assert [f.time for f in scan_logs(cluster, [], [], samples[:2]).findings] == [1]

@@ -38,3 +38,10 @@ def test_a_brief_summary_of_a_valid_run_has_only_the_verdict():
     verdicts = [Verdict("set", Validity.VALID, 1)]
     assert summary(verdicts, brief=True) == "\nValid: every check passed.\nVALID\n"
     assert "\nset            valid " in summary(verdicts)
+
+
+def test_a_second_difference_with_another_cause_is_shown_too():
+    later = Finding("members differ", "after transactions", time=50 * S, since=49 * S)
+    text = summary([Verdict("hashes", Validity.INVALID, 1, [DIFFER, later])], FAULTS)
+    assert "    members differ: after transactions\n" in text
+    assert "Invalid: members differ: after kill." in text
