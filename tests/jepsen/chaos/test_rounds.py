@@ -304,3 +304,18 @@ def test_a_required_family_that_had_no_effect_comes_again(tmp_path, monkeypatch)
     plan = Plan(1, ("set",), ("pause",), size=1, seconds=0, fault_s=0, pause_s=0)
     result = run(replace(plan, required=("pause",), directory=tmp_path))
     assert effects(result) == [("pause", False), ("pause", True)]
+
+
+def test_after_an_outage_a_run_is_not_extended_for_its_required_faults(tmp_path, monkeypatch):
+    class NeverResumes(Fault):
+        def begin(self):
+            return Done(self.cluster.pause("follower").targets, effect=1)
+
+    names = ("first", "second")
+    for name in names:
+        monkeypatch.setitem(FAULTS, name, type(name, (NeverResumes,), {"name": name}))
+    monkeypatch.setattr("jepsen.chaos.nemesis.RECOVERY_S", 2.0)
+    plan = Plan(1, ("set",), names, seconds=0, fault_s=0, pause_s=0, flags=QUICK, required=names)
+    result = run(replace(plan, directory=tmp_path))
+    assert "no recovery" in kinds_of_findings(result)
+    assert len(effects(result)) == 1
