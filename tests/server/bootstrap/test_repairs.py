@@ -56,7 +56,7 @@ def test_the_advice_ends_the_wait_of_a_first_start_and_keeps_every_write(hosts):
 
 
 @pytest.mark.long
-def test_the_advice_ends_the_wait_for_a_founder_that_was_lost_during_the_founding(hosts):
+def test_the_others_go_on_without_a_founder_that_was_lost_during_the_founding(hosts):
     lost, m2, m3 = hosts.founders(3)
     m2.start().logs("serving peer traffic").stop()
     snap_dir = m2.data_dir / "member" / "snap"
@@ -64,6 +64,6 @@ def test_the_advice_ends_the_wait_for_a_founder_that_was_lost_during_the_foundin
     identity_file.save(snap_dir, replace(identity_file.load(snap_dir), pledge=pledge))
     m2.start(), m3.start().logs("follow their logs")
 
-    m2.logs("move this data directory aside").unmount()
+    m2.logs("goes on without it")
 
-    assert m2.start().serves().client.put("k", "v")
+    assert m2.serves().client.put("k", "v")
