@@ -27,8 +27,10 @@ PATIENCE_S: Final = 2.0
 _ALWAYS_LOCAL: Final = "Lease/LeaseLeases"
 """Any server may answer this RPC from local state (LSE-19)."""
 _LOCAL_IN_ETCD: Final = ("Lease/LeaseTimeToLive", "Cluster/MemberList")
-"""RPCs that etcd may answer from local state: leases on a deposed leader, MemberList in 3.4. Half
-of these calls follow a write, so that every server must answer them freshly."""
+"""RPCs that etcd may answer from local state: leases on a deposed leader, MemberList in 3.4."""
+AFTER_WRITE_SHARE: Final = 0.15
+"""Share of those calls that follow a write, so that every server must answer them freshly. It is
+small, because the write also hides a member that fails to ask its leader."""
 _NOT_FOUND: Final = (
     errors.LEASE_NOT_FOUND.message,
     errors.USER_NOT_FOUND.message,
@@ -182,7 +184,7 @@ class _Calls:
         rpc, fields = request
         may_be_local = rpc in _LOCAL_IN_ETCD
         writes_first = rpc == _ALWAYS_LOCAL or (
-            may_be_local and self.workload.random.random() < 0.5
+            may_be_local and self.workload.random.random() < AFTER_WRITE_SHARE
         )
         is_excused = may_be_local and not writes_first and not self.workload.is_kvstore
 

@@ -25,7 +25,8 @@ pytestmark = pytest.mark.medium
 PLAN = Plan(
     0, members=3, clients=8, transactors=0, watchers=0, chaos_s=10.0, changes=False, plain=True
 )
-SEEDS = 8
+SEEDS = 100
+"""A stale member list shows in about one seed of 15, and any new draw changes in which."""
 LAG_S = 0.25
 
 
