@@ -1,6 +1,7 @@
 """What a test of the server does around its faults, on real processes."""
 
 import asyncio
+import json
 import os
 import sys
 import threading
@@ -12,7 +13,7 @@ import pytest
 from jepsen.chaos import agreement
 from jepsen.chaos.client import Connection
 from jepsen.chaos.faults import FAULTS, Done, Fault, lagging, leaders
-from jepsen.chaos.faults.processes import Pause
+from jepsen.chaos.faults.processes import KillOne, Pause
 from jepsen.chaos.load import Load
 from jepsen.chaos.nemesis import start_cluster
 from jepsen.chaos.recorder import Recorder
@@ -24,6 +25,7 @@ from jepsen.workloads import WORKLOADS
 from kvstore.testing import CLIENTS, Cluster, NotInTime
 from kvstore.testing.launch.processes import PROGRAM
 from kvstore.testing.members import membership
+from kvstore.testing.members.probes import http_get
 from kvstore.testing.recording import records
 from kvstore.testing.recording.records import Validity
 from tests.harness.etcdctl import distro_binary
@@ -270,11 +272,18 @@ def test_a_promotion_that_a_restart_undoes_is_found(tmp_path):
     assert "promotion forgotten" in kinds_of_findings(result), summary(result)
 
 
-def test_a_vote_that_a_restart_undoes_is_found(tmp_path):
+def test_a_vote_that_a_restart_undoes_is_found(tmp_path, monkeypatch):
+    class KillsWhoVoted(KillOne):
+        """A follower has no vote to forget if the leader was elected before it was asked."""
+
+        def victims(self):
+            pages = {n: http_get(self.cluster, n, "/debug/vars", DEADLINE_S) for n in self.up()}
+            votes = {n: json.loads(page)["raft.status"]["vote"] for n, page in pages.items()}
+            return [next(n for n in self.cluster.followers() if votes[n] != "0")]
+
+    monkeypatch.setitem(FAULTS, "kill", KillsWhoVoted)
     broken = program("term-not-persisted")
-    plan = Plan(
-        1, ("set",), ("kill", "kill-all", "kill-all"), fault_s=0.1, pause_s=4, in_order=True
-    )
+    plan = Plan(1, ("set",), ("kill", "resets"), fault_s=0.1, pause_s=4, in_order=True)
     flags = ("--election-timeout=3000",)  # the next election would replace the vote
     result = run(replace(plan, flags=flags, program=broken, directory=tmp_path))
     assert "vote forgotten" in kinds_of_findings(result), summary(result)
