@@ -13,6 +13,10 @@ from typing import Final
 
 log = logging.getLogger("server")
 
+NO_PEERS_VARIABLE: Final = "KVSTORE_NO_PEERS"
+"""Set by a launcher that has just drawn this member's peer port, which therefore is in no cluster's
+member list. The member is then ready without waiting for objections. Not for operators: a setting
+that outlasts the first start would let a wiped founder serve."""
 NOTIFY_TIMEOUT_S: Final = 0.5
 """Timeout for sending to the launcher's socket. The event loop is blocked meanwhile."""
 

@@ -23,6 +23,10 @@ oldest one that has not completed its handshake."""
 ACCEPTS_PER_ITERATION = 10
 """Maximum accepts per event loop iteration. Eviction lags by up to four iterations, so with
 asyncio's default of 100, a flood of connections could use up all descriptors."""
+ACCEPT_ITERATIONS = 4
+"""Event loop iterations within which a connection gets from the kernel's queue to `admit`."""
+POLL_S = 0.01
+"""How often `wait_for_handshakes` checks, seconds."""
 MAX_STREAMS = 8
 """Maximum incoming streams from one member. A further stream evicts the oldest, which is probably
 left over from a network failure that this side has not noticed yet."""
@@ -62,6 +66,16 @@ class PeerLimits:
         streams = self.streams_from(peer)
         if len(streams) > MAX_STREAMS:
             streams[0].abort()
+
+    async def wait_for_handshakes(self, timeout_s: float) -> None:
+        """Wait until no incoming connection is in its handshake, for at most `timeout_s`."""
+        for _ in range(ACCEPT_ITERATIONS):
+            await asyncio.sleep(0)
+        # Count polls instead of time, which also passes while this process is starved.
+        for _ in range(round(timeout_s / POLL_S)):
+            if all(self.incoming.values()):
+                return
+            await asyncio.sleep(POLL_S)
 
     def streams_from(self, peer: int) -> list[asyncio.Transport]:
         """Return the connections on which a member sends its messages, oldest first."""

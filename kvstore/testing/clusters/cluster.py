@@ -29,6 +29,7 @@ import grpc
 
 from kvstore.client import AsyncClient, Client, open_channel
 from kvstore.pb import rpc_pb2
+from kvstore.server.main.readiness import NO_PEERS_VARIABLE
 from kvstore.system import needs_posix, silence_grpc_forks
 from kvstore.testing.access.admin import Admin
 from kvstore.testing.access.security import ROOT, User, parse_users
@@ -238,11 +239,22 @@ class Cluster:
             command = self.command(number)
             if isinstance(self.links, Links):
                 self.links.set_command(number, command)
-            pid = self.members[number].start(command)
+            once = {NO_PEERS_VARIABLE: "1"} if self._is_unknown_to_peers(number) else {}
+            pid = self.members[number].start(command, _variables=once)
             if self.links is not None:
                 self.links.set_pid(number, pid)
         if wait:
+            if self.tls is None:  # a TLS port would log each probe as a rejected connection
+                probes.wait_for_ports([self.members[i] for i in chosen], timeout_s)
             self.wait_ready(*chosen, timeout_s=timeout_s)
+
+    def _is_unknown_to_peers(self, number: int) -> bool:
+        """Return whether no other process can have this member's address in its member list."""
+        member = self.members[number]
+        is_first_start = len(self.members) == 1 and member.process is None
+        has_drawn_port = self._new_layout is Layout and "peer-urls" not in " ".join(self.flags)
+        is_unwrapped = (member.program or self.program) == PROGRAM  # a wrapper may start it again
+        return is_first_start and has_drawn_port and is_unwrapped
 
     def stop(self, number: Target, timeout_s: float = STOP_S) -> int:
         """Send SIGTERM to a member, wait until it ends and return its exit code.

@@ -11,6 +11,7 @@ import http.client
 import re
 import ssl
 import time
+from collections.abc import Sequence
 from typing import Any, Final
 
 import grpc
@@ -18,15 +19,19 @@ import grpc
 from kvstore.client import Rpcs
 from kvstore.pb import rpc_pb2
 from kvstore.system import procfs
+from kvstore.system.ports import has_listener
 from kvstore.testing.access.admin import Metadata
 from kvstore.testing.access.rpc_errors import needs_login
-from kvstore.testing.launch.processes import POLL_S, MemberEnded, NotInTime, wait_until
+from kvstore.testing.launch.processes import POLL_S, Member, MemberEnded, NotInTime, wait_until
 from kvstore.testing.members.view import ClusterView
 
 PROBE_TIMEOUT_S: Final = 1.0
 """The timeout of one probe. Callers repeat the probe until their own deadline."""
 _CONFIRM_S: Final = 10.0
 """Timeout of the read that confirms a leader, which may have slow links."""
+_LISTENING_S: Final = 1.5
+"""How long a start may take before the back-off of a channel is a small part of it."""
+_PORT_POLL_S: Final = 0.005
 _SAMPLE_S: Final = 0.5
 _BUSY_WEIGHT: Final = 0.1
 """The share of a busy member's time that counts towards a timeout. Not 0: it may spin for ever."""
@@ -51,6 +56,15 @@ def serves(cluster: ClusterView, number: int) -> bool:
         raise MemberEnded(f"{member.name} ended with {code}:\n{member.log_tail()}")
     error = _read(cluster, number, PROBE_TIMEOUT_S, serializable=member.learner).exception()
     return error is None or needs_login(error)
+
+
+def wait_for_ports(members: Sequence[Member], timeout_s: float) -> None:
+    """Wait briefly until starting members listen. A refused channel backs off for up to 0.2 s."""
+    deadline = time.monotonic() + min(timeout_s, _LISTENING_S)
+    for member in members:
+        address = member.place.host, member.place.client_port
+        while member.running and time.monotonic() < deadline and not has_listener(*address):
+            time.sleep(_PORT_POLL_S)
 
 
 def wait_until_serving(cluster: ClusterView, number: int, timeout_s: float) -> None:

@@ -1,0 +1,76 @@
+"""The wiped founder of a grown cluster hears the other members before it serves."""
+
+import asyncio
+import shutil
+import socket
+
+import pytest
+
+from kvstore.server.main.process import OBJECTION_S
+from kvstore.server.main.readiness import NO_PEERS_VARIABLE
+from kvstore.server.peer.transport import PeerTransport
+from kvstore.testing import Cluster
+from kvstore.testing.launch import processes
+from tests.harness.hosts import READY, WAIT_S
+
+MUTUAL_TLS = {"tls": "mutual", "peer_tls": True}
+
+
+@pytest.mark.medium
+@pytest.mark.parametrize("options", [{}, MUTUAL_TLS], ids=["plain", "tls"])
+def test_a_peer_that_has_dialed_is_heard_however_late_its_handshake_ends(tmp_path, options):
+    with Cluster(1, tmp_path, flags=["--strict-reconfig-check=false"], **options) as cluster:
+        cluster.start()
+        founder, command = cluster.members[0], cluster.command(0)
+        cluster.add_member(), cluster.add_member()
+        founder.kill()
+        cluster.leader()
+        shutil.rmtree(founder.data_dir)
+        founder.log_path.unlink()
+        cluster.slow(0, OBJECTION_S)  # a handshake takes several such delays
+
+        cluster.links.set_pid(0, founder.start(command))
+
+        assert founder.wait_exit(WAIT_S) == 1
+        log = founder.log_path.read_text()
+        assert "has already been bootstrapped" in log
+        assert READY not in log
+
+
+@pytest.mark.parametrize("is_silent", [False, True])
+def test_a_starved_member_waits_for_a_connection_in_the_kernels_queue_but_not_for_ever(is_silent):
+    async def main():
+        [port], transport = processes.free_ports(1), PeerTransport(1, 1)
+        await transport.listen([f"http://127.0.0.1:{port}"])
+        with socket.create_connection(("127.0.0.1", port)) as caller:  # the loop does not run
+            if not is_silent:
+                caller.sendall(b"\0 is no handshake")
+            await transport.guard.wait_for_handshakes(0.05 if is_silent else WAIT_S)
+            assert len(transport.incoming) == is_silent
+            if not is_silent:
+                assert b"not the protocol" in caller.recv(1000, socket.MSG_DONTWAIT)
+        await transport.close()
+
+    asyncio.run(main())
+
+
+@pytest.mark.medium
+def test_only_the_first_start_on_a_port_that_was_just_drawn_skips_the_wait(tmp_path, monkeypatch):
+    skipped, launch = [], processes.ProcessGroup
+
+    def record(command, log_path, env):
+        skipped.append(NO_PEERS_VARIABLE in env)
+        return launch(command, log_path, env)
+
+    monkeypatch.setattr(processes, "ProcessGroup", record)
+    monkeypatch.setenv(NO_PEERS_VARIABLE, "1")
+    with Cluster(1, tmp_path / "drawn") as cluster:
+        cluster.start()
+        cluster.kill(0)
+        shutil.rmtree(cluster.members[0].data_dir)
+        cluster.start()
+    fixed = {"flags": [f"--listen-peer-urls=http://127.0.0.1:{processes.free_ports(1)[0]}"]}
+    for name, options in (("fixed", fixed), ("wrapped", {"program": ("env", *processes.PROGRAM)})):
+        with Cluster(1, tmp_path / name, **options) as cluster:
+            cluster.start(wait=False)
+    assert skipped == [True, False, False, False]
