@@ -15,19 +15,15 @@ follows from the cluster level (`formats.LEVELS`)."""
 STORAGE_VERSION: Final = "3.6.0"
 """The storage version announced: `VERSION` with patch 0."""
 
-DISTRIBUTION: Final = "kvstore"
+_OWN_VERSION: Final = "0.9.0.dev0"
+"""As in pyproject.toml. Asking `importlib.metadata` would slow down every member's start."""
 
 _ARCHITECTURES: Final = {"x86_64": "amd64", "aarch64": "arm64", "i686": "386"}
 
 
 def own_version() -> str:
-    """Return the version of the installed distribution, or ``unknown`` if it is not installed."""
-    from importlib import metadata  # slow, and few commands need it
-
-    try:
-        return metadata.version(DISTRIBUTION)
-    except metadata.PackageNotFoundError:
-        return "unknown"
+    """Return the version of this code."""
+    return _OWN_VERSION
 
 
 def versions(cluster_version: str) -> dict[str, str]:

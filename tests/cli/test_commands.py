@@ -8,6 +8,7 @@ import os
 import re
 import subprocess
 import sys
+import tomllib
 from pathlib import Path
 from unittest import mock
 
@@ -43,6 +44,11 @@ def test_the_version_comes_in_the_form_of_etcd(tmp_path: Path, arguments: list[s
         "Python Version",
         "Python OS/Arch",
     ]
+
+
+def test_the_version_is_that_of_the_distribution(tmp_path: Path) -> None:
+    project = tomllib.loads((Path(__file__).parents[2] / "pyproject.toml").read_text())["project"]
+    assert f"kvstore Version: {project['version']}\n" in kvstore("version", cwd=tmp_path).stdout
 
 
 @pytest.mark.parametrize("arguments", [[], ["nope"]])

@@ -15,12 +15,11 @@ import socket
 import sys
 from typing import Any
 
-from kvstore.api.version import own_version
 from kvstore.cli.main import GC_OBJECTS, main
 
 MAX_REQUEST_BYTES = 1 << 20
 PRELOADED = (
-    *("importlib.metadata", "kvstore.cli.server", "kvstore.server.main.process"),
+    *("kvstore.cli.server", "kvstore.server.main.process"),
     *("kvstore.server.front.http1", "encodings.idna"),
     *("kvstore.tls.certificates", "kvstore.tls.trust", "kvstore.server.bootstrap.peer_pages"),
 )
@@ -66,8 +65,6 @@ if __name__ == "__main__":
     gc.set_threshold(GC_OBJECTS)
     for module in PRELOADED:
         importlib.import_module(module)
-    own_version()  # lists the installed distributions, which each member would do again
-
     gc.freeze()  # or a member's first collection would copy every page
     with socket.socket(fileno=int(sys.argv[1])) as connection:
         become_member(*serve(connection))
