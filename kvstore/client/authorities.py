@@ -13,9 +13,9 @@ import ssl
 from collections.abc import Iterator
 from datetime import UTC, datetime
 from functools import lru_cache
-from importlib import resources
-from pathlib import Path
 from typing import Final
+
+import grpc
 
 from kvstore.system import WINDOWS
 from kvstore.tls import der
@@ -63,8 +63,8 @@ def _subject_and_end(block: bytes) -> tuple[bytes, datetime] | None:
 def _sources(*, defaults: bool) -> Iterator[bytes]:
     file, directories = (os.environ.get(f"SSL_CERT_{name}", "") for name in ("FILE", "DIR"))
     if defaults:
-        with contextlib.suppress(OSError):  # a distribution's grpcio may lack it
-            yield (resources.files("grpc") / "_cython/_credentials/roots.pem").read_bytes()
+        # A distribution's grpcio may lack this file.
+        yield _read(os.path.join(grpc.__path__[0], "_cython", "_credentials", "roots.pem"))
         if WINDOWS:
             stored = ssl.create_default_context().get_ca_certs(binary_form=True)
             yield "".join(map(ssl.DER_cert_to_PEM_cert, stored)).encode()
@@ -76,12 +76,11 @@ def _sources(*, defaults: bool) -> Iterator[bytes]:
     listed = filter(None, directories.split(os.pathsep))
     for directory in dict.fromkeys(map(os.path.realpath, listed)):
         with contextlib.suppress(OSError):
-            yield from map(_read, sorted(Path(directory).iterdir()))
+            yield from map(_read, sorted(entry.path for entry in os.scandir(directory)))
 
 
-def _read(path: str | Path) -> bytes:
-    try:
-        text = Path(path).read_bytes() if os.path.isfile(path) else b""
-    except OSError:
-        return b""
-    return text.removeprefix(codecs.BOM_UTF8)
+def _read(path: str) -> bytes:
+    if os.path.isfile(path):
+        with contextlib.suppress(OSError), open(path, "rb") as file:
+            return file.read().removeprefix(codecs.BOM_UTF8)
+    return b""
