@@ -2,9 +2,8 @@
 
 from __future__ import annotations
 
-from dataclasses import dataclass
 from functools import cache
-from typing import Final
+from typing import Final, NamedTuple
 
 from google.protobuf import message_factory
 from google.protobuf.descriptor import MethodDescriptor
@@ -15,8 +14,7 @@ from kvstore.pb import election_pb2, health_pb2, lock_pb2, rpc_pb2
 _FILES: Final = (rpc_pb2, lock_pb2, election_pb2, health_pb2)
 
 
-@dataclass(frozen=True, slots=True)
-class Rpc:
+class Rpc(NamedTuple):
     """One RPC.
 
     Attributes:

@@ -10,9 +10,8 @@ import argparse
 import contextlib
 import sys
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
-from dataclasses import dataclass
 from functools import cached_property
-from typing import Any, Final
+from typing import Any, Final, NamedTuple
 
 from google.protobuf.message import Message
 
@@ -115,8 +114,7 @@ class Invocation(contextlib.ExitStack):
             raise Failed("fields not supported as output format", EXIT_BAD_FEATURE)
 
 
-@dataclass(frozen=True, slots=True)
-class Action:
+class Action(NamedTuple):
     """A command such as "member add".
 
     Attributes:

@@ -16,8 +16,7 @@ the older one until all are upgraded. Three rules make that true:
 from __future__ import annotations
 
 from collections.abc import Mapping
-from dataclasses import dataclass
-from typing import Final
+from typing import Final, NamedTuple
 
 FIRST_LEVEL: Final = 1
 """The level of a cluster whose leader has not decided on one yet."""
@@ -43,8 +42,7 @@ LEVEL: Final = max(LEVELS)
 """The highest level that this program supports."""
 
 
-@dataclass(frozen=True, slots=True)
-class Format:
+class Format(NamedTuple):
     """A format, and the versions of it that this program reads. It writes the newest one."""
 
     name: str

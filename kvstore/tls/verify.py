@@ -8,8 +8,7 @@ from __future__ import annotations
 
 import ipaddress
 from collections.abc import Iterable, Sequence
-from dataclasses import dataclass
-from typing import Final
+from typing import Final, NamedTuple
 
 from kvstore.tls import der, reasons
 
@@ -20,8 +19,7 @@ class Refused(Exception):
     """A certificate is not accepted. The text is etcd's."""
 
 
-@dataclass(frozen=True, slots=True)
-class Identity:
+class Identity(NamedTuple):
     """The serial number and the names in a certificate.
 
     Attributes:

@@ -12,7 +12,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from dataclasses import dataclass, field
-from typing import Final
+from typing import Final, NamedTuple
 
 from kvstore.server.auth.passwords import DEFAULT_COST
 from kvstore.server.auth.tokens import SimpleTokens, Tokens
@@ -51,8 +51,7 @@ REVISION: Final = "revision"
 InitialCluster = tuple[tuple[str, tuple[str, ...]], ...]
 
 
-@dataclass(frozen=True, slots=True)
-class AutoCompaction:
+class AutoCompaction(NamedTuple):
     """How much history the leader keeps when it compacts automatically (CMP-12)."""
 
     mode: str

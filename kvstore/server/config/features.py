@@ -7,8 +7,7 @@ gives the reasons. The server logs the reason if such a gate is switched from it
 from __future__ import annotations
 
 from collections.abc import Mapping
-from dataclasses import dataclass
-from typing import Final
+from typing import Final, NamedTuple
 
 STOP_GRPC_SERVICE_ON_DEFRAG: Final = "StopGRPCServiceOnDefrag"
 INITIAL_CORRUPT_CHECK: Final = "InitialCorruptCheck"
@@ -22,8 +21,7 @@ ALL: Final[Mapping[str, str]] = {"AllAlpha": ALPHA, "AllBeta": BETA}
 """Gates that set all gates of a stage, except those that are set explicitly."""
 
 
-@dataclass(frozen=True, slots=True)
-class Gate:
+class Gate(NamedTuple):
     default: bool
     stage: str
 

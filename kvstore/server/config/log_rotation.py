@@ -21,10 +21,9 @@ import stat
 import sys
 import threading
 import time
-from dataclasses import dataclass
 from datetime import UTC, datetime, timedelta
 from pathlib import Path
-from typing import BinaryIO, Final
+from typing import BinaryIO, Final, NamedTuple
 
 MEGABYTE: Final = 1024 * 1024
 DEFAULT_MAX_SIZE_MB: Final = 100
@@ -35,8 +34,7 @@ _KEYS: Final = {
 }  # fmt: skip
 
 
-@dataclass(frozen=True, slots=True)
-class LogRotation:
+class LogRotation(NamedTuple):
     """``--log-rotation-config-json``.
 
     Attributes:

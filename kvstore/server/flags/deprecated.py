@@ -6,8 +6,7 @@ warning.
 
 from __future__ import annotations
 
-from dataclasses import dataclass, replace
-from typing import Final
+from typing import Final, NamedTuple
 
 from kvstore.server.config.config import ConfigError, Report, fail
 from kvstore.server.config.features import GATES, INERT
@@ -31,8 +30,7 @@ _CONFIG_KEYS: Final = {
 """Config keys that differ from the flag's name."""
 
 
-@dataclass(frozen=True, slots=True)
-class Deprecated:
+class Deprecated(NamedTuple):
     """A flag under its old name, and its successor: a flag, or a feature gate if `gate` is set."""
 
     flag: Flag
@@ -47,7 +45,7 @@ def _deprecated(removed: Removed) -> Deprecated:
         flag = Flag(removed.name, Kind.BOOL, removed.default, "", Status.IMPLEMENTED, key)
         return Deprecated(flag, name, value if name == _GATES else "")
     successor = BY_NAME[name]
-    flag = replace(successor, name=removed.name, default=removed.default, config_key=key)
+    flag = successor._replace(name=removed.name, default=removed.default, config_key=key)
     return Deprecated(flag, successor.name)
 
 

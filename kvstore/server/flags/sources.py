@@ -13,8 +13,7 @@ from __future__ import annotations
 
 from collections import deque
 from collections.abc import Mapping, Sequence
-from dataclasses import dataclass
-from typing import Final
+from typing import Final, NamedTuple
 
 from kvstore.server.config.config import ConfigError, Report, fail
 from kvstore.server.flags.deprecated import DEPRECATED, DEPRECATED_BY_ENV, move_to_successors
@@ -31,8 +30,7 @@ class UsageError(Exception):
     """The command line is invalid. etcd prints the text and the usage, and exits with 2."""
 
 
-@dataclass(frozen=True, slots=True)
-class CommandLine:
+class CommandLine(NamedTuple):
     """A parsed command line.
 
     Attributes:

@@ -7,9 +7,8 @@ renamed are in `REMOVED`; `deprecated` accepts them under their old names.
 
 from __future__ import annotations
 
-from dataclasses import dataclass, replace
 from enum import Enum
-from typing import Final, Protocol
+from typing import Final, NamedTuple, Protocol
 
 from kvstore.server.flags.reasons import REASONS
 
@@ -49,8 +48,7 @@ class Status(Enum):
     """Unsafe to ignore: refused unless set to its default."""
 
 
-@dataclass(frozen=True, slots=True)
-class Flag:
+class Flag(NamedTuple):
     """One flag of etcd.
 
     Attributes:
@@ -81,8 +79,7 @@ class Flag:
         return REASONS.get(self.name, "")
 
 
-@dataclass(frozen=True, slots=True)
-class Removed:
+class Removed(NamedTuple):
     """A flag that etcd once had, the last release that had it, and its replacement."""
 
     name: str
@@ -130,7 +127,7 @@ _refused = _define(Status.REFUSED)
 
 
 def _group(group: str, *flags: Flag) -> tuple[Flag, ...]:
-    return tuple(replace(flag, group=group) for flag in flags)
+    return tuple(flag._replace(group=group) for flag in flags)
 
 
 # One line per flag, where that is possible.

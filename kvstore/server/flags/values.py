@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field
-from typing import Final
+from typing import Final, NamedTuple
 
 from kvstore.server.config.config import DEFAULT_NAME
 from kvstore.server.config.urls import normal_url
@@ -29,8 +29,7 @@ Value = str | bool | int | tuple[str, ...]
 """A parsed value; durations are integer nanoseconds."""
 
 
-@dataclass(frozen=True, slots=True)
-class Notice:
+class Notice(NamedTuple):
     """A log line to write once logging is set up."""
 
     level: str

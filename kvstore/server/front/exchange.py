@@ -8,8 +8,7 @@ from __future__ import annotations
 
 from abc import ABC, abstractmethod
 from collections.abc import Awaitable, Callable, Iterable, Sequence
-from dataclasses import dataclass
-from typing import Final
+from typing import Final, NamedTuple
 
 Field = tuple[bytes, bytes]
 
@@ -81,8 +80,7 @@ class Exchange(ABC):
 HttpApp = Callable[[Exchange], Awaitable[None]]
 
 
-@dataclass(slots=True, frozen=True)
-class Response:
+class Response(NamedTuple):
     """A complete response. ``headers`` follow content-type; their names are lower case."""
 
     body: bytes

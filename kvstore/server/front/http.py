@@ -9,8 +9,7 @@ from __future__ import annotations
 import gzip
 import json
 from collections.abc import Awaitable, Callable, Mapping
-from dataclasses import dataclass
-from typing import Any, Final
+from typing import Any, Final, NamedTuple
 from urllib.parse import parse_qs
 
 from kvstore.server.front.exchange import Exchange, HttpApp, Response, error, respond
@@ -18,8 +17,7 @@ from kvstore.server.front.exchange import Exchange, HttpApp, Response, error, re
 METRICS_TEXT: Final = "text/plain; version=0.0.4; charset=utf-8"
 
 
-@dataclass(slots=True, frozen=True)
-class Request:
+class Request(NamedTuple):
     """A request as handlers see it. ``query`` maps each parameter to its values, in order."""
 
     method: str

@@ -18,7 +18,7 @@ import heapq
 import math
 from collections.abc import Iterable, Sequence
 from dataclasses import dataclass, field
-from typing import Protocol
+from typing import NamedTuple, Protocol
 
 from kvstore.api import errors
 from kvstore.api.errors import EtcdError
@@ -100,8 +100,7 @@ class Lease:
         return self.remaining_s or self.ttl_s
 
 
-@dataclass(frozen=True, slots=True)
-class StoredLeases:
+class StoredLeases(NamedTuple):
     """The replicated state of a `Lessor`."""
 
     leases: dict[int, Lease]

@@ -13,9 +13,9 @@ import gc
 import logging
 import time
 from collections.abc import Callable
-from dataclasses import dataclass
 from functools import partial
 from threading import Event
+from typing import NamedTuple
 
 from kvstore.server.bootstrap.datadir import State, check_versions, received_snapshot
 from kvstore.server.lease.lessor import Lessor, StoredLeases, load_leases
@@ -46,8 +46,7 @@ MANY_KEYS = 100_000
 process for 0.3 s per million keys."""
 
 
-@dataclass(frozen=True, slots=True)
-class Prepared:
+class Prepared(NamedTuple):
     """The part of a received snapshot that a member keeps in memory."""
 
     contents: Contents

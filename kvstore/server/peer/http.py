@@ -9,6 +9,7 @@ from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Mapping
 from dataclasses import dataclass
+from typing import NamedTuple
 
 MAX_HEAD_BYTES = 8192
 """Longest request line and headers together, bytes."""
@@ -35,8 +36,7 @@ Pages = Mapping[str, Callable[[], Awaitable[Page]]]
 """URL path -> function that renders its page."""
 
 
-@dataclass(frozen=True, slots=True)
-class Request:
+class Request(NamedTuple):
     method: str
     path: str
 

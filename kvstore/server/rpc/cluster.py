@@ -10,8 +10,7 @@ from __future__ import annotations
 import logging
 from collections import Counter
 from collections.abc import Callable
-from dataclasses import dataclass
-from typing import Any
+from typing import Any, NamedTuple
 
 from kvstore.api.errors import (
     LEADER_CHANGED,
@@ -34,8 +33,7 @@ from kvstore.server.rpc.promotion import PromotionChecks
 log = logging.getLogger("server")
 
 
-@dataclass(frozen=True, slots=True)
-class Reconfiguration:
+class Reconfiguration(NamedTuple):
     """The settings for checking membership changes.
 
     Attributes:

@@ -24,8 +24,7 @@ The salt prevents clients from storing a value that looks like a valid frame.
 from __future__ import annotations
 
 import struct
-from dataclasses import dataclass
-from typing import Protocol
+from typing import NamedTuple, Protocol
 from zlib import crc32
 
 SECTOR_BYTES = 512
@@ -69,8 +68,7 @@ def largest_frame(payload_length: int) -> int:
     return frame_bytes(payload_length + payload_length // _PIECE)
 
 
-@dataclass(frozen=True, slots=True)
-class Frame:
+class Frame(NamedTuple):
     """A valid frame: its payload (without stuffing), its crc, and where the next frame starts."""
 
     kind: int
@@ -79,8 +77,7 @@ class Frame:
     end: int
 
 
-@dataclass(frozen=True, slots=True)
-class Broken:
+class Broken(NamedTuple):
     """Invalid data in place of a frame. `torn` says whether a torn write explains all of it."""
 
     reason: str
