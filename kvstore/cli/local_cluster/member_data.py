@@ -129,10 +129,9 @@ def _read(
     data_dir: Path, identity: Identity | None, verify: bool, is_paused: bool, skips_log: bool
 ) -> Directory | None:
     # Imported late, because Windows cannot import them.
-    from kvstore.server.bootstrap.adoption import PLAN
     from kvstore.server.bootstrap.datadir import log_mismatch, received_snapshot
     from kvstore.server.bootstrap.migration import STAGING
-    from kvstore.server.bootstrap.state import read_header
+    from kvstore.server.bootstrap.state import PLAN, read_header
 
     if (data_dir / SNAP / PLAN).exists() or (data_dir / WAL / STAGING).exists():
         raise _Obstacle("its member has yet to finish a conversion")

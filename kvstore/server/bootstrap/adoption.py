@@ -31,6 +31,7 @@ from kvstore.server.bbolt.reader import Database
 from kvstore.server.bootstrap.creation import create_at
 from kvstore.server.bootstrap.errors import DataDirError
 from kvstore.server.bootstrap.etcd_member import Origin, confirm, examine
+from kvstore.server.bootstrap.state import PLAN
 from kvstore.server.config.config import Config
 from kvstore.server.members.cluster import Cluster, MemberInfo
 from kvstore.server.members.ids import compute_cluster_id, fresh_member_id
@@ -48,8 +49,6 @@ from kvstore.server.storage.durable import (
 
 log = logging.getLogger("server")
 
-PLAN: Final = "kvstore-adoption.json"
-"""The file in ``member/snap`` that lists the renames. It exists only until they are done."""
 _STAGING: Final = "kvstore-adoption.tmp"
 _OLD_FILES: Final = {
     "snap": re.compile(r"db|identity|[0-9a-f]{16}(-[0-9a-f]{16}\.snap(\.broken)?|\.snap\.db)"),

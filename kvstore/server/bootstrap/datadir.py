@@ -19,7 +19,6 @@ from functools import partial
 from pathlib import Path
 
 from kvstore.server.bootstrap import identity_file
-from kvstore.server.bootstrap.adoption import PLAN, adopt_database, adopt_etcd, finish_adoption
 from kvstore.server.bootstrap.creation import create_at
 from kvstore.server.bootstrap.errors import DataDirError as DataDirError
 from kvstore.server.bootstrap.errors import LogMismatch
@@ -34,8 +33,8 @@ from kvstore.server.bootstrap.first_start import (
 )
 from kvstore.server.bootstrap.found_files import sync_found
 from kvstore.server.bootstrap.reader import Reader, reading
+from kvstore.server.bootstrap.state import PLAN, closed_on_error, identify, read_header
 from kvstore.server.bootstrap.state import State as State
-from kvstore.server.bootstrap.state import closed_on_error, identify, read_header
 from kvstore.server.config.config import Config
 from kvstore.server.config.urls import same_addresses
 from kvstore.server.formats import DATABASE, LEVEL, too_old_for
@@ -163,9 +162,14 @@ def open_state(config: Config) -> tuple[State, Wal]:
 
 def _adopt_or_refuse(config: Config, wal_dir: Path, snap_dir: Path) -> None:
     """Adopt or refuse a directory written by etcd, or a database that has lost its log."""
-    finish_adoption(snap_dir, wal_dir)
+    if (snap_dir / PLAN).exists():
+        from kvstore.server.bootstrap.adoption import finish_adoption  # few starts need this module
+
+        finish_adoption(snap_dir, wal_dir)
     path = snap_dir / "db"
     if segments := etcd_segments(wal_dir):
+        from kvstore.server.bootstrap.adoption import adopt_etcd
+
         adopt_etcd(config, snap_dir, segments)
     elif Wal.exists(str(wal_dir)):
         if is_etcd_database(path):
@@ -181,6 +185,8 @@ def _adopt_or_refuse(config: Config, wal_dir: Path, snap_dir: Path) -> None:
                 " used, or is its disk not mounted? If the log is lost, --force-new-cluster starts"
                 " a cluster of one from the database"
             )
+        from kvstore.server.bootstrap.adoption import adopt_database
+
         adopt_database(config, snap_dir, wal_dir)
 
 

@@ -7,7 +7,7 @@ from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from dataclasses import dataclass
 from pathlib import Path
-from typing import NamedTuple
+from typing import Final, NamedTuple
 
 from kvstore.server.bootstrap import identity_file
 from kvstore.server.config.config import Config
@@ -20,6 +20,9 @@ from kvstore.server.storage.backend.contract import (
 from kvstore.server.storage.errors import StorageError
 from kvstore.server.storage.wal.log import Recovered, Wal
 from raft import SnapshotMeta
+
+PLAN: Final = "kvstore-adoption.json"
+"""The file in ``member/snap`` that lists the renames of an `adoption`, until they are done."""
 
 
 @dataclass(slots=True)

@@ -23,7 +23,6 @@ from kvstore.text.go_syntax import (
     parse_int,
     parse_uint,
 )
-from kvstore.text.quantities import plain_bytes
 
 Value = str | bool | int | tuple[str, ...]
 """A parsed value; durations are integer nanoseconds."""
@@ -121,6 +120,8 @@ def expected_form(flag: Flag, text: str) -> str:
     if flag.kind not in (Kind.INT, Kind.UINT, Kind.UINT32):
         return ""
     if flag.name.endswith("-bytes"):
+        from kvstore.text.quantities import plain_bytes  # a valid command line needs no argparse
+
         return plain_bytes(text)
     unit = next((unit for ending, unit in _UNITS.items() if flag.name.endswith(ending)), "")
     return f"a number of {unit} without a unit" if unit else "a whole number"
