@@ -23,11 +23,9 @@ from cryptography.hazmat.primitives.asymmetric import ec
 from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
 
 from kvstore.system.files import sync_directory, sync_file
-from kvstore.tls.settings import OWN_CERTIFICATE
+from kvstore.tls.settings import EXPIRES_SOON, OWN_CERTIFICATE
 
 AUTHORITY_YEARS: Final = 10
-EXPIRES_SOON: Final = timedelta(days=30)
-"""Time before its expiry from which a certificate should be renewed."""
 CLOCK_SKEW: Final = timedelta(hours=1)
 """How far a new certificate is backdated, for machines whose clocks are behind."""
 YEAR: Final = timedelta(days=365)

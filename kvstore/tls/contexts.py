@@ -146,6 +146,7 @@ class ServerTls:
 
         `alpn` lists the supported protocols, the preferred one first.
         """
+        der.load_decoders()
         self._settings = settings
         self._alpn = list(alpn)
         files = (settings.cert_file, settings.key_file, settings.trusted_ca_file)

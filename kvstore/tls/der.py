@@ -8,6 +8,7 @@ Malformed data raises ValueError. Object identifiers are the hex of their encode
 from __future__ import annotations
 
 import base64
+import codecs
 import contextlib
 import re
 from datetime import datetime
@@ -226,6 +227,13 @@ def attributes(name: bytes) -> list[tuple[str, tuple[int, bytes]]]:
     """Return the (object identifier, (tag, value)) pairs of a subject or issuer."""
     pairs = (elements(pair) for part in items(content(name), _SET) for pair in items(part))
     return [(oid.hex(), value) for (_, oid), value in pairs]
+
+
+def load_decoders() -> None:
+    """Load the modules that Python would otherwise import during the first handshakes."""
+    _time(_UTC_TIME, b"700101000000Z")
+    for encoding in _WIDE_STRINGS.values():
+        codecs.lookup(encoding)
 
 
 def _text(tag: int, data: bytes) -> str:

@@ -4,8 +4,11 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 from dataclasses import dataclass
+from datetime import timedelta
 from typing import Final
 
+EXPIRES_SOON: Final = timedelta(days=30)
+"""Time before its expiry from which a certificate should be renewed."""
 OWN_CERTIFICATE: Final = "cert.pem"
 """Name of the certificate file of ``--auto-tls``."""
 

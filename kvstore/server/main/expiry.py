@@ -14,7 +14,8 @@ from pathlib import Path
 from typing import Final
 
 from kvstore.server.config.config import Config
-from kvstore.tls.settings import OWN_CERTIFICATE
+from kvstore.tls import der
+from kvstore.tls.settings import EXPIRES_SOON, OWN_CERTIFICATE
 
 DAY_S: Final = 86_400.0
 
@@ -42,10 +43,9 @@ def seconds_left(files: Mapping[str, Path]) -> dict[str, float]:
     """
     now, seconds = datetime.now(UTC), {}
     for name, path in files.items():
-        from kvstore.tls.certificates import valid_until  # `cryptography` is slow to import
-
         try:
-            seconds[name] = (valid_until(path.read_bytes()) - now).total_seconds()
+            first, *_ = der.read_pem(path.read_bytes())
+            seconds[name] = (first.validity[1] - now).total_seconds()
         except (OSError, ValueError):
             continue
     return seconds
@@ -53,8 +53,6 @@ def seconds_left(files: Mapping[str, Path]) -> dict[str, float]:
 
 def warn_of_expiry(files: Mapping[str, Path]) -> None:
     for name, left_s in seconds_left(files).items():
-        from kvstore.tls.certificates import EXPIRES_SOON
-
         if left_s < EXPIRES_SOON.total_seconds():
             log.warning(
                 "a certificate %s: renew it; a running server uses the new file without a restart",
