@@ -15,6 +15,7 @@ from dataclasses import dataclass, replace
 from typing import Any
 
 from kvstore.api.errors import TOO_MANY_LEARNERS
+from kvstore.server.bootstrap import peer_pages
 from kvstore.server.config.config import Config
 from kvstore.server.config.rules import verify_join
 from kvstore.server.config.urls import same_addresses
@@ -210,18 +211,14 @@ def _remote_urls(config: Config) -> list[str]:
 def fetch(urls: Iterable[str], timeout_s: float, tls: TlsSettings = NO_TLS) -> Remote | None:
     """Ask one peer after another for the members; return None if none answers."""
     for url in urls:
-        from kvstore.server.bootstrap.peer_pages import (
-            get,  # imported late: it is slow to import, and a restart does not need it
-        )
-
         try:
-            body, headers = get(url, "/members", tls, timeout_s)
+            body, headers = peer_pages.get(url, "/members", tls, timeout_s)
             members = {info.id: info for info in map(_member, json.loads(body))}
-            cluster_id = int(headers["X-Etcd-Cluster-Id"] or "", 16)
-            level = int(headers[CLUSTER_LEVEL_HEADER] or 0)
-            incarnation = int(headers[CLUSTER_INCARNATION_HEADER] or "0", 16)
-            connected = frozenset(int(i, 16) for i in (headers[CONNECTED_HEADER] or "").split())
-            for text in (headers[DIR_INCARNATIONS_HEADER] or "").split():
+            cluster_id = int(headers.get("X-Etcd-Cluster-Id", ""), 16)
+            level = int(headers.get(CLUSTER_LEVEL_HEADER) or 0)
+            incarnation = int(headers.get(CLUSTER_INCARNATION_HEADER) or "0", 16)
+            connected = frozenset(int(i, 16) for i in headers.get(CONNECTED_HEADER, "").split())
+            for text in headers.get(DIR_INCARNATIONS_HEADER, "").split():
                 member_id, number, nonce = (int(part, 16) for part in text.split(":"))
                 members[member_id] = replace(
                     members[member_id], dir_incarnation=DirectoryIncarnation(number, nonce)
@@ -230,8 +227,8 @@ def fetch(urls: Iterable[str], timeout_s: float, tls: TlsSettings = NO_TLS) -> R
             log.info("could not get the members from %s: %s", url, error)
             continue
         if members:
-            ours = headers[PEER_PROTOCOL_HEADER] is not None
-            seed = headers[SEED_HEADER] or ""
+            ours = PEER_PROTOCOL_HEADER in headers
+            seed = headers.get(SEED_HEADER, "")
             return Remote(cluster_id, members, url, ours, level, incarnation, seed, connected)
     return None
 

@@ -1,10 +1,12 @@
-"""Blocking HTTP GET requests to a peer URL."""
+"""Blocking HTTP GET requests to a peer URL, with `h11`, which a member has loaded anyway."""
 
 from __future__ import annotations
 
-import http.client
 import socket
-import ssl
+from collections.abc import Mapping
+from contextlib import ExitStack
+
+import h11
 
 from kvstore.server.members.urls import is_tls, is_unix, split_host_port
 from kvstore.server.peer.secure import without_idle_auto
@@ -15,45 +17,44 @@ from kvstore.tls.settings import TlsSettings
 MAX_RESPONSE_BYTES = 4 * 1024 * 1024
 
 
-class _UnixConnection(http.client.HTTPConnection):
-    """HTTP over a unix socket, inside of TLS if there is a context for it."""
-
-    def __init__(self, path: str, timeout_s: float, context: ssl.SSLContext | None) -> None:
-        super().__init__("localhost", timeout=timeout_s)
-        self._path = path
-        self._context = context
-
-    def connect(self) -> None:
-        self.sock = socket.socket(socket.AF_UNIX, socket.SOCK_STREAM)
-        self.sock.settimeout(self.timeout)
-        self.sock.connect(self._path)
-        if self._context is not None:
-            self.sock = self._context.wrap_socket(self.sock, server_hostname=self.host)
-
-
-def _connection(url: str, tls: TlsSettings, timeout_s: float) -> http.client.HTTPConnection:
+def get(url: str, path: str, tls: TlsSettings, timeout_s: float) -> tuple[bytes, Mapping[str, str]]:
+    """Return a page and its headers, with names in Title-Case. Raises OSError, ValueError."""
     context = ClientTls(without_idle_auto(tls)).context() if is_tls(url) else None
-    if is_unix(url):
-        return _UnixConnection(unix_path(url), timeout_s, context)
-    host, port = split_host_port(url)
-    if context is not None:
-        return http.client.HTTPSConnection(host, port, timeout=timeout_s, context=context)
-    return http.client.HTTPConnection(host, port, timeout=timeout_s)
+    with ExitStack() as opened:
+        if is_unix(url):
+            host = authority = "localhost"
+            connection = opened.enter_context(socket.socket(socket.AF_UNIX))
+            connection.settimeout(timeout_s)
+            connection.connect(unix_path(url))
+        else:
+            host, port = split_host_port(url)
+            name = f"[{host.partition('%')[0]}]" if ":" in host else host.encode("idna").decode()
+            authority = f"{name}:{port}"
+            connection = opened.enter_context(socket.create_connection((host, port), timeout_s))
+            connection.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+        if context is not None:
+            connection = opened.enter_context(context.wrap_socket(connection, server_hostname=host))
+        try:
+            return _request(connection, authority, path)
+        except h11.ProtocolError as error:
+            raise OSError(f"no complete HTTP response: {error}") from error
 
 
-def get(
-    url: str, path: str, tls: TlsSettings, timeout_s: float
-) -> tuple[bytes, http.client.HTTPMessage]:
-    """Send a GET request. Raises OSError, ValueError."""
-    connection = _connection(url, tls, timeout_s)
-    try:
-        connection.request("GET", path)
-        response = connection.getresponse()
-        body = response.read(MAX_RESPONSE_BYTES + 1)
-    except http.client.HTTPException as error:
-        raise OSError(str(error)) from error
-    finally:
-        connection.close()
-    if response.status != http.client.OK or len(body) > MAX_RESPONSE_BYTES:
-        raise OSError(f"status {response.status}, {len(body)} bytes")
-    return body, response.headers
+def _request(connection: socket.socket, authority: str, path: str) -> tuple[bytes, dict[str, str]]:
+    http = h11.Connection(h11.CLIENT, MAX_RESPONSE_BYTES)
+    request = h11.Request(method="GET", target=path, headers=[("Host", authority)])
+    connection.sendall(http.send(request))
+    status, headers, body = 0, {}, bytearray()
+    while len(body) <= MAX_RESPONSE_BYTES:
+        match http.next_event():
+            case h11.NEED_DATA:
+                http.receive_data(connection.recv(65_536))
+            case h11.Response(status_code=status, headers=fields):
+                headers = {name.decode().title(): value.decode("latin-1") for name, value in fields}
+            case h11.Data(data=data):
+                body += data
+            case h11.EndOfMessage() if status == 200:
+                return bytes(body), headers
+            case _:
+                break
+    raise OSError(f"status {status}, {len(body)} bytes")

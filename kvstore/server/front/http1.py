@@ -8,8 +8,8 @@ from __future__ import annotations
 import asyncio
 import logging
 import math
+import time
 from collections.abc import Iterable
-from email.utils import formatdate
 from http import HTTPStatus
 from typing import TYPE_CHECKING, Any, Final
 from urllib.parse import unquote
@@ -117,7 +117,8 @@ class Http1Exchange(Exchange):
 
     async def start(self, status: int, fields: Iterable[Field], length: int | None = None) -> None:
         self.started = True
-        sent = [(b"date", formatdate(usegmt=True).encode()), *fields, *self.added]
+        date = time.strftime("%a, %d %b %Y %H:%M:%S GMT", time.gmtime())  # a member sets no locale
+        sent = [(b"date", date.encode()), *fields, *self.added]
         if length is not None:
             sent.append((b"content-length", b"%d" % length))
         if self._protocol.will_close():
