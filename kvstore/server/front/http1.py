@@ -19,6 +19,7 @@ import h11
 from kvstore.server.cycles import drop_traceback
 from kvstore.server.front.coalescing import WriteCoalescer
 from kvstore.server.front.exchange import Exchange, Field
+from kvstore.server.front.websocket import WebsocketProtocol
 from kvstore.server.http2.head import MAX_FIELDS, MAX_LIST_BYTES, size_of
 from kvstore.server.sockets import end_sending, peer_of
 
@@ -266,10 +267,6 @@ class Http1Protocol(asyncio.Protocol):
             self._transport.abort()
 
     def _switch_to_websocket(self, request: h11.Request) -> None:
-        from kvstore.server.front.websocket import (
-            WebsocketProtocol,  # slow to import, and seldom needed
-        )
-
         protocol = WebsocketProtocol(
             self._listener, self._site, self._coalescer, request, self._peer, secure=self._secure
         )
