@@ -49,7 +49,8 @@ _MAY_BE_CRITICAL: Final = {
 _SHA2: Final = (hashes.SHA256(), hashes.SHA384(), hashes.SHA512())
 # Object identifier -> hash. In each family, the three hashes have consecutive identifiers.
 _PKCS1: Final = {f"2a864886f70d0101{n:02x}": sha for n, sha in enumerate(_SHA2, 11)}
-_ECDSA: Final = {f"2a8648ce3d0403{n:02x}": sha for n, sha in enumerate(_SHA2, 2)}
+# The first `ECDSA` imports modules, which must not happen during a handshake.
+_ECDSA: Final = {f"2a8648ce3d0403{n:02x}": ec.ECDSA(sha) for n, sha in enumerate(_SHA2, 2)}
 _DIGESTS: Final = {f"6086480165030402{n:02x}": sha for n, sha in enumerate(_SHA2, 1)}
 _PSS: Final = "2a864886f70d01010a"
 
@@ -141,7 +142,7 @@ def _has_signed(issuer: Certificate, certificate: Certificate) -> bool:
             sha = _DIGESTS[algorithm]
             key.verify(signature, signed, padding.PSS(padding.MGF1(sha), sha.digest_size), sha)
         elif isinstance(key, ec.EllipticCurvePublicKey) and algorithm in _ECDSA:
-            key.verify(signature, signed, ec.ECDSA(_ECDSA[algorithm]))
+            key.verify(signature, signed, _ECDSA[algorithm])
         elif isinstance(key, ed25519.Ed25519PublicKey) and algorithm == der.ED25519:
             key.verify(signature, signed)
         else:

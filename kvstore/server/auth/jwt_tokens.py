@@ -16,6 +16,7 @@ import json
 import math
 from typing import ClassVar, Final, NoReturn
 
+import cryptography.hazmat.backends.openssl  # noqa: F401 (or the first ECDSA token would import it)
 import jwt
 from cryptography import x509
 from cryptography.exceptions import UnsupportedAlgorithm
