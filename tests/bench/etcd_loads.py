@@ -21,8 +21,10 @@ import shutil
 import statistics
 import subprocess
 import sys
+import threading
 import time
 from collections.abc import Callable, Iterator, Sequence
+from concurrent.futures import ThreadPoolExecutor
 from dataclasses import asdict, dataclass
 from functools import partial
 from pathlib import Path
@@ -31,8 +33,9 @@ from typing import Any
 import grpc
 
 from kvstore.pb import rpc_pb2
+from kvstore.server.front.messages import Splitter
 from tests.bench import profiles
-from tests.bench.frames import message, run_load
+from tests.bench.frames import Connection, message, open_connections, run_load
 from tests.bench.options import add_members, add_selection, positive
 from tests.bench.servers import BUILD, alternating, etcd_version, fresh_cluster, machine, programs
 from tests.bench.workloads import KEYS, VALUE, BenchFailed, Meter, fill
@@ -49,6 +52,9 @@ WATCH_OUTSTANDING = 16
 TXN_OUTSTANDING = 64
 PAST_EVENTS = 8
 LATENCY_WATCHERS = 4
+RESUMED_KEYS = 5_000
+RESUMING_STREAMS = 4
+STEADY_PUTS_PER_S = 200
 
 
 @dataclass(frozen=True, slots=True)
@@ -129,6 +135,70 @@ def _gets_beside_late_watchers(cluster: Cluster, watchers: int) -> Work:
 def _late_watchers(cluster: Cluster, watchers: int) -> Work:
     """Time `watch-get` as a whole: it ends when every watcher has all events."""
     return Work(watchers, _gets_beside_late_watchers(cluster, watchers).seconds)
+
+
+def _beside_puts(run: Callable[[Cluster, int], Work], cluster: Cluster, requests: int) -> Work:
+    """Run a load while one client puts keys under `PREFIX` at a steady rate."""
+    client, stopped = cluster.client(0), threading.Event()
+
+    def write() -> None:
+        begin = time.perf_counter()
+        for number in itertools.count(1):
+            client.put(PREFIX + b"%08d" % (number % RESUMED_KEYS), VALUE)
+            if stopped.wait(begin + number / STEADY_PUTS_PER_S - time.perf_counter()):
+                return
+
+    with ThreadPoolExecutor(1) as pool:
+        writing = pool.submit(write)
+        try:
+            return run(cluster, requests)
+        finally:
+            stopped.set()
+            writing.result()
+
+
+def _write_histories(cluster: Cluster) -> None:
+    for _ in range(PAST_EVENTS):
+        fill(cluster, PREFIX, RESUMED_KEYS)
+
+
+def _resumed_watchers(cluster: Cluster, watchers: int) -> Work:
+    return asyncio.run(asyncio.wait_for(_resume(cluster.endpoints, watchers), PATIENCE_S))
+
+
+async def _resume(endpoints: Sequence[str], watchers: int) -> Work:
+    """Watch different keys from their first revision, and wait for all their past events.
+
+    Like Go's client, a stream creates its next watch once the last is confirmed.
+    """
+    keys = (PREFIX + b"%08d" % (number % RESUMED_KEYS) for number in range(watchers))
+    creates = (rpc_pb2.WatchCreateRequest(key=key, start_revision=1) for key in keys)
+    unsent = [message(rpc_pb2.WatchRequest(create_request=c).SerializeToString()) for c in creates]
+    ended, missing = asyncio.Event(), watchers * PAST_EVENTS
+
+    def receive(connection: Connection, splitter: Splitter, stream: int, data: memoryview) -> None:
+        nonlocal missing
+        splitter.feed(bytes(data))
+        for response in map(rpc_pb2.WatchResponse.FromString, iter(splitter.next, None)):
+            missing -= sum(event.kv.version <= PAST_EVENTS for event in response.events)
+            if response.canceled or missing <= 0:
+                ended.set()
+            elif response.created and unsent:
+                connection.more(stream, unsent.pop())
+
+    path = "/etcdserverpb.Watch/Watch"
+    connections = await open_connections(endpoints, path, RESUMING_STREAMS, lambda *_: ended.set())
+    begin = time.perf_counter()
+    for connection in connections[:watchers]:
+        connection.on_data = partial(receive, connection, Splitter(sys.maxsize, b""))
+        connection.request(unsent.pop(), end=False)
+        connection.flush()
+    await ended.wait()
+    for connection in connections:
+        connection.transport.abort()
+    if missing:
+        raise BenchFailed(f"{missing:,} of {watchers * PAST_EVENTS:,} past events are missing")
+    return Work(watchers, time.perf_counter() - begin)
 
 
 def _watch_latency(cluster: Cluster, puts: int) -> Work:
@@ -251,6 +321,16 @@ LOADS: dict[str, Load] = {
     "watch-few": Load("few watchers", 4_000, partial(_go_watchers, 3, 4)),
     "watch-get": Load("watchers that start in the past", 5_000, _late_watchers),
     "watch-get-gets": Load("gets beside those watchers", 5_000, _gets_beside_late_watchers),
+    "watch-get-puts": Load(
+        "watchers that start in the past, beside puts", 5_000, partial(_beside_puts, _late_watchers)
+    ),
+    "watch-resume": Load(
+        "the same with a key each",
+        RESUMED_KEYS,
+        partial(_beside_puts, _resumed_watchers),
+        prepare=_write_histories,
+        needs_program=False,
+    ),
     "watch-latency": Load("a put and its events, in turn", 1_000, _watch_latency),
     # etcd merges events only when a stream falls behind, so the number of streams matters.
     "watch-grpcio": Load(
