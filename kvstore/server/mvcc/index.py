@@ -228,13 +228,12 @@ class KeyIndex:
 
     def count_all(self, start: bytes, end: bytes | None) -> int:
         """Return the number of keys in [start, end) that are live or have a history."""
-        dead = self.dead
-        last: int = len(dead) if end is None else dead.bisect_left(end)
-        first: int = dead.bisect_left(start)
-        return self.count_live(start, end) + max(0, last - first)
+        return self.count_live(start, end) + self.count_dead(start, end)
 
     def keys(self, start: bytes, end: bytes | None) -> Iterator[bytes]:
         """Iterate over the keys that `count_all` counts, live keys first."""
+        if end == start + b"\0":
+            return iter((start,) if start in self.records else ())
         bounds = (True, False)
         return chain(self.live.irange(start, end, bounds), self.dead.irange(start, end, bounds))
 

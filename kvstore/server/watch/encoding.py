@@ -11,7 +11,7 @@ can reach hundreds of watchers without being encoded hundreds of times.
 from __future__ import annotations
 
 from collections.abc import Iterable, Sequence
-from operator import itemgetter
+from functools import lru_cache
 
 from kvstore.server.mvcc.keyvalue import length_delimited, varint
 
@@ -37,14 +37,13 @@ CANCELED = b"\x20\x01"
 FRAGMENT = b"\x38\x01"
 """WatchResponse.fragment = true (field 7)."""
 
-_id_field = itemgetter(-1)
-
 
 def member_fields(cluster_id: int, member_id: int) -> bytes:
     """Encode the constant fields of ResponseHeader (1 and 2)."""
     return b"\x08" + varint(cluster_id) + b"\x10" + varint(member_id)
 
 
+@lru_cache(maxsize=1)
 def header(member: bytes, revision: int, raft_term: int) -> bytes:
     """Encode WatchResponse.header (field 1); `member` comes from `member_fields`."""
     body = member
@@ -78,11 +77,9 @@ def event(kind: int, kv: bytes, prev_kv: bytes | None) -> bytes:
         kv: serialized KeyValue; for a DELETE only key and mod_revision (WCH-17).
         prev_kv: serialized KeyValue before the event, None to omit it.
     """
-    pieces = [b"\x08\x01"] if kind else []
-    pieces += (b"\x12", varint(len(kv)), kv)
-    if prev_kv is not None:
-        pieces += (b"\x1a", varint(len(prev_kv)), prev_kv)
-    return length_delimited(b"\x5a", b"".join(pieces))
+    head = (b"\x08\x01\x12" if kind else b"\x12") + varint(len(kv))
+    tail = b"" if prev_kv is None else length_delimited(b"\x1a", prev_kv)
+    return b"".join((b"\x5a", varint(len(head) + len(kv) + len(tail)), head, kv, tail))
 
 
 def message(parts: tuple[bytes, ...], size: int, id_field: bytes) -> Message:
@@ -99,7 +96,8 @@ def merged(messages: Sequence[Message], events: Sequence[int]) -> list[Message]:
     Args:
         events: the number of events in each message.
     """
-    if len(set(map(_id_field, messages))) == len(messages):
+    with_events = [each[-1] for each, count in zip(messages, events, strict=True) if count]
+    if len(set(with_events)) == len(with_events):
         return list(messages)
     out: list[Message] = []
     open_messages: dict[bytes, tuple[int, int, int]] = {}
