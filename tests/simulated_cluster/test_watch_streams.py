@@ -45,6 +45,19 @@ def test_a_client_that_creates_watches_and_reads_nothing_is_stopped(scenario: Sc
     assert created == list(range(WATCHES))
 
 
+def test_a_short_history_needs_no_catching_up(scenario: Scenario) -> None:
+    loop, node, messages = scenario.simulation.loop, scenario.leader, list[bytes]()
+    scenario.put(node)
+    scenario.run(1.0)
+    node.parts.hub.on_behind = lambda: None
+    stream = Exchange(loop, node, PATH, "client", on_message=messages.append, on_end=lambda _: None)
+    create = rpc_pb2.WatchCreateRequest(key=b"k", start_revision=1)
+    stream.send(rpc_pb2.WatchRequest(create_request=create).SerializeToString())
+    scenario.run(1.0)
+    reply, past = map(rpc_pb2.WatchResponse.FromString, messages)
+    assert (reply.created, len(past.events)) == (True, 1)
+
+
 def test_progress_comes_at_its_interval_and_not_at_the_next_heartbeat() -> None:
     """WCH-33: here a heartbeat takes as long as the interval."""
     scenario = Scenario(1, around=RandomConfig(tick_s=PROGRESS_S))

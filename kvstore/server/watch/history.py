@@ -17,12 +17,13 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator
 from dataclasses import dataclass, field
 from heapq import merge
-from itertools import chain
+from itertools import chain, islice
 
 from kvstore.server.mvcc.index import KeyRecord
 from kvstore.server.mvcc.keyvalue import encode_tombstone, mod_revision_field
 from kvstore.server.mvcc.steps import Slice, Steps
 from kvstore.server.mvcc.store import DELETE, PUT, Event, Store
+from kvstore.server.storage.errors import StorageError
 from kvstore.server.watch import encoding
 from kvstore.server.watch.index import WatchIndex
 from kvstore.server.watch.stream import Watcher
@@ -32,6 +33,10 @@ CATCH_UP_REVISIONS = 250
 
 CATCH_UP_KEYS = 500
 """Maximum number of keys in a range whose history is read key by key."""
+
+SHORT_EVENTS = 32
+SHORT_BYTES = 64 << 10
+"""Most events (and keys), and most bytes, in a history that is sent with the created reply."""
 
 CATCH_UP_BYTES = 1 << 20
 """Bytes of events after which a slice reads no further revision."""
@@ -162,7 +167,27 @@ def has_few_keys(store: Store, watcher: Watcher) -> bool:
     return store.index.count_all(watcher.key, watcher.end) <= min(missed, CATCH_UP_KEYS)
 
 
-def read_keys(store: Store, cohort: Cohort) -> int:
+def count_few_changes(store: Store, watcher: Watcher) -> int | None:
+    """Count the changes that a watcher has missed. Return None if they or its keys are many."""
+    keys = list(islice(store.index.keys(watcher.key, watcher.end), SHORT_EVENTS + 1))
+    if len(keys) > SHORT_EVENTS:
+        return None
+    records, seen = map(store.index.records.__getitem__, keys), watcher.next_revision - 1
+    changes = sum(r.position_at(store.revision) - r.position_at(seen) for r in records)
+    return changes if changes <= SHORT_EVENTS else None
+
+
+def read_short(store: Store, cohort: Cohort) -> list[Response] | None:
+    """Read a cohort's whole history. Return None if it exceeds `SHORT_BYTES`."""
+    try:
+        complete = read_keys(store, cohort, SHORT_BYTES) == store.revision
+    except StorageError:
+        return None  # `catch_up` meets the error again, and stops the member
+    size = sum(response.size for response in cohort.responses)
+    return cohort.responses if complete and size <= SHORT_BYTES else None
+
+
+def read_keys(store: Store, cohort: Cohort, most_bytes: int | None = None) -> int:
     """Read the history of a cohort's keys from its next revision on, within the limits above.
 
     Returns the last revision up to which the history is complete.
@@ -175,7 +200,7 @@ def read_keys(store: Store, cohort: Cohort) -> int:
         if main != last:
             if main > store.revision:
                 break  # this revision belongs to a half-applied entry
-            if revisions == CATCH_UP_REVISIONS or size >= CATCH_UP_BYTES:
+            if revisions == CATCH_UP_REVISIONS or size >= (most_bytes or CATCH_UP_BYTES):
                 return last
             revisions, last = revisions + 1, main
         if cohort.drop & 1 << kind:

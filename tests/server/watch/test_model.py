@@ -31,6 +31,8 @@ SMALL_LIMITS = {
     "history.CATCH_UP_COHORTS": 2,
     "history.CATCH_UP_KEYS": 1,
     "history.CATCH_UP_REVISIONS": 3,
+    "history.SHORT_BYTES": 150,
+    "history.SHORT_EVENTS": 3,
     "hub.FREED_EVENTS": 2,
     "hub.MESSAGE_OVERHEAD_BYTES": 0,
     "stream.HISTORY_BYTES": 200,
@@ -132,7 +134,7 @@ class Model:
         start = random.choice([0, max(revision - random.randint(-3, 8), 1)])
         options = {o: random.random() < 0.5 for o in ("prev_kv", "fragment", "progress_notify")}
         options |= {"start_revision": start, "filters": random.choice([[], [NOPUT], [NODELETE]])}
-        watched = random.choice(RANGES)
+        watched, self.world.at_once = random.choice(RANGES), random.random() < 0.5
         for _ in range(random.choice([1, 1, 2])):  # equal watches share their responses
             client, watch_id = self.client(), next(self.ids)
             watch = Watch(interval(*watched), revision, options, start or revision + 1)

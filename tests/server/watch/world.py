@@ -42,6 +42,7 @@ class World:
         )
         self.store.on_events = self.publish
         self.now = 100.0
+        self.at_once = False
 
     def publish(self, first: int, changes: Changes) -> None:
         self.hub.note(first, changes, TERM)
@@ -104,7 +105,7 @@ class Client:
 
     def create(self, key: bytes = b"", range_end: bytes = b"", **options: object) -> None:
         request = WatchCreateRequest(key=key, range_end=range_end, **options)
-        self.stream.create(request, TERM, self.world.now)
+        self.stream.create(request, TERM, self.world.now, at_once=self.world.at_once)
 
     def watch(self, key: bytes = b"", range_end: bytes = b"", **options: object) -> int:
         """Create a watch that must succeed; return its id. Takes what is waiting before it."""
