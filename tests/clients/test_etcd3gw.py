@@ -101,6 +101,14 @@ def test_watches_see_what_happens(client: Etcd3Client, prefix: str) -> None:
     ]
 
 
+def test_a_watch_from_the_past_gets_its_event(client: Etcd3Client, prefix: str) -> None:
+    """The client parses each HTTP chunk as one document, so responses must not share a chunk."""
+    client.put(prefix + "past", "1")
+    [(_, written)] = client.get(prefix + "past", metadata=True)
+    event = client.watch_once(prefix + "past", ANSWER_S, start_revision=written["mod_revision"])
+    assert event["kv"]["value"] == b"1"
+
+
 def test_a_watch_of_nothing_times_out_at_the_client(client: Etcd3Client, prefix: str) -> None:
     with pytest.raises(WatchTimedOut):
         client.watch_once(prefix + "never", timeout=1)

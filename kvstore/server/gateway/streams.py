@@ -126,12 +126,14 @@ class JsonStream:
         return self.send(unframed(b"".join(pieces)))
 
     async def send(self, messages: Sequence[bytes]) -> None:
+        """Write each line as an HTTP chunk of its own: etcd3gw parses a chunk as one document."""
         lines = []
         for message in messages:
-            lines += [b'{"result":', await response_json(self._response, message), b"}\n"]
+            lines.append(b'{"result":%b}\n' % await response_json(self._response, message))
             await self._scheduler.turn(Work.WATCHES)
         await self._start(200, OK_HEADERS)
-        await self._exchange.write(b"".join(lines))
+        for line in lines:
+            await self._exchange.write(line)
 
     async def end(self, status: Status) -> None:
         """End the response. Before the first line, an error also sets the HTTP status."""

@@ -69,12 +69,12 @@ def test_a_body_may_hold_several_requests(server: Running) -> None:
         assert [connection.read_chunk() for _ in range(3)] == [created(1), created(2), created(3)]
 
 
-def test_messages_that_belong_together_are_sent_together(server: Running) -> None:
+def test_messages_that_are_sent_together_get_a_chunk_each(server: Running) -> None:
     """HTP-11: each is a line of its own."""
     with raw(server.port) as connection:
         connection.post(WATCH, create(-3))
         connection.head()
-        one, two, end = connection.read_chunk().split(b"\n")
+        (one, _), (two, end) = (connection.read_chunk().split(b"\n") for _ in range(2))
         assert (json.loads(one)["result"]["cancel_reason"], end) == ("xxx", b"")
         assert one == two
 
