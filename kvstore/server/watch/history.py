@@ -14,6 +14,7 @@ large ranges, each revision is read several times.
 
 from __future__ import annotations
 
+import math
 from collections.abc import Iterable, Iterator
 from dataclasses import dataclass, field
 from heapq import merge
@@ -183,14 +184,14 @@ def read_short(store: Store, cohort: Cohort) -> list[Response] | None:
         complete = read_keys(store, cohort, SHORT_BYTES) == store.revision
     except StorageError:
         return None  # `catch_up` meets the error again, and stops the member
-    size = sum(response.size for response in cohort.responses)
-    return cohort.responses if complete and size <= SHORT_BYTES else None
+    return cohort.responses if complete else None
 
 
-def read_keys(store: Store, cohort: Cohort, most_bytes: int | None = None) -> int:
+def read_keys(store: Store, cohort: Cohort, give_up_bytes: float = math.inf) -> int:
     """Read the history of a cohort's keys from its next revision on, within the limits above.
 
-    Returns the last revision up to which the history is complete.
+    Returns the last revision up to which the history is complete. Above `give_up_bytes` it returns
+    0 at once, and the responses are useless: they may end within a revision.
     """
     index, compacted = store.index, store.compact_revision
     keys = index.keys(cohort.key, cohort.end)
@@ -200,7 +201,7 @@ def read_keys(store: Store, cohort: Cohort, most_bytes: int | None = None) -> in
         if main != last:
             if main > store.revision:
                 break  # this revision belongs to a half-applied entry
-            if revisions == CATCH_UP_REVISIONS or size >= (most_bytes or CATCH_UP_BYTES):
+            if revisions == CATCH_UP_REVISIONS or size >= CATCH_UP_BYTES:
                 return last
             revisions, last = revisions + 1, main
         if cohort.drop & 1 << kind:
@@ -215,6 +216,8 @@ def read_keys(store: Store, cohort: Cohort, most_bytes: int | None = None) -> in
             previous = index.records[key].previous(main, sub)
             prev_value = store.value_at(*previous) if previous[0] else b""
             size += len(prev_value)
+        if size > give_up_bytes:
+            return 0
         cohort.add(main, encoding.event(kind, stored, prev_value or None))
     return store.revision
 

@@ -254,8 +254,8 @@ class _Search:
             notes.append(unnamed_note(outcome.steps))
         elif digest and digest != outcome.digest:
             notes.append(
-                "This run differs from the recorded one. If the code is unchanged, it iterates over"
-                " a set, or depends on something else outside the simulation."
+                "This run differs from the recorded one. If your code and kvstore are unchanged,"
+                " the code iterates over a set, or depends on something outside the simulation."
             )
         if outcome.error is not None:
             failure.report(outcome, self._name, ["This is a replay.", *notes])

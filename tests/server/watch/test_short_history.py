@@ -8,6 +8,7 @@ import pytest
 
 from kvstore.server.storage.errors import CorruptBackend
 from kvstore.server.watch.history import SHORT_BYTES, SHORT_EVENTS
+from kvstore.server.watch.unsynced import KEPT_READS
 from tests.server.watch.world import NODELETE, NOPUT, Journal, World, revisions
 
 KEYS = [b"a", b"a\0", b"b", b"c", b"d", b"e"]
@@ -102,6 +103,30 @@ def test_writes_to_other_keys_cause_no_second_read(world, reads):
         assert (revisions([past]), past.header.revision, len(reads)) == ([revision], newest, 1)
 
 
+def test_a_long_revision_is_given_up_at_its_first_long_value(world, reads):
+    world.txn([(key, bytes(SHORT_BYTES)) for key in KEYS])
+    world.client().create(b"a", b"z", start_revision=world.store.revision)
+    assert len(reads) == 1
+
+
+@pytest.mark.parametrize(("count", "reads_each"), [(KEPT_READS, 1), (KEPT_READS + 1, 2)])
+def test_a_limited_number_of_histories_is_kept(world, reads, count, reads_each):
+    written = [(b"%d" % number, world.put(b"%d" % number)) for number in range(count)]
+    for key, revision in written * 2:
+        world.client().create(key, start_revision=revision)
+    assert len(reads) == count * reads_each
+
+
+def test_no_watcher_overtakes_one_that_waits_for_its_history(world, reads):
+    revision = world.put(b"a")
+    for at_once in (False, True):
+        world.at_once = at_once
+        world.client().create(b"a", start_revision=revision)
+    assert not reads
+    world.catch_up()
+    assert len(reads) == 1
+
+
 def test_damage_fails_catching_up_and_not_the_create_request(world, monkeypatch):
     def damaged(_, table, key):
         raise CorruptBackend(table, key, "the value does not match its checksum")
@@ -119,5 +144,6 @@ def test_no_read_outlives_a_snapshot(world):
     client.create(b"a", start_revision=world.put(b"a", b"wrong"))
     revision, world.backend = leader.put(b"a", b"right"), leader.backend
     world.install_snapshot()
+    world.catch_up()
     client.create(b"a", start_revision=revision)
     assert client.take()[-1].events[0].kv.value == b"right"
