@@ -42,7 +42,8 @@ def get(url: str, path: str, tls: TlsSettings, timeout_s: float) -> tuple[bytes,
 
 def _request(connection: socket.socket, authority: str, path: str) -> tuple[bytes, dict[str, str]]:
     http = h11.Connection(h11.CLIENT, MAX_RESPONSE_BYTES)
-    request = h11.Request(method="GET", target=path, headers=[("Host", authority)])
+    sent = [("Host", authority), ("Accept-Encoding", "identity")]
+    request = h11.Request(method="GET", target=path, headers=sent)
     connection.sendall(http.send(request))
     status, headers, body = 0, {}, bytearray()
     while len(body) <= MAX_RESPONSE_BYTES:
@@ -51,6 +52,8 @@ def _request(connection: socket.socket, authority: str, path: str) -> tuple[byte
                 http.receive_data(connection.recv(65_536))
             case h11.Response(status_code=status, headers=fields):
                 headers = {name.decode().title(): value.decode("latin-1") for name, value in fields}
+            case h11.InformationalResponse():
+                pass
             case h11.Data(data=data):
                 body += data
             case h11.EndOfMessage() if status == 200:

@@ -14,6 +14,7 @@ from kvstore.server.descriptors import PEER_CONNECTIONS, reserved_connections
 from kvstore.server.peer import codec
 from kvstore.server.peer.streams import Connection, Incoming
 from kvstore.server.problems import Problems
+from kvstore.server.sockets import peer_of
 
 log = logging.getLogger("peer")
 
@@ -76,6 +77,8 @@ class PeerLimits:
             if all(self.incoming.values()):
                 return
             await asyncio.sleep(POLL_S)
+        silent = [peer_of(t.get_extra_info("peername")) for t, i in self.incoming.items() if not i]
+        log.warning("callers on the peer port have delayed the start", extra={"remote": silent})
 
     def streams_from(self, peer: int) -> list[asyncio.Transport]:
         """Return the connections on which a member sends its messages, oldest first."""

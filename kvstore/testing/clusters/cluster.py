@@ -18,12 +18,13 @@ The trade-off: every peer message passes through one more process, which costs t
 from __future__ import annotations
 
 import contextlib
+import re
 import signal
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from functools import partial
 from pathlib import Path
 from types import TracebackType
-from typing import Any, Literal, Self
+from typing import Any, Final, Literal, Self
 
 import grpc
 
@@ -61,6 +62,8 @@ from kvstore.testing.net.links import Links
 from kvstore.testing.net.namespaces import Namespaces
 
 silence_grpc_forks()
+
+_SETS_PEER_URLS: Final = re.compile("peer.urls|config.file", re.IGNORECASE)
 
 
 class Cluster:
@@ -239,8 +242,11 @@ class Cluster:
             command = self.command(number)
             if isinstance(self.links, Links):
                 self.links.set_command(number, command)
-            once = {NO_PEERS_VARIABLE: "1"} if self._is_unknown_to_peers(number) else {}
-            pid = self.members[number].start(command, _variables=once)
+            member = self.members[number]
+            if self._is_unknown_to_peers(member, command):
+                member.environment[NO_PEERS_VARIABLE] = "1"
+            pid = member.start(command)
+            member.environment.pop(NO_PEERS_VARIABLE, None)
             if self.links is not None:
                 self.links.set_pid(number, pid)
         if wait:
@@ -248,12 +254,13 @@ class Cluster:
                 probes.wait_for_ports([self.members[i] for i in chosen], timeout_s)
             self.wait_ready(*chosen, timeout_s=timeout_s)
 
-    def _is_unknown_to_peers(self, number: int) -> bool:
+    def _is_unknown_to_peers(self, member: Member, command: list[str]) -> bool:
         """Return whether no other process can have this member's address in its member list."""
-        member = self.members[number]
         is_first_start = len(self.members) == 1 and member.process is None
-        has_drawn_port = self._new_layout is Layout and "peer-urls" not in " ".join(self.flags)
-        is_unwrapped = (member.program or self.program) == PROGRAM  # a wrapper may start it again
+        generated = {*PROGRAM, *self._layout.flags(member, self.members)}
+        added = " ".join({*command, *member.environment} - generated)
+        has_drawn_port = self._new_layout is Layout and not _SETS_PEER_URLS.search(added)
+        is_unwrapped = tuple(command[: len(PROGRAM)]) == PROGRAM  # a wrapper may start it again
         return is_first_start and has_drawn_port and is_unwrapped
 
     def stop(self, number: Target, timeout_s: float = STOP_S) -> int:

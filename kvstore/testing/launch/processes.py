@@ -194,12 +194,11 @@ class Member:
         lines = self.log_path.read_text(errors="replace").splitlines()
         return "\n".join(lines[-LOG_TAIL_LINES:])
 
-    def start(self, command: Sequence[str], *, _variables: dict[str, str] | None = None) -> int:
+    def start(self, command: Sequence[str]) -> int:
         """Start the process and return its pid at once. Raises RuntimeError if one is running."""
         if self.running:
             raise RuntimeError(f"{self.name} is running already")
-        environment = child_environment(self.environment | (_variables or {}))
-        self.process = ProcessGroup(command, self.log_path, environment)
+        self.process = ProcessGroup(command, self.log_path, child_environment(self.environment))
         self._paused = False
         return self.process.pid
 
