@@ -93,7 +93,12 @@ def main(arguments: Sequence[str] | None = None) -> None:
     parser = argparse.ArgumentParser(prog="apiserver", description=__doc__.splitlines()[0])
     add_members(parser)
     parser.add_argument("--rounds", type=positive(int), default=5, help="default %(default)s")
-    parser.add_argument("--objects", type=positive(int), default=OBJECTS, help="in the collection")
+    parser.add_argument(
+        "--objects",
+        type=positive(int),
+        default=OBJECTS,
+        help="in the collection; default %(default)s",
+    )
     options = parser.parse_args(arguments)
     if problem := control_plane.missing():
         parser.error(problem)

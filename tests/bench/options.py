@@ -53,4 +53,6 @@ def add_selection(parser: argparse.ArgumentParser, known: Sequence[str]) -> None
 
 def add_members(parser: argparse.ArgumentParser) -> None:
     """Add --members."""
-    parser.add_argument("--members", type=positive(int), default=3, help="default %(default)s")
+    parser.add_argument(
+        "--members", type=int, choices=range(1, 10), default=3, help="default %(default)s"
+    )

@@ -20,7 +20,7 @@ from timeit import timeit
 
 from kvstore.testing import Cluster
 from tests.bench.options import positive
-from tests.bench.servers import BUILD, alternating, machine, programs
+from tests.bench.servers import BUILD, alternating, etcd_version, machine, programs
 
 COLUMNS = ("member", "its CPU", "restart", "fixture", "fixture of three", "get, CPU")
 
@@ -65,20 +65,24 @@ def _children_s() -> float:
 
 def main() -> None:
     parser = argparse.ArgumentParser(prog="start", description=__doc__.splitlines()[0])
-    parser.add_argument("trees", nargs="*", type=Path, metavar="TREE")
+    parser.add_argument("trees", nargs="*", type=Path, metavar="TREE", help="another checkout")
     parser.add_argument("--rounds", type=positive(int), default=15, help="default %(default)s")
     options = parser.parse_args()
     trees = [tree.resolve() for tree in (*options.trees, Path(__file__).parents[2])]
     for tree in trees:
+        if not (tree / "kvstore" / "__main__.py").exists():  # the installed code would run instead
+            parser.error(f"{tree} is not a checkout of this project")
         for package in ("kvstore", "raft"):
             compileall.compile_dir(tree / package, quiet=1)
     rows = {str(tree): partial(measure, tree) for tree in trees}
-    rows["etcd"] = partial(measure, trees[-1], programs("etcd")["etcd"])
+    etcd = programs("etcd")["etcd"]
+    rows[f"etcd {etcd_version(etcd)}"] = partial(measure, trees[-1], etcd)
     samples = {name: [] for name in rows}
     for round_ in range(options.rounds):
         for name in alternating(list(rows), round_):
             samples[name].append(rows[name]())
-    print(f"{machine()}\n\n| ms | {' | '.join(COLUMNS)} |\n|:--{'|--:' * len(COLUMNS)}|")
+    print(f"{machine()}\n\nEach cell is the median (worst): its ratio to the first row.\n")
+    print(f"| ms | {' | '.join(COLUMNS)} |\n|:--{'|--:' * len(COLUMNS)}|")
     firsts = list(zip(*samples[str(trees[0])], strict=True))
     for name, rounds in samples.items():
         print(f"| {name} | {' | '.join(map(_cell, zip(*rounds, strict=True), firsts))} |")
