@@ -3,6 +3,7 @@
 import asyncio
 import shutil
 import socket
+import sys
 
 import pytest
 
@@ -14,6 +15,20 @@ from kvstore.testing.launch import processes
 from tests.harness.hosts import READY, WAIT_S
 
 MUTUAL_TLS = {"tls": "mutual", "peer_tls": True}
+PAUSES_UNTIL_DIALED = """
+import asyncio, sys
+from kvstore.__main__ import main
+from kvstore.server.main.process import Server
+
+async def wait(self, since, original=Server._wait_for_objections):
+    while len(self.parts.transport.incoming) < 2:  # one may be the probe of the link's proxy
+        await asyncio.sleep(0.001)
+    await original(self, since)
+
+Server._wait_for_objections = wait
+sys.exit(main())
+"""
+"""A server that is certainly dialed within its pause. A busy proxy may pass a dial on too late."""
 
 
 @pytest.mark.medium
@@ -21,7 +36,8 @@ MUTUAL_TLS = {"tls": "mutual", "peer_tls": True}
 def test_a_peer_that_has_dialed_is_heard_however_late_its_handshake_ends(tmp_path, options):
     with Cluster(1, tmp_path, flags=["--strict-reconfig-check=false"], **options) as cluster:
         cluster.start()
-        founder, command = cluster.members[0], cluster.command(0)
+        founder, flags = cluster.members[0], cluster.command(0)[len(processes.PROGRAM) :]
+        command = [sys.executable, "-c", PAUSES_UNTIL_DIALED, "server", *flags]
         cluster.add_member(), cluster.add_member()
         founder.kill()
         cluster.leader()
