@@ -50,6 +50,19 @@ MOVED = {
         process_stats promotion quota_warning readiness services slow snapshots welcome""",
     ),
     **_into("kvstore.server.main", "kvstore.server.identity", "branches claims moves waiting"),
+    **_into(
+        "kvstore.server.main",
+        "kvstore.server.observability",
+        """command_line debug_vars expiry exposure health journal log measurements metric_table
+        metrics process_stats quota_warning slow welcome""",
+    ),
+    **_into(
+        "kvstore.server.main",
+        "kvstore.server.maintenance",
+        """auto_compaction auto_defrag backend_thread backups conversion corruption defrag freeing
+        reclaimable_space""",
+    ),
+    "kvstore.server.main.services": "kvstore.server.rpc.services",
     "kvstore.server.apply.lives": "kvstore.server.apply.sessions",
     "kvstore.server.apply.quick": "kvstore.server.apply.fast_path",
     "kvstore.server.identity.branches": "kvstore.server.identity.forks",

@@ -15,7 +15,7 @@ import grpc
 import pytest
 
 from kvstore.pb import rpc_pb2
-from kvstore.server.main.metric_table import SPECS
+from kvstore.server.observability.metric_table import SPECS
 from kvstore.testing.launch import processes
 from tests.harness.client import put_op
 from tests.harness.cluster import Cluster, reference_under_test

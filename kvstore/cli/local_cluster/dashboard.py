@@ -16,7 +16,7 @@ from typing import Final
 
 from kvstore.cli.local_cluster.cluster import LocalCluster
 from kvstore.cli.local_cluster.layout import HOST
-from kvstore.server.main.welcome import DASHBOARD_VARIABLE
+from kvstore.server.observability.welcome import DASHBOARD_VARIABLE
 from kvstore.system.ports import require_free
 from kvstore.testing.access.security import ROOT
 from kvstore.testing.launch.environment import child_environment

@@ -1,20 +1,18 @@
-"""Background work of a running member: tick and compact."""
+"""The background tasks of a running member, and its clock."""
 
 from __future__ import annotations
 
 import asyncio
 import inspect
 import logging
-import time
 from collections.abc import Awaitable, Callable
 
 from kvstore.server.config.config import Config
 from kvstore.server.front.router import GrpcRouter
-from kvstore.server.main.measurements import Measurements
 from kvstore.server.main.membership import Membership
-from kvstore.server.main.quota_warning import QuotaWarning
+from kvstore.server.observability.measurements import Measurements
+from kvstore.server.observability.quota_warning import QuotaWarning
 from kvstore.server.rpc.core import Core
-from kvstore.server.scheduling.scheduler import Work
 
 log = logging.getLogger("server")
 
@@ -112,41 +110,3 @@ class Ticker:
             "exceeded-duration": f"{late_s * 1000:.0f}ms",
         }
         log.warning("leader failed to send out heartbeats on time", extra=fields)
-
-
-async def compact_forever(
-    config: Config, core: Core, due: asyncio.Event, measured: Measurements
-) -> None:
-    """Remove compacted revisions, in steps that leave time for everything else.
-
-    As in etcd, it pauses after each batch of revisions. With large values, a batch is many steps.
-    """
-    store, batch = core.store, config.compaction_batch_limit
-    due.set()  # the last stop may have interrupted a compaction (CMP-09)
-    while True:
-        await due.wait()
-        due.clear()
-        revisions_left = batch
-        while True:
-            await core.scheduler.turn(Work.BACKGROUND)
-            before = store.scanned_revisions + store.removed_revisions
-            if not _compact_step(core, batch, measured):
-                break
-            processed = store.scanned_revisions + store.removed_revisions - before
-            revisions_left -= processed
-            is_waiting = not processed  # blocked by a reader, a half-applied entry or a commit
-            if is_waiting or revisions_left <= 0:
-                await asyncio.sleep(config.compaction_sleep_s)
-                revisions_left = batch
-
-
-def _compact_step(core: Core, batch: int, measured: Measurements) -> bool:
-    if core.store.finished_compact_revision >= core.store.compact_revision:
-        return core.member.compact_step(batch)
-    started = time.perf_counter()
-    more = core.member.compact_step(batch)
-    measured.compaction_step(time.perf_counter() - started, more=more)
-    if not more:
-        fields = {"compact-revision": core.store.finished_compact_revision}
-        log.info("finished scheduled compaction", extra=fields)
-    return more

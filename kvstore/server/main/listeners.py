@@ -29,11 +29,11 @@ from kvstore.server.front.router import GrpcRouter
 from kvstore.server.front.site import Limits, Site
 from kvstore.server.gateway.app import JSON_PER_BYTE, Gateway
 from kvstore.server.gateway.routes import ALIAS, PREFIX
-from kvstore.server.main.debug_vars import debug_vars
-from kvstore.server.main.health import HealthChecks
-from kvstore.server.main.metrics import ServerMetrics
-from kvstore.server.main.welcome import DASHBOARD_VARIABLE, welcome_page, welcome_routes
 from kvstore.server.members.urls import is_tls, is_unix, split_host_port
+from kvstore.server.observability.debug_vars import debug_vars
+from kvstore.server.observability.health import HealthChecks
+from kvstore.server.observability.metrics import ServerMetrics
+from kvstore.server.observability.welcome import DASHBOARD_VARIABLE, welcome_page, welcome_routes
 from kvstore.server.rpc.core import Core
 from kvstore.server.sockets import close_unix, listen_tcp, listen_unix, unix_path
 from kvstore.system.tcp import limit_unsent

@@ -19,17 +19,17 @@ from typing import NamedTuple
 
 from kvstore.server.bootstrap.datadir import State, check_versions, received_snapshot
 from kvstore.server.lease.lessor import Lessor, StoredLeases, load_leases
-from kvstore.server.main import freeing
-from kvstore.server.main.backend_thread import INSTALL_POLL_S, BackendThread
 from kvstore.server.main.background import Tasks
-from kvstore.server.main.measurements import Measurements
 from kvstore.server.main.outside import Transport
+from kvstore.server.maintenance import freeing
+from kvstore.server.maintenance.backend_thread import INSTALL_POLL_S, BackendThread
 from kvstore.server.mvcc.contents import Contents, load_steps
 from kvstore.server.mvcc.index import KeyIndex
 from kvstore.server.mvcc.steps import SLICE_KEYS, Steps
 from kvstore.server.mvcc.store import Store
 from kvstore.server.node.driver import Driver
 from kvstore.server.node.member import load_applied
+from kvstore.server.observability.measurements import Measurements
 from kvstore.server.peer.snapshots import Chunks
 from kvstore.server.rpc.core import Core
 from kvstore.server.storage.backend.contract import REVISIONS, TABLES, Commit, NewFile

@@ -44,7 +44,7 @@ class PeerMethod(IntEnum):
     LEARNER_READY = 3
     SPACE = 4
     DEFRAGMENT = 5
-    """See `main.auto_defrag` for these two."""
+    """See `maintenance.auto_defrag` for these two."""
     REACHES = 6
     FITS_QUOTA = 7
     """See `rpc.promotion` for these two."""

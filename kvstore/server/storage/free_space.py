@@ -1,7 +1,7 @@
 """Disk and address space: how much may be taken without endangering the member.
 
 A log or a commit that cannot be written ends the process. Copies may use nearly all free space all
-the same, because the member takes it back when it needs it (`main.reclaimable_space`).
+the same, because the member takes it back when it needs it (`maintenance.reclaimable_space`).
 """
 
 from __future__ import annotations

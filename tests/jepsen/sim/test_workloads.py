@@ -9,7 +9,7 @@ from jepsen.sim.clients import CONTENDED
 from jepsen.sim.plan import Plan
 from jepsen.sim.simulator import Outcome, run
 from jepsen.workloads import WORKLOADS
-from kvstore.server.main.corruption import CorruptionChecker
+from kvstore.server.maintenance.corruption import CorruptionChecker
 from kvstore.server.node.member import Member
 from kvstore.server.node.reads import ReadDone
 from kvstore.testing.world.loop import Violation

@@ -15,7 +15,7 @@ import pytest
 from kvstore.api.errors import PERMISSION_DENIED, Code, EtcdError, Status
 from kvstore.pb.rpc_pb2 import SnapshotRequest, SnapshotResponse
 from kvstore.server.front.calls import Call
-from kvstore.server.main.backups import FileBackup
+from kvstore.server.maintenance.backups import FileBackup
 from kvstore.server.rpc.snapshot import BLOB_BYTES, MAX_SNAPSHOTS, Admit, Backup, SnapshotService
 from tests.harness.direct import DIRECT
 from tests.server.front.service import WAIT_S, RawClient, Running, frame, put

@@ -21,7 +21,7 @@ from typing import Final, NamedTuple
 from kvstore.api.errors import LEADER_CHANGED, EtcdError
 from kvstore.pb import rpc_pb2
 from kvstore.server.apply import freed_space
-from kvstore.server.main.defrag import Defragmenter
+from kvstore.server.maintenance.defrag import Defragmenter
 from kvstore.server.node.request import Kind
 from kvstore.server.rpc.core import Core
 from kvstore.server.rpc.peer_calls import Handler, PeerCalls, PeerMethod

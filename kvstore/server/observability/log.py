@@ -23,7 +23,7 @@ from urllib.parse import unquote
 
 from kvstore.server.config.config import JOURNAL_OUTPUT, STREAM_OUTPUTS, Config, ConfigError
 from kvstore.server.config.log_rotation import LogRotation, RotatingFile
-from kvstore.server.main.journal import JournalHandler
+from kvstore.server.observability.journal import JournalHandler
 
 LEVELS: Final = {
     "debug": logging.DEBUG,

@@ -8,7 +8,7 @@ import contextlib
 import pytest
 
 from kvstore.client import NoSpace
-from kvstore.server.main.auto_defrag import is_worthwhile
+from kvstore.server.maintenance.auto_defrag import is_worthwhile
 from kvstore.testing import wait_until
 from tests.cli.here import output
 

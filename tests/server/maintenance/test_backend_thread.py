@@ -7,8 +7,8 @@ from types import SimpleNamespace
 
 import pytest
 
-from kvstore.server.main import backend_thread
-from kvstore.server.main.backend_thread import BackendThread
+from kvstore.server.maintenance import backend_thread
+from kvstore.server.maintenance.backend_thread import BackendThread
 
 
 @pytest.mark.parametrize("ends", [True, False])

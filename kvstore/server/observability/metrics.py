@@ -6,7 +6,7 @@ Nothing here runs while requests are served: the parts only count plain ints and
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 
 from kvstore.api.version import VERSION
 from kvstore.pb import rpc_pb2
@@ -15,20 +15,20 @@ from kvstore.server.config.features import GATES
 from kvstore.server.front.calls import Timing
 from kvstore.server.front.router import GrpcRouter
 from kvstore.server.histogram import Histogram
-from kvstore.server.main.defrag import Defragmenter
-from kvstore.server.main.expiry import certificate_files, seconds_left
-from kvstore.server.main.health import HealthChecks
-from kvstore.server.main.identities import Identities
-from kvstore.server.main.measurements import Measurements
-from kvstore.server.main.metric_table import SPECS
-from kvstore.server.main.process_stats import process_metrics
-from kvstore.server.main.services import RANGE_PATH, Services
+from kvstore.server.identity.waiting import Waiting
+from kvstore.server.maintenance.defrag import Defragmenter
 from kvstore.server.node.apply_times import operation
+from kvstore.server.observability.expiry import certificate_files, seconds_left
+from kvstore.server.observability.health import HealthChecks
+from kvstore.server.observability.measurements import Measurements
+from kvstore.server.observability.metric_table import SPECS
+from kvstore.server.observability.process_stats import process_metrics
 from kvstore.server.peer.stats import Stats
 from kvstore.server.rpc.core import Core
 from kvstore.server.rpc.exposition import Value, exposition
 from kvstore.server.rpc.maintenance import UNLIMITED_QUOTA
 from kvstore.server.rpc.metrics import grpc_metrics, request_durations
+from kvstore.server.rpc.services import RANGE_PATH, Services
 from kvstore.server.storage.backend.contract import Backend
 from raft import untagged
 
@@ -45,9 +45,11 @@ class ServerMetrics:
         defragmenter: Defragmenter,
         peers: Stats,
         measured: Measurements,
-        identities: Identities | None,
+        waiting: Waiting | None,
+        cluster_incarnation: Callable[[], int],
     ) -> None:
-        self._identities = identities
+        self._waiting = waiting
+        self._cluster_incarnation = cluster_incarnation
         self._config = config
         self._core = core
         self._backend = backend
@@ -148,13 +150,13 @@ class ServerMetrics:
         version = core.cluster.version
         if version:
             values["etcd_cluster_version"] = {(version.rpartition(".")[0],): 1}
-        if identities := self._identities:
-            if identities.cluster_incarnation:
-                values["kvstore_server_history"] = {(f"{identities.cluster_incarnation:016x}",): 1}
-            values["kvstore_server_others_serve"] = int(identities.waiting.others_serve)
+        if incarnation := self._cluster_incarnation():
+            values["kvstore_server_history"] = {(f"{incarnation:016x}",): 1}
+        if (waiting := self._waiting) is not None:
+            values["kvstore_server_others_serve"] = int(waiting.others_serve)
             values["kvstore_server_member_waiting"] = {
                 (f"{member_id:x}", reason.value): 1
-                for member_id, reason in identities.waiting.members(member.raft.id).items()
+                for member_id, reason in waiting.members(member.raft.id).items()
             }
         return values
 

@@ -9,7 +9,7 @@ from typing import Any
 import pytest
 
 from kvstore.server.config.config import Config
-from kvstore.server.main.exposure import client_warnings, peer_warnings
+from kvstore.server.observability.exposure import client_warnings, peer_warnings
 from kvstore.tls.settings import TlsSettings
 from tests.harness.cluster import Cluster
 

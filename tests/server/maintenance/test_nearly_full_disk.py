@@ -14,7 +14,7 @@ from kvstore.api.errors import EtcdError
 from kvstore.cli.defrag import defragment
 from kvstore.server.bootstrap import first_start
 from kvstore.server.main.assembly import Parts
-from kvstore.server.main.backups import Backups
+from kvstore.server.maintenance.backups import Backups
 from kvstore.server.storage.backend.pack import PackedFile
 from tests.server.main.running import PATIENCE_S, compact, put, run_member, until
 from tests.server.storage.disks import leave_free, mounted_tmpfs

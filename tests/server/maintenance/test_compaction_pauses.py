@@ -5,7 +5,7 @@ from types import SimpleNamespace
 
 import pytest
 
-from kvstore.server.main import background
+from kvstore.server.maintenance import compaction
 from tests.server.main.running import compact, put, run_member, until
 
 
@@ -19,7 +19,7 @@ def pauses(monkeypatch):
             counted.append(seconds)
         await asyncio.sleep(seconds)
 
-    monkeypatch.setattr(background, "asyncio", SimpleNamespace(**{**vars(asyncio), "sleep": sleep}))
+    monkeypatch.setattr(compaction, "asyncio", SimpleNamespace(**{**vars(asyncio), "sleep": sleep}))
     return counted
 
 

@@ -23,9 +23,9 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import BinaryIO
 
-from kvstore.server.main import freeing
-from kvstore.server.main.conversion import Conversion, failed
-from kvstore.server.main.reclaimable_space import Failure
+from kvstore.server.maintenance import freeing
+from kvstore.server.maintenance.conversion import Conversion, failed
+from kvstore.server.maintenance.reclaimable_space import Failure
 from kvstore.server.rpc.snapshot import PIECE_BYTES, Backup
 from kvstore.server.storage.backend.contract import Backend
 from kvstore.server.storage.free_space import SPARE_BYTES

@@ -9,7 +9,7 @@ from collections.abc import Callable
 
 from kvstore.api.errors import STOPPED, Code, EtcdError, Status
 from kvstore.server.histogram import Histogram, exponential
-from kvstore.server.main.backend_thread import BackendThread
+from kvstore.server.maintenance.backend_thread import BackendThread
 from kvstore.server.storage.backend.contract import Backend
 from kvstore.server.storage.errors import CopyFailed, CorruptBackend
 

@@ -12,7 +12,7 @@ from typing import NamedTuple
 import pytest
 
 from kvstore.server.histogram import exponential
-from kvstore.server.main.metric_table import NOT_EXPOSED, SPECS
+from kvstore.server.observability.metric_table import NOT_EXPOSED, SPECS
 
 LINES = Path(__file__).with_name("etcd_metrics.txt").read_text().splitlines()[1:]
 

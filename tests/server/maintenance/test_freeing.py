@@ -11,9 +11,9 @@ from random import Random
 import pytest
 from sortedcontainers import SortedList
 
-from kvstore.server.main import freeing
-from kvstore.server.main.backups import Backups
-from kvstore.server.main.reclaimable_space import ReclaimableSpace
+from kvstore.server.maintenance import freeing
+from kvstore.server.maintenance.backups import Backups
+from kvstore.server.maintenance.reclaimable_space import ReclaimableSpace
 from kvstore.server.storage.backend.contract import REVISIONS
 from tests.server.main.running import put, run_member, until
 

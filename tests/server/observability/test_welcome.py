@@ -8,8 +8,8 @@ import pytest
 
 from kvstore.pb.rpc_pb2 import NOSPACE
 from kvstore.server.front.http import Request
-from kvstore.server.main.welcome import welcome_page, welcome_routes
 from kvstore.server.members.cluster import MemberInfo
+from kvstore.server.observability.welcome import welcome_page, welcome_routes
 
 MEMBERS = [
     MemberInfo(1, "infra1", ("http://a:2380",), ("http://a:2379",)),

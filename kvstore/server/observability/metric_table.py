@@ -13,7 +13,7 @@ from typing import Final
 from kvstore.server.front.calls import REQUEST_BUCKETS_S
 from kvstore.server.histogram import DISK_S, FAST_S, exponential
 from kvstore.server.lease.lessor import TTL_BUCKETS_S
-from kvstore.server.main.defrag import DURATION_BUCKETS
+from kvstore.server.maintenance.defrag import DURATION_BUCKETS
 from kvstore.server.peer.stats import ROUND_TRIP_S, SNAPSHOT_S
 from kvstore.server.rpc.exposition import Spec
 from kvstore.server.rpc.maintenance import HASH_BUCKETS_S

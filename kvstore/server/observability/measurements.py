@@ -5,7 +5,7 @@ from __future__ import annotations
 import time
 
 from kvstore.server.histogram import Histogram
-from kvstore.server.main.metric_table import BACKEND_SNAPSHOT_S, COMPACTION_MS, PAUSE_MS
+from kvstore.server.observability.metric_table import BACKEND_SNAPSHOT_S, COMPACTION_MS, PAUSE_MS
 
 
 class Measurements:
@@ -40,7 +40,7 @@ class Measurements:
         self.wal_write.observe(write_s)
         self.wal_sync.observe(sync_s)
 
-    def compaction_step(self, seconds: float, *, more: bool) -> None:
+    def compaction_step(self, seconds: float, more: bool) -> None:
         """Record the duration of a compaction step. `more` is False for the last step."""
         now = time.monotonic()
         if self._compaction_began is None:

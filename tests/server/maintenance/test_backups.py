@@ -16,10 +16,10 @@ import pytest
 from kvstore.api.errors import EtcdError
 from kvstore.server.bbolt.check import check
 from kvstore.server.bbolt.reader import Database
-from kvstore.server.main import backups as backups_module
-from kvstore.server.main import conversion
-from kvstore.server.main.backups import Backups, FileBackup, PipedBackup
-from kvstore.server.main.reclaimable_space import Failure, ReclaimableSpace
+from kvstore.server.maintenance import backups as backups_module
+from kvstore.server.maintenance import conversion
+from kvstore.server.maintenance.backups import Backups, FileBackup, PipedBackup
+from kvstore.server.maintenance.reclaimable_space import Failure, ReclaimableSpace
 from kvstore.server.mvcc.keyvalue import encode_key_value, mod_revision_field, revision_key
 from kvstore.server.rpc.snapshot import Backup
 from kvstore.server.storage.backend.contract import META, REVISIONS

@@ -12,7 +12,7 @@ import resource
 import sys
 from typing import Any
 
-from kvstore.server.main.command_line import shown_arguments
+from kvstore.server.observability.command_line import shown_arguments
 from kvstore.system import procfs
 from raft import Raft, Role
 

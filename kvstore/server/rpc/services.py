@@ -13,12 +13,8 @@ from kvstore.server.apply.parse import parse_txn
 from kvstore.server.config.config import Config
 from kvstore.server.front.calls import StreamKind, Timing
 from kvstore.server.front.router import GrpcRouter, UnaryHandler
-from kvstore.server.main.backend_thread import BackendThread
-from kvstore.server.main.backups import Backups
-from kvstore.server.main.defrag import Defragmenter
-from kvstore.server.main.slow import SlowRequests
 from kvstore.server.rpc.auth import AuthService
-from kvstore.server.rpc.cluster import ClusterService, Reconfiguration
+from kvstore.server.rpc.cluster import ClusterService
 from kvstore.server.rpc.core import Core
 from kvstore.server.rpc.downgrade import DowngradeService
 from kvstore.server.rpc.election import ElectionService
@@ -27,12 +23,10 @@ from kvstore.server.rpc.kv import KVService
 from kvstore.server.rpc.lease import LeaseService
 from kvstore.server.rpc.lock import LockService
 from kvstore.server.rpc.maintenance import MaintenanceService
-from kvstore.server.rpc.peer_calls import PeerCalls
 from kvstore.server.rpc.queue import WaitQueues
 from kvstore.server.rpc.range_stream import RangeStreamService
 from kvstore.server.rpc.snapshot import SnapshotService
 from kvstore.server.rpc.watch import WatchService
-from kvstore.server.storage.backend.contract import Backend
 
 RANGE_PATH: Final = "/etcdserverpb.KV/Range"
 PUT_PATH: Final = "/etcdserverpb.KV/Put"
@@ -58,33 +52,11 @@ class Services:
     lease: LeaseService
     cluster: ClusterService
     maintenance: MaintenanceService
+    snapshot: SnapshotService
     health: HealthService
 
 
-def register_services(
-    router: GrpcRouter,
-    config: Config,
-    core: Core,
-    calls: PeerCalls,
-    reconfiguration: Reconfiguration,
-    backend: Backend,
-    backups: Backups,
-    defragmenter: Defragmenter,
-    thread: BackendThread,
-) -> Services:
-    services = Services(
-        KVService(core),
-        LeaseService(core, calls),
-        ClusterService(core, calls, reconfiguration),
-        MaintenanceService(
-            core,
-            backend,
-            config.quota_backend_bytes,
-            defragmenter.defragment,
-            thread.reading_commit,
-        ),
-        HealthService(),
-    )
+def register_services(router: GrpcRouter, config: Config, core: Core, services: Services) -> None:
     queues = WaitQueues(core, services.kv, services.lease)
     _watch_users(router, core)
     router.has_leader = lambda: bool(core.member.raft.leader)
@@ -93,8 +65,7 @@ def register_services(
     register(router, "Watch", WatchService(core))
     register(router, "Lease", services.lease)
     register(router, "Cluster", services.cluster)
-    snapshots = SnapshotService(backups.open, core.admit)
-    register(router, "Maintenance", services.maintenance, DowngradeService(core), snapshots)
+    register(router, "Maintenance", services.maintenance, DowngradeService(core), services.snapshot)
     register(router, "Auth", AuthService(core, config.bcrypt_cost))
     register(router, "v3lockpb.Lock", LockService(core, queues))
     register(router, "v3electionpb.Election", ElectionService(core, queues))
@@ -106,11 +77,9 @@ def register_services(
     router.methods[PUT_PATH].fast_path = services.kv.fast_put
     for path, allowed in ON_LEARNER.items():
         router.methods[path].on_learner = allowed
-    SlowRequests(config, core.member.apply_times).watch(router)
     for path, method in router.methods.items():
         if path == RANGE_PATH or config.metrics == "extensive":
             method.timing = Timing()
-    return services
 
 
 def _watch_users(router: GrpcRouter, core: Core) -> None:

@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 
 from kvstore.server.config.config import Config
-from kvstore.server.main.expiry import certificate_files, seconds_left, warn_of_expiry
+from kvstore.server.observability.expiry import certificate_files, seconds_left, warn_of_expiry
 from kvstore.tls.certificates import EXPIRES_SOON, PEER_USAGE, YEAR, Authority, own_certificate
 from kvstore.tls.settings import TlsSettings
 from tests.harness.cluster import Cluster

@@ -21,8 +21,8 @@ from functools import partial
 from threading import Event, Lock
 from typing import TypeVar
 
-from kvstore.server.main.freeing import close_after_readers
-from kvstore.server.main.reclaimable_space import RECLAIMED, Failure, ReclaimableSpace
+from kvstore.server.maintenance.freeing import close_after_readers
+from kvstore.server.maintenance.reclaimable_space import RECLAIMED, Failure, ReclaimableSpace
 from kvstore.server.node.member import Member
 from kvstore.server.storage.backend.contract import Backend, OldFile
 from kvstore.server.storage.errors import CopyFailed

@@ -1,0 +1,1 @@
+"""Upkeep of the database: commits, compaction, defragmentation, backups and corruption checks."""
