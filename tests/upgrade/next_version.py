@@ -6,6 +6,7 @@ It supports one more cluster level, and its compactions need that, as if they ha
 from __future__ import annotations
 
 import sys
+from dataclasses import replace
 
 from kvstore.server import formats
 
@@ -14,9 +15,9 @@ formats.LEVEL += 1  # type: ignore[misc]
 formats.LEVELS = {**formats.LEVELS, formats.LEVEL: "3.99.0"}  # type: ignore[misc]
 
 from kvstore.cli.main import main  # noqa: E402
-from kvstore.server.node.request import NEEDS, Kind  # noqa: E402
+from kvstore.server.node.request import KINDS, Kind  # noqa: E402
 
-NEEDS[Kind.COMPACT] = formats.LEVEL
+KINDS[Kind.COMPACT] = replace(KINDS[Kind.COMPACT], level=formats.LEVEL)
 
 if __name__ == "__main__":
     sys.exit(main())

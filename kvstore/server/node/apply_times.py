@@ -8,58 +8,18 @@ from __future__ import annotations
 import contextlib
 import logging
 from collections.abc import Callable
-from typing import Any, Final
+from typing import Any
 
 from google.protobuf.message import DecodeError
 
 from kvstore.api.errors import COMPACTED, EtcdError, Status
-from kvstore.pb import rpc_pb2
 from kvstore.server.apply.describe import describe
 from kvstore.server.histogram import FAST_S, Histogram
 from kvstore.server.node.as_user import decode_as
 from kvstore.server.node.log_lines import LogRateLimit
-from kvstore.server.node.request import HEADER_SIZE, Kind
+from kvstore.server.node.request import HEADER_SIZE, KINDS, Kind
 
 log = logging.getLogger("apply")
-
-OPERATIONS: Final = {
-    Kind.PUT: "Put",
-    Kind.DELETE_RANGE: "DeleteRange",
-    Kind.TXN: "Txn",
-    Kind.COMPACT: "Compaction",
-    Kind.LEASE_GRANT: "LeaseGrant",
-    Kind.MIGRATED_LEASE_GRANT: "MigratedLeaseGrant",
-    Kind.LEASE_REVOKE: "LeaseRevoke",
-    Kind.PUBLISH: "ClusterMemberAttrSet",
-    Kind.CLUSTER_LEVEL: "ClusterVersionSet",
-    Kind.ALARM: "Alarm",
-    Kind.LEASE_CHECKPOINT: "LeaseCheckpoint",
-    Kind.LEASE_EXPIRE: "LeaseExpire",
-    Kind.BEGIN_SESSION: "BeginLife",
-    Kind.MEMBER_UPDATE: "MemberUpdate",
-    Kind.MEMBER_ADD: "MemberAdd",
-    Kind.MEMBER_REMOVE: "MemberRemove",
-    Kind.MEMBER_PROMOTE: "MemberPromote",
-    Kind.AUTH: "Auth",
-    Kind.AS_USER: "AsUser",
-    Kind.DIR_INCARNATION: "Claim",
-}
-"""etcd's names for the kinds of requests, used in metrics and in the log. LeaseExpire,
-BeginLife and Claim are our own."""
-
-_MESSAGES: Final[dict[int, Any]] = {
-    Kind.PUT: rpc_pb2.PutRequest,
-    Kind.DELETE_RANGE: rpc_pb2.DeleteRangeRequest,
-    Kind.TXN: rpc_pb2.TxnRequest,
-    Kind.COMPACT: rpc_pb2.CompactionRequest,
-    Kind.LEASE_GRANT: rpc_pb2.LeaseGrantRequest,
-    Kind.LEASE_REVOKE: rpc_pb2.LeaseRevokeRequest,
-    Kind.ALARM: rpc_pb2.AlarmRequest,
-}
-
-
-def operation(kind: int) -> str:
-    return OPERATIONS.get(Kind(kind)) or Kind(kind).name
 
 
 class ApplyTimes:
@@ -89,8 +49,8 @@ class ApplyTimes:
         if data[0] == Kind.AS_USER:
             with contextlib.suppress(EtcdError):
                 _, data = decode_as(data)
-        message = _MESSAGES.get(data[0])
-        request = operation(data[0])
+        message = KINDS[data[0]].message
+        request = KINDS[data[0]].name
         if message is not None:
             with contextlib.suppress(DecodeError):  # an unreadable entry may be slow, too
                 request += f":<{describe(message.FromString(data[HEADER_SIZE:]))} >"

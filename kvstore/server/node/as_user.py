@@ -13,17 +13,17 @@ comes from a member that does not know yet that authentication is on, and is ref
 from __future__ import annotations
 
 import struct
-from collections.abc import Callable
 from functools import lru_cache
 from typing import Any, Final
 
 from kvstore.api.errors import UNREADABLE_ENTRY, USER_EMPTY, EtcdError
 from kvstore.pb import rpc_pb2
+from kvstore.server.apply.applier import read
 from kvstore.server.apply.simple import parse_simple
 from kvstore.server.apply.users import Users, path_of
 from kvstore.server.auth.tokens import Identity
 from kvstore.server.mvcc.keyvalue import plain_put
-from kvstore.server.node.request import HEADER, HEADER_SIZE, USER, Kind
+from kvstore.server.node.request import HEADER, HEADER_SIZE, KINDS, USER, Kind
 
 _NAME_AT: Final = HEADER_SIZE + USER.size
 
@@ -34,23 +34,7 @@ checked if authentication is on by the time that its entry is applied."""
 SERVER: Final = Identity("", 0)
 """The identity of the server's own requests."""
 
-_SKIP_PARSING: Final[Callable[[bytes], Any]] = lambda body: None  # noqa: E731
-"""The parser for RPCs whose permission check ignores the request's content."""
-
-AUTHORIZED_KINDS: Final[dict[int, tuple[str, Callable[[bytes], Any]]]] = {
-    Kind.PUT: ("/etcdserverpb.KV/Put", rpc_pb2.PutRequest.FromString),
-    Kind.DELETE_RANGE: ("/etcdserverpb.KV/DeleteRange", rpc_pb2.DeleteRangeRequest.FromString),
-    Kind.TXN: ("/etcdserverpb.KV/Txn", rpc_pb2.TxnRequest.FromString),
-    Kind.COMPACT: ("/etcdserverpb.KV/Compact", _SKIP_PARSING),
-    Kind.LEASE_GRANT: ("/etcdserverpb.Lease/LeaseGrant", _SKIP_PARSING),
-    Kind.LEASE_REVOKE: ("/etcdserverpb.Lease/LeaseRevoke", rpc_pb2.LeaseRevokeRequest.FromString),
-    Kind.ALARM: ("/etcdserverpb.Maintenance/Alarm", rpc_pb2.AlarmRequest.FromString),
-    Kind.MEMBER_UPDATE: ("/etcdserverpb.Cluster/MemberUpdate", _SKIP_PARSING),
-    Kind.AUTH: ("", _SKIP_PARSING),
-}
-"""Kind of client request -> (the RPC whose permission rule applies, the request's parser)."""
-
-_WRAPPED_KINDS: Final = frozenset((*AUTHORIZED_KINDS, Kind.PUBLISH))
+_WRAPPED_KINDS: Final = {kind for kind, spec in KINDS.items() if spec.rpc} | {Kind.PUBLISH}
 """Kinds that an AS_USER entry may wrap. PUBLISH is wrapped with the identity `SERVER`."""
 
 
@@ -113,11 +97,10 @@ def check(users: Users, identity: Identity | None, data: bytes, request: Any = N
     Raises:
         EtcdError: USER_EMPTY, PERMISSION_DENIED, AUTH_OLD_REVISION or UNREADABLE_ENTRY.
     """
-    kind = data[0]
+    kind, spec = data[0], KINDS[data[0]]
     is_server = identity is not None and not identity.user
-    if kind not in AUTHORIZED_KINDS or is_server:
+    if not spec.rpc or is_server:
         return
-    path, parse = AUTHORIZED_KINDS[kind]
     body = data[HEADER_SIZE:]
     if identity is None:
         # Members raise their own alarms without a user.
@@ -130,13 +113,12 @@ def check(users: Users, identity: Identity | None, data: bytes, request: Any = N
         (kind == Kind.PUT and plain_put(body)) or (kind == Kind.TXN and _is_usual_txn(body))
     ):
         return
-    try:
-        request = parse(body) if request is None else request
-    except Exception:
-        raise EtcdError(UNREADABLE_ENTRY) from None
+    if request is None and spec.message is not None:
+        request = read(spec.message.FromString, body)
     if identity.revision == UNCHECKED:
         identity = Identity(identity.user, users.store.revision)
-    users.authorizer.check(path or path_of(body), request, identity)
+    path = path_of(body) if kind == Kind.AUTH else f"/etcdserverpb.{spec.rpc}"
+    users.authorizer.check(path, request, identity)
 
 
 def _is_usual_txn(body: bytes) -> bool:
@@ -153,8 +135,4 @@ def _is_usual_txn(body: bytes) -> bool:
 
 
 def _activates_alarm(body: bytes) -> bool:
-    try:
-        action = rpc_pb2.AlarmRequest.FromString(body).action
-    except Exception:
-        raise EtcdError(UNREADABLE_ENTRY) from None
-    return bool(action == rpc_pb2.AlarmRequest.ACTIVATE)
+    return read(rpc_pb2.AlarmRequest.FromString, body).action == rpc_pb2.AlarmRequest.ACTIVATE

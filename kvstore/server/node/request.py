@@ -18,9 +18,13 @@ changes, too: their numbers only serve to find the caller.
 from __future__ import annotations
 
 import struct
+from dataclasses import dataclass
 from enum import IntEnum
 from typing import Final
 
+from google.protobuf.message import Message
+
+from kvstore.pb import rpc_pb2
 from kvstore.server.apply.sessions import NO_SESSION
 from kvstore.server.formats import FIRST_LEVEL, INCARNATIONS_LEVEL, MIGRATED_LEVEL, USERS_LEVEL
 from kvstore.server.lease.lessor import RandomBits
@@ -72,29 +76,59 @@ class Kind(IntEnum):
     """Records a new incarnation of a member's data directory (`identity.values`)."""
 
 
-NEEDS: Final[dict[int, int]] = {
-    Kind.AUTH: USERS_LEVEL,
-    Kind.AS_USER: USERS_LEVEL,
-    Kind.MIGRATED_LEASE_GRANT: MIGRATED_LEVEL,
-    Kind.DIR_INCARNATION: INCARNATIONS_LEVEL,
+@dataclass(frozen=True, slots=True)
+class KindSpec:
+    """What a member knows about a kind of request, apart from how to apply it.
+
+    Attributes:
+        name: its name in metrics and in the log, which is etcd's if etcd has one.
+        rpc: for a client's request, the RPC whose permission rule applies. Otherwise empty.
+        message: the body's type, if it is a protobuf message.
+        level: the cluster level that it needs. Any change in how it is applied needs a new kind.
+    """
+
+    name: str
+    rpc: str = ""
+    message: type[Message] | None = None
+    level: int = FIRST_LEVEL
+
+
+KINDS: Final[dict[int, KindSpec]] = {
+    Kind.PUT: KindSpec("Put", "KV/Put", rpc_pb2.PutRequest),
+    Kind.DELETE_RANGE: KindSpec("DeleteRange", "KV/DeleteRange", rpc_pb2.DeleteRangeRequest),
+    Kind.TXN: KindSpec("Txn", "KV/Txn", rpc_pb2.TxnRequest),
+    Kind.COMPACT: KindSpec("Compaction", "KV/Compact", rpc_pb2.CompactionRequest),
+    Kind.LEASE_GRANT: KindSpec("LeaseGrant", "Lease/LeaseGrant", rpc_pb2.LeaseGrantRequest),
+    Kind.LEASE_REVOKE: KindSpec("LeaseRevoke", "Lease/LeaseRevoke", rpc_pb2.LeaseRevokeRequest),
+    Kind.PUBLISH: KindSpec("ClusterMemberAttrSet"),
+    Kind.ALARM: KindSpec("Alarm", "Maintenance/Alarm", rpc_pb2.AlarmRequest),
+    Kind.LEASE_EXPIRE: KindSpec("LeaseExpire"),
+    Kind.LEASE_CHECKPOINT: KindSpec("LeaseCheckpoint"),
+    Kind.BEGIN_SESSION: KindSpec("BeginLife"),
+    Kind.CLUSTER_LEVEL: KindSpec("ClusterVersionSet"),
+    Kind.MIGRATED_LEASE_GRANT: KindSpec("MigratedLeaseGrant", level=MIGRATED_LEVEL),
+    Kind.MEMBER_UPDATE: KindSpec("MemberUpdate", "Cluster/MemberUpdate"),
+    Kind.MEMBER_ADD: KindSpec("MemberAdd"),  # a conf change is authorized only on arrival
+    Kind.MEMBER_REMOVE: KindSpec("MemberRemove"),
+    Kind.MEMBER_PROMOTE: KindSpec("MemberPromote"),
+    Kind.AUTH: KindSpec("Auth", "Auth/*", level=USERS_LEVEL),  # the body names the RPC
+    Kind.AS_USER: KindSpec("AsUser", level=USERS_LEVEL),
+    Kind.DIR_INCARNATION: KindSpec("Claim", level=INCARNATIONS_LEVEL),
 }
-"""Kind -> the cluster level that it needs, for kinds that came after `FIRST_LEVEL`. Any change in
-how a request is applied needs a new kind."""
-
-
+_UNKNOWN: Final = KindSpec("")
 _AS_USER: Final = int(Kind.AS_USER)
 
 
 def level_needed(kind: int, body: bytes) -> int:
     """Return the cluster level that a request needs, including any request that it wraps."""
-    level = NEEDS.get(kind, FIRST_LEVEL)
+    level = KINDS.get(kind, _UNKNOWN).level
     if kind == _AS_USER:
         try:
-            wrapped = body[USER.size + USER.unpack_from(body)[1]]
-        except (struct.error, IndexError):
+            wrapped = KINDS[body[USER.size + USER.unpack_from(body)[1]]]
+        except (struct.error, LookupError):
             return level  # members of every level refuse it as unreadable
-        if wrapped in NEEDS:
-            return max(level, NEEDS[wrapped])
+        if wrapped.level > level:
+            return wrapped.level
     return level
 
 

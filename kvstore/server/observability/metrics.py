@@ -17,7 +17,7 @@ from kvstore.server.front.router import GrpcRouter
 from kvstore.server.histogram import Histogram
 from kvstore.server.identity.waiting import Waiting
 from kvstore.server.maintenance.defrag import Defragmenter
-from kvstore.server.node.apply_times import operation
+from kvstore.server.node.request import KINDS
 from kvstore.server.observability.expiry import certificate_files, seconds_left
 from kvstore.server.observability.health import HealthChecks
 from kvstore.server.observability.measurements import Measurements
@@ -163,14 +163,14 @@ class ServerMetrics:
     def _apply_durations(self) -> Value:
         times = self._core.member.apply_times
         return {
-            ("v3", operation(kind), success): histogram
+            ("v3", KINDS[kind].name, success): histogram
             for success, by_kind in (("true", times.ok), ("false", times.failed))
             for kind, histogram in by_kind.items()
             if histogram.count
         }
 
     def _request_durations(self) -> Value:
-        timings = {operation(kind): timing for kind, timing in self._core.timings.items()}
+        timings = {KINDS[kind].name: timing for kind, timing in self._core.timings.items()}
         timings["ReadonlyTxn"] = self._services.kv.read_only_txn_times
         range_timing = self._router.methods[RANGE_PATH].timing
         timings["Range"] = range_timing or Timing()

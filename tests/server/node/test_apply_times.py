@@ -9,7 +9,7 @@ from collections.abc import Callable
 import pytest
 
 from kvstore.pb import rpc_pb2
-from kvstore.server.node.apply_times import OPERATIONS, ApplyTimes, operation
+from kvstore.server.node.apply_times import ApplyTimes
 from kvstore.server.node.as_user import SERVER
 from kvstore.server.node.log_lines import BURST_LINES
 from kvstore.server.node.member import Limits
@@ -93,11 +93,6 @@ def test_a_slow_apply_that_fails_is_logged_with_its_error(
     with caplog.at_level(logging.WARNING):
         member.propose(Kind.LEASE_REVOKE, rpc_pb2.LeaseRevokeRequest(ID=1).SerializeToString())
     assert "lease not found" in vars(caplog.records[0])["error"]
-
-
-def test_every_kind_of_request_has_a_name() -> None:
-    assert set(OPERATIONS) == set(Kind)
-    assert {operation(kind) for kind in Kind} == set(OPERATIONS.values())
 
 
 @pytest.mark.parametrize(("took", "slow"), [(0.125, 0), (0.25, 0), (0.5, 1)])

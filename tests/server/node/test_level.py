@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from dataclasses import replace
 from itertools import product
 
 import pytest
@@ -11,10 +12,10 @@ from kvstore.pb import rpc_pb2
 from kvstore.server.auth.tokens import Identity
 from kvstore.server.formats import LEVEL, USERS_LEVEL
 from kvstore.server.node import request
-from kvstore.server.node.as_user import AUTHORIZED_KINDS, encode_as
+from kvstore.server.node.as_user import encode_as
 from kvstore.server.node.level import EntryTooNew, check_entries, check_proposal
 from kvstore.server.node.member import Limits
-from kvstore.server.node.request import Kind, encode
+from kvstore.server.node.request import KINDS, Kind, encode
 from kvstore.server.storage.backend.memory import MemoryBackend
 from raft import (
     CONF_CHANGE,
@@ -39,8 +40,8 @@ def single() -> Single:
 def test_a_request_that_the_level_does_not_allow_never_reaches_the_log(
     single: Single, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setitem(request.NEEDS, Kind.PUT, LEVEL + 1)
-    monkeypatch.setitem(request.NEEDS, Kind.MEMBER_ADD, LEVEL + 1)
+    monkeypatch.setitem(KINDS, Kind.PUT, replace(KINDS[Kind.PUT], level=LEVEL + 1))
+    monkeypatch.setitem(KINDS, Kind.MEMBER_ADD, replace(KINDS[Kind.MEMBER_ADD], level=LEVEL + 1))
     last = single.member.raft.last_index
     for propose in (single.member.propose, single.member.propose_change):
         kind = Kind.PUT if propose == single.member.propose else Kind.MEMBER_ADD
@@ -52,14 +53,14 @@ def test_a_request_that_the_level_does_not_allow_never_reaches_the_log(
     assert single.member.raft.last_index == last
 
 
-@pytest.mark.parametrize("kind", AUTHORIZED_KINDS)
+@pytest.mark.parametrize("kind", [kind for kind in Kind if KINDS[kind].rpc])
 @pytest.mark.parametrize("user", ["", "ann", "ü" * 200], ids=len)
 def test_a_wrapped_request_is_checked_and_stamped_by_its_inner_kind(
     single, monkeypatch, kind, user
 ):
     body = encode_as(Identity(user, 7), kind, b"")
     assert request.level_of(encode(Kind.AS_USER, body)) == USERS_LEVEL  # as all releases wrote it
-    monkeypatch.setitem(request.NEEDS, kind, LEVEL + 1)
+    monkeypatch.setitem(KINDS, kind, replace(KINDS[kind], level=LEVEL + 1))
     with pytest.raises(EtcdError, match=f"needs cluster level {LEVEL + 1}"):
         single.member.propose(Kind.AS_USER, body, lambda _: None)
     with pytest.raises(EntryTooNew):

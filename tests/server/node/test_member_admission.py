@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from dataclasses import replace
 from itertools import product
 
 import pytest
@@ -18,7 +19,7 @@ from kvstore.server.members.changes import encode_id
 from kvstore.server.node import member
 from kvstore.server.node.as_user import SERVER, encode_as
 from kvstore.server.node.conf_changes import build
-from kvstore.server.node.request import HEADER_SIZE, NEEDS, Kind, encode
+from kvstore.server.node.request import HEADER_SIZE, KINDS, Kind, encode
 from raft import CONF_CHANGE, NORMAL, Message, MessageKind, encode_conf_change
 from tests.server.node.group import PUT, Group
 
@@ -50,7 +51,7 @@ def test_the_size_limit_counts_the_header_and_spares_only_the_requests_of_the_me
 
 
 def test_a_request_above_the_cluster_level_is_refused(monkeypatch):
-    monkeypatch.setitem(NEEDS, Kind.MEMBER_REMOVE, LEVEL)
+    monkeypatch.setitem(KINDS, Kind.MEMBER_REMOVE, replace(KINDS[Kind.MEMBER_REMOVE], level=LEVEL))
     (node,) = Group(1, level=FIRST_LEVEL).nodes
     assert refusal(node.propose, Kind.AUTH, b"").code == Code.FAILED_PRECONDITION
     assert refusal(node.change, Kind.MEMBER_REMOVE, UNKNOWN).code == Code.FAILED_PRECONDITION
