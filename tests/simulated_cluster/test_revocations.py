@@ -110,7 +110,7 @@ def test_root_sees_the_keys_of_a_lease_even_with_an_outdated_jwt(guarded, store)
 def test_an_outdated_jwt_must_log_in_again_for_a_key_that_has_just_left_its_lease(guarded, store):
     """The leader's answer to TimeToLive names the key, but this member no longer checks it."""
     token = store.tokens.issue(Identity("reader", store.revision - 1), "", 0, 0.0)
-    callers = Callers(guarded.leader.member.applier.users, read_index=None)
+    callers = Callers(guarded.leader.member.applier.users, read_index=None, applied_index=None)
     with pytest.raises(EtcdError, match=AUTH_OLD_REVISION.message):
         callers.check_keys(SimpleNamespace(credentials=token), [KEY])
 

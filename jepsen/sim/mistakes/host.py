@@ -26,8 +26,9 @@ from jepsen.sim.mistakes.truth import (
 from kvstore.pb import rpc_pb2
 from kvstore.server.bootstrap.datadir import State
 from kvstore.server.config.config import Config
-from kvstore.server.main.assembly import Parts, PeerEvents
+from kvstore.server.main.assembly import Parts
 from kvstore.server.main.process import Server
+from kvstore.server.main.wiring import PeerEvents
 from kvstore.server.mvcc.store import Changes
 from kvstore.server.node.bootstrap import FIRST_INDEX
 from kvstore.server.peer.streams import Incoming
@@ -303,6 +304,8 @@ class _Log(Disk):
 class _Outside:
     """The simulated I/O of one server process. It also acts as the log writer."""
 
+    make_room: Callable[[], None]  # never called: this disk does not fill up
+
     def __init__(self, host: Host, wal: Wal) -> None:
         self.random = host.loop.random
         self.fatal = host.loop.fail
@@ -328,9 +331,6 @@ class _Outside:
 
     async def close(self) -> None:
         self._writer.close()
-
-    def on_full_disk(self, make_room: Callable[[], None]) -> None:
-        """Do nothing: this disk never fills up."""
 
     def transport(self, state: State) -> PeerTransport:
         host = self._host

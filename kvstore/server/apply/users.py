@@ -65,15 +65,16 @@ class Users:
     Attributes:
         store: the replicated state.
         authorizer: checks permissions.
-        token_time: returns the time for tokens. The server sets it, since some need Unix time.
+        token_time: returns the time for tokens. Signed ones need Unix time.
         on_change: called after each change.
     """
 
-    def __init__(self, store: AuthStore, leases: Leases) -> None:
+    on_change: Callable[[], None]
+
+    def __init__(self, store: AuthStore, leases: Leases, token_time: Callable[[], float]) -> None:
         self.store = store
         self.authorizer = Authorizer(store, leases)
-        self.token_time: Callable[[], float] = lambda: 0.0
-        self.on_change: Callable[[], None] = lambda: None
+        self.token_time = token_time
 
     def restore(self, backend: Backend) -> None:
         """Load all users and roles again, after a snapshot replaced the backend."""

@@ -122,28 +122,37 @@ class GrpcRouter:
     """
 
     def __init__(
-        self, *, max_recv_bytes: int = MAX_RECV_BYTES, scheduler: Scheduler | None = None
+        self,
+        *,
+        max_recv_bytes: int,
+        scheduler: Scheduler,
+        has_leader: Callable[[], bool],
+        await_login: Callable[[Call], asyncio.Future[None] | None],
+        backlog: Callable[[], int],
+        slow_call_s: float,
+        on_slow_call: SlowCallHandler,
+        on_failure: Callable[[Exception], None],
     ) -> None:
-        self.scheduler = scheduler or Scheduler()
+        self.scheduler = scheduler
         self.methods: dict[str, Method] = {}
         self.received_bytes = 0
         self.sent_bytes = 0
         self.learner = False
         self.gatekeeper: Gatekeeper | None = None
-        self.await_login: Callable[[Call], asyncio.Future[None] | None] = lambda call: None
+        self.await_login = await_login
         self._unary_clients: CallCounts = {}
         self._stream_clients: CallCounts = {}
-        self.has_leader: Callable[[], bool] = lambda: True
-        self.slow_call_s = float("inf")
-        self.on_slow_call: SlowCallHandler = lambda call, request, response, seconds: None
+        self.has_leader = has_leader
+        self.slow_call_s = slow_call_s
+        self.on_slow_call = on_slow_call
         self.max_recv_bytes = max_recv_bytes
-        self.on_failure: Callable[[Exception], None] = lambda error: None
+        self.on_failure = on_failure
         self.deadlines = Deadlines()
         self.broken_rules: Counter[str] = Counter()
         self.unread_connections = 0
         # Each of the three upload budgets must have capacity for the longest allowed message.
         extra_bytes = max(0, max_recv_bytes - MAX_RECV_BYTES)
-        self.upload_memory = UploadMemory(UPLOAD_BYTES + 4 * extra_bytes, _later)
+        self.upload_memory = UploadMemory(UPLOAD_BYTES + 4 * extra_bytes, _later, backlog)
         self._streams: dict[Call, None] = {}
         self._waiting: dict[Call, None] = {}
         self._stopped = False

@@ -26,7 +26,7 @@ from kvstore.server.http2.frames import ConnectionFailure
 from kvstore.server.http2.head import Head, HeadCache
 from kvstore.server.http2.hpack import literal
 from kvstore.server.http2.sending import Stream
-from kvstore.server.http2.upload_memory import UploadMemory
+from kvstore.server.http2.upload_memory import without_services
 from kvstore.server.scheduling.scheduler import Scheduler
 
 _GRPC: Final = b"application/grpc"
@@ -89,7 +89,7 @@ class Site:
         self.heads = HeadCache(self._route)
         self.limits = limits or Limits()
         self._router = router
-        self.upload_memory = router.upload_memory if router is not None else UploadMemory()
+        self.upload_memory = router.upload_memory if router is not None else without_services()
         self._tasks: set[asyncio.Task[None]] = set()
 
     def _route(self, head: Head) -> None:

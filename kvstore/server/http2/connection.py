@@ -45,7 +45,7 @@ from kvstore.server.http2.sending import (
     Sender,
     Stream,
 )
-from kvstore.server.http2.upload_memory import UploadMemory
+from kvstore.server.http2.upload_memory import UploadMemory, without_services
 from kvstore.server.http2.uploads import Body, Section
 
 UNLIMITED: Final = 2**32 - 1
@@ -140,7 +140,7 @@ class Connection(Sender):
         self.failure: ConnectionFailure | None = None
         self.limiter = ControlFrameLimiter(ping_s)
         self._heads = heads
-        self._upload_memory = upload_memory or UploadMemory()
+        self._upload_memory = upload_memory or without_services()
         self._decoder = Decoder(varying)
         self._blocks: dict[bytes, Section] = {}
         self._max_streams = max_streams

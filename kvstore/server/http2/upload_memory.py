@@ -99,13 +99,14 @@ class UploadMemory:
 
     def __init__(
         self,
-        most: int = UPLOAD_BYTES,
-        later: Callable[[float, Callable[[], None]], object] = lambda seconds, call: None,
+        most: int,
+        later: Callable[[float, Callable[[], None]], object],
+        backlog: Callable[[], int],
     ) -> None:
         """``later(seconds, callback)`` schedules a callback."""
         self.most = most
         self.refused = 0
-        self.backlog: Callable[[], int] = lambda: 0
+        self.backlog = backlog
         self._later = later
         self._held = Account()
         self._steps = Account()
@@ -263,3 +264,8 @@ class UploadMemory:
                 self._stalled[upload] = None
                 self._count(upload, 1)
                 lane.newest_next = True
+
+
+def without_services(most: int = UPLOAD_BYTES) -> UploadMemory:
+    """Return the memory of a port without gRPC services: it has no timers and no backlog."""
+    return UploadMemory(most, lambda seconds, callback: None, lambda: 0)

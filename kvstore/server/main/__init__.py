@@ -1,1 +1,1 @@
-"""Assemble, run and stop a member. Start with `process`, then read `assembly`."""
+"""Assemble, run and stop a member. Start with `process`, then read `assembly` and `wiring`."""

@@ -19,7 +19,6 @@ from kvstore.server.formats import LEVEL, TAGS_LEVEL
 from kvstore.server.front.router import GrpcRouter
 from kvstore.server.identity.advice import removed
 from kvstore.server.main.identities import Identities
-from kvstore.server.main.outside import Transport
 from kvstore.server.members.changes import encode_level
 from kvstore.server.members.cluster import MemberInfo
 from kvstore.server.node.request import Kind
@@ -34,6 +33,7 @@ from kvstore.server.peer.handshake import (
     Standing,
 )
 from kvstore.server.peer.http import Page, Pages
+from kvstore.server.peer.transport import PeerTransport
 from kvstore.server.rpc.core import Core
 
 log = logging.getLogger("server")
@@ -52,19 +52,21 @@ class Membership:
         stop: called when it must shut down.
     """
 
+    end_service: Callable[[], object]
+
     def __init__(
         self,
         config: Config,
         core: Core,
-        transport: Transport,
+        transport: PeerTransport,
         router: GrpcRouter,
         identities: Identities | None,
+        stop: Callable[[], None],
     ) -> None:
         self.removal = removed(core.member.raft.id, config.directories)
         self._identities = identities
         self.retirement = Retirement()
-        self.end_service: Callable[[], object] = lambda: None
-        self.stop: Callable[[], None] = lambda: None
+        self.stop = stop
         self._core = core
         self._cluster = core.cluster
         self._own_id = core.member.raft.id

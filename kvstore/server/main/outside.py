@@ -10,7 +10,7 @@ import logging
 import os
 import random
 import time
-from collections.abc import Awaitable, Callable, Mapping, Sequence
+from collections.abc import Awaitable, Callable
 from concurrent.futures import Executor, ThreadPoolExecutor
 from pathlib import Path
 from typing import Final, Protocol
@@ -18,11 +18,9 @@ from typing import Final, Protocol
 from kvstore.server.bootstrap.datadir import State
 from kvstore.server.config.config import Config
 from kvstore.server.members.urls import is_tls, is_unix, split_host_port
-from kvstore.server.node.ports import LogWriter, Network
+from kvstore.server.node.ports import LogWriter
 from kvstore.server.peer.secure import without_idle_auto
-from kvstore.server.peer.snapshots import Source
-from kvstore.server.peer.stats import Stats
-from kvstore.server.peer.transport import PeerHandler, PeerTransport, Replied
+from kvstore.server.peer.transport import PeerTransport
 from kvstore.server.scheduling.scheduler import after_input
 from kvstore.server.storage.ring import open_ring
 from kvstore.server.storage.wal import ring_writer
@@ -32,7 +30,6 @@ from kvstore.server.storage.wal.ring_writer import RingWriter
 from kvstore.server.storage.wal.writer import WalWriter
 from kvstore.tls.contexts import with_own_certificate
 from kvstore.tls.settings import TlsSettings
-from raft import Message
 
 log = logging.getLogger("server")
 
@@ -44,38 +41,12 @@ class Log(LogWriter, Protocol):
         """Write what is queued, then release the log."""
 
 
-class Transport(Network, Protocol):
-    stats: Stats
-    handler: PeerHandler
-    """Set once, before `set_peers`."""
-    gather: Callable[[Callable[[], object]], object]
-    quick_call: Callable[[int, int, bytes], bytes | None]
-    """`PeerTransport` describes `gather` and `quick_call`."""
-
-    def listen(self, urls: Sequence[str]) -> Awaitable[None]:
-        """Open the peer ports. Raises OSError naming the address that cannot be bound."""
-
-    def set_peers(self, peers: Mapping[int, tuple[str, ...]]) -> None:
-        """Connect to exactly these peers, given as member id -> peer URLs."""
-
-    def call(self, peer: int, method: int, payload: bytes, timeout_s: float) -> Awaitable[bytes]:
-        """Call another member. Raises its EtcdError, ConnectionError, or TimeoutError."""
-
-    def start_call(
-        self, peer: int, method: int, payload: bytes, done: Replied
-    ) -> Callable[[], None]:
-        """Start a call without a timeout. Return a function that cancels it."""
-
-    def send_snapshot(self, message: Message, source: Source) -> Awaitable[bool]:
-        """Stream a snapshot to `message.to`; return whether it was installed there."""
-
-    def close(self) -> Awaitable[None]: ...
-
-
 class Outside(Protocol):
     """A member's environment: randomness, clock, WAL, backend thread, network and exit."""
 
     random: random.Random
+    make_room: Callable[[], None]
+    """The log's thread calls it if a new segment does not fit."""
 
     def processor_time(self) -> float:
         """Return the scheduler's clock, in seconds. It advances even within a loop iteration."""
@@ -91,10 +62,7 @@ class Outside(Protocol):
         observe: gets the bytes, write seconds and sync seconds of each write, on any thread.
         """
 
-    def on_full_disk(self, make_room: Callable[[], None]) -> None:
-        """Have the log's thread call `make_room` if a new segment does not fit."""
-
-    def transport(self, state: State) -> Transport:
+    def transport(self, state: State) -> PeerTransport:
         """Return this member's connections. There are none before `set_peers`."""
 
     def backend_thread(self) -> Executor:
@@ -107,10 +75,13 @@ class Outside(Protocol):
 class Machine:
     """The production implementation of `Outside`."""
 
+    make_room: Callable[[], None]
+
     def __init__(self, config: Config, wal: Wal) -> None:
         self.random = random.Random()
         self._config = config
         self._wal = wal
+        wal.make_room = lambda: self.make_room()  # not connected yet
         self._loop = asyncio.get_running_loop()
 
     processor_time = staticmethod(time.perf_counter)
@@ -134,9 +105,6 @@ class Machine:
             call_soon=self._loop.call_soon_threadsafe,
             metrics=observe,
         )
-
-    def on_full_disk(self, make_room: Callable[[], None]) -> None:
-        self._wal.make_room = make_room
 
     def transport(self, state: State) -> PeerTransport:
         return PeerTransport(

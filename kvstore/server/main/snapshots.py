@@ -20,7 +20,6 @@ from typing import NamedTuple
 from kvstore.server.bootstrap.datadir import State, check_versions, received_snapshot
 from kvstore.server.lease.lessor import Lessor, StoredLeases, load_leases
 from kvstore.server.main.background import Tasks
-from kvstore.server.main.outside import Transport
 from kvstore.server.maintenance import freeing
 from kvstore.server.maintenance.backend_thread import INSTALL_POLL_S, BackendThread
 from kvstore.server.mvcc.contents import Contents, load_steps
@@ -31,6 +30,7 @@ from kvstore.server.node.driver import Driver
 from kvstore.server.node.member import load_applied
 from kvstore.server.observability.measurements import Measurements
 from kvstore.server.peer.snapshots import Chunks
+from kvstore.server.peer.transport import PeerTransport
 from kvstore.server.rpc.core import Core
 from kvstore.server.storage.backend.contract import REVISIONS, TABLES, Commit, NewFile
 from kvstore.server.storage.errors import CopyFailed, SnapshotRejected, StorageError
@@ -60,23 +60,22 @@ class MemberSnapshots:
         chunk_bytes: size of the chunks in snapshots sent.
         on_damage: gets the error when this member's data cannot be read.
         on_installed: called when a snapshot has replaced the store's contents.
-        core, thread: set once, before the first snapshot.
     """
 
     core: Core
     thread: BackendThread
+    on_damage: Callable[[Exception], None]
+    on_installed: Callable[[], None]
 
     def __init__(
         self,
         state: State,
         driver: Driver,
-        transport: Transport,
+        transport: PeerTransport,
         tasks: Tasks,
         measured: Measurements,
     ) -> None:
         self.chunk_bytes = CHUNK_BYTES
-        self.on_damage: Callable[[Exception], None] = lambda error: None
-        self.on_installed: Callable[[], None] = lambda: None
         self._backend = state.backend
         self._folder = state.snap_dir
         self._driver = driver

@@ -83,14 +83,13 @@ class AutoDefrag:
         }
         for method, handler in self._handlers.items():
             calls.register(method, handler)
-        defragmenter.on_freed = self._note_freed
 
     def _alarms(self) -> list[tuple[int, int]]:
         return self._core.member.applier.alarms.active(rpc_pb2.NOSPACE)
 
     # Handlers on every member.
 
-    def _note_freed(self, size_before: int) -> None:
+    def note_freed(self, size_before: int) -> None:
         # A nearly full file counts too, because its alarm may be proposed but not yet applied.
         if self._alarms() or size_before > WELL_BELOW * self._core.member.quota.limit:
             self._freed_at = self._core.loop.time()

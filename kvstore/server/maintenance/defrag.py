@@ -30,18 +30,20 @@ class Defragmenter:
         on_freed: called with the old size if the file has shrunk. A commit follows the call.
     """
 
+    on_damage: Callable[[CorruptBackend], None]
+    on_freed: Callable[[int], None]
+
     def __init__(
         self,
         thread: BackendThread,
         backend: Backend,
         fatal: Callable[[BaseException], None],
+        on_change: Callable[[bool], None],
     ) -> None:
         """`fatal` is called with an unexpected error, and ends the process."""
         self.running = False
         self.duration = Histogram(DURATION_BUCKETS)
-        self.on_change: Callable[[bool], None] = lambda running: None
-        self.on_damage: Callable[[CorruptBackend], None] = lambda error: None
-        self.on_freed: Callable[[int], None] = lambda size_before: None
+        self.on_change = on_change
         self._thread = thread
         self._backend = backend
         self._fatal = fatal

@@ -62,10 +62,6 @@ FIRST_REVISION = 1
 """The revision of an empty store (GEN-03)."""
 
 
-def _ignore_events(_first: int, _changes: Changes) -> None:
-    pass
-
-
 class Store:
     """All revisions of all keys.
 
@@ -122,9 +118,10 @@ class Store:
         "written",
     )
 
+    on_events: Callable[[int, Changes], None]
+
     def __init__(self, backend: Backend, contents: Contents | None = None) -> None:
         """Load the contents of `backend`, unless they are given. Raises CorruptBackend."""
-        self.on_events: Callable[[int, Changes], None] = _ignore_events
         self.begun: list[list[Event]] = []
         self.begun_keys: list[bytes] = []
         self._begun_values: list[bytes] = []

@@ -17,7 +17,6 @@ from kvstore.server.apply.describe import describe
 from kvstore.server.apply.txn import is_read_only_txn
 from kvstore.server.config.config import Config
 from kvstore.server.front.calls import Call
-from kvstore.server.front.router import GrpcRouter
 from kvstore.server.node.apply_times import ApplyTimes
 
 log = logging.getLogger("rpc")
@@ -30,12 +29,9 @@ class SlowRequests:
         self._warning_s = config.warning_unary_s
         self._times = times
         self._all = config.log_level == "debug"
+        self.threshold_s = -1.0 if self._all else min(self._warning_s, self._times.warning_s)
 
-    def watch(self, router: GrpcRouter) -> None:
-        router.slow_call_s = -1.0 if self._all else min(self._warning_s, self._times.warning_s)
-        router.on_slow_call = self._log_call
-
-    def _log_call(
+    def log_call(
         self, call: Call, request: Message | None, response: bytes | None, seconds: float
     ) -> None:
         if seconds > self._times.warning_s and (prefix := _read_prefix(request)):

@@ -39,10 +39,15 @@ _PATHS: Final = {
 class Callers:
     """Identifies callers and checks what they ask for, while authentication is on."""
 
-    def __init__(self, users: Users, read_index: Callable[[], asyncio.Future[None]]) -> None:
+    def __init__(
+        self,
+        users: Users,
+        read_index: Callable[[], asyncio.Future[None]],
+        applied_index: Callable[[], int],
+    ) -> None:
         self._users = users
         self._read_index = read_index
-        self.applied_index: Callable[[], int] = lambda: 0
+        self.applied_index = applied_index
 
     @property
     def on(self) -> bool:

@@ -80,8 +80,8 @@ class Core:
     def __post_init__(self) -> None:
         self.scheduler = self.member.scheduler
         self.reader = Reader(self.loop, self.scheduler)
-        self.callers = Callers(self.member.applier.users, self.read_index)
-        self.callers.applied_index = lambda: self.member.applied_index
+        users = self.member.applier.users
+        self.callers = Callers(users, self.read_index, lambda: self.member.applied_index)
 
     def header(self, revision: int) -> bytes:
         """Return the header field of a response that does not come from the log."""

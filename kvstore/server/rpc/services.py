@@ -58,9 +58,6 @@ class Services:
 
 def register_services(router: GrpcRouter, config: Config, core: Core, services: Services) -> None:
     queues = WaitQueues(core, services.kv, services.lease)
-    _watch_users(router, core)
-    router.has_leader = lambda: bool(core.member.raft.leader)
-    router.upload_memory.backlog = core.member.proposals.backlog
     register(router, "KV", services.kv, RangeStreamService(core))
     register(router, "Watch", WatchService(core))
     register(router, "Lease", services.lease)
@@ -80,18 +77,6 @@ def register_services(router: GrpcRouter, config: Config, core: Core, services: 
     for path, method in router.methods.items():
         if path == RANGE_PATH or config.metrics == "extensive":
             method.timing = Timing()
-
-
-def _watch_users(router: GrpcRouter, core: Core) -> None:
-    """Keep the router's permission checks enabled exactly while authentication is on."""
-    users = core.member.applier.users
-
-    def changed() -> None:
-        router.gatekeeper = core.callers if users.store.enabled else None
-
-    router.await_login = core.callers.await_login
-    users.on_change = changed
-    changed()
 
 
 def register(

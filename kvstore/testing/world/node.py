@@ -362,8 +362,8 @@ class Node:
 
     def _begin(self, state: datadir.State) -> None:
         self.outside = SimOutside(self)
-        self.parts = assemble(self, state, self.outside)
-        self.server = Server(self.parts)
+        self.server = assemble(self, state, self.outside)
+        self.parts = self.server.parts
         self.door = ListeningSocket()
         listener = Listener(self.parts.sites.clients, cast(Any, self.door), self.parts.coalescer)
         self.server.ports = [listener if self.around.http2 else SimPort(self.calls)]

@@ -16,8 +16,9 @@ from typing import TYPE_CHECKING, Any, cast
 from kvstore.server.apply.operations import Response
 from kvstore.server.auth.passwords import is_correct
 from kvstore.server.bootstrap.datadir import State
-from kvstore.server.main.assembly import Parts, PeerEvents, Sizes
-from kvstore.server.main.outside import Transport
+from kvstore.server.main.assembly import Parts, Sizes
+from kvstore.server.main.process import Server
+from kvstore.server.main.wiring import PeerEvents
 from kvstore.server.mvcc.store import Changes
 from kvstore.server.peer.streams import Incoming
 from kvstore.server.peer.transport import PeerTransport
@@ -38,6 +39,8 @@ WATCH_QUEUE = 4
 
 class SimOutside:
     """The server's I/O interface, `Outside`, for one incarnation of a simulated member."""
+
+    make_room: Callable[[], None]  # never called: the simulated log does not run out of space
 
     def __init__(self, node: Node) -> None:
         self.random = node.loop.random
@@ -69,7 +72,7 @@ class SimOutside:
         )
         return SimLogWriter(node)
 
-    def transport(self, state: State) -> Transport:
+    def transport(self, state: State) -> PeerTransport:
         node, streams = self._node, self._node.network.streams
         if streams is None:
             self._transport = SimTransport(node, state.cluster.cluster_id)
@@ -81,9 +84,6 @@ class SimOutside:
                 connect=partial(streams.connect, node),
             )
         return self._transport
-
-    def on_full_disk(self, make_room: Callable[[], None]) -> None:
-        """Do nothing: the simulated log never runs out of space."""
 
     def backend_thread(self) -> Executor:
         return self._node.thread
@@ -104,7 +104,7 @@ class SimOutside:
         return Incoming(self._transport)
 
 
-def assemble(node: Node, state: State, outside: SimOutside) -> Parts:
+def assemble(node: Node, state: State, outside: SimOutside) -> Server:
     """Build the server with small limits, and hook it up to the node's observer."""
     sizes = Sizes(watch_queue=WATCH_QUEUE, slice_keys=node.around.slice_keys)
     if not node.around.unhurried:
@@ -112,6 +112,7 @@ def assemble(node: Node, state: State, outside: SimOutside) -> Parts:
     if node.around.real_sizes:
         sizes = Sizes()
     parts = Parts(node.config, state, outside, node.limits, sizes)
+    server = Server(parts)
     raft = parts.member.raft
     raft.config = replace(raft.config, max_message_bytes=node.around.message_bytes)
     parts.snapshots.chunk_bytes = node.around.chunk_bytes
@@ -170,7 +171,7 @@ def assemble(node: Node, state: State, outside: SimOutside) -> Parts:
     if node.around.users:
         _follow_users(node, parts)
     _check_leases(node, parts)
-    return parts
+    return server
 
 
 def _follow_identities(node: Node, parts: Parts, folder: Path) -> None:

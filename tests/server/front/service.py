@@ -32,6 +32,7 @@ from kvstore.server.rpc.exposition import Spec, exposition
 from kvstore.server.rpc.metrics import GRPC_SPECS, grpc_metrics
 from kvstore.server.rpc.probes import Check, ProbeCounts, probe_routes
 from kvstore.server.sockets import SocketOptions, listen_tcp
+from tests.server.standalone import new_router
 
 WAIT_S = 10
 """Longest wait for something that must happen; reached only when a test fails."""
@@ -246,7 +247,7 @@ class Running:
             **probe_routes("readyz", self._checks(), self.probe_counts),
             "/broken": self._broken,
         }
-        self.router = GrpcRouter(max_recv_bytes=max_recv_bytes)
+        self.router = new_router(max_recv_bytes=max_recv_bytes)
         self.site = Site(HttpRouter(routes), self.router, limits)
         self.service.register(self.router)
         self.values: dict[str, Any] = {}

@@ -9,7 +9,6 @@ import pytest
 from kvstore.api.errors import NO_LEADER, STOPPED, Code, EtcdError
 from kvstore.server.front import pipelined
 from kvstore.server.front.messages import unframed
-from kvstore.server.front.router import GrpcRouter
 from tests.server.front.service import (
     SERVICE,
     WAIT_S,
@@ -21,6 +20,7 @@ from tests.server.front.service import (
     put,
 )
 from tests.server.scheduling.processor import always_late
+from tests.server.standalone import new_router
 
 
 def echo(call, batch):
@@ -127,7 +127,7 @@ def expire(router, call):
 
 
 def test_other_tasks_run_between_the_batches_of_a_pipe():
-    router = GrpcRouter(scheduler=always_late())
+    router = new_router(scheduler=always_late())
     router.pipelined(SERVICE + "at_once", Put.FromString, echo)
     left, responses = [put(b"%d" % number) for number in range(200)], []
 

@@ -12,7 +12,6 @@ import pytest
 
 from kvstore.api.errors import STOPPED, Code
 from kvstore.server.front.calls import Plan
-from kvstore.server.front.router import GrpcRouter
 from kvstore.server.http2.sending import STREAM_WINDOW
 from tests.server.front.service import (
     SERVICE,
@@ -26,6 +25,7 @@ from tests.server.front.service import (
     put,
 )
 from tests.server.scheduling.processor import always_late
+from tests.server.standalone import new_router
 
 MAX_UNSENT_BYTES = 8_000_000
 """What the server may hold for a client that does not read, before ``send`` waits."""
@@ -51,7 +51,7 @@ def test_many_messages_in_one_frame_all_arrive(client: RawClient) -> None:
 def test_other_tasks_run_between_many_messages() -> None:
     """One piece of a body may hold 100,000 of them, and the handler may never wait."""
     service = Service()
-    router = GrpcRouter(scheduler=always_late())
+    router = new_router(scheduler=always_late())
     router.stream(SERVICE + "stream_count", Put.FromString, service.stream_count)
     plan = router.plan(SERVICE + "stream_count", {})
     assert isinstance(plan, Plan)

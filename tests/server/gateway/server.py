@@ -25,6 +25,7 @@ from kvstore.server.front.site import Site
 from kvstore.server.gateway.app import Gateway
 from kvstore.server.gateway.routes import ALIAS, PREFIX
 from kvstore.server.sockets import SocketOptions, listen_tcp
+from tests.server.standalone import new_router
 
 WAIT_S = 10
 """Longest wait for something that must happen; reached only when a test fails."""
@@ -137,7 +138,7 @@ class Running:
     def __init__(self) -> None:
         self.service = Service()
         http = HttpRouter({})
-        self.router = GrpcRouter(max_recv_bytes=MAX_RECV_BYTES)
+        self.router = new_router(max_recv_bytes=MAX_RECV_BYTES)
         self.gateway = Gateway(self.router)
         self.site = Site(http, self.router)
         http.mount(PREFIX, self.gateway)

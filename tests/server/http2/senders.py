@@ -64,7 +64,7 @@ class Port:
         self.now = 0.0
         self.links = []
         self._timers = []
-        self.memory = UploadMemory(MOST, lambda _, call: self._timers.append(call))
+        self.memory = UploadMemory(MOST, lambda _, call: self._timers.append(call), lambda: 0)
 
     def link(self, rate=math.inf):
         self.links.append(Link(self, rate))

@@ -21,7 +21,7 @@ from kvstore.server.http2 import frames, rate_limit, sending
 from kvstore.server.http2.connection import MAX_IGNORED_STREAMS, SHARE_BYTES
 from kvstore.server.http2.frames import DATA, END_STREAM, Error, frame
 from kvstore.server.http2.head import HeadCache
-from kvstore.server.http2.upload_memory import UploadMemory
+from kvstore.server.http2.upload_memory import without_services
 from tests.server.http2.echo import PIECEWISE, WHOLE, Echo, fields, greeted, whole
 
 
@@ -232,7 +232,7 @@ def test_the_client_may_send_no_more_than_the_windows_allow() -> None:
 
 def test_requests_that_never_end_share_a_budget() -> None:
     """The newest is given up, and its client hears that nobody has looked at it."""
-    unfinished = UploadMemory(100_000)
+    unfinished = without_services(100_000)
     refused = int(Error.REFUSED_STREAM).to_bytes(4, "big")
     greedy, modest = (GrpcConnection(HeadCache(whole), upload_memory=unfinished) for _ in range(2))
     for connection in (greedy, modest):

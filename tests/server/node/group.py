@@ -10,20 +10,19 @@ from random import Random
 from types import SimpleNamespace
 
 from kvstore.pb.rpc_pb2 import PutRequest, PutResponse
-from kvstore.server.apply.applier import Applier
 from kvstore.server.formats import LEVEL, TAGS_LEVEL
 from kvstore.server.lease.lessor import Lessor
 from kvstore.server.members.cluster import Cluster, MemberInfo
-from kvstore.server.mvcc.store import Store
 from kvstore.server.node.bootstrap import FIRST_HARD_STATE, first_position
 from kvstore.server.node.driver import Driver
-from kvstore.server.node.member import Limits, Member, load_applied, store_applied
+from kvstore.server.node.member import Limits, load_applied, store_applied
 from kvstore.server.node.request import Kind, first_change_id
 from kvstore.server.peer.codec import FRAME_HEAD, decode_message, encode_message
 from kvstore.server.scheduling.scheduler import Scheduler
 from kvstore.server.storage.backend.memory import MemoryBackend
 from kvstore.server.storage.codec import decode_entries
 from raft import Config, ConfState, MessageKind, Raft, SnapshotMeta
+from tests.server.standalone import new_applier, new_member, new_store
 
 CLUSTER_ID = 0xC1
 FIRST_ID = 0xA
@@ -64,7 +63,7 @@ class Node:
         group, random = self.group, self.group.random
         self.due, self.jobs, self.unsynced, self.timers = deque(), deque(), deque(), []
         self.backend = backend = self.backend.crash()
-        self.store = Store(backend)
+        self.store = new_store(backend)
         applied = load_applied(backend)
         self.raft = Raft(
             Config(self.id, detect_rollbacks=True),
@@ -79,9 +78,9 @@ class Node:
         self.driver = Driver(
             lambda: group.now, self.due.append, lambda *t: self.timers.append(t), _reraise, call
         )
-        self.member = self.driver.member = Member(
+        self.member = self.driver.member = new_member(
             self.raft,
-            Applier(self.store, Lessor(backend, min_ttl=1), Cluster.load(backend)),
+            new_applier(self.store, Lessor(backend, min_ttl=1), Cluster.load(backend)),
             backend,
             applied=applied,
             log_writer=SimpleNamespace(submit=self._submit, release=self._release),

@@ -8,21 +8,20 @@ from random import Random
 
 from kvstore.pb import auth_pb2
 from kvstore.pb import rpc_pb2 as pb
-from kvstore.server.apply.applier import Applier
 from kvstore.server.apply.users import encode_operation
 from kvstore.server.auth.tokens import Identity
 from kvstore.server.formats import LEVEL
 from kvstore.server.lease.lessor import Lessor
 from kvstore.server.members.cluster import Cluster, MemberInfo
-from kvstore.server.mvcc.store import Store
 from kvstore.server.node.as_user import SERVER, encode_as
 from kvstore.server.node.bootstrap import FIRST_HARD_STATE, first_position
-from kvstore.server.node.member import Limits, Member
+from kvstore.server.node.member import Limits
 from kvstore.server.node.request import Kind, encode
 from kvstore.server.scheduling.scheduler import Scheduler
 from kvstore.server.storage.backend.memory import MemoryBackend
 from raft import NORMAL, Config, Message, MessageKind, Raft
 from raft.rollbacks import TERM_MASK
+from tests.server.standalone import new_applier, new_member, new_store
 
 CLUSTER_ID = 9
 OWN, PEER, THIRD = VOTERS = (1, 2, 3)
@@ -50,9 +49,9 @@ class Replica:
         members = [MemberInfo(i, f"m{i}", (f"http://m{i}:1",)) for i in VOTERS]
         self.cluster = Cluster.write(backend, CLUSTER_ID, members)
         self.cluster.raise_level(LEVEL)
-        self.store = Store(backend)
+        self.store = new_store(backend)
         self.lessor = Lessor(backend, min_ttl=1, checkpoint_interval_s=checkpoint_s)
-        self.applier = Applier(self.store, self.lessor, self.cluster)
+        self.applier = new_applier(self.store, self.lessor, self.cluster)
         first = first_position(VOTERS)
         self.raft = Raft(
             Config(id=OWN, detect_rollbacks=True),
@@ -63,7 +62,7 @@ class Replica:
             random=Random(1),
         )
         self.raft.start_tagging()
-        self.member = Member(
+        self.member = new_member(
             self.raft,
             self.applier,
             backend,

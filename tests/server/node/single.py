@@ -11,11 +11,9 @@ from collections.abc import Callable, Sequence
 
 from kvstore.api.errors import Status
 from kvstore.pb import rpc_pb2
-from kvstore.server.apply.applier import Applier
 from kvstore.server.lease.lessor import Lessor
 from kvstore.server.members.cluster import Cluster, MemberInfo
-from kvstore.server.mvcc.store import Store
-from kvstore.server.node.member import Limits, Member, store_applied
+from kvstore.server.node.member import Limits, store_applied
 from kvstore.server.node.proposals import Result
 from kvstore.server.node.request import Kind
 from kvstore.server.scheduling.scheduler import Scheduler
@@ -23,6 +21,7 @@ from kvstore.server.storage.backend.contract import Backend
 from kvstore.server.storage.wal.log import Batch
 from raft import Config, ConfState, HardState, Message, Raft, SnapshotMeta
 from tests.server.scheduling.processor import always_late
+from tests.server.standalone import new_applier, new_member, new_store
 
 MEMBER_ID = 0x5157
 
@@ -51,9 +50,9 @@ class Single:
         applied = SnapshotMeta(0, 0, ConfState(voters=(MEMBER_ID,)))
         store_applied(backend, applied)
         backend.commit()
-        store = Store(backend)
+        store = new_store(backend)
         cluster = Cluster.write(backend, 1, [MemberInfo(MEMBER_ID, "m", ("http://m",))])
-        self.applier = Applier(store, Lessor(backend, min_ttl=1), cluster)
+        self.applier = new_applier(store, Lessor(backend, min_ttl=1), cluster)
         raft = Raft(
             Config(id=MEMBER_ID, election_tick=10, heartbeat_tick=1, detect_rollbacks=True),
             hard_state=HardState(0, 0, 0),
@@ -66,7 +65,7 @@ class Single:
         scheduler = always_late(self._due.append) if late else None
         if processor_time is not None:
             scheduler = Scheduler(processor_time, self._due.append)
-        self.member = Member(
+        self.member = new_member(
             raft,
             self.applier,
             backend,

@@ -90,6 +90,7 @@ class Scenario:
         )
         self.store.on_events = lambda first, changes: self.hub.note(first, changes, 1)
         self.machine.publish = self.hub.fan_out
+        self.hub.on_behind = lambda: None
         self.results = []
 
     def pauses(self, name):

@@ -15,7 +15,6 @@ from hypothesis import strategies as st
 from kvstore.api.errors import CONTEXT_DEADLINE_EXCEEDED, LEADER_CHANGED
 from kvstore.server.front.calls import Call, Method, Plan
 from kvstore.server.front.connection import GrpcConnection
-from kvstore.server.front.router import GrpcRouter
 from kvstore.server.http2.head import HeadCache
 from kvstore.server.mvcc.steps import Steps
 from kvstore.server.rpc import lanes
@@ -26,6 +25,7 @@ from kvstore.server.rpc.reader import (
     Reader,
 )
 from kvstore.server.scheduling.scheduler import BUDGET_S, Scheduler
+from tests.server.standalone import new_router
 
 ENDLESS = 10**9
 WAIT_S = 30.0
@@ -137,7 +137,7 @@ def test_a_cancelled_read_frees_its_memory_while_others_wait_ahead_of_it(
     monkeypatch: pytest.MonkeyPatch, how: str
 ) -> None:
     monkeypatch.setattr(lanes, "QUEUED_BYTES", 2 * lanes.CALL_BYTES)
-    plan = Plan(GrpcRouter(), "/s/m", Method("s", "m", "unary", bytes, bytes), {})
+    plan = Plan(new_router(), "/s/m", Method("s", "m", "unary", bytes, bytes), {})
     connection = GrpcConnection(HeadCache(lambda head: None), "client")
 
     async def scenario() -> None:
