@@ -1,14 +1,15 @@
-"""Parse transactions, after counting their operations.
+"""Parse the bodies of log entries, and clients' transactions.
 
 Protobuf's parser cannot be interrupted, and 2 MB of empty operations keep it busy for 0.1 s. So the
-fields of a long request are first counted in the raw bytes, stopping at the limit.
+fields of a long transaction are first counted in the raw bytes, stopping at the limit.
 """
 
 from __future__ import annotations
 
-from typing import Final
+from collections.abc import Callable
+from typing import Final, TypeVar
 
-from kvstore.api.errors import TOO_MANY_OPS, EtcdError
+from kvstore.api.errors import TOO_MANY_OPS, UNREADABLE_ENTRY, EtcdError
 from kvstore.pb.rpc_pb2 import TxnRequest
 from kvstore.server.apply.checks import MAX_TXN_OPS, max_operations
 
@@ -22,6 +23,21 @@ _TRANSACTION: Final = frozenset({2 << 3 | 2, 3 << 3 | 2})
 _OPERATION: Final = frozenset({4 << 3 | 2})
 """Tags of fields that contain more operations: ``success`` and ``failure`` of TxnRequest, and
 ``request_txn`` of RequestOp."""
+
+Request = TypeVar("Request")
+
+
+def read(parse: Callable[[bytes], Request], body: bytes) -> Request:
+    """Return `parse(body)`. Raises UNREADABLE_ENTRY only if it fails on every member alike."""
+    try:
+        return parse(body)
+    except MemoryError:
+        raise
+    except Exception:
+        # Protobuf 5 and 6 report a lack of memory as a bad message. Provoke MemoryError in that
+        # case, by asking for more than copies of the values and 100,000 operations would need.
+        bytes(4 * len(body) + (64 << 20))
+        raise EtcdError(UNREADABLE_ENTRY) from None
 
 
 def parse_txn(data: bytes, max_txn_ops: int = MAX_TXN_OPS) -> TxnRequest:

@@ -19,6 +19,7 @@ from kvstore.api.errors import AUTH_OLD_REVISION, UNREADABLE_ENTRY, EtcdError
 from kvstore.api.rpcs import rpcs_of
 from kvstore.pb import rpc_pb2
 from kvstore.server.apply.operations import Response
+from kvstore.server.apply.parse import read
 from kvstore.server.auth.authorization import Authorizer
 from kvstore.server.auth.checks import Leases
 from kvstore.server.auth.store import AuthStore
@@ -94,10 +95,7 @@ class Users:
         name = path_of(body).rpartition("/")[2]
         if is_login(body):
             return revision, self._log_in(body[1:], index)
-        try:
-            request = _REQUESTS[name].FromString(body[1:])
-        except Exception:
-            raise EtcdError(UNREADABLE_ENTRY) from None
+        request = read(_REQUESTS[name].FromString, body[1:])
         operation = getattr(self.store, _WORD.sub("_", name).lower())
         if name in ("AuthEnable", "AuthDisable"):
             operation()

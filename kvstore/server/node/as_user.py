@@ -18,7 +18,7 @@ from typing import Any, Final
 
 from kvstore.api.errors import UNREADABLE_ENTRY, USER_EMPTY, EtcdError
 from kvstore.pb import rpc_pb2
-from kvstore.server.apply.applier import read
+from kvstore.server.apply.parse import read
 from kvstore.server.apply.simple import parse_simple
 from kvstore.server.apply.users import Users, path_of
 from kvstore.server.auth.tokens import Identity

@@ -76,6 +76,8 @@ def read(data: bytes) -> ConfChange | None:
         change = decode_conf_change(data)
         kind, _, _, request_id = HEADER.unpack_from(change.context)
         built = build(kind, request_id, change.context[HEADER_SIZE:])
+    except MemoryError:
+        raise  # other members may be able to read it, so it must not be skipped
     except Exception:
         return None
     return change if built == change else None

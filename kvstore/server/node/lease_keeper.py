@@ -20,7 +20,7 @@ from typing import Final
 
 from kvstore.api.errors import NO_LEADER, EtcdError, Status
 from kvstore.pb.rpc_pb2 import LeaseGrantRequest, LeaseRevokeRequest
-from kvstore.server.apply.applier import read
+from kvstore.server.apply.parse import read
 from kvstore.server.lease import encoding
 from kvstore.server.lease.lessor import RENEW_EXPIRED
 from kvstore.server.node.as_user import decode_as

@@ -15,7 +15,7 @@ from typing import Final
 from kvstore.api.errors import EtcdError, Status
 from kvstore.pb import rpc_pb2
 from kvstore.server.apply.alarms import Alarms
-from kvstore.server.apply.applier import read
+from kvstore.server.apply.parse import read
 from kvstore.server.apply.quota import LEASE_COST_BYTES, MAX_COST_PER_BYTE, put_cost, txn_cost
 from kvstore.server.node.request import HEADER_SIZE, Kind
 from kvstore.server.storage.backend.contract import Backend

@@ -9,8 +9,8 @@ from hypothesis import strategies as st
 
 from kvstore.api.errors import EtcdError
 from kvstore.pb.rpc_pb2 import PutRequest
-from kvstore.server.apply.applier import read
 from kvstore.server.apply.operations import apply_put
+from kvstore.server.apply.parse import read
 from kvstore.server.mvcc.keyvalue import long_put, plain_put
 from tests.harness.kv_member import ALL, KvMember, memory_member
 
