@@ -16,6 +16,10 @@ def _into(old: str, new: str, names: str) -> dict[str, str]:
 
 _TESTING = "kvstore.testing"
 _RECORDING = "causes key_history records"
+_MAIN = "kvstore.server.main"
+_OBSERVABILITY = """command_line debug_vars expiry exposure health journal log measurements
+metric_table metrics process_stats quota_warning slow welcome"""
+_MAINTENANCE = "auto_compaction auto_defrag backend_thread backups conversion corruption defrag"
 
 MOVED = {
     **_into("jepsen.chaos", "jepsen.programs", "compare sweep"),
@@ -43,25 +47,13 @@ MOVED = {
     ),
     **_into(
         "kvstore.server",
-        "kvstore.server.main",
-        """allocator assembly auto_compaction auto_defrag backend_thread background backups
-        command_line conversion corruption debug_vars defrag expiry exposure health journal
-        listeners loans log measurements membership metric_table metrics outside process
-        process_stats promotion quota_warning readiness services slow snapshots welcome""",
+        _MAIN,
+        f"""allocator assembly background listeners loans membership outside process promotion
+        readiness services snapshots {_OBSERVABILITY} {_MAINTENANCE}""",
     ),
-    **_into("kvstore.server.main", "kvstore.server.identity", "branches claims moves waiting"),
-    **_into(
-        "kvstore.server.main",
-        "kvstore.server.observability",
-        """command_line debug_vars expiry exposure health journal log measurements metric_table
-        metrics process_stats quota_warning slow welcome""",
-    ),
-    **_into(
-        "kvstore.server.main",
-        "kvstore.server.maintenance",
-        """auto_compaction auto_defrag backend_thread backups conversion corruption defrag freeing
-        reclaimable_space""",
-    ),
+    **_into(_MAIN, "kvstore.server.identity", "branches claims moves waiting"),
+    **_into(_MAIN, "kvstore.server.observability", _OBSERVABILITY),
+    **_into(_MAIN, "kvstore.server.maintenance", f"{_MAINTENANCE} freeing reclaimable_space"),
     "kvstore.server.main.services": "kvstore.server.rpc.services",
     "kvstore.server.apply.lives": "kvstore.server.apply.sessions",
     "kvstore.server.apply.quick": "kvstore.server.apply.fast_path",

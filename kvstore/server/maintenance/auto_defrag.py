@@ -25,7 +25,6 @@ from kvstore.server.maintenance.defrag import Defragmenter
 from kvstore.server.node.request import Kind
 from kvstore.server.rpc.core import Core
 from kvstore.server.rpc.peer_calls import Handler, PeerCalls, PeerMethod
-from kvstore.server.storage.backend.contract import Backend
 
 log = logging.getLogger("server")
 
@@ -67,10 +66,9 @@ def is_worthwhile(size: int, in_use: int, quota: int) -> bool:
 class AutoDefrag:
     """Runs rounds as leader, and answers them. Unless `on`, this member never volunteers."""
 
-    def __init__(
-        self, core: Core, calls: PeerCalls, backend: Backend, defragmenter: Defragmenter, on: bool
-    ) -> None:
-        self._core, self._backend, self._defragmenter, self._on = core, backend, defragmenter, on
+    def __init__(self, core: Core, calls: PeerCalls, defragmenter: Defragmenter, on: bool) -> None:
+        self._core, self._defragmenter, self._on = core, defragmenter, on
+        self._backend = core.member.backend
         self._interval_s = ROUND_ELECTIONS * core.election_s
         self._rounds = 0
         self._newest_round = b""

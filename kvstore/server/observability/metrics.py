@@ -29,7 +29,6 @@ from kvstore.server.rpc.exposition import Value, exposition
 from kvstore.server.rpc.maintenance import UNLIMITED_QUOTA
 from kvstore.server.rpc.metrics import grpc_metrics, request_durations
 from kvstore.server.rpc.services import RANGE_PATH, Services
-from kvstore.server.storage.backend.contract import Backend
 from raft import untagged
 
 
@@ -38,7 +37,6 @@ class ServerMetrics:
         self,
         config: Config,
         core: Core,
-        backend: Backend,
         router: GrpcRouter,
         services: Services,
         health: HealthChecks,
@@ -52,7 +50,6 @@ class ServerMetrics:
         self._cluster_incarnation = cluster_incarnation
         self._config = config
         self._core = core
-        self._backend = backend
         self._router = router
         self._services = services
         self._health = health
@@ -181,7 +178,7 @@ class ServerMetrics:
         return durations
 
     def _mvcc(self) -> dict[str, Value]:
-        store, hub, backend = self._core.store, self._core.hub, self._backend
+        store, hub, backend = self._core.store, self._core.hub, self._core.member.backend
         maintenance, measured = self._services.maintenance, self._measured
         return {
             "etcd_mvcc_put_total": store.puts,

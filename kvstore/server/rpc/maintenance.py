@@ -27,7 +27,6 @@ from kvstore.server.mvcc.hash import HashKV, hash_backend_steps, hash_kv_steps
 from kvstore.server.mvcc.steps import Steps
 from kvstore.server.node.request import Kind
 from kvstore.server.rpc.core import Core
-from kvstore.server.storage.backend.contract import Backend
 from raft import ProposalDropped
 
 Result = TypeVar("Result")
@@ -53,7 +52,6 @@ class MaintenanceService:
     def __init__(
         self,
         core: Core,
-        backend: Backend,
         quota_bytes: int,
         defragment: Callable[[], Awaitable[None]],
         reading_commit: Callable[[Callable[[str], Exception]], AbstractAsyncContextManager[None]],
@@ -62,7 +60,7 @@ class MaintenanceService:
         that builds the error for an aborted read."""
         self._reading_commit = reading_commit
         self._core = core
-        self._backend = backend
+        self._backend = core.member.backend
         self._quota_bytes = quota_bytes
         self._defragment = defragment
         self.hash_times = Histogram(HASH_BUCKETS_S)

@@ -12,7 +12,7 @@ from kvstore.api.rpcs import rpcs_of
 from kvstore.server.apply.parse import parse_txn
 from kvstore.server.config.config import Config
 from kvstore.server.front.calls import StreamKind, Timing
-from kvstore.server.front.router import GrpcRouter, UnaryHandler
+from kvstore.server.front.router import GrpcRouter
 from kvstore.server.rpc.auth import AuthService
 from kvstore.server.rpc.cluster import ClusterService
 from kvstore.server.rpc.core import Core
@@ -79,20 +79,17 @@ def register_services(router: GrpcRouter, config: Config, core: Core, services: 
             method.timing = Timing()
 
 
-def register(
-    router: GrpcRouter, service: str, *parts: object, otherwise: UnaryHandler | None = None
-) -> None:
+def register(router: GrpcRouter, service: str, *parts: object) -> None:
     """Serve each RPC of a service with the method of the same name (``HashKV``: ``hash_kv``).
 
     Args:
         service: as for `rpcs_of`.
         parts: the first one that has the method serves the RPC.
-        otherwise: serves the RPCs for which no part has a method.
     """
     for rpc in rpcs_of(service):
         name = _WORD.sub("_", rpc.name).lower()
         methods = (getattr(part, name) for part in parts if hasattr(part, name))
-        handler: Any = next(methods, otherwise)
+        handler: Any = next(methods, None)
         if handler is None:
             raise TypeError(f"no part serves {rpc.path}")
         parse = rpc.request.FromString

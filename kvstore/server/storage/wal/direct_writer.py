@@ -27,6 +27,5 @@ class DirectWriter(LoopWriter):
             return None
         if appended is None:
             return super().submit(token, batch)
-        if self._metrics is not None:
-            self._metrics(*appended)
+        self._metrics(*appended)
         return True

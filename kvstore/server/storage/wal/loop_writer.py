@@ -36,7 +36,7 @@ class LoopWriter:
         wal: Wal,
         on_done: Callable[[int], None],
         on_error: Callable[[BaseException], None],
-        metrics: Callable[[int, float, float], None] | None,
+        metrics: Callable[[int, float, float], None],
         group_bytes: int = GROUP_BYTES,
     ) -> None:
         self._wal = wal
@@ -127,8 +127,7 @@ class LoopWriter:
         if self._waiting:
             self._start_next()
         if appended is not None:
-            if self._metrics is not None:
-                self._metrics(*appended)
+            self._metrics(*appended)
             self._on_done(token)
         if not self._busy:
             self._idle.set()

@@ -37,7 +37,7 @@ class RingWriter(LoopWriter):
         on_done: Callable[[int], None],
         on_error: Callable[[BaseException], None],
         *,
-        metrics: Callable[[int, float, float], None] | None = None,
+        metrics: Callable[[int, float, float], None],
         group_bytes: int = GROUP_BYTES,
     ) -> None:
         """`ring` must hold `CAPACITY` bytes."""

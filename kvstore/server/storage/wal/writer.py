@@ -39,7 +39,7 @@ class WalWriter:
         on_error: Callable[[BaseException], None],
         call_soon: Callable[[Callable[[], None]], object],
         *,
-        metrics: Callable[[int, float, float], None] | None = None,
+        metrics: Callable[[int, float, float], None],
         group_bytes: int = GROUP_BYTES,
     ) -> None:
         self._wal = wal
@@ -100,5 +100,4 @@ class WalWriter:
     def _write(self, token: int, batches: list[Batch]) -> None:
         appended = self._wal.append(batches)
         self._call_soon(partial(self._on_done, token))
-        if self._metrics is not None:
-            self._metrics(*appended)
+        self._metrics(*appended)

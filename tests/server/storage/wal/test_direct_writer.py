@@ -33,7 +33,7 @@ def run(disk, scenario):
         reports.append((token, wal._state.last_index))
 
     async def main():
-        writer = DirectWriter(wal, done, errors.append, None)
+        writer = DirectWriter(wal, done, errors.append, lambda *_: None)
         async with asyncio.timeout(30):
             await scenario(writer, reports)
             await writer.close()

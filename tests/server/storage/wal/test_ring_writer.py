@@ -56,6 +56,7 @@ class Log:
         """What was given to the thread."""
         asyncio.get_running_loop().run_in_executor = self._run_in_executor
         options.setdefault("metrics", lambda *figures: self.groups.append(figures))
+        options.setdefault("metrics", lambda *_: None)
         self.writer = RingWriter(
             self.wal, self.ring, self.done.append, self.errors.append, **options
         )

@@ -70,6 +70,7 @@ class Gate:
 
 def start(wal, reports, **options):
     others = set(threading.enumerate())
+    options.setdefault("metrics", lambda *_: None)
     writer = WalWriter(
         wal, reports.done.append, reports.errors.append, reports.calls.put, **options
     )
@@ -187,7 +188,9 @@ def test_a_writer_that_is_never_stopped_lets_the_process_exit(wal):
 def test_reports_arrive_on_an_asyncio_loop(wal, tmp_path):
     async def write():
         reports, loop = [], asyncio.get_running_loop()
-        writer = WalWriter(wal, reports.append, reports.append, loop.call_soon_threadsafe)
+        writer = WalWriter(
+            wal, reports.append, reports.append, loop.call_soon_threadsafe, lambda *_: None
+        )
         writer.submit(5, batch(1))
         await writer.close()
         return reports
