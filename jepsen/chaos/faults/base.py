@@ -1,7 +1,7 @@
 """The base class of faults. Each begins, ends, and counts its hits to prove an effect.
 
 `begin` and `end` run in a worker thread, as they wait for processes. `Fault.prepare` can change how
-members start; once they run, `Fault.available` tells whether the fault is possible.
+members start; once they run, `Fault.available` returns the reason if the fault is impossible.
 """
 
 from __future__ import annotations
@@ -120,7 +120,7 @@ class Fault(ABC):
 
     @classmethod
     def available(cls, cluster: Cluster) -> str:
-        """Return why the fault is impossible on this running cluster, "" if it is possible."""
+        """Return why the fault is *not* available on this running cluster, or "" if it is."""
         return ""
 
     @abstractmethod

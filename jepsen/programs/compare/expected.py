@@ -59,7 +59,7 @@ class Difference:
 
 
 class Expected:
-    """The part of the state that the references have in common.
+    """What the final states of all runs without faults (the references) have in common.
 
     Attributes:
         disagreements: the names for which the references have different numbers of entries.

@@ -24,7 +24,7 @@ from raft import EntryTerm
 NO_DATA: Final = ""
 """The seed (digest of the initial data) of a cluster that begins empty."""
 FORCED: Final = "forced"
-"""The seed after ``--force-new-cluster``. It matches the seed of no new directory."""
+"""The seed after ``--force-new-cluster``. It differs from every new directory's seed."""
 MAX_EARLIER_NONCES: Final = 64
 """How many of its previous incarnations a directory remembers."""
 INTRODUCTION_TTL_S: Final = 3.0

@@ -32,7 +32,7 @@ def spell(steps: Iterable[Step]) -> str:
 
 
 def parse(text: str) -> tuple[Step, ...]:
-    """Return the steps in `spell`'s form, in order. Raises ValueError."""
+    """Parse "fail@3,kill@7" or "none" into steps, sorted by number. Raises ValueError."""
     steps = {}
     for word in () if text == "none" else text.split(","):
         if not (match := _STEP.fullmatch(word.strip())) or not 0 < int(match[2]) <= MAX_STEP:

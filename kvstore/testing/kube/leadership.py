@@ -142,7 +142,7 @@ class _Term:
 
 
 def _came_too_late(renewals: Sequence[Call], duration: int, now: int) -> bool:
-    """Return whether the last renewal was answered after the expiry, as the process was exiting."""
+    """Return whether the last renewal was answered after the Lease expired, just before `now`."""
     if len(renewals) < 2:
         return False
     previous, last = renewals[-2:]

@@ -41,7 +41,7 @@ class Leader(Single):
         self.run()
 
     def requests(self, count: int, *, together: bool = False) -> None:
-        """Take requests: each in a iteration of its own, or all in one."""
+        """Take requests: each in an iteration of its own, or all in one."""
         for _ in range(count):
             self.member.propose(Kind.PUT, PUT, self.answers.append)
             if not together:

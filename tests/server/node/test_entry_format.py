@@ -49,7 +49,7 @@ def test_all_founders_start_after_the_same_committed_entry():
     assert HardState(term=1, vote=0, commit=1) == FIRST_HARD_STATE
 
 
-def test_the_incarnations_to_an_id_are_found_in_order_among_any_other_entries():
+def test_the_incarnations_of_an_id_are_found_in_order_among_any_other_entries():
     dir_incarnations = [(DirectoryIncarnation(2, 8), True), (DirectoryIncarnation(1, 9), False)]
     first, second = (
         encode_dir_incarnation(5, dir_incarnation, new=new)

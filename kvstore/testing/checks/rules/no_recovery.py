@@ -69,7 +69,7 @@ def _without_success(calls: Sequence[Call]) -> Iterator[list[Call]]:
 
 
 def _by_ended_lease(copy: Incarnation, calls: Sequence[Call]) -> Iterator[list[Call]]:
-    """Yield the rejected calls with each lease. Other threads may work well meanwhile."""
+    """For each ended lease, yield the calls that still used it, even if other calls succeeded."""
     rejected: dict[int, list[Call]] = defaultdict(list)
     for call in calls:
         if call.method == "LeaseGrant" and call.answered and call.lease in rejected:
