@@ -22,7 +22,7 @@ VERSIONS: Final = 20
 CHEAP_REVISIONS: Final = 20_000
 """Most revisions that are searched for deletions without the user asking for it."""
 REPLAY_S: Final = 60.0
-DELETED_KEYS: Final = 500
+MAX_DELETED_KEYS: Final = 500
 _CONCURRENT_READS: Final = 50
 
 
@@ -90,7 +90,7 @@ async def deleted_keys(store: Store, arguments: Arguments) -> Json:
             if query in text(kv.key).casefold():
                 deleted_at[kv.key] = kv.mod_revision
                 deleted_at.move_to_end(kv.key)
-            if len(deleted_at) > DELETED_KEYS:
+            if len(deleted_at) > MAX_DELETED_KEYS:
                 deleted_at.popitem(last=False)
                 complete = False
     gone = await _missing(view, list(reversed(deleted_at)))

@@ -80,7 +80,7 @@ def test_a_member_counts_as_refused_from_the_servers_advice_until_it_has_a_leade
         [member] = cluster.members
         for log, expected in {
             advice.OTHER_DATA: True,
-            advice.left_behind("a", ["b"]): True,
+            advice.forked_from_quorum("a", ["b"]): True,
             forked: True,
             f"{forked}\nraft.node: 1 elected leader 2 at term 3": False,
             advice.no_quorum(1, 1, diverged=False): False,

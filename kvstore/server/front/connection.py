@@ -210,13 +210,13 @@ class GrpcConnection(Connection):
         stream.write(prefix)
         stream.write(message)
         stream.finish(OK_TRAILERS)
-        if not stream.gone:
+        if not stream.closed:
             self._unread += 1
             self._unread_bytes += size
             stream.on_change = partial(self._on_response_progress, stream, size)
 
     def _on_response_progress(self, stream: Stream, size: int) -> None:
-        if stream.gone:
+        if stream.closed:
             stream.on_change = nothing
             self._unread -= 1
             self._unread_bytes -= size

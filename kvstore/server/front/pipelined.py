@@ -37,7 +37,7 @@ class Duplex(Protocol):
     on_change: Callable[[], None]
 
     @property
-    def gone(self) -> bool:
+    def closed(self) -> bool:
         """Whether the client has cancelled the call."""
 
     @property
@@ -130,7 +130,7 @@ class Pipeline:
         try:
             while self._rerun and not call.over:
                 self._rerun = False
-                if self._duplex.gone:
+                if self._duplex.closed:
                     self._end(CANCELED)
                     return
                 self._send()
@@ -240,7 +240,7 @@ class PipeDuplex:
     def __init__(self, pipe: Pipe) -> None:
         self.peer = pipe.peer
         self.on_change: Callable[[], None] = nothing
-        self.gone = self.full = False
+        self.closed = self.full = False
         self._pipe = pipe
         self._receiving: asyncio.Future[bytes | None] | None = None
         self._sending: asyncio.Future[None] | None = None
@@ -264,7 +264,7 @@ class PipeDuplex:
         return future
 
     def _done(self, future: asyncio.Future[Any]) -> None:
-        self.gone |= future.cancelled()
+        self.closed |= future.cancelled()
         drop_cancellation(future)
         error = None if future.cancelled() else future.exception()
         if future is self._sending:
@@ -283,7 +283,7 @@ class PipeDuplex:
         try:
             return await self._status
         finally:
-            self.gone = True
+            self.closed = True
             self.on_change()
             for future in (self._receiving, self._sending):
                 if future is not None:

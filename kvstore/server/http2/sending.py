@@ -237,8 +237,8 @@ class Stream:
         head: the request's header section.
         varied: the value of the header field that varies between calls (see `hpack.Decoder`).
         ended: whether the whole request has arrived.
-        gone: whether the client has cancelled, or the connection is lost. Nothing is sent any more.
-        on_change: called when data arrives, when the queue has drained, and when `gone` is set.
+        closed: whether the stream is finished, reset or disconnected. Nothing is sent any more.
+        on_change: called when data arrives, when the queue has drained, and when `closed` is set.
         window: the client's flow-control window for this stream, bytes.
         queue: parts of the response that wait for a window or for the socket.
         kept: bytes of the request that wait in memory.
@@ -251,8 +251,8 @@ class Stream:
         "_held",
         "_received",
         "_trailers",
+        "closed",
         "ended",
-        "gone",
         "head",
         "id",
         "kept",
@@ -275,7 +275,7 @@ class Stream:
         self.head = head
         self.varied = varied
         self.ended = ended
-        self.gone = False
+        self.closed = False
         self.kept = 0
         self.on_change: Callable[[], None] = nothing
         self.window = connection.stream_window + connection._window_increments.pop(number, 0)
@@ -307,7 +307,7 @@ class Stream:
 
     def widen(self, size: int) -> None:
         """Let the client send `size` more bytes."""
-        if not (self.ended or self.gone):
+        if not (self.ended or self.closed):
             self._connection.emit(window_update(self.id, size))
             self._credit += size
 
@@ -335,13 +335,13 @@ class Stream:
 
     def respond(self, block: bytes) -> None:
         """Send the header section of the response."""
-        if not self.gone:
+        if not self.closed:
             self._connection.section(self.id, block, last=False)
 
     def write(self, data: bytes | memoryview) -> bool:
         """Send a part of the body. Returns False if it is queued: then wait for `on_change`."""
         connection = self._connection
-        if self.gone or not data:
+        if self.closed or not data:
             return not self.queue
         size = len(data)
         if (
@@ -366,7 +366,7 @@ class Stream:
 
     def finish(self, trailers: bytes = b"") -> None:
         """End the response, with trailers if there are any."""
-        if self.gone or self._trailers is not None:
+        if self.closed or self._trailers is not None:
             return
         self._trailers = trailers
         if not self.queue:
@@ -374,12 +374,12 @@ class Stream:
 
     def abort(self, code: Error = Error.INTERNAL_ERROR) -> None:
         """Reset the stream, so that the client knows that the response is incomplete."""
-        if not self.gone:
+        if not self.closed:
             self._connection.reset(self.id, code)
 
     def leave(self) -> None:
         """Drop the buffers of a stream that was reset or has lost its connection."""
-        self.gone = True
+        self.closed = True
         connection = self._connection
         connection._ready.pop(self.id, None)
         connection.waiting_bytes -= sum(map(len, self.queue))
@@ -411,7 +411,7 @@ class Stream:
         else:
             connection.emit(head(0, DATA, END_STREAM, self.id))
         connection.streams.pop(self.id, None)
-        self.gone = True
+        self.closed = True
         if not self.ended:
             # The client need not send the rest (section 8.1).
             connection.emit(rst_stream(self.id, Error.NO_ERROR))

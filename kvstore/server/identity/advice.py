@@ -210,7 +210,7 @@ OTHER_DATA: Final = (
 )
 
 
-def left_behind(directories: str, urls: Iterable[str]) -> str:
+def forked_from_quorum(directories: str, urls: Iterable[str]) -> str:
     """Return the message for a member whose log has forked from the quorum at `urls`."""
     return (
         f"this member is on another branch than the members that serve at {', '.join(urls)}:"

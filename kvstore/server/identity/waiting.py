@@ -122,7 +122,7 @@ class Waiting:
         forked = [each for each, decision, _ in recent if decision is Decision.REFUSE_FORKED]
         if serving := [each.identity for each in forked if each.has_quorum]:
             urls = sorted(url for each in serving for url in each.urls)
-            return Reason.FORKED, advice.left_behind(self._directories, urls)
+            return Reason.FORKED, advice.forked_from_quorum(self._directories, urls)
         other_data = [each for each, decision, _ in recent if decision in _OTHER_DATA]
         own_data_served = any(each.has_quorum for each, _, _ in recent if each not in other_data)
         # An admitted member that sees no quorum anywhere gets `advice.no_quorum` instead.

@@ -64,11 +64,11 @@ def test_history_crosses_deletions_and_ends_at_the_compaction(ui, client):
 
 
 def test_the_latest_deleted_keys_are_listed_and_a_search_finds_the_others(ui, client):
-    put_all(client, [f"k{number:04}" for number in range(2 * history.DELETED_KEYS)])
+    put_all(client, [f"k{number:04}" for number in range(2 * history.MAX_DELETED_KEYS)])
     client.delete("k", prefix=True)
     client.put("k0999", "again")
     response = ui.call("deleted")
-    assert not response["complete"] and len(response["rows"]) == history.DELETED_KEYS - 1
+    assert not response["complete"] and len(response["rows"]) == history.MAX_DELETED_KEYS - 1
     assert response["rows"][0]["key"] == "k0998"
     response = ui.call("deleted", text="K0001")
     assert response["complete"] and [row["key"] for row in response["rows"]] == ["k0001"]

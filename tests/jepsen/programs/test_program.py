@@ -24,7 +24,7 @@ ONE_LONG_PAUSE = "--loop --pause-seconds=3 --fault-seconds=4"
 SERVICE = ("--", "sh", "-c", "while :; do etcdctl put alive $KVSTORE_COPY; sleep 0.2; done")
 
 
-def left_behind(directory):
+def leaked_processes(directory):
     """Return the processes that inherited a run's marker."""
     marker, found = f"RUN_MARKER={directory}".encode(), []
     for path in Path("/proc").glob("[0-9]*/environ"):
@@ -127,7 +127,7 @@ def test_each_end_is_explained_and_leaves_no_process(tmp_path, options, script, 
     words = [*SMALL, "--seconds=1", "--faults=pause", *options.split(), *command]
     got, output = chaos(tmp_path, *words, **marked(tmp_path))
     assert (got, said in output) == (code, True), output
-    wait_until(lambda: not left_behind(tmp_path), 30, "no process is left")
+    wait_until(lambda: not leaked_processes(tmp_path), 30, "no process is left")
 
 
 @pytest.mark.long
@@ -142,7 +142,7 @@ def test_an_interrupted_run_leaves_no_process_not_even_a_paused_one(tmp_path, nu
     if number != signal.SIGKILL:
         assert process.returncode == 128 + number
         assert "interrupted; all processes have ended" in output
-    wait_until(lambda: not left_behind(tmp_path), 30, "no process is left")
+    wait_until(lambda: not leaked_processes(tmp_path), 30, "no process is left")
 
 
 @pytest.mark.long
@@ -154,7 +154,7 @@ def test_a_check_judges_a_service_once_it_has_recovered(tmp_path):
     assert code == 0, output
     assert re.search(r"Valid: the program passed, with \d+ calls under \d faults?", output)
     assert not list(tmp_path.glob("members/*.etcd"))
-    wait_until(lambda: not left_behind(tmp_path), 30, "no process is left")
+    wait_until(lambda: not leaked_processes(tmp_path), 30, "no process is left")
 
 
 @pytest.mark.long

@@ -54,7 +54,7 @@ class Echo:
         """Pass on what streams have brought; return whether that was anything."""
         moved = False
         for stream in list(self.streams):
-            if stream.gone:
+            if stream.closed:
                 self.streams.remove(stream)
             elif stream.unread and not stream.queue:
                 stream.write(stream.read())

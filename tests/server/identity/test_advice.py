@@ -72,7 +72,7 @@ def test_a_member_is_told_to_join_only_a_side_that_serves():
         text = explain(Decision.REFUSE_FORKED, serves, they_serve)
         check(text, FLAG_VALUE, "branches", replace_other=serves)
         assert ("export" in text) == (serves and they_serve)
-    check(advice.left_behind(DIRECTORY, URLS), *URLS, DIRECTORY, replace_own=True)
+    check(advice.forked_from_quorum(DIRECTORY, URLS), *URLS, DIRECTORY, replace_own=True)
 
 
 DESCRIPTIONS = {

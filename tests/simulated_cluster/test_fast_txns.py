@@ -1,4 +1,4 @@
-"""Simple transactions take the quick path, and nobody can tell the difference."""
+"""Simple transactions take the fast path, and nobody can tell the difference."""
 
 from __future__ import annotations
 
