@@ -11,7 +11,7 @@ from typing import Final
 
 from kvstore.testing.calls.activity import Need
 from kvstore.testing.calls.rules import WRITES
-from kvstore.testing.checks.run import Incarnation, Run
+from kvstore.testing.checks.run import RecordedCopy, Run
 from kvstore.testing.checks.spans import Times
 from kvstore.testing.faults.calls import SCRATCH_KEY
 from kvstore.testing.recording.calls import WAITING, Action, Call
@@ -36,7 +36,7 @@ def last_met(run: Run, started: int, *, loops: bool = False) -> dict[Need, int]:
     With `loops`, the calls just after a restart are routine too. Otherwise they count as recovery.
     """
     met, now = dict[Need, int](), run.recording.end
-    for copy in run.incarnations:
+    for copy in run.copies:
         first_call = copy.calls[0].start
         restart = [] if loops or first_call < started else [(first_call, first_call + _START_NS)]
         recoveries = Periods([*restart, *_recoveries(copy)])
@@ -53,7 +53,7 @@ def last_met(run: Run, started: int, *, loops: bool = False) -> dict[Need, int]:
     return met
 
 
-def _of_calls(copy: Incarnation) -> Iterator[tuple[int, Need]]:
+def _of_calls(copy: RecordedCopy) -> Iterator[tuple[int, Need]]:
     for call in copy.calls:
         yield from ((renewal.time, Need.CALL) for renewal in call.renewals[-1:] if renewal.ttl)
         # Skip plain HTTP and health checks, into which the proxy injects no faults.
@@ -70,7 +70,7 @@ def _needs(call: Call) -> Iterator[Need]:
         yield Need.RELEASE
 
 
-def _of_events(run: Run, copy: Incarnation) -> Iterator[tuple[int, Need]]:
+def _of_events(run: Run, copy: RecordedCopy) -> Iterator[tuple[int, Need]]:
     """Yield the times of the watched events, except events that faults caused."""
     for watch in {watch.span: watch for watch, _ in copy.watches}.values():
         for change in run.events(watch, 0):
@@ -79,7 +79,7 @@ def _of_events(run: Run, copy: Incarnation) -> Iterator[tuple[int, Need]]:
                 yield change.time, Need.EVENT
 
 
-def _recoveries(copy: Incarnation) -> Iterator[tuple[int, int]]:
+def _recoveries(copy: RecordedCopy) -> Iterator[tuple[int, int]]:
     """Yield the periods from each incident until the process has recovered."""
     watch_times = Times(watch.start for watch, _ in copy.watches if watch.first)
     lease_times = Times(call.start for call in copy.calls if call.answered and call.leases())

@@ -10,7 +10,7 @@ from itertools import accumulate
 from typing import Final, NamedTuple
 
 from kvstore.testing.checks.patience import REACTION_NS
-from kvstore.testing.checks.run import Incarnation, Run, when
+from kvstore.testing.checks.run import RecordedCopy, Run, when
 from kvstore.testing.checks.spans import NEVER, Times
 from kvstore.testing.recording.calls import STREAMS, Action, Call
 from kvstore.testing.recording.records import NS_PER_S, Fault
@@ -49,10 +49,10 @@ def find(run: Run, *, unspent_ns: int, is_service: bool) -> Absence | None:
     share = (min(end, last) - max(start, first)) / max(1, last - first)
     if share <= 0.5 or not (unspent_ns or _misses_a_fault(run, start, end)):
         return None
-    incarnations = list(run.latest.values())
-    exits = [copy.process.exits[-1] for copy in incarnations if not copy.running]
-    has_exited = len(exits) == len(incarnations) and all(each.text == _FINISHED for each in exits)
-    still_open = [_open_setback(run, copy, is_service=is_service) for copy in incarnations]
+    copies = list(run.latest.values())
+    exits = [copy.process.exits[-1] for copy in copies if not copy.running]
+    has_exited = len(exits) == len(copies) and all(each.text == _FINISHED for each in exits)
+    still_open = [_open_setback(run, copy, is_service=is_service) for copy in copies]
     if end == NEVER and has_exited and not all(still_open):
         return None
     fault = next((each.fault for each in still_open if each and end == NEVER), None)
@@ -91,12 +91,12 @@ def _busy(call: Call) -> list[tuple[int, int]]:
 
 def _misses_a_fault(run: Run, start: int, end: int) -> bool:
     """Return whether a silence spans a fault that did not itself cause the silence."""
-    copies = [copy.process for copy in run.incarnations]
+    copies = [copy.process for copy in run.copies]
     felt = run.causes.touching(copies, start if end == NEVER else end)
     return any(start < f.start and f.end < end and f not in felt for f in run.recording.faults)
 
 
-def _open_setback(run: Run, copy: Incarnation, *, is_service: bool) -> _Setback | None:
+def _open_setback(run: Run, copy: RecordedCopy, *, is_service: bool) -> _Setback | None:
     """Return the first setback that ended a process's work, or None."""
     own_keys = {each.binding.key for each in run.leased_keys[copy]}
     tries = [call for call in copy.calls if _is_work(call, own_keys)]
@@ -119,7 +119,7 @@ def _open_setback(run: Run, copy: Incarnation, *, is_service: bool) -> _Setback 
     return None
 
 
-def _setbacks(run: Run, copy: Incarnation, tries: list[Call]) -> Iterator[_Setback]:
+def _setbacks(run: Run, copy: RecordedCopy, tries: list[Call]) -> Iterator[_Setback]:
     successes = Times(call.start for call in tries if call.answered)
     for call in tries:
         if call.failed:

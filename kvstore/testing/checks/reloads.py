@@ -14,7 +14,7 @@ from itertools import pairwise
 from typing import Final
 
 from kvstore.testing.checks.patience import REACTION_NS
-from kvstore.testing.checks.run import Incarnation, Read, Run
+from kvstore.testing.checks.run import Read, RecordedCopy, Run
 from kvstore.testing.checks.spans import Use, Uses
 from kvstore.testing.recording.calls import STREAMS, Action, Span, Watch
 from kvstore.testing.recording.records import NS_PER_S
@@ -34,7 +34,7 @@ class Reload(Enum):
 class Reloads:
     """Indexes one process's reads, to detect reloads."""
 
-    def __init__(self, run: Run, copy: Incarnation) -> None:
+    def __init__(self, run: Run, copy: RecordedCopy) -> None:
         self._run, self._copy = run, copy
         self._reads = [r for r in copy.reads if r.action is Action.GET and not r.partial]
         self._starts: dict[Span, list[int]] = defaultdict(list)

@@ -49,7 +49,7 @@ class Holding(NamedTuple):
 
     kind: str
     span: Span
-    copy: Incarnation
+    copy: RecordedCopy
     start: int
     end: int
     last_used: int
@@ -61,7 +61,7 @@ class Holding(NamedTuple):
 
 
 @dataclass(eq=False)
-class Incarnation:
+class RecordedCopy:
     """One run of a program's process, from its start to its exit or the end of the recording."""
 
     process: Process
@@ -164,33 +164,31 @@ class Run:
             for process in recording.processes
         ]
         self._changes = [change for change in recording.changes if change.time >= self.since]
-        self._incarnations = {
-            p.name: _incarnations(p, recording.end)
-            for p in self._processes
-            if p.role is Role.PROGRAM
+        self._copies = {
+            p.name: _copies(p, recording.end) for p in self._processes if p.role is Role.PROGRAM
         }
-        self.incarnations = [each for each in chain(*self._incarnations.values()) if each.calls]
-        self.latest = {each.process.name: each for each in self.incarnations}
+        self.copies = [each for each in chain(*self._copies.values()) if each.calls]
+        self.latest = {each.process.name: each for each in self.copies}
         self._in_span: dict[Span, list[Change]] = {}
-        self._deadlines: dict[Incarnation, patience.Deadlines] = {}
+        self._deadlines: dict[RecordedCopy, patience.Deadlines] = {}
 
     @cached_property
     def history(self) -> KeyHistory:
         return KeyHistory(self._processes, self._changes)
 
-    def incarnation(self, name: str, time: int) -> Incarnation | None:
+    def copy_at(self, name: str, time: int) -> RecordedCopy | None:
         """Return the run (from start to exit) of the process `name` that covers `time`."""
-        incarnations = self._incarnations.get(name, [])
-        ended = bisect_left(incarnations, time, key=lambda copy: copy.end)
-        return incarnations[ended] if ended < len(incarnations) else None
+        copies = self._copies.get(name, [])
+        ended = bisect_left(copies, time, key=lambda copy: copy.end)
+        return copies[ended] if ended < len(copies) else None
 
-    def due(self, copy: Incarnation, incident: int) -> int:
+    def due(self, copy: RecordedCopy, incident: int) -> int:
         """Return the deadline by which a process must recover from an incident."""
         # The proxy may end a call after its process has died. Do not blame its restart.
         is_after_exit = incident >= copy.end and not copy.running
         return NEVER if is_after_exit else self.undisturbed(copy, incident + self.patience)
 
-    def undisturbed(self, copy: Incarnation, deadline: int) -> int:
+    def undisturbed(self, copy: RecordedCopy, deadline: int) -> int:
         """Extend a deadline past any pauses, outages and failed or slow calls of the process."""
         if copy not in self._deadlines:
             # After a pause or outage, a client may first wait for its timeout, and then back off.
@@ -204,11 +202,11 @@ class Run:
         return self._deadlines[copy].moved(deadline)
 
     @cached_property
-    def leased_keys(self) -> dict[Incarnation, list[LeasedKey]]:
-        """The leased keys that each incarnation has had, oldest first."""
-        by_copy: dict[Incarnation, list[LeasedKey]] = defaultdict(list)
+    def leased_keys(self) -> dict[RecordedCopy, list[LeasedKey]]:
+        """The leased keys that each copy has had, oldest first."""
+        by_copy: dict[RecordedCopy, list[LeasedKey]] = defaultdict(list)
         for leased in leased_keys.of(self.history):
-            if copy := self.incarnation(leased.binding.owner, leased.start):
+            if copy := self.copy_at(leased.binding.owner, leased.start):
                 by_copy[copy].append(leased)
         return by_copy
 
@@ -216,7 +214,7 @@ class Run:
     def holdings(self) -> dict[str, list[Holding]]:
         """The watches and the leased keys of all copies. None outlasts its process."""
         held: dict[str, list[Holding]] = {WATCHES: [], KEYS: []}
-        for copy in self.incarnations:
+        for copy in self.copies:
             watches = (copy.watch_holding(*each) for each in copy.watches if each[0].first)
             for each in chain(watches, map(copy.key_holding, self.leased_keys[copy])):
                 held[each.kind].append(each._replace(end=min(each.end, copy.end)))
@@ -298,12 +296,12 @@ def _revision(change: Change) -> int:
     return change.revision
 
 
-def _incarnations(process: Process, end: int) -> Sequence[Incarnation]:
-    incarnations = [Incarnation(process, min(e.time, end), failed=e.failed) for e in process.exits]
-    incarnations.append(Incarnation(process, end, running=True))
+def _copies(process: Process, end: int) -> Sequence[RecordedCopy]:
+    copies = [RecordedCopy(process, min(e.time, end), failed=e.failed) for e in process.exits]
+    copies.append(RecordedCopy(process, end, running=True))
     number = 0
     for call in process.calls:
-        while number < len(incarnations) - 1 and incarnations[number].end < call.start:
+        while number < len(copies) - 1 and copies[number].end < call.start:
             number += 1
-        incarnations[number].calls.append(call)
-    return incarnations
+        copies[number].calls.append(call)
+    return copies

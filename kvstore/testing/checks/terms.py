@@ -7,25 +7,25 @@ from collections.abc import Iterable, Iterator
 from dataclasses import dataclass
 
 from kvstore.testing.checks import writes
-from kvstore.testing.checks.run import Incarnation
+from kvstore.testing.checks.run import RecordedCopy
 from kvstore.testing.recording.calls import WRITE_VERBS, Call
 from kvstore.testing.recording.records import NS_PER_S
 
 
 @dataclass(eq=False, slots=True)
 class Term:
-    """The time in which one incarnation held a Lease.
+    """The time in which one copy held a Lease.
 
     Attributes:
         renewal: the last renewal that was applied, even if its response was lost.
         ending: the holder's voluntary release, or the write with which `successor` took the Lease.
     """
 
-    copy: Incarnation
+    copy: RecordedCopy
     start: int
     renewal: Call
     ending: Call | None = None
-    successor: Incarnation | None = None
+    successor: RecordedCopy | None = None
 
     @property
     def duration(self) -> int:
@@ -42,10 +42,10 @@ def leases(calls: Iterable[Call]) -> set[bytes]:
     return {call.key for call in calls if call.holder and call.ttl}
 
 
-def of(incarnations: Iterable[Incarnation], paths: set[bytes]) -> list[Term]:
+def of(copies: Iterable[RecordedCopy], paths: set[bytes]) -> list[Term]:
     """Return all terms on the Leases at `paths`, oldest first."""
-    by_lease: dict[bytes, list[tuple[Incarnation, Call]]] = defaultdict(list)
-    for copy in incarnations:
+    by_lease: dict[bytes, list[tuple[RecordedCopy, Call]]] = defaultdict(list)
+    for copy in copies:
         for call in copy.calls:
             if call.key in paths and call.method in WRITE_VERBS and writes.made_a_change(call):
                 by_lease[call.key].append((copy, call))
@@ -53,7 +53,7 @@ def of(incarnations: Iterable[Incarnation], paths: set[bytes]) -> list[Term]:
     return sorted(terms, key=lambda term: term.start)
 
 
-def _in_order(changes: list[tuple[Incarnation, Call]]) -> list[tuple[Incarnation, Call]]:
+def _in_order(changes: list[tuple[RecordedCopy, Call]]) -> list[tuple[RecordedCopy, Call]]:
     """Sort by revision, since faults delay requests and responses. A deletion may have none."""
     ordered, newest = [], 0
     for copy, call in sorted(changes, key=lambda each: each[1].end):
@@ -62,8 +62,8 @@ def _in_order(changes: list[tuple[Incarnation, Call]]) -> list[tuple[Incarnation
     return [(copy, call) for _, copy, call in sorted(ordered, key=lambda each: each[0])]
 
 
-def _on_one_lease(changes: list[tuple[Incarnation, Call]]) -> Iterator[Term]:
-    holders: dict[Incarnation, Term] = {}  # several, if they share one identity
+def _on_one_lease(changes: list[tuple[RecordedCopy, Call]]) -> Iterator[Term]:
+    holders: dict[RecordedCopy, Term] = {}  # several, if they share one identity
     for copy, call in changes:
         own = holders.get(copy)
         if not (call.holder and call.ttl):

@@ -10,7 +10,7 @@ from kvstore.testing.checks.control import confirm, permanent_ns, soften
 from kvstore.testing.checks.finding import Finding, Found, Level
 from kvstore.testing.checks.futile import never_wrote
 from kvstore.testing.checks.rules import CHECKS, Check
-from kvstore.testing.checks.run import Incarnation, Run
+from kvstore.testing.checks.run import RecordedCopy, Run
 from kvstore.testing.checks.spans import NEVER
 from kvstore.testing.recording import causes
 from kvstore.testing.recording.key_history import KeyHistory
@@ -137,7 +137,7 @@ def _apply(check: Check, run: Run, control: Run | None, *, strict: bool) -> _Res
     reported = {each.suspect for each in findings if not each.is_count}
     findings = [soften(run, f) for f in findings if not (f.is_count and f.suspect in reported)]
     for finding in filter(None, (confirm(run, control, f) if control else f for f in findings)):
-        copy = run.incarnation(finding.who, finding.time)
+        copy = run.copy_at(finding.who, finding.time)
         if finding.time < run.since:
             continue
         if finding.certain_at <= (copy.end if copy else run.recording.end):
@@ -154,7 +154,7 @@ def _apply(check: Check, run: Run, control: Run | None, *, strict: bool) -> _Res
     return _Result(Found(check.name, check.advice, first, len(certain)), still_open, suspicions)
 
 
-def _may_become_certain(run: Run, copy: Incarnation, finding: Finding) -> bool:
+def _may_become_certain(run: Run, copy: RecordedCopy, finding: Finding) -> bool:
     """Return whether to keep waiting. A finding that needs another call gets one more patience."""
     return finding.certain_at < NEVER or copy.end < run.due(copy, finding.time) + run.patience
 
@@ -235,7 +235,7 @@ def _notes(run: Run, still_open: Sequence[Finding]) -> list[str]:
         notes.append("The run ended while a process had yet to mend the effect of a fault.")
     healing = run.recording.healing
     needed_until = NEVER if healing is None else healing + FAULT_FREE_S * NS_PER_S
-    # A later incarnation may have made no call.
+    # A later copy may have made no call.
     ends = {c: max([c.end, *(e.time for e in c.process.exits)]) for c in run.latest.values()}
     if early := [copy for copy, end in ends.items() if end < needed_until]:
         who = early[0].who if len(early) == 1 else count(len(early), "process", "processes")

@@ -29,7 +29,7 @@ from kvstore.testing.checks import control
 from kvstore.testing.checks.finding import Finding, Level
 from kvstore.testing.checks.leased_keys import LeasedKey
 from kvstore.testing.checks.patience import REACTION_NS
-from kvstore.testing.checks.run import KEYS, Holding, Incarnation, Run, when
+from kvstore.testing.checks.run import KEYS, Holding, RecordedCopy, Run, when
 from kvstore.testing.checks.spans import NEVER
 from kvstore.text.words import duration, quoted
 
@@ -37,7 +37,7 @@ LEVEL: Final = Level.ERROR
 
 
 def find(run: Run) -> Iterator[Finding]:
-    for copy in run.incarnations:
+    for copy in run.copies:
         for leased in run.leased_keys[copy]:
             if leased.last and leased.last.expired and leased.end <= copy.end:
                 yield from filter(None, [_judge(run, copy, leased)])
@@ -48,7 +48,7 @@ def find(run: Run) -> Iterator[Finding]:
                 yield finding
 
 
-def _judge(run: Run, copy: Incarnation, leased: LeasedKey) -> Finding | None:
+def _judge(run: Run, copy: RecordedCopy, leased: LeasedKey) -> Finding | None:
     assert leased.last is not None
     binding, gone, lost = leased.binding, leased.last.change, copy.key_holding(leased)
     due, fault = run.due(copy, lost.end), run.causes.of_expiry(copy.process, gone.time)

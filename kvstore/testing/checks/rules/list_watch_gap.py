@@ -14,7 +14,7 @@ from collections.abc import Iterator
 from typing import Final
 
 from kvstore.testing.checks.finding import Finding, Level
-from kvstore.testing.checks.run import Incarnation, Read, Run, when
+from kvstore.testing.checks.run import Read, RecordedCopy, Run, when
 from kvstore.testing.recording.calls import Action, Call, Span, Watch
 from kvstore.testing.recording.records import NS_PER_S
 from kvstore.text.words import keys_words, quoted
@@ -25,12 +25,12 @@ _LASTING_NS: Final = 3 * NS_PER_S
 
 
 def find(run: Run) -> Iterator[Finding]:
-    for copy in run.incarnations:
+    for copy in run.copies:
         if copy.watches:
             yield from _in_copy(run, copy)
 
 
-def _in_copy(run: Run, copy: Incarnation) -> Iterator[Finding]:
+def _in_copy(run: Run, copy: RecordedCopy) -> Iterator[Finding]:
     lists: dict[Span, list[Read]] = {watch.span: [] for watch, _ in copy.watches}
     for read in copy.reads:
         if read.action is Action.GET and read.span in lists:
@@ -53,7 +53,7 @@ def _in_copy(run: Run, copy: Incarnation) -> Iterator[Finding]:
             yield _finding(run, copy, read, watch, stream)
 
 
-def _finding(run: Run, copy: Incarnation, read: Read, watch: Watch, stream: Call) -> Finding:
+def _finding(run: Run, copy: RecordedCopy, read: Read, watch: Watch, stream: Call) -> Finding:
     lost = next(run.events(watch, read.revision, watch.first), None)
     start = f"revision {watch.start_revision}" if watch.start_revision else '"now"'
     fault = run.causes.of_call(read.call, read.call.end) if lost else None

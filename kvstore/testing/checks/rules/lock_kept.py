@@ -22,7 +22,7 @@ from typing import Final, NamedTuple
 from kvstore.testing.checks import control
 from kvstore.testing.checks.finding import Finding, Level
 from kvstore.testing.checks.leased_keys import LeasedKey
-from kvstore.testing.checks.run import KEYS, Incarnation, Run, when
+from kvstore.testing.checks.run import KEYS, RecordedCopy, Run, when
 from kvstore.testing.checks.spans import NEVER
 from kvstore.testing.recording.calls import OK, Action, Call, Operation, Txn
 from kvstore.text.words import duration, quoted
@@ -53,7 +53,7 @@ class _Calls:
 
 
 def find(run: Run) -> Iterator[Finding]:
-    for copy in run.incarnations:
+    for copy in run.copies:
         own_keys = [each for each in run.leased_keys[copy] if each.binding.lease in copy.renewals]
         if not own_keys:
             continue
@@ -68,7 +68,7 @@ def find(run: Run) -> Iterator[Finding]:
 
 
 def _judge(
-    run: Run, copy: Incarnation, leased: LeasedKey, calls: _Calls, failure: _Failure
+    run: Run, copy: RecordedCopy, leased: LeasedKey, calls: _Calls, failure: _Failure
 ) -> Finding | None:
     binding, due = leased.binding, run.due(copy, failure.time)
     if leased.end <= due or _has_recovered(calls, failure, due):
@@ -123,7 +123,7 @@ def _kept_key(release: Call) -> bool:
 
 
 class _Index:
-    def __init__(self, copy: Incarnation, own_keys: list[LeasedKey]) -> None:
+    def __init__(self, copy: RecordedCopy, own_keys: list[LeasedKey]) -> None:
         self.calls: dict[LeasedKey, _Calls] = defaultdict(_Calls)
         self._of_key: dict[bytes, list[LeasedKey]] = defaultdict(list)
         self._of_lease: dict[int, list[LeasedKey]] = defaultdict(list)
@@ -168,7 +168,7 @@ def _succeeded(call: Call) -> bool:
 
 
 def _failed_waits(
-    copy: Incarnation, own_keys: list[LeasedKey]
+    copy: RecordedCopy, own_keys: list[LeasedKey]
 ) -> Iterator[tuple[LeasedKey, _Failure]]:
     """Yield the waiter keys that a process left in a lock's queue when it queued again."""
     queues: dict[bytes, list[LeasedKey]] = defaultdict(list)
@@ -180,7 +180,7 @@ def _failed_waits(
                 yield old, failure
 
 
-def _last_wait(copy: Incarnation, lock: bytes, waiter: LeasedKey, until: int) -> _Failure | None:
+def _last_wait(copy: RecordedCopy, lock: bytes, waiter: LeasedKey, until: int) -> _Failure | None:
     """Return the failure that ended a lock wait. None suggests that another thread queued anew."""
     low, high = (
         bisect_right(copy.watches, time, key=lambda each: each[0].start)

@@ -18,7 +18,7 @@ from typing import Final
 
 from kvstore.testing.checks.finding import Finding, Level
 from kvstore.testing.checks.patience import REACTION_NS
-from kvstore.testing.checks.run import Incarnation, Run, when
+from kvstore.testing.checks.run import RecordedCopy, Run, when
 from kvstore.testing.checks.spans import NEVER
 from kvstore.testing.recording.calls import OPEN, STREAMS, Call
 from kvstore.testing.recording.records import Fault
@@ -36,7 +36,7 @@ _SILENCE_FACTOR: Final = 1.5
 
 
 def find(run: Run) -> Iterator[Finding]:
-    for copy in run.incarnations:
+    for copy in run.copies:
         if not any(call.failed for call in copy.calls):
             continue
         calls = [c for c in copy.calls if c.method not in _HARMLESS and c.method[:1] != "/"]
@@ -68,7 +68,7 @@ def _without_success(calls: Sequence[Call]) -> Iterator[list[Call]]:
         yield series
 
 
-def _by_ended_lease(copy: Incarnation, calls: Sequence[Call]) -> Iterator[list[Call]]:
+def _by_ended_lease(copy: RecordedCopy, calls: Sequence[Call]) -> Iterator[list[Call]]:
     """For each ended lease, yield the calls that still used it, even if other calls succeeded."""
     rejected: dict[int, list[Call]] = defaultdict(list)
     for call in calls:
@@ -80,7 +80,7 @@ def _by_ended_lease(copy: Incarnation, calls: Sequence[Call]) -> Iterator[list[C
     yield from rejected.values()
 
 
-def _still_rejected(run: Run, copy: Incarnation, series: list[Call]) -> Finding | None:
+def _still_rejected(run: Run, copy: RecordedCopy, series: list[Call]) -> Finding | None:
     first, due = series[0], run.due(copy, series[0].end)
     late_indexes = (at for at in range(_RETRIES - 1, len(series)) if series[at].start >= due)
     number = next(late_indexes, None)
@@ -108,7 +108,7 @@ def _keeps_retrying(series: list[Call], now: int) -> bool:
     return bool(pauses) and now < series[-1].end + 2 * max(pauses) + REACTION_NS
 
 
-def _fallen_silent(run: Run, copy: Incarnation, calls: Sequence[Call]) -> Iterator[Finding]:
+def _fallen_silent(run: Run, copy: RecordedCopy, calls: Sequence[Call]) -> Iterator[Finding]:
     """Warn of a process that stays silent after healing. It may just have finished its work."""
     healing = run.recording.healing
     if healing is None or copy.end <= healing or any(call.code == OPEN for call in calls):
@@ -134,13 +134,13 @@ def _fallen_silent(run: Run, copy: Incarnation, calls: Sequence[Call]) -> Iterat
         )
 
 
-def _fault(run: Run, copy: Incarnation, call: Call) -> Fault | None:
+def _fault(run: Run, copy: RecordedCopy, call: Call) -> Fault | None:
     expiry = run.causes.of_expiry(copy.process, call.end) if call.finds_no_lease else None
     fault = expiry or run.causes.of_call(call, call.end)
     return fault or next(reversed(run.causes.touching([copy.process], call.end)), None)
 
 
-def _failure(copy: Incarnation, call: Call, fault: Fault | None) -> str:
+def _failure(copy: RecordedCopy, call: Call, fault: Fault | None) -> str:
     article = "An" if call.method[:1].upper() in "AEIOU" else "A"
     key = f" of {quoted(call.key)}" if call.key else ""
     return f"{article} {call.method}{key} by {copy.who} failed {when(call.end, fault)}."

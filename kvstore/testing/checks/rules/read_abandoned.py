@@ -14,7 +14,7 @@ from typing import Final
 
 from kvstore.testing.checks.finding import Finding, Level
 from kvstore.testing.checks.patience import REACTION_NS
-from kvstore.testing.checks.run import Incarnation, Run, when
+from kvstore.testing.checks.run import RecordedCopy, Run, when
 from kvstore.testing.checks.spans import Use, Uses
 from kvstore.testing.recording.calls import Action, Call, Span, Watch
 from kvstore.text.words import duration, keys_words
@@ -25,12 +25,12 @@ _WHOLE_HISTORY: Final = 1
 
 
 def find(run: Run) -> Iterator[Finding]:
-    for copy in run.incarnations:
+    for copy in run.copies:
         if failed := _failed_reads(copy):
             yield from _in_copy(run, copy, failed)
 
 
-def _failed_reads(copy: Incarnation) -> dict[Span, list[Call]]:
+def _failed_reads(copy: RecordedCopy) -> dict[Span, list[Call]]:
     """Return the failed reads of each watched range, ordered by their end."""
     watched = {watch.span for watch, _ in copy.watches}
     failed = defaultdict(list)
@@ -41,7 +41,7 @@ def _failed_reads(copy: Incarnation) -> dict[Span, list[Call]]:
     return failed
 
 
-def _in_copy(run: Run, copy: Incarnation, failed: dict[Span, list[Call]]) -> Iterator[Finding]:
+def _in_copy(run: Run, copy: RecordedCopy, failed: dict[Span, list[Call]]) -> Iterator[Finding]:
     values = [read for read in copy.reads if read.action is not Action.COUNT]
     reads = Uses(Use(read.span, read.call.start, read.call.start) for read in values)
     by_revision = Uses(read.use for read in values)
@@ -66,7 +66,7 @@ def _in_copy(run: Run, copy: Incarnation, failed: dict[Span, list[Call]]) -> Ite
             yield _finding(run, copy, read, watch, stream)
 
 
-def _fresh_watches(copy: Incarnation) -> Iterator[tuple[Watch, Call, int]]:
+def _fresh_watches(copy: RecordedCopy) -> Iterator[tuple[Watch, Call, int]]:
     """Yield each watch that does not resume its predecessor, and when the predecessor broke."""
     last: dict[Span, Watch] = {}
     for watch, stream in copy.watches:
@@ -82,7 +82,7 @@ def _end(call: Call) -> int:
     return call.end
 
 
-def _finding(run: Run, copy: Incarnation, read: Call, watch: Watch, stream: Call) -> Finding:
+def _finding(run: Run, copy: RecordedCopy, read: Call, watch: Watch, stream: Call) -> Finding:
     fault, due = run.causes.of_call(read, read.end), run.due(copy, read.end)
     return Finding(
         level=LEVEL,

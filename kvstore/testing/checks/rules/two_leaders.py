@@ -22,7 +22,7 @@ from typing import Final
 from kvstore.testing.checks import terms, writes
 from kvstore.testing.checks.finding import Finding, Level
 from kvstore.testing.checks.patience import Deadlines, Setback
-from kvstore.testing.checks.run import Incarnation, Run, when
+from kvstore.testing.checks.run import RecordedCopy, Run, when
 from kvstore.testing.checks.spans import NEVER
 from kvstore.testing.checks.terms import Term
 from kvstore.testing.recording.calls import OPEN, Call
@@ -37,18 +37,18 @@ _NEXT_WRITE_NS: Final = 5 * NS_PER_S
 
 
 def find(run: Run) -> Iterator[Finding]:
-    calls = [(copy, call) for copy in run.incarnations for call in copy.calls]
+    calls = [(copy, call) for copy in run.copies for call in copy.calls]
     if leases := terms.leases(call for _, call in calls):
         work = [(copy, call) for copy, call in calls if writes.is_work(call, leases)]
         work.sort(key=lambda each: each[1].start)
-        yield from _Leaders(run, terms.of(run.incarnations, leases)).judge(work)
+        yield from _Leaders(run, terms.of(run.copies, leases)).judge(work)
 
 
 class _Leaders:
     def __init__(self, run: Run, all_terms: Sequence[Term]) -> None:
         self._run, self._coming = run, deque(all_terms)
-        self._last: dict[Incarnation, tuple[int, Term]] = {}
-        """For each incarnation, until when it may write, and the term that allows it."""
+        self._last: dict[RecordedCopy, tuple[int, Term]] = {}
+        """For each copy, until when it may write, and the term that allows it."""
         self._unelected: set[tuple[str, bytes]] = set()
         """The call sites in the program that have written without a Lease."""
         self._owners: dict[bytes, Term] = {}
@@ -56,7 +56,7 @@ class _Leaders:
         self._overdue: dict[Term, Call] = {}
         """For each term, its former leader's last write in the grace period after the takeover."""
 
-    def judge(self, work: Sequence[tuple[Incarnation, Call]]) -> Iterator[Finding]:
+    def judge(self, work: Sequence[tuple[RecordedCopy, Call]]) -> Iterator[Finding]:
         for copy, call in work:
             self._begin_terms(call.start)
             until, term = self._last.get(copy, (-1, None))
@@ -85,7 +85,7 @@ class _Leaders:
         elif writes.made_a_change(call):
             self._owners[call.key] = term
 
-    def _on_standby_write(self, copy: Incarnation, call: Call) -> Iterator[Finding]:
+    def _on_standby_write(self, copy: RecordedCopy, call: Call) -> Iterator[Finding]:
         """Warn if a standby changes an object of the leader. Its other writes may be intended."""
         owner = self._owners.get(call.key)
         if owner is None or owner.copy.process is copy.process:
@@ -112,7 +112,7 @@ def _grace_end(run: Run, term: Term) -> int:
     return Deadlines(setbacks).moved(term.ending.end + term.duration)
 
 
-def _faults_on(run: Run, copy: Incarnation) -> Iterator[Fault]:
+def _faults_on(run: Run, copy: RecordedCopy) -> Iterator[Fault]:
     name, reach = copy.process.name, run.recording.reach
     for fault in run.recording.faults:
         if fault.effect and (name in fault.targets or is_outage(fault, reach[fault.name], name)):
@@ -147,7 +147,7 @@ def _late_write(run: Run, term: Term, call: Call, *, certain_at: int) -> Finding
     )
 
 
-def _standby_write(copy: Incarnation, call: Call, owner: Term) -> Finding:
+def _standby_write(copy: RecordedCopy, call: Call, owner: Term) -> Finding:
     return Finding(
         level=Level.WARNING,
         who=copy.process.name,

@@ -32,7 +32,7 @@ from typing import Final, NamedTuple
 from kvstore.testing.checks.finding import Finding, Level
 from kvstore.testing.checks.patience import REACTION_NS
 from kvstore.testing.checks.reloads import Reload, Reloads
-from kvstore.testing.checks.run import Incarnation, Run, wants, when
+from kvstore.testing.checks.run import RecordedCopy, Run, wants, when
 from kvstore.testing.checks.spans import Use, Uses
 from kvstore.testing.recording.calls import Action, Call, Ending, Span, Watch
 from kvstore.testing.recording.records import NS_PER_S
@@ -45,7 +45,7 @@ _BEFORE_FAILURE_NS: Final = NS_PER_S // 2
 
 
 def find(run: Run) -> Iterator[Finding]:
-    for copy in run.incarnations:
+    for copy in run.copies:
         if any(watch.broken for watch, _ in copy.watches):
             yield from _Watches(run, copy).gaps()
 
@@ -99,7 +99,7 @@ class _Reads(NamedTuple):
     values: Uses
 
     @classmethod
-    def of(cls, copy: Incarnation) -> _Reads:
+    def of(cls, copy: RecordedCopy) -> _Reads:
         peeks, beginnings, whole, values = [], [], [], []
         for read in copy.reads:
             if read.action is Action.COUNT and not read.span.end:
@@ -116,7 +116,7 @@ class _Reads(NamedTuple):
 
 
 class _Watches:
-    def __init__(self, run: Run, copy: Incarnation) -> None:
+    def __init__(self, run: Run, copy: RecordedCopy) -> None:
         self._run, self._copy, self._reloads = run, copy, Reloads(run, copy)
         alike = defaultdict(list)
         for watch, stream in copy.watches:

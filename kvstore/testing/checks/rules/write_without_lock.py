@@ -28,7 +28,7 @@ from typing import Final, NamedTuple
 from kvstore.testing.checks import patience
 from kvstore.testing.checks.finding import Finding, Level
 from kvstore.testing.checks.patience import REACTION_NS, Deadlines
-from kvstore.testing.checks.run import Incarnation, Run, when
+from kvstore.testing.checks.run import RecordedCopy, Run, when
 from kvstore.testing.checks.spans import NEVER
 from kvstore.testing.recording.calls import Action, Call
 from kvstore.testing.recording.key_history import UNKNOWN, LeaseBinding, Version, key_shape
@@ -49,7 +49,7 @@ class _Loss(NamedTuple):
 
 @dataclass(slots=True)
 class _Locks:
-    """One incarnation's locks, keyed by `key_shape`, since a program may take one lock per job."""
+    """One copy's locks, keyed by `key_shape`, since a program may take one lock per job."""
 
     held: Counter[bytes] = field(default_factory=Counter)
     lost: dict[bytes, _Loss] = field(default_factory=dict)
@@ -73,14 +73,14 @@ class _Writes:
         handovers = ((*each, lock) for lock in self._shapes for each in history.handovers[lock])
         self._handovers = deque(sorted(handovers, key=lambda each: each[0]))
         self._holders: dict[bytes, LeaseBinding | None] = {}
-        self._locks: dict[Incarnation | None, _Locks] = defaultdict(_Locks)
+        self._locks: dict[RecordedCopy | None, _Locks] = defaultdict(_Locks)
         self._all: Counter[bytes] = Counter()
         """The number of writes to each key shape."""
         self._inside: Counter[tuple[bytes, bytes]] = Counter()
         self._explained: Counter[tuple[bytes, bytes]] = Counter()
         """Per (key shape, lock shape), the number of writes by current or expired holders."""
-        self._late: list[tuple[tuple[bytes, bytes], Incarnation, Version, _Loss]] = []
-        self._late_releases: list[tuple[Incarnation, Version, _Loss]] = []
+        self._late: list[tuple[tuple[bytes, bytes], RecordedCopy, Version, _Loss]] = []
+        self._late_releases: list[tuple[RecordedCopy, Version, _Loss]] = []
         self._known_at: dict[LeaseBinding, int] = {}
 
     def unguarded(self) -> Iterator[Finding]:
@@ -106,7 +106,7 @@ class _Writes:
                 known_for = 0 if may_be_harmless else self._known_for(copy, version, loss)
                 yield _finding(self._run, copy, version, loss, known_for)
 
-    def _known_for(self, copy: Incarnation, version: Version, loss: _Loss) -> int:
+    def _known_for(self, copy: RecordedCopy, version: Version, loss: _Loss) -> int:
         """Return how long a writer had known of its loss, or 0 if the write was in flight."""
         assert version.call is not None
         run, sent = self._run, version.call.start
@@ -118,7 +118,7 @@ class _Writes:
         return 0 if sent <= freezes.moved(known_at + REACTION_NS) else sent - known_at
 
     def _may_be_harmless(
-        self, pair: tuple[bytes, bytes], copy: Incarnation, version: Version, loss: _Loss
+        self, pair: tuple[bytes, bytes], copy: RecordedCopy, version: Version, loss: _Loss
     ) -> bool:
         assert version.call is not None
         # The write may need no lock if the process is waiting again, and never made it as a holder.
@@ -142,7 +142,7 @@ class _Writes:
         versions = self._run.history.versions[version.change.key]
         return versions[0] is not version and all(v.writer == version.writer for v in versions)
 
-    def _last_attempt(self, copy: Incarnation, lock: bytes, time: int) -> int:
+    def _last_attempt(self, copy: RecordedCopy, lock: bytes, time: int) -> int:
         """Return when a process last requested a lock of this shape before `time`, or 0."""
         own_keys = self._run.leased_keys[copy]
         earlier = reversed(range(bisect_left(own_keys, time, key=lambda each: each.start)))
@@ -156,8 +156,8 @@ class _Writes:
             for each in versions[max(0, index - 1) : index]
         )
 
-    def _owner_of(self, binding: LeaseBinding) -> Incarnation | None:
-        return self._run.incarnation(binding.owner, binding.since.time)
+    def _owner_of(self, binding: LeaseBinding) -> RecordedCopy | None:
+        return self._run.copy_at(binding.owner, binding.since.time)
 
     def _pass_locks(self, revision: int) -> None:
         """Apply the handovers before a revision. A write may release the lock in its revision."""
@@ -188,7 +188,7 @@ class _Writes:
         """Note the deletion of another process's key by one that had lost the same lock."""
         if version.change.value is not None or ended.owner in (version.writer, UNKNOWN):
             return
-        if (copy := self._run.incarnation(version.writer, call.start)) is None:
+        if (copy := self._run.copy_at(version.writer, call.start)) is None:
             return
         loss = self._locks[copy].lost.get(self._shapes[ended.lock])
         was_its_key = loss is not None and loss.binding.key == ended.key
@@ -202,7 +202,7 @@ class _Writes:
         return versions[bisect_left(versions, binding.since.revision, key=_revision)]
 
     def _on_write(self, version: Version, call: Call) -> None:
-        copy = self._run.incarnation(version.writer, call.start)
+        copy = self._run.copy_at(version.writer, call.start)
         if version.change.lease or copy is None:
             return
         shape, locks = key_shape(version.change.key), self._locks[copy]
@@ -234,7 +234,7 @@ def _compares(call: Call, key: bytes) -> bool:
     return any(each.span.covers(key) for each in call.compares())
 
 
-def _has_read(copy: Incarnation, deletion: Version) -> bool:
+def _has_read(copy: RecordedCopy, deletion: Version) -> bool:
     """Return whether a process has read the leased key that it then deletes."""
     assert deletion.ended is not None
     key, since, until = deletion.ended.key, deletion.ended.since.revision, deletion.change.revision
@@ -242,7 +242,7 @@ def _has_read(copy: Incarnation, deletion: Version) -> bool:
     return any(read.span.covers(key) and since <= read.revision < until for read in reads)
 
 
-def _could_know(copy: Incarnation, loss: _Loss) -> int:
+def _could_know(copy: RecordedCopy, loss: _Loss) -> int:
     """Return when a process was told of a lease's end, or its last renewal had run out."""
     lease, deletion = loss.binding.lease, loss.version.change
     renewals = [each for each, _ in copy.renewals.get(lease, ()) if each.ttl]
@@ -258,7 +258,9 @@ def _could_know(copy: Incarnation, loss: _Loss) -> int:
     return min(copy.notified_at(lease), ran_out, *sent)
 
 
-def _finding(run: Run, copy: Incarnation, version: Version, loss: _Loss, known_for: int) -> Finding:
+def _finding(
+    run: Run, copy: RecordedCopy, version: Version, loss: _Loss, known_for: int
+) -> Finding:
     change, lock, ended = version.change, loss.binding.lock, loss.version.change
     held = run.history.holder(lock, ended.revision - 1) is loss.binding
     lost = "the lock" if held else "its place in the queue for"
