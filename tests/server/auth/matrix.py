@@ -179,8 +179,8 @@ def ask_gateway(world: World, path: str, request: Message, token: str) -> str:
             line = connection.getresponse().readline()
         except TimeoutError:
             return HANGS
-    if not line:
-        return ENDS
+    if not line.startswith(b"{"):  # etcd answers an unknown route in plain text
+        return line.decode().strip() or ENDS
     response = json.loads(line)
     error = response.get("error", {})
     if isinstance(error, dict) and error:
