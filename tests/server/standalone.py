@@ -5,19 +5,12 @@ import math
 from kvstore.server.apply.applier import Applier
 from kvstore.server.auth.tokens import SimpleTokens
 from kvstore.server.front.router import MAX_RECV_BYTES, GrpcRouter
-from kvstore.server.mvcc.store import Store
 from kvstore.server.node.member import Member
 from kvstore.server.scheduling.scheduler import Scheduler
 
 
 def ignore(*_):
     pass
-
-
-def new_store(backend, contents=None):
-    store = Store(backend, contents)
-    store.on_events = ignore
-    return store
 
 
 def new_applier(store, lessor, cluster):

@@ -10,6 +10,11 @@ from kvstore.peer.handshake import Standing
 from kvstore.peer.transport import PeerHandler, PeerTransport, SnapshotReader
 from kvstore.testing.processes import Place, free_ports
 
+from kvstore.pb.rpc_pb2 import PutRequest
+from kvstore.server.apply.kv import apply_put
+from kvstore.server.lease.lessor import Lessor
+from kvstore.server.mvcc.store import Store
+from kvstore.server.storage.backend.memory import MemoryBackend
 from kvstore.testing import Member
 from raft import NORMAL, HardState, Log, Message, MessageKind, SnapshotMeta
 
@@ -83,3 +88,8 @@ def test_a_transport_takes_a_handler_and_sends_a_file(tmp_path: Path) -> None:
             await two.close()
 
     asyncio.run(asyncio.wait_for(scenario(), 60))
+
+
+def test_a_request_applies_to_a_store_that_is_part_of_no_member():
+    backend = MemoryBackend()
+    assert apply_put(Store(backend), Lessor(backend, min_ttl=1), PutRequest(key=b"a")) == (2, b"")

@@ -9,6 +9,8 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Final, TypeVar
 
+from google.protobuf.message import DecodeError
+
 from kvstore.api.errors import TOO_MANY_OPS, UNREADABLE_ENTRY, EtcdError
 from kvstore.pb.rpc_pb2 import TxnRequest
 from kvstore.server.apply.checks import MAX_TXN_OPS, max_operations
@@ -33,10 +35,11 @@ def read(parse: Callable[[bytes], Request], body: bytes) -> Request:
         return parse(body)
     except MemoryError:
         raise
-    except Exception:
+    except Exception as error:
         # Protobuf 5 and 6 report a lack of memory as a bad message. Provoke MemoryError in that
         # case, by asking for more than copies of the values and 100,000 operations would need.
-        bytes(4 * len(body) + (64 << 20))
+        if isinstance(error, DecodeError):
+            bytes(4 * len(body) + (64 << 20))
         raise EtcdError(UNREADABLE_ENTRY) from None
 
 

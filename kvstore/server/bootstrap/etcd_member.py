@@ -111,7 +111,6 @@ def confirm(requests: Sequence[pb.Request], backend: Backend) -> None:
     if not requests:
         return
     store, alarms = Store(backend), Alarms(backend)
-    store.on_events = lambda first, changes: None  # nobody watches yet
     lessor = Lessor(backend, min_ttl=1)
     lessor.restore(store.take_attachments())
     agrees: dict[object, bool] = {}  # for each lease and alarm, only the last request counts

@@ -81,7 +81,7 @@ class Machine:
         self.random = random.Random()
         self._config = config
         self._wal = wal
-        wal.make_room = lambda: self.make_room()  # not connected yet
+        wal.make_room = lambda: self.make_room()  # `wiring.connect` assigns it later
         self._loop = asyncio.get_running_loop()
 
     processor_time = staticmethod(time.perf_counter)

@@ -122,6 +122,7 @@ class Store:
 
     def __init__(self, backend: Backend, contents: Contents | None = None) -> None:
         """Load the contents of `backend`, unless they are given. Raises CorruptBackend."""
+        self.on_events = lambda first, changes: None  # the released `apply.kv` takes a bare store
         self.begun: list[list[Event]] = []
         self.begun_keys: list[bytes] = []
         self._begun_values: list[bytes] = []

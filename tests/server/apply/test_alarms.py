@@ -13,9 +13,10 @@ from kvstore.server.apply.operations import run_to_end
 from kvstore.server.lease import encoding
 from kvstore.server.lease.lessor import Lessor
 from kvstore.server.members.cluster import Cluster
+from kvstore.server.mvcc.store import Store
 from kvstore.server.storage.backend.contract import Backend
 from kvstore.server.storage.backend.memory import MemoryBackend
-from tests.server.standalone import new_applier, new_store
+from tests.server.standalone import new_applier
 
 GET, ACTIVATE, DEACTIVATE = 0, 1, 2
 NONE, NOSPACE, CORRUPTED = 0, 1, 2
@@ -26,7 +27,7 @@ GRANT = 3
 
 def build(backend: Backend) -> Applier:
     cluster = Cluster(backend, 1)
-    return new_applier(new_store(backend), Lessor(backend, min_ttl=1), cluster)
+    return new_applier(Store(backend), Lessor(backend, min_ttl=1), cluster)
 
 
 @pytest.fixture

@@ -18,9 +18,10 @@ from kvstore.server.apply.applier import Applier
 from kvstore.server.apply.operations import run_to_end
 from kvstore.server.lease.lessor import Lessor
 from kvstore.server.members.cluster import Cluster, MemberInfo
+from kvstore.server.mvcc.store import Store
 from kvstore.server.storage.backend.contract import TABLES, Backend
 from kvstore.server.storage.backend.memory import MemoryBackend
-from tests.server.standalone import new_applier, new_store
+from tests.server.standalone import new_applier
 
 AT_ONCE = (
     "put", "compact", "lease_grant", "publish", "cluster_level", "alarm", "lease_checkpoint",
@@ -124,7 +125,7 @@ ENTRIES = st.one_of(
 
 
 def start(backend: Backend) -> Applier:
-    store, lessor = new_store(backend), Lessor(backend, min_ttl=1)
+    store, lessor = Store(backend), Lessor(backend, min_ttl=1)
     lessor.restore(store.take_attachments())
     cluster = Cluster(backend, 1)
     cluster.restore(backend)

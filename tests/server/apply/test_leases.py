@@ -10,16 +10,17 @@ from kvstore.server.apply.operations import run_to_end
 from kvstore.server.lease import encoding
 from kvstore.server.lease.lessor import Lessor
 from kvstore.server.members.cluster import Cluster
+from kvstore.server.mvcc.store import Store
 from kvstore.server.storage.backend.contract import LEASES
 from kvstore.server.storage.backend.memory import MemoryBackend
-from tests.server.standalone import new_applier, new_store
+from tests.server.standalone import new_applier
 
 LEASE = 7
 
 
 def applier(min_ttl: int = 2, backend: MemoryBackend | None = None) -> Applier:
     backend = backend or MemoryBackend()
-    store, lessor = new_store(backend), Lessor(backend, min_ttl=min_ttl)
+    store, lessor = Store(backend), Lessor(backend, min_ttl=min_ttl)
     lessor.restore(store.take_attachments())
     return new_applier(store, lessor, Cluster(backend, 1))
 

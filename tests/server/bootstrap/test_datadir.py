@@ -17,6 +17,7 @@ import pytest
 from kvstore.server.bootstrap import datadir, reader
 from kvstore.server.formats import DATABASE, LEVEL
 from kvstore.server.members.cluster import Cluster, MemberInfo
+from kvstore.server.mvcc.store import Store
 from kvstore.server.node.bootstrap import first_position
 from kvstore.server.node.member import load_applied, store_applied
 from kvstore.server.storage.backend.contract import META, REVISIONS
@@ -27,7 +28,6 @@ from kvstore.server.storage.wal.log import Batch, Wal
 from raft import HardState, SnapshotMeta
 from tests.server.bootstrap.directories import config_for, opened, started
 from tests.server.mvcc.contents import described, write
-from tests.server.standalone import new_store
 
 
 def test_a_second_start_finds_the_member_that_the_first_made(tmp_path: Path) -> None:
@@ -69,7 +69,7 @@ def test_a_restarted_member_has_what_another_process_read(
 ) -> None:
     config = config_for(tmp_path)
     state = opened(config)
-    store = new_store(state.backend)
+    store = Store(state.backend)
     write(store, [(b"a", b"1", 0), (b"b", b"2", 0), b"a"])
     store.backend.commit()
     store.backend.close()

@@ -16,7 +16,6 @@ from kvstore.server.mvcc.store import Store
 from kvstore.server.storage.backend.lmdb import LmdbBackend
 from kvstore.server.storage.errors import CorruptBackend
 from tests.server.mvcc.contents import described, write
-from tests.server.standalone import new_store
 
 
 @pytest.fixture
@@ -24,7 +23,7 @@ def store(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Store]:
     """A store on disk, with deleted keys and a lease, and large enough for a process."""
     monkeypatch.setattr(reader, "MIN_FILE_BYTES", 1)
     monkeypatch.setattr("os.cpu_count", lambda: 2)
-    store = new_store(LmdbBackend(tmp_path / "db"))
+    store = Store(LmdbBackend(tmp_path / "db"))
     for number in range(1500):
         write(store, [(b"%d" % (number % 700), b"value %d" % number, number % 3)])
     write(store, [b"3", b"33"])
@@ -47,7 +46,7 @@ def test_a_process_finds_what_this_one_would(store: Store, tmp_path: Path) -> No
         found = process.contents(store.backend)
     assert same(found, store)
     assert found is not None
-    assert found.attachments == dict(new_store(store.backend).take_attachments())
+    assert found.attachments == dict(Store(store.backend).take_attachments())
 
 
 def test_a_process_that_ends_early_counts_for_nothing(store: Store) -> None:
@@ -79,7 +78,7 @@ def test_damage_is_left_to_the_member_to_find(store: Store, tmp_path: Path) -> N
         assert process is not None
         assert process.contents(damaged) is None
     with pytest.raises(CorruptBackend, match="does not match its checksum"):
-        new_store(damaged)
+        Store(damaged)
     damaged.close()
 
 

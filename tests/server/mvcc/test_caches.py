@@ -8,10 +8,10 @@ import pytest
 from kvstore.server.mvcc.counts import BOUNDS_BYTES, COUNTS_KEPT, CountCache
 from kvstore.server.mvcc.fields import ENTRY_BYTES, LONG_RANGE, FieldCache, WriteCache
 from kvstore.server.mvcc.index import KeyIndex
+from kvstore.server.mvcc.store import Store
 from kvstore.server.storage.backend.memory import MemoryBackend
 from tests.server.mvcc.contents import write
 from tests.server.mvcc.limits import lower_limits
-from tests.server.standalone import new_store
 
 KEYS = [b"%02d" % number for number in range(12)]
 
@@ -69,7 +69,7 @@ def test_written_values_stay_for_two_generations_unless_they_are_long(monkeypatc
 
 
 def filled(count, size=1):
-    store, keys = new_store(MemoryBackend()), [b"%03d" % number for number in range(count)]
+    store, keys = Store(MemoryBackend()), [b"%03d" % number for number in range(count)]
     write(store, [(key, bytes(size), 0) for key in keys])
     return store, keys
 

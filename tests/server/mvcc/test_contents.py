@@ -17,11 +17,11 @@ from kvstore.server.mvcc.contents import load_steps, read_revisions
 from kvstore.server.mvcc.hash import hash_backend_steps
 from kvstore.server.mvcc.keyvalue import mod_revision_field, revision_key
 from kvstore.server.mvcc.steps import SLICE_KEYS, drain
+from kvstore.server.mvcc.store import Store
 from kvstore.server.storage.backend.contract import META, REVISIONS
 from kvstore.server.storage.backend.memory import MemoryBackend
 from tests.server.mvcc.contents import Put, described, write
 from tests.server.mvcc.limits import lower_limits
-from tests.server.standalone import new_store
 
 KEYS = (b"a", b"\x18\x18 ", b"k" * 127, b"k" * 128, b"k" * 300)
 VALUES = (b"", b"*", b"0\x01", b"v" * 127, b"v" * 128, b"v" * 16_383, b"v" * 16_384)
@@ -35,14 +35,14 @@ transactions = st.lists(st.lists(puts | st.sampled_from(KEYS), max_size=4), max_
 def test_a_store_finds_its_index_and_leases_again(
     changes: list[list[Put | bytes]], compacted: int
 ) -> None:
-    store, leases = new_store(MemoryBackend()), dict[bytes, int]()
+    store, leases = Store(MemoryBackend()), dict[bytes, int]()
     for transaction in changes:
         leases |= write(store, transaction)
     if 0 < compacted <= store.revision:
         store.compact(compacted)
         while store.compact_step(100):
             pass
-    again = new_store(store.backend)
+    again = Store(store.backend)
     assert described(again.index) == described(store.index)
     assert described(drain(load_steps(store.backend, 2)).index) == described(store.index)
     assert again.revision == store.revision
@@ -52,16 +52,16 @@ def test_a_store_finds_its_index_and_leases_again(
 @pytest.mark.medium
 def test_versions_of_any_size_are_found_again() -> None:
     """A varint grows by a byte at 128 and at 16,384."""
-    store = new_store(MemoryBackend())
+    store = Store(MemoryBackend())
     for version in range(1, 16_400):
         write(store, [(b"k", b"v", 0)])
         if version in (127, 128, 16_383, 16_384, 16_399):
-            assert new_store(store.backend).index.records[b"k"].version == version
+            assert Store(store.backend).index.records[b"k"].version == version
 
 
 def test_loading_can_sort_the_keys_a_few_at_a_time() -> None:
     """Sorting millions in one step would hold the GIL for seconds."""
-    store = new_store(MemoryBackend())
+    store = Store(MemoryBackend())
     write(store, [(b"%d" % (number * 7919 % 1000), b"", 0) for number in range(1000)])
     assert len(list(load_steps(store.backend, 10))) > 100 > len(list(load_steps(store.backend)))
 
@@ -120,27 +120,27 @@ def test_usual_revisions_are_read_without_protobuf(parsed):
 @pytest.mark.parametrize(("keys", "forgotten"), [(3, 0), (4, 1)])
 def test_loading_remembers_only_so_many_creation_revisions(parsed, monkeypatch, keys, forgotten):
     lower_limits(monkeypatch, SLICE_KEYS=1, _KNOWN_VARINTS=3)
-    store = new_store(MemoryBackend())
+    store = Store(MemoryBackend())
     for number in [*range(keys), 0]:
         write(store, [(b"%d" % number, b"v", 0)])
-    assert described(new_store(store.backend).index) == described(store.index)
+    assert described(Store(store.backend).index) == described(store.index)
     assert len(parsed) == forgotten
 
 
 def test_contents_that_were_loaded_before_are_not_read_again(meter):
-    store = new_store(MemoryBackend())
+    store = Store(MemoryBackend())
     assert drain(load_steps(store.backend)).revision == 0
     write(store, [(b"leased", b"v", 7), (b"released", b"v", 8), (b"deleted", b"v", 9)])
     write(store, [(b"released", b"v", 0), b"deleted"])
     loaded = drain(load_steps(store.backend))
     meter.take()
-    again = new_store(store.backend, loaded)
+    again = Store(store.backend, loaded)
     assert (meter.take().values, again.revision, again.slice_keys) == (0, 3, SLICE_KEYS)
     assert [again.take_attachments() for _ in range(2)] == [[(b"leased", 7)], []]
 
 
 def test_nothing_of_the_old_data_shows_after_a_snapshot_is_restored():
-    store, other = new_store(MemoryBackend()), new_store(MemoryBackend())
+    store, other = Store(MemoryBackend()), Store(MemoryBackend())
     for _ in range(3):
         write(store, [(b"a", b"old", 0), (b"b", b"old", 0)])
         write(other, [(b"a", b"new", 0)])
@@ -166,6 +166,6 @@ def test_stored_compact_revisions_keep_their_format_and_bound_the_revision():
     backend = backend_with([KeyValue(key=b"k", create_revision=2, mod_revision=2, version=1)])
     backend.put(META, b"mvcc.scheduled_compact_revision", (300).to_bytes(8, "big"))
     backend.put(META, b"mvcc.finished_compact_revision", (2).to_bytes(8, "big"))
-    store = new_store(backend)
+    store = Store(backend)
     assert (store.compact_revision, store.finished_compact_revision) == (300, 2)
     assert store.revision == drain(hash_backend_steps(backend))[1] == 300

@@ -11,9 +11,9 @@ from kvstore.server.mvcc import counts
 from kvstore.server.mvcc.index import KeyRecord
 from kvstore.server.mvcc.keyvalue import without_value
 from kvstore.server.mvcc.range import range_parts
+from kvstore.server.mvcc.store import Store
 from kvstore.server.storage.backend.memory import MemoryBackend
 from tests.server.mvcc.contents import write
-from tests.server.standalone import new_store
 
 KEYS = (b"a", b"b", b"k" * 127, b"k" * 128, b"k" * 20_000)
 ALL = {"key": b"\0", "range_end": b"\0"}
@@ -28,12 +28,12 @@ def streamed(store, request):
 @given(transactions, st.sampled_from((1, 126, 16_380, 2**28 - 5)), st.booleans())
 def test_keys_only_is_the_whole_response_without_values_at_every_revision(changes, first, restart):
     """RNG-23."""
-    store = new_store(MemoryBackend())
+    store = Store(MemoryBackend())
     store.revision = store.newest = first
     for transaction in changes:
         write(store, transaction)
     if restart and store.revision > first:
-        store = new_store(store.backend)
+        store = Store(store.backend)
     for revision in range(first, store.revision + 1):
         whole = store.range(RangeRequest(**ALL, revision=revision)).key_values
         request = RangeRequest(**ALL, revision=revision, keys_only=True)
@@ -42,10 +42,10 @@ def test_keys_only_is_the_whole_response_without_values_at_every_revision(change
 
 
 def test_keys_only_reads_just_the_values_of_keys_that_changed_since(monkeypatch):
-    store = new_store(MemoryBackend())
+    store = Store(MemoryBackend())
     write(store, [(b"%04d" % n, b"v", n % 3) for n in range(2500)])
     write(store, [(b"0007", b"new", 0), b"0008"])
-    store, read, get = new_store(store.backend), [], MemoryBackend.get
+    store, read, get = Store(store.backend), [], MemoryBackend.get
     monkeypatch.setattr(MemoryBackend, "get", lambda *key: read.append(key) or get(*key))
     monkeypatch.delattr(MemoryBackend, "get_many")
     assert len(store.range(RangeRequest(**ALL, keys_only=True)).key_values) == 2499
@@ -57,7 +57,7 @@ def test_keys_only_reads_just_the_values_of_keys_that_changed_since(monkeypatch)
 
 def restarted_history(random, keys):
     """Return a store that has no record of recent changes, and the keys of its old revisions."""
-    store, live, history = new_store(MemoryBackend()), set(), {}
+    store, live, history = Store(MemoryBackend()), set(), {}
     for _ in range(4):
         written = {b"%06d" % random.randrange(2 * keys) for _ in range(keys // 2)}
         deleted = set(random.sample(sorted(live - written), len(live - written) // 4))
@@ -65,7 +65,7 @@ def restarted_history(random, keys):
         live = (live | written) - deleted
         history[store.revision] = sorted(live)
     del history[store.revision]
-    return new_store(store.backend), history
+    return Store(store.backend), history
 
 
 def pages(store, revision, keys, end, limit, random):

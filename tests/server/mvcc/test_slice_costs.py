@@ -14,10 +14,10 @@ from kvstore.server.mvcc.hash import hash_backend_steps, hash_kv_steps
 from kvstore.server.mvcc.keyvalue import key_of
 from kvstore.server.mvcc.range import range_parts, range_steps
 from kvstore.server.mvcc.steps import SLICE_KEYS
+from kvstore.server.mvcc.store import Store
 from kvstore.server.storage.backend.memory import MemoryBackend
 from tests.server.mvcc.contents import write
 from tests.server.mvcc.limits import lower_limits
-from tests.server.standalone import new_store
 
 KEYS = [b"%02d" % number for number in range(45)]
 SIZE = 1013
@@ -29,11 +29,11 @@ everything = partial(RangeRequest, key=b"\0", range_end=b"\0")
 @pytest.fixture
 def store():
     """All keys are written at revision 2 and again at 3. A count at 2 takes a scan."""
-    store = new_store(MemoryBackend())
+    store = Store(MemoryBackend())
     for _ in range(2):
         write(store, [(key, bytes(1000), 0) for key in KEYS])
     assert len(store.get(KEYS[0])) == SIZE
-    return new_store(store.backend)
+    return Store(store.backend)
 
 
 def split(count, size):
@@ -111,7 +111,7 @@ def test_sorted_slices_are_freed_a_few_at_a_time(store, meter, monkeypatch):
 
 
 def test_long_ranges_are_whole_with_the_limits_that_ship():
-    store, keys = new_store(MemoryBackend()), [b"%05d" % number for number in range(SLICE_KEYS + 1)]
+    store, keys = Store(MemoryBackend()), [b"%05d" % number for number in range(SLICE_KEYS + 1)]
     (txn := store.begin()).put_many([(key, b"", 0) for key in keys])
     txn.commit()
     first, last = range_parts(store, everything())
@@ -207,7 +207,7 @@ def test_a_hash_looks_for_a_live_key_in_slices_and_no_further_than_needed(
 
 
 def test_history_reads_little_more_than_it_has_yielded(meter, short_slices):
-    store = new_store(MemoryBackend())
+    store = Store(MemoryBackend())
     for key in KEYS:
         write(store, [(key, b"", 0)])
     for count in (1, 2, 5):
@@ -222,13 +222,13 @@ def test_removal_scans_only_what_was_written_since_the_last_compaction(store):
     assert not all(store.compact_step(100) for _ in range(9))
     store.compact(5)
     write(store, [(b"later", b"", 0)])
-    store = new_store(store.backend)  # which has no hash to compute first
+    store = Store(store.backend)  # which has no hash to compute first
     steps = [(store.compact_step(5), store.scanned_revisions) for _ in range(4)]
     assert steps == [(True, 5), (True, 10), (False, 12), (False, 12)]
 
 
 def test_removal_resumes_at_the_key_where_it_stopped():
-    store = new_store(MemoryBackend())
+    store = Store(MemoryBackend())
     for key in [*KEYS[:4], *[b"often"] * 7]:
         write(store, [(key, b"", 0)])
     store.compact(store.revision)

@@ -13,6 +13,7 @@ from kvstore.pb.rpc_pb2 import PutRequest, PutResponse
 from kvstore.server.formats import LEVEL, TAGS_LEVEL
 from kvstore.server.lease.lessor import Lessor
 from kvstore.server.members.cluster import Cluster, MemberInfo
+from kvstore.server.mvcc.store import Store
 from kvstore.server.node.bootstrap import FIRST_HARD_STATE, first_position
 from kvstore.server.node.driver import Driver
 from kvstore.server.node.member import Limits, load_applied, store_applied
@@ -22,7 +23,7 @@ from kvstore.server.scheduling.scheduler import Scheduler
 from kvstore.server.storage.backend.memory import MemoryBackend
 from kvstore.server.storage.codec import decode_entries
 from raft import Config, ConfState, MessageKind, Raft, SnapshotMeta
-from tests.server.standalone import new_applier, new_member, new_store
+from tests.server.standalone import new_applier, new_member
 
 CLUSTER_ID = 0xC1
 FIRST_ID = 0xA
@@ -63,7 +64,7 @@ class Node:
         group, random = self.group, self.group.random
         self.due, self.jobs, self.unsynced, self.timers = deque(), deque(), deque(), []
         self.backend = backend = self.backend.crash()
-        self.store = new_store(backend)
+        self.store = Store(backend)
         applied = load_applied(backend)
         self.raft = Raft(
             Config(self.id, detect_rollbacks=True),

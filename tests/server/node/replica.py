@@ -13,6 +13,7 @@ from kvstore.server.auth.tokens import Identity
 from kvstore.server.formats import LEVEL
 from kvstore.server.lease.lessor import Lessor
 from kvstore.server.members.cluster import Cluster, MemberInfo
+from kvstore.server.mvcc.store import Store
 from kvstore.server.node.as_user import SERVER, encode_as
 from kvstore.server.node.bootstrap import FIRST_HARD_STATE, first_position
 from kvstore.server.node.member import Limits
@@ -21,7 +22,7 @@ from kvstore.server.scheduling.scheduler import Scheduler
 from kvstore.server.storage.backend.memory import MemoryBackend
 from raft import NORMAL, Config, Message, MessageKind, Raft
 from raft.rollbacks import TERM_MASK
-from tests.server.standalone import new_applier, new_member, new_store
+from tests.server.standalone import new_applier, new_member
 
 CLUSTER_ID = 9
 OWN, PEER, THIRD = VOTERS = (1, 2, 3)
@@ -49,7 +50,7 @@ class Replica:
         members = [MemberInfo(i, f"m{i}", (f"http://m{i}:1",)) for i in VOTERS]
         self.cluster = Cluster.write(backend, CLUSTER_ID, members)
         self.cluster.raise_level(LEVEL)
-        self.store = new_store(backend)
+        self.store = Store(backend)
         self.lessor = Lessor(backend, min_ttl=1, checkpoint_interval_s=checkpoint_s)
         self.applier = new_applier(self.store, self.lessor, self.cluster)
         first = first_position(VOTERS)

@@ -13,6 +13,7 @@ from kvstore.api.errors import Status
 from kvstore.pb import rpc_pb2
 from kvstore.server.lease.lessor import Lessor
 from kvstore.server.members.cluster import Cluster, MemberInfo
+from kvstore.server.mvcc.store import Store
 from kvstore.server.node.member import Limits, store_applied
 from kvstore.server.node.proposals import Result
 from kvstore.server.node.request import Kind
@@ -21,7 +22,7 @@ from kvstore.server.storage.backend.contract import Backend
 from kvstore.server.storage.wal.log import Batch
 from raft import Config, ConfState, HardState, Message, Raft, SnapshotMeta
 from tests.server.scheduling.processor import always_late
-from tests.server.standalone import new_applier, new_member, new_store
+from tests.server.standalone import new_applier, new_member
 
 MEMBER_ID = 0x5157
 
@@ -50,7 +51,7 @@ class Single:
         applied = SnapshotMeta(0, 0, ConfState(voters=(MEMBER_ID,)))
         store_applied(backend, applied)
         backend.commit()
-        store = new_store(backend)
+        store = Store(backend)
         cluster = Cluster.write(backend, 1, [MemberInfo(MEMBER_ID, "m", ("http://m",))])
         self.applier = new_applier(store, Lessor(backend, min_ttl=1), cluster)
         raft = Raft(

@@ -55,7 +55,7 @@ from kvstore.server.storage.wal.log import Batch, Wal
 from kvstore.server.storage.wal.ring_writer import CAPACITY, RingWriter
 async def main():
     wal = Wal.create(sys.argv[1], b"", segment_bytes=4096)
-    writer = RingWriter(wal, Ring(CAPACITY), print, print, lambda *_: None)
+    writer = RingWriter(wal, Ring(CAPACITY), print, print, metrics=lambda *_: None)
     if os.getuid() == 0:  # root has no limit
         os.setuid(65534)
     resource.setrlimit(resource.RLIMIT_NPROC, (1, 1))

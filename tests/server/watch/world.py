@@ -9,11 +9,10 @@ from kvstore.pb.kv_pb2 import Event, KeyValue
 from kvstore.pb.rpc_pb2 import WatchCreateRequest, WatchResponse
 from kvstore.server.front.messages import unframed
 from kvstore.server.mvcc.steps import drain
-from kvstore.server.mvcc.store import Changes
+from kvstore.server.mvcc.store import Changes, Store
 from kvstore.server.storage.backend.memory import MemoryBackend
 from kvstore.server.watch.hub import WatchHub
 from kvstore.server.watch.stream import WatchStream
-from tests.server.standalone import new_store
 
 CLUSTER_ID = 2**64 - 3
 MEMBER_ID = 77
@@ -31,7 +30,7 @@ class World:
 
     def __init__(self, *, max_request_bytes: int = MAX_REQUEST_BYTES, **limits: int) -> None:
         self.backend = MemoryBackend()
-        self.store = new_store(self.backend)
+        self.store = Store(self.backend)
         self.hub = WatchHub(
             self.store,
             cluster_id=CLUSTER_ID,
@@ -75,7 +74,7 @@ class World:
 
     def install_snapshot(self, *writes: tuple[bytes, bytes]) -> int:
         """Let the cluster write behind this member's back and install the result."""
-        leader = new_store(self.backend)
+        leader = Store(self.backend)
         for key, value in writes:
             txn = leader.begin()
             txn.put(key, value, 0)

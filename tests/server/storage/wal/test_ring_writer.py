@@ -56,7 +56,6 @@ class Log:
         """What was given to the thread."""
         asyncio.get_running_loop().run_in_executor = self._run_in_executor
         options.setdefault("metrics", lambda *figures: self.groups.append(figures))
-        options.setdefault("metrics", lambda *_: None)
         self.writer = RingWriter(
             self.wal, self.ring, self.done.append, self.errors.append, **options
         )
@@ -254,7 +253,7 @@ def test_a_thread_writes_if_the_kernel_refuses(caplog):
 def test_a_group_ends_at_its_limit_or_at_a_release():
     async def scenario(folder):
         for number, work in enumerate(product(WORK, repeat=3)):
-            log = Log(folder / str(number), group_bytes=100, metrics=None)
+            log = Log(folder / str(number), group_bytes=100)
             log.writer.submit(1, batch(1))
             entries = queue_work(log.writer, work)
             await log.close()

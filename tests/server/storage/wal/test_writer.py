@@ -189,7 +189,7 @@ def test_reports_arrive_on_an_asyncio_loop(wal, tmp_path):
     async def write():
         reports, loop = [], asyncio.get_running_loop()
         writer = WalWriter(
-            wal, reports.append, reports.append, loop.call_soon_threadsafe, lambda *_: None
+            wal, reports.append, reports.append, loop.call_soon_threadsafe, metrics=lambda *_: None
         )
         writer.submit(5, batch(1))
         await writer.close()
