@@ -47,7 +47,7 @@ class Event(Generic[AnyStr]):
         """The `start_revision` to pass to a new watch, so that it misses no later event.
 
         If more events follow in the same revision, the new watch repeats all events of that
-        revision.
+        revision. So a loop that takes only one event from each watch never gets past it.
         """
         return self.revision + 1 if self.last_in_revision else self.revision
 
