@@ -59,7 +59,7 @@ def test_a_wrapped_request_is_checked_and_stamped_by_its_inner_kind(
     single, monkeypatch, kind, user
 ):
     body = encode_as(Identity(user, 7), kind, b"")
-    assert request.level_of(encode(Kind.AS_USER, body)) == USERS_LEVEL  # as all releases wrote it
+    assert request.level_of(encode(Kind.AS_USER, body)) == max(USERS_LEVEL, KINDS[kind].level)
     monkeypatch.setitem(KINDS, kind, replace(KINDS[kind], level=LEVEL + 1))
     with pytest.raises(EtcdError, match=f"needs cluster level {LEVEL + 1}"):
         single.member.propose(Kind.AS_USER, body, lambda _: None)
