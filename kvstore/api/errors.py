@@ -1,7 +1,8 @@
 """The errors that clients see: etcd's texts and gRPC codes, byte for byte.
 
 Go clients recognise an error by its exact text and code (GEN-07). So every error has one constant
-here, and no other module contains such a text. The names follow etcd's.
+here, and no other module contains such a text. The names follow etcd's. They are values, because
+shared exceptions would retain tracebacks, and with them whole requests.
 """
 
 from __future__ import annotations

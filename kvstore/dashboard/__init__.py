@@ -2,5 +2,5 @@
 
 The page posts JSON to ``/api/NAME``. Keys and values travel as strings in which bytes that are not
 UTF-8 are lone surrogates, as in `kvstore.client`. No response grows with the store: long work
-returns a cursor.
+returns a cursor. The page uses no framework, so the wheel needs no build step.
 """

@@ -3,6 +3,7 @@
 Everything is built under a name that no server looks at, and renamed at the very end. So a restore
 that is killed leaves nothing that a server would start from, and the next one cleans up. The same
 file and cluster flags give every member the same data, so the members agree without communicating.
+The work happens inside the data directory, since a rename cannot cross a mount point.
 """
 
 from __future__ import annotations
