@@ -58,6 +58,11 @@ def test_the_manuals_example_survives_any_stop_and_compaction(client, count, com
     if compacted is not None:
         client.compact(first + compacted, physical=True)
     remaining = sum(map(len, transactions[start - first :]))
+    expected = {"stock/c": "1", "stock/d": "2", "stock/e": "3"}
+    version = tuple(map(int, client.status().version.split(".")))
+    if version < (3, 5, 16) and compacted == start - first == 1:
+        # Such an etcd drops the deletions of the compacted revision (its issue 18089).
+        remaining, expected = remaining - 2, stock | expected
 
     assert catch_up(stopping_after(client, remaining), stock, start) == first + 3
-    assert stock == {"stock/c": "1", "stock/d": "2", "stock/e": "3"}
+    assert stock == expected
