@@ -59,7 +59,7 @@ class Difference:
 
 
 class Expected:
-    """What the final states of all runs without faults (the references) have in common.
+    """The common part of the final states of all runs without faults (the references).
 
     Attributes:
         disagreements: the names for which the references have different numbers of entries.

@@ -78,7 +78,7 @@ class Kind(IntEnum):
 
 @dataclass(frozen=True, slots=True)
 class KindSpec:
-    """What a member knows about a kind of request, apart from how to apply it.
+    """Describes a kind of request. `StateMachine` has its handler.
 
     Attributes:
         name: its name in metrics and in the log, which is etcd's if etcd has one.

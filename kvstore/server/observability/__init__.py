@@ -1,1 +1,1 @@
-"""What a member reports about itself: metrics, logs, warnings, health checks and pages."""
+"""A member's metrics, logs, warnings, health checks and status pages."""
