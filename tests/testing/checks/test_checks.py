@@ -9,6 +9,7 @@ from pathlib import Path
 import pytest
 
 from kvstore.testing import simulate
+from kvstore.testing.checks import after_healing
 from kvstore.testing.checks.rules import CHECKS
 from kvstore.testing.checks.verdict import judge
 from kvstore.testing.recording import recorder
@@ -89,6 +90,31 @@ def test_a_mistake_is_named_with_its_facts_and_does_not_fail_the_test(name):
     facts, counted, _ = sentence.partition(" The count of such")
     assert f"{CHECKS[name].level} {name}: {facts}" in map(str, again.found)
     assert bool(counted) == (f"No control run without faults has confirmed {name}." in again.notes)
+
+
+@pytest.mark.medium
+@pytest.mark.parametrize("name", ["watch-abandoned", "watch-gap", "key-not-restored"])
+def test_an_incident_stays_open_while_the_next_calls_are_under_way(name, monkeypatch):
+    """A run ends, or goes on to its next fault, at any moment at which no incident is open."""
+    is_open = []
+
+    def judge_at_every_moment(_since, judge_now, *_bounds):
+        for _ in range(200):
+            yield 0.0001  # shorter than any call
+            is_open.append(judge_now().awaits_recovery)
+
+    monkeypatch.setattr(after_healing, "waits", judge_at_every_moment)
+
+    @simulate(seeds=3)
+    async def test(sim):
+        await misuse.SCENARIOS[name](sim, True)
+
+    with using(Settings()):
+        test()
+    assert len(is_open) == 600
+    for start in (0, 200, 400):
+        moments = is_open[start : start + 200]
+        assert all(moments[moments.index(True) :])
 
 
 @pytest.mark.medium

@@ -33,7 +33,7 @@ from kvstore.testing.checks.finding import Finding, Level
 from kvstore.testing.checks.patience import REACTION_NS
 from kvstore.testing.checks.reloads import Reload, Reloads
 from kvstore.testing.checks.run import RecordedCopy, Run, wants, when
-from kvstore.testing.checks.spans import Use, Uses
+from kvstore.testing.checks.spans import NEVER, Use, Uses
 from kvstore.testing.recording.calls import Action, Call, Ending, Span, Watch
 from kvstore.testing.recording.records import NS_PER_S
 from kvstore.testing.recording.run import Change
@@ -48,6 +48,16 @@ def find(run: Run) -> Iterator[Finding]:
     for copy in run.copies:
         if any(watch.broken for watch, _ in copy.watches):
             yield from _Watches(run, copy).gaps()
+            yield from _unconfirmed(copy)
+
+
+def _unconfirmed(copy: RecordedCopy) -> Iterator[Finding]:
+    """Keep an incident open until the next watch is confirmed, which shows where it begins."""
+    lost = {watch.span for watch, _ in copy.watches if watch.first and watch.broken}
+    for new, _ in copy.watches:
+        if new.span in lost and not new.first and new.ending is Ending.OPEN:
+            who, text = copy.process.name, "The next watch is not confirmed yet."
+            yield Finding(level=LEVEL, who=who, time=new.start, certain_at=NEVER, text=text)
 
 
 class _Gap(NamedTuple):
