@@ -14,6 +14,8 @@ from kvstore.testing.world.node import REQUEST_TIMEOUT_S
 READY_S = 20.0
 """Time until all members serve and are connected: some have just started or need a snapshot, and
 stalled connections have to be given up before they are dialed again."""
+APPLY_S = 0.02
+"""Extra time for each entry that a member has yet to apply. A slow member needs half of that."""
 RESPONSE_S = 2 * REQUEST_TIMEOUT_S
 """Time allowed for all puts of a burst to get a response."""
 MAX_BURSTS = 5
@@ -33,7 +35,7 @@ class FaultFreeCheck:
     def examine(self) -> None:
         """Raise Violation unless all members serve, each one answers all puts of a burst, leases
         end on time under load, and the leader gives leadership away before it stops."""
-        self._within(READY_S, self._why_unready)
+        self._within(READY_S, self._why_unready, APPLY_S)
         for _ in range(MAX_BURSTS):
             if self._puts_succeed():
                 break
@@ -41,7 +43,7 @@ class FaultFreeCheck:
             raise Violation(f"{MAX_BURSTS} bursts of puts in a row are disturbed without a fault")
         check_lease_bounds(self._loop, self._checks)
         # A pending membership change may have added a voter, which must start before it can lead.
-        self._within(READY_S, self._why_absent)
+        self._within(READY_S, self._why_absent, APPLY_S)
         members = self._checks.members()
         leader = next((node for node in members if node.member.is_leader), None)
         if leader is not None and len(leader.member.raft.conf_state.voters) > 1:
@@ -81,8 +83,7 @@ class FaultFreeCheck:
         """
         before, unanswered = self._disturbances(), self._burster.unanswered
         unanswered.clear()
-        members = [node.member for node in self._checks.members() if node.up]
-        backlog = max(each.raft.log.commit_index - each.applied_index for each in members)
+        backlog = self._backlog()
         for node in self._checks.members():
             if node.serves_all:
                 self._burster.send_final_burst(node)
@@ -105,7 +106,14 @@ class FaultFreeCheck:
             counts[what] for what in counts if what.startswith("snapshot installed")
         )
 
-    def _within(self, seconds: float, problem: Callable[[], str]) -> None:
-        seconds *= self._slower
-        if not self._loop.run_until(self._loop.now + seconds, lambda: not problem()):
+    def _backlog(self) -> int:
+        members = [node.member for node in self._checks.members() if node.up]
+        return max((each.raft.log.commit_index - each.applied_index for each in members), default=0)
+
+    def _within(self, seconds: float, problem: Callable[[], str], per_entry_s: float = 0) -> None:
+        loop, began = self._loop, self._loop.now
+        if loop.run_until(began + seconds * self._slower, lambda: not problem()):
+            return
+        seconds = (seconds + self._backlog() * per_entry_s) * self._slower
+        if not loop.run_until(began + seconds, lambda: not problem()):
             raise Violation(f"{problem()}, {seconds:g} s after all faults")

@@ -45,7 +45,7 @@ _SOCKET: Final = SimpleNamespace(family=socket.AF_UNIX)
 
 class End(asyncio.Transport):
     """One end of a connection. Deliveries are events of the receiver's process, so a paused
-    receiver reads nothing until it resumes."""
+    receiver reads nothing until it resumes. Half-closing is not simulated: it ends in a reset."""
 
     other: End
 
