@@ -49,7 +49,7 @@ def test_the_manuals_example_survives_any_stop_and_compaction(client, count, com
     transactions = [
         [Put("stock/a", "1"), Put("stock/b", "1"), Put("stock/c", "1")],
         [Delete("stock/a"), Put("stock/d", "2"), Delete("stock/b")],
-        [Put("stock/e", "3")],
+        [Put(b"stock/\xfe", b"\xff")],
     ]
     for operations in transactions:
         client.txn(then=operations)
@@ -58,7 +58,7 @@ def test_the_manuals_example_survives_any_stop_and_compaction(client, count, com
     if compacted is not None:
         client.compact(first + compacted, physical=True)
     remaining = sum(map(len, transactions[start - first :]))
-    expected = {"stock/c": "1", "stock/d": "2", "stock/e": "3"}
+    expected = {"stock/c": "1", "stock/d": "2", "stock/\udcfe": "\udcff"}
     version = tuple(map(int, client.status().version.split(".")))
     if version < (3, 5, 16) and compacted == start - first == 1:
         # Such an etcd drops the deletions of the compacted revision (its issue 18089).

@@ -30,7 +30,7 @@ GRPC_SPECS: Final[Mapping[str, Spec]] = {
     "grpc_server_msg_received_total": Spec("counter", "Messages received in RPCs.", _METHOD),
     "grpc_server_msg_sent_total": Spec("counter", "Messages sent in RPCs.", _METHOD),
     "grpc_server_handling_seconds": Spec(
-        "histogram", "Time from an RPC's start to its end.", _METHOD, HANDLING_BUCKETS_S
+        "histogram", "RPC duration, with --metrics=extensive.", _METHOD, HANDLING_BUCKETS_S
     ),
     "etcd_network_client_grpc_sent_bytes_total": Spec("counter", "Bytes sent to gRPC clients."),
     "etcd_network_client_grpc_received_bytes_total": Spec(
