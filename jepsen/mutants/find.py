@@ -1,7 +1,8 @@
 """Look for one mutant with the simulation, chaos or power cuts, within a budget.
 
-A mutant counts as found only if the finding fits (`Mutant.caught_by`). A run that fails for another
-reason proves nothing about the checker that should have noticed.
+A mutant counts as found only if the finding fits (`Mutant.caught_by`), and a simulated one only if
+its seed passes without the mutant. A run that fails for another reason proves nothing about the
+checker that should have noticed.
 """
 
 from __future__ import annotations
@@ -10,6 +11,7 @@ import logging
 import re
 import tempfile
 import time
+from collections import Counter
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Final, NamedTuple
@@ -162,23 +164,32 @@ def invariant(text: str) -> str:
 
 
 def _simulate(mutant: Mutant, plan: Sim, seeds: list[int], budget_s: float) -> Found:
+    end = time.process_time() + budget_s
+    by, text, failed_seed, tries = "", "", 0, 0
+    calls: Counter[str] = Counter()
+    for seed in seeds:
+        tries += 1
+        # A patch may keep state, so each seed gets a new one and can be repeated alone.
+        with mutant.applied() as patches:
+            if failure := _failure_of(seed, plan):
+                by, text, failed_seed = invariant(failure), failure, seed
+        calls.update(patches.calls)
+        if by in mutant.caught_by or time.process_time() >= end:
+            break
+    if by and (failure := _failure_of(failed_seed, plan)):
+        return Found("", tries, f"the unbroken server fails too: {failure}", None)
+    return Found(by, tries, text, calls.total() if calls else None)
+
+
+def _failure_of(seed: int, plan: Sim) -> str:
+    """Simulate one seed. Return the first line of its violation, or "" if it passes."""
     from jepsen.mutants.simulation import Violation, simulate
 
-    end = time.process_time() + budget_s
-    last_result, tries = ("", 0, ""), 0
-    with mutant.applied() as patches:
-        while tries < len(seeds) and (not tries or time.process_time() < end):
-            tries += 1
-            try:
-                simulate(seeds[tries - 1], plan)
-            except Violation as violation:
-                text = str(violation).splitlines()[0]
-                last_result = (invariant(text), tries, text)
-                if last_result[0] in mutant.caught_by:
-                    break
-        else:
-            last_result = last_result if last_result[0] else ("", tries, "")
-    return Found(*last_result, sum(patches.calls.values()) if patches.calls else None)
+    try:
+        simulate(seed, plan)
+    except Violation as violation:
+        return str(violation).splitlines()[0]
+    return ""
 
 
 def _chaos(mutant: Mutant, plan: Chaos, first_seed: int) -> Found:

@@ -26,6 +26,7 @@ from jepsen.mutants.registry import Mutant, Patches, Sim, mutants
 from jepsen.power.run import Kind
 from kvstore.server.storage.wal.writer import WalWriter
 from kvstore.testing import Cluster, MemberEnded
+from kvstore.testing.world.loop import Violation
 
 ROOT = Path(__file__).parents[3]
 ALL = mutants()
@@ -98,6 +99,39 @@ def test_a_hunt_whose_patch_is_never_called_says_that_nothing_is_broken() -> Non
     outcome = hunt(unused)
     assert (outcome.by, outcome.expected, outcome.calls) == ("", False, 0)
     assert NEVER_CALLED in outcome.text
+
+
+@pytest.mark.parametrize("fails_anyway", [False, True])
+def test_a_seed_finds_a_mutant_only_if_it_passes_without_it(fails_anyway, monkeypatch) -> None:
+    class Server:
+        is_broken = False
+
+    def simulate(seed, plan):
+        if seed == 2 and (Server.is_broken or fails_anyway):
+            raise Violation("seed 2: no write through n1")
+
+    def patch(patches):
+        patches.set(Server, "is_broken", True)
+
+    monkeypatch.setattr("jepsen.mutants.simulation.simulate", simulate)
+    outcome = hunt(Mutant("broken", "peer", "writes", "none", ("liveness",), Sim(), patch))
+    assert (outcome.by, outcome.tries) == ("" if fails_anyway else "liveness", 3)
+    assert outcome.text.startswith("the unbroken server fails too: seed 2") == fails_anyway
+
+
+def test_a_mutant_keeps_no_state_from_one_seed_to_the_next(monkeypatch) -> None:
+    class Server:
+        handle = print
+
+    states = []
+
+    def patch(patches):
+        states.append([])
+        patches.set(Server, "handle", states[-1].append)
+
+    monkeypatch.setattr("jepsen.mutants.simulation.simulate", lambda seed, _: Server.handle(seed))
+    outcome = hunt(Mutant("stateful", "peer", "nothing", "none", ("calm",), Sim(seeds=3), patch))
+    assert (states, outcome.calls) == ([[0], [1], [2]], 3)
 
 
 def test_the_last_hunts_saw_every_patch_at_work() -> None:
