@@ -395,8 +395,7 @@ class GrpcRouter:
         status = OK
         try:
             if (caught_up := self.open_stream(call, timeout)) is not None:
-                await asyncio.wait((caught_up,))
-                caught_up.exception()
+                await asyncio.gather(caught_up, return_exceptions=True)
             requests = Requests(self, plan.method, pipe, call)
             await plan.method.serve(call, requests, requests.send)
         except asyncio.CancelledError:
