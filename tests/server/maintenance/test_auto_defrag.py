@@ -59,6 +59,8 @@ def test_a_defragmentation_of_a_stopped_member_counts(etcd, how):
     with pytest.raises(NoSpace):  # noqa: PT012
         for _ in range(10_000):
             client.put("key", "x" * 200_000)
+    # The quota also counts uncommitted values, which a compaction would keep out of the file.
+    wait_until(lambda: etcd.status(0, 60).dbSize > 3 * MB, 60, "the values are in the file")
     output(etcd, "compaction --physical now")
     etcd.stop(0)
     etcd.flags += ("--auto-defrag", "--heartbeat-interval=10", "--election-timeout=100")
