@@ -4,6 +4,7 @@ tests/simulated_cluster/test_upkeep.py has its rules under faults.
 """
 
 import contextlib
+import re
 
 import pytest
 
@@ -71,3 +72,27 @@ def test_a_defragmentation_of_a_stopped_member_counts(etcd, how):
     etcd.start()
     wait_until(lambda: not etcd.status(0, 60).errors, 120, "the alarm is cleared")
     assert "automatic defragmentation" not in etcd.members[0].log_path.read_text()
+
+
+@pytest.mark.medium
+@pytest.mark.etcd(size=1, links=False, flags=[FLAGS[1], "--backend-batch-interval=1h"])
+def test_an_alarm_with_nothing_to_defragment_stays_until_its_advice_is_followed(etcd):
+    client = etcd.client(timeout_s=60)
+    with pytest.raises(NoSpace):  # noqa: PT012
+        for _ in range(10_000):
+            client.put("key", "x" * 200_000)
+    output(etcd, "compaction --physical now")
+    etcd.stop(0)  # makes the first commit since the puts
+    etcd.flags += ("--auto-defrag", "--heartbeat-interval=10", "--election-timeout=100")
+    etcd.start()
+    assert etcd.status(0, 60).dbSize < MB, "the values never reach the file"
+
+    def advice():
+        return re.search(r"raised; run kvstore ([a-z ]+)", etcd.members[0].log_path.read_text())
+
+    command = wait_until(advice, 60, "the leader says why the alarm stays")[1]
+    with pytest.raises(NoSpace):
+        client.put("key", "again")
+    output(etcd, command)
+    client.put("key", "x" * 200_000)
+    assert not etcd.status(0, 60).errors
