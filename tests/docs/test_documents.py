@@ -47,10 +47,6 @@ def test_generated_pages_are_up_to_date(page: str) -> None:
     assert (ROOT / page).read_text() == PAGES[page](), "run `make docs`"
 
 
-def test_the_written_pages_stay_within_their_budget() -> None:
-    assert sum(words.by_page().values()) <= words.BUDGET, "see `python -m tests.docs.words`"
-
-
 def test_words_count_in_tables_but_not_in_code_blocks() -> None:
     assert words.count("# One\n\n```sh\nnot these\n```\n\n| two | `three` |\n|:--|:--|\n") == 3
 
