@@ -122,6 +122,8 @@ _QUEUES: list[Row] = [
      f"{time(member.Limits().request_timeout_s)} (5 s plus two election timeouts)",
      "--election-timeout", errors.TIMEOUT),
     ("Writes queued for the Raft log", size(proposals.MAX_WAITING_BYTES), "", _BUSY),
+    ("Committed writes that the leader's own disk lacks", size(member.MAX_UNWRITTEN_BYTES), "",
+     "New writes wait, and may time out"),
     ("Entries committed but not applied", member.MAX_APPLY_LAG, "", _BUSY),
     ("Waiting membership changes", conf_changes.MAX_WAITING, "", _BUSY),
     ("Size of each request queue: new reads, large reads, and password hashing",

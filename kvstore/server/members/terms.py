@@ -5,7 +5,8 @@ one entry shows whether two members' logs have forked, however far one of them l
 
 The META table has a row for each leader from the first tagged term on: the key is ``term/`` and the
 index of its first entry, the value is its term (both 8 bytes, big-endian). No row is ever dropped,
-because a directory can be rolled back to a backup of any age.
+because a directory can be rolled back to a backup of any age. A leader's further empty entries
+(`node.log_stall`) repeat its term in rows of their own.
 """
 
 from __future__ import annotations
