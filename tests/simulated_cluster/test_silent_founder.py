@@ -10,8 +10,8 @@ import pytest
 from jepsen.sim import cli
 from jepsen.sim.mistakes import advice, upkeep
 from jepsen.sim.mistakes.run import Mistakes
+from jepsen.sim.mistakes.site import set_flags
 from jepsen.sim.plan import Plan
-from kvstore.server.identity.advice import OTHER_DATA
 from kvstore.server.identity.founding import PLEDGE_S
 from kvstore.server.identity.values import INTRODUCTION_TTL_S
 from kvstore.server.main.identities import Identities
@@ -62,21 +62,72 @@ class SilentFounder(Mistakes):
         for host in site.members:
             host.start()
 
-        if self.has_drawn:
-            await asyncio.sleep(advice.ADVICE_WAIT_S)
-            for host in site.members:
-                if host.advice == OTHER_DATA:  # the refusal in its log says to replace it
-                    assert not host.directory.cluster.acknowledged
-                    await advice.replace(site, host)
-            await advice.follow(site)
         await site.settle()
 
 
 @pytest.mark.medium
 @pytest.mark.parametrize("has_drawn", [False, True])
 @pytest.mark.parametrize("seed", seeds(0, 15))
-def test_a_founder_that_returns_joins_or_is_told_how_to(seed, has_drawn, monkeypatch):
+def test_a_founder_that_returns_joins_by_itself(seed, has_drawn, monkeypatch):
     with cli.batch_mode():
         counts = SilentFounder(seed, has_drawn, monkeypatch).run().counts
 
     assert counts["read checked"]
+
+
+class StrandedPair(Mistakes):
+    """Cuts off the founder that has drawn, with a second member that it admits, from three more."""
+
+    def __init__(self, seed, pre_vote, monkeypatch):
+        super().__init__(Plan(seed, mistakes=True))
+        self.pre_vote, self.pair = pre_vote, []
+        store = Identities._store
+
+        def store_and_cut(identities, identity):
+            drawn = identities._founding.drawn
+            if drawn and not self.pair:
+                listed = dict(drawn.founders)
+                up = (host for host in self._site.members if host.up)
+                hosts = [host for host in up if host.parts.member.raft.id in listed]
+                hosts.sort(key=lambda host: host.parts.identities is not identities)
+                self.pair = hosts[:2]
+                self._site.isolate(self.pair)
+            store(identities, identity)
+
+        monkeypatch.setattr(Identities, "_store", store_and_cut)
+
+    async def _operate(self):
+        site = self._site
+        upkeep.plan_founding(site, [site.new_host() for _ in range(5)])
+        for host in site.members:
+            set_flags(host, pre_vote=self.pre_vote)
+            host.start()
+        await site.until(lambda: self.pair, 5.0)
+        others = [host for host in site.members if host not in self.pair]
+        await site.until(lambda: all(host.serves for host in others), 3 * PLEDGE_S)
+        await site.settle(others)
+        drawn = self.pair[0].parts.identities._founding.drawn
+        assert {host.parts.identities.cluster_incarnation for host in self.pair} == {drawn.id}
+
+        # The pair gives up even while the others have no quorum, and asks for nothing to be moved.
+        others[0].kill()
+        await asyncio.sleep(advice.ADVICE_WAIT_S / 4)
+        site.hosts.links.heal()
+        await asyncio.sleep(advice.ADVICE_WAIT_S)
+        for host in self.pair:
+            assert host.parts.identities.cluster_incarnation != drawn.id
+            assert host.serves or "Start the members that are down" in host.advice
+
+        others[0].start()
+        await site.settle()
+
+
+@pytest.mark.medium
+@pytest.mark.parametrize("pre_vote", [True, False])
+@pytest.mark.parametrize("seed", seeds(0, 5))
+def test_a_minority_that_shares_the_lost_founding_joins_too(seed, pre_vote, monkeypatch):
+    with cli.batch_mode():
+        counts = StrandedPair(seed, pre_vote, monkeypatch).run().counts
+
+    assert counts["read checked"]
+    assert "refused: another history" not in counts

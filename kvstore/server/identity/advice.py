@@ -11,9 +11,11 @@ from collections.abc import Collection, Iterable, Sequence
 from typing import Final
 
 from kvstore.server.identity.decisions import Decision
+from kvstore.server.identity.founding import are_rival_foundings
 from kvstore.server.identity.values import Identity, Introduction
 from kvstore.server.identity.view import View
 from kvstore.server.members.cluster import MemberInfo
+from kvstore.server.node.bootstrap import FIRST_INDEX
 
 _REPLACE_PEER: Final = (
     "move its data directory and any --wal-dir aside, and start it with --join and --join-replace"
@@ -107,6 +109,12 @@ def explain(
                 f" has none of its data. {if_obsolete}. Otherwise, this member must not run until"
                 f" its disk is mounted. {if_lost(directories, theirs.has_quorum)}"
             )
+        case Decision.REFUSE_OTHER_CLUSTER_INCARNATION if _is_founding_undecided(view, theirs):
+            return (
+                "it and this member are of different foundings of the cluster, and neither has"
+                " committed an entry. Start the members that are down: the founding that gets a"
+                " majority takes in the members of the other"
+            )
         case Decision.REFUSE_OTHER_CLUSTER_INCARNATION | Decision.REFUSE_OTHER_SEED:
             return _explain_other_data(view.own, theirs, has_quorum)
         case Decision.REFUSE_RESTORED_AGAIN:
@@ -122,6 +130,12 @@ def explain(
                 " state. Check that its disk is mounted"
             ) + (f". If its data is lost, {_REPLACE_PEER}" if has_quorum else "")
     return _FIXED_MESSAGES[decision]
+
+
+def _is_founding_undecided(view: View, theirs: Introduction) -> bool:
+    peer_is_unused = theirs.committed is not None and theirs.committed.log_index == FIRST_INDEX
+    is_rival = are_rival_foundings(view.own, theirs.identity)
+    return is_rival and peer_is_unused and view.raft.commit_index == FIRST_INDEX
 
 
 def _explain_fork(urls: str, has_quorum: bool, peer_has_quorum: bool) -> str:

@@ -5,10 +5,14 @@ pledges to the unpledged founder with the lowest id. The founder that collects a
 draws the random incarnation, and lists all founders that it sees. A pledge ends when its receiver
 is seen to have given up or finished, and lapses if the receiver stays silent.
 
-Safety does not depend on this agreement. A directory takes one cluster incarnation for good,
-members of different incarnations refuse each other, and only one incarnation can get a majority of
-the directories. The trade-off: a founder that falls silent just after it has drawn is refused when
-it returns, and must be replaced. It has acknowledged nothing.
+Safety does not depend on this agreement. Members of different incarnations refuse each other, and a
+directory that has stored an entry keeps its incarnation for good. A commit needs a majority of such
+directories, so only one incarnation ever commits.
+
+A founder may stall just after it has drawn, while the others found the cluster without it. It then
+gives up its incarnation (`has_lost_founding`). That forks nothing. Its log is empty, so the first
+incarnation loses no entry, and sees only a member that has crashed. The second has committed
+without it, and admits it as it would admit a founder that starts late.
 """
 
 from __future__ import annotations
@@ -28,6 +32,7 @@ from kvstore.server.identity.values import (
     Introduction,
 )
 from kvstore.server.members.incarnation import DirectoryIncarnation
+from kvstore.server.node.bootstrap import FIRST_INDEX
 
 PLEDGE_S: Final = 10.0
 """Seconds of silence after which a pledge lapses. They outlast a restart of its receiver."""
@@ -129,6 +134,36 @@ class Founding:
         nonces = tuple(sorted((i, each.dir_incarnation.nonce) for i, each in present.items()))
         self.drawn = ClusterIncarnation(self._draw(), seed=seed, founders=nonces, level=self._level)
         return replace(own, cluster_incarnation=self.drawn)
+
+
+def are_rival_foundings(one: Identity, other: Identity) -> bool:
+    """Return whether two directories come from different foundings with the same initial data."""
+    first, second = one.cluster_incarnation, other.cluster_incarnation
+    if first is None or second is None or not (first.founders and second.founders):
+        return False
+    return first.id != second.id and first.seed == second.seed
+
+
+def has_lost_founding(
+    member_id: int, founder: Identity, last_index: int, winner: Introduction
+) -> bool:
+    """Return whether a founder should give up its cluster incarnation for a peer's.
+
+    Args:
+        last_index: the end of the founder's log.
+        winner: the peer's introduction to the founder.
+    """
+    own, theirs = founder.cluster_incarnation, winner.identity.cluster_incarnation
+    if own is None or theirs is None or not are_rival_foundings(founder, winner.identity):
+        return False
+    is_founder = (member_id, founder.dir_incarnation.nonce) in own.founders
+    has_committed = winner.committed is not None and winner.committed.log_index > FIRST_INDEX
+    # If the id has been used, this directory is a wiped or restored one, and must be refused.
+    is_id_used = winner.started or winner.removed
+    is_id_free = not is_id_used and winner.recorded in (None, founder.dir_incarnation)
+    # A process that has begun to tag its terms cannot go back to a lower level.
+    keeps_level = own.level <= theirs.level
+    return is_founder and last_index == FIRST_INDEX and has_committed and is_id_free and keeps_level
 
 
 def _is_binding(pledge: tuple[int, int], seen: dict[int, Identity]) -> bool:

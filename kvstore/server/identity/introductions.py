@@ -8,7 +8,7 @@ from dataclasses import dataclass, replace
 from kvstore.server.identity.admissions import Admissions, effective_incarnation, last_logged
 from kvstore.server.identity.decisions import Action, Decision, Facts, decide
 from kvstore.server.identity.forks import ForkDetector, committed_at
-from kvstore.server.identity.founding import Founding
+from kvstore.server.identity.founding import Founding, has_lost_founding
 from kvstore.server.identity.moves import Moves, urls_to_relay
 from kvstore.server.identity.processes import Processes
 from kvstore.server.identity.provisional import Provisional, offer
@@ -75,6 +75,8 @@ class Introductions:
 
     def meet(self, view: View, peer: int, theirs: Introduction) -> Outcome:
         """Decide whether to accept a peer, whose introduction may also admit this directory."""
+        if self._is_about_to_rejoin(view, peer, theirs):
+            theirs = replace(theirs, identity=replace(theirs.identity, cluster_incarnation=None))
         if view.own.cluster_incarnation is None:
             view = view._replace(own=self._seek_admission(view, peer, theirs))
         facts = view.facts(theirs, view.own.relation_to(theirs.identity))
@@ -86,6 +88,14 @@ class Introductions:
             facts = facts._replace(relation=relation, id_in_use=id_in_use)
         decision = decide(self._gather_facts(view, peer, theirs, facts))
         return self._record_decision(view, peer, theirs, decision)
+
+    def _is_about_to_rejoin(self, view: View, peer: int, theirs: Introduction) -> bool:
+        """Return whether the peer will give up its cluster incarnation once it has met this member.
+        It then counts as new already, because a refusal would advise steps that nobody needs."""
+        if theirs.committed is None or peer not in view.cluster.members:
+            return False
+        ours = self.introduce(view, peer, removed=False)
+        return has_lost_founding(peer, theirs.identity, theirs.committed.log_index, ours)
 
     def _seek_admission(self, view: View, peer: int, theirs: Introduction) -> Identity:
         """Return the next identity of this directory, which no cluster has admitted so far."""

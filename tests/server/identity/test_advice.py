@@ -10,6 +10,8 @@ from kvstore.server.identity.decisions import Decision
 from kvstore.server.identity.values import NO_DATA, UNNAMED, ClusterIncarnation, Identity
 from kvstore.server.members.cluster import MemberInfo
 from kvstore.server.members.incarnation import DirectoryIncarnation
+from kvstore.server.members.terms import Position
+from kvstore.server.node.bootstrap import FIRST_INDEX, FIRST_TERM
 from tests.server.identity.states import BOTH, DIRECTORY, Member, introduction
 
 URLS = ("http://a:1", "http://b:2")
@@ -139,3 +141,15 @@ def test_an_update_makes_space_for_each_url_that_another_member_is_listed_at():
             ("ab", FLAG_VALUE),
             *((f"{each.id:x}", f"unix://{each.id:x}:1") for each in in_the_way),
         ]
+
+
+def test_founders_that_have_committed_nothing_are_not_told_to_export_keys():
+    view = Member().view._replace(own=directory(ClusterIncarnation(1, founders=((1, 1),))))
+    rival = ClusterIncarnation(2, founders=((2, 1),))
+    for own_commit, their_commit in product((FIRST_INDEX, FIRST_INDEX + 1), repeat=2):
+        view.raft.log.commit_index = own_commit
+        committed = Position(their_commit, FIRST_TERM)
+        theirs = introduction(2, directory(rival), committed=committed)
+        decision = Decision.REFUSE_OTHER_CLUSTER_INCARNATION
+        text = advice.explain(decision, view, theirs, DIRECTORY, has_quorum=False)
+        assert ("export" in text) == (max(own_commit, their_commit) > FIRST_INDEX)

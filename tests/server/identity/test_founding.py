@@ -8,9 +8,19 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from kvstore.server.formats import TAGS_LEVEL
-from kvstore.server.identity.founding import PLEDGE_S, Founding
-from kvstore.server.identity.values import INTRODUCTION_TTL_S, NO_DATA, ClusterIncarnation, Identity
+from kvstore.server.identity.founding import PLEDGE_S, Founding, has_lost_founding
+from kvstore.server.identity.values import (
+    FORCED,
+    INTRODUCTION_TTL_S,
+    NO_DATA,
+    UNNAMED,
+    ClusterIncarnation,
+    Identity,
+    Introduction,
+)
 from kvstore.server.members.incarnation import DirectoryIncarnation
+from kvstore.server.members.terms import Position
+from kvstore.server.node.bootstrap import FIRST_INDEX, FIRST_TERM
 
 NOW = 100.0
 
@@ -154,3 +164,41 @@ def test_a_founder_that_has_pledged_no_longer_counts_on_the_pledges_that_it_had(
     pledged = view.step(founder(2), NOW)
     view.note_introduction(1, founder(1, cluster_incarnation=ClusterIncarnation(3)), NOW)
     assert view.step(pledged, NOW) == founder(2)
+
+
+DRAWN = ClusterIncarnation(7, seed="s", founders=(pledge_to(1), pledge_to(2)), level=TAGS_LEVEL)
+RIVAL = replace(DRAWN, id=8, founders=(pledge_to(2), pledge_to(3)))
+
+
+def gives_up(own=DRAWN, last_index=FIRST_INDEX, rival=RIVAL, **report):
+    report = {"committed": Position(FIRST_INDEX + 1, FIRST_TERM + 1)} | report
+    winner = Introduction(founder(2, cluster_incarnation=rival), process=20, **report)
+    return has_lost_founding(1, founder(1, cluster_incarnation=own), last_index, winner)
+
+
+def test_a_founder_with_an_empty_log_gives_up_for_a_founding_that_has_committed():
+    assert gives_up()
+    assert gives_up(recorded=founder(1).dir_incarnation)
+
+
+@pytest.mark.parametrize(
+    "difference",
+    [
+        pytest.param({"last_index": FIRST_INDEX + 1}, id="it has stored an entry"),
+        pytest.param({"own": None}, id="it has no incarnation"),
+        pytest.param({"own": replace(DRAWN, founders=((1, 999),))}, id="it was admitted later"),
+        pytest.param({"rival": DRAWN}, id="the peer has the same incarnation"),
+        pytest.param({"rival": None}, id="the peer has no incarnation"),
+        pytest.param({"rival": replace(RIVAL, seed=NO_DATA)}, id="the peer began with other data"),
+        pytest.param({"rival": ClusterIncarnation(8, seed=FORCED)}, id="the peer was forced"),
+        pytest.param({"rival": UNNAMED}, id="the peer was upgraded"),
+        pytest.param({"rival": replace(RIVAL, level=TAGS_LEVEL - 1)}, id="the peer has no tags"),
+        pytest.param({"committed": Position(FIRST_INDEX, FIRST_TERM)}, id="nothing is committed"),
+        pytest.param({"committed": None}, id="the peer reports no commit"),
+        pytest.param({"started": True}, id="its id has served"),
+        pytest.param({"removed": True}, id="its id was removed"),
+        pytest.param({"recorded": DirectoryIncarnation(1, 999)}, id="its id is another's"),
+    ],
+)
+def test_a_founder_keeps_its_incarnation_in_any_other_case(difference):
+    assert not gives_up(**difference)
