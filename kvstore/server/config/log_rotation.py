@@ -4,8 +4,7 @@ When ``etcd.log`` is full, it is renamed to ``etcd-2006-01-02T15-04-05.000.log``
 begins. A separate thread compresses and removes rotated files, because compressing 100 MB takes
 seconds and the event loop's own thread writes the log. A file that is already full at start is
 rotated, too. If somebody moves or removes the log file, the server fills it up first and then
-begins a new one as usual. A symbolic link stays, and its target is rotated; a device or pipe is
-never rotated.
+begins a new one as usual. A symbolic link stays, and its target is rotated.
 """
 
 from __future__ import annotations
@@ -133,8 +132,6 @@ class RotatingFile(logging.Handler):
         self._size = 0
         try:
             mode = os.fstat(self.stream.fileno()).st_mode
-            if not stat.S_ISREG(mode):
-                return
             with contextlib.suppress(FileNotFoundError):  # somebody else has moved it
                 os.rename(self._path, self._backup_path())
             self._path.parent.mkdir(parents=True, exist_ok=True)

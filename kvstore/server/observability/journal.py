@@ -7,13 +7,14 @@ need not contain.
 
 from __future__ import annotations
 
-import contextlib
 import logging
 import os
 import socket
 import struct
 import sys
 from typing import Final
+
+from kvstore.server.observability.queued_writer import QueuedWriter, loss_record
 
 JOURNAL_SOCKET: Final = "/run/systemd/journal/socket"
 MAX_MESSAGE_BYTES: Final = 100_000
@@ -31,33 +32,35 @@ _PRIORITIES: Final = (
 class JournalHandler(logging.Handler):
     def __init__(self, path: str = JOURNAL_SOCKET) -> None:
         """Connect. Raises OSError if there is no journal."""
-        super().__init__()
-        self._socket = socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM)
+        journal = socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM)
         try:
-            self._socket.connect(path)
+            journal.connect(path)
         except OSError:
-            self._socket.close()
+            journal.close()
             raise
+        self._writer = QueuedWriter(journal.send, journal.close)
+        self._writer.describe_loss = lambda count: self._datagram(loss_record(count))
+        super().__init__()  # registers `close` to run at exit, so connect first
 
     def emit(self, record: logging.LogRecord) -> None:
-        """Send one line; if the journal is gone or full, drop it and let the server carry on."""
+        """Send one line. If the journal is gone or stays full, the server carries on."""
         try:
-            datagram = b"".join(
-                _field(name, value)
-                for name, value in (
-                    ("PRIORITY", str(_priority(record.levelno))),
-                    ("SYSLOG_IDENTIFIER", os.path.basename(sys.argv[0])),
-                    ("PACKAGE", os.path.basename(os.path.dirname(record.pathname))),
-                    ("MESSAGE", self.format(record)),
-                )
-            )
-            with contextlib.suppress(OSError):
-                self._socket.send(datagram)
+            self._writer.write(self._datagram(record))
         except Exception:
             self.handleError(record)
 
+    def _datagram(self, record: logging.LogRecord) -> bytes:
+        fields = (
+            ("PRIORITY", str(_priority(record.levelno))),
+            ("SYSLOG_IDENTIFIER", os.path.basename(sys.argv[0])),
+            ("PACKAGE", os.path.basename(os.path.dirname(record.pathname))),
+            ("MESSAGE", self.format(record)),
+        )
+        return b"".join(_field(name, value) for name, value in fields)
+
     def close(self) -> None:
-        self._socket.close()
+        self._writer.drain()
+        self._writer.close()
         super().close()
 
 

@@ -2,8 +2,8 @@
 
 Every module logs with the standard library: ``log.info("text", extra={"index": 7})``. Each key of
 ``extra`` becomes a field of the line, so texts stay constant and searchable. The thread that logs
-also formats and writes, without a queue, so no line is lost if the process ends right after it. Hot
-paths must not log.
+also formats and writes to files, so no line is lost if the process ends right after it. Any other
+output may stop reading, and so gets a `QueuedWriter`. Hot paths must not log.
 
 The JSON line is ``{"level", "ts" (UTC, milliseconds), "caller", "msg", fields...}``; an exception
 adds ``error`` and ``stacktrace``. The console line has the same parts separated by tabs, with the
@@ -16,14 +16,17 @@ import contextlib
 import faulthandler
 import json
 import logging
+import os
+import stat
 import sys
 from datetime import UTC, datetime
-from typing import Final
+from typing import Final, TextIO, cast
 from urllib.parse import unquote
 
 from kvstore.server.config.config import JOURNAL_OUTPUT, STREAM_OUTPUTS, Config, ConfigError
 from kvstore.server.config.log_rotation import LogRotation, RotatingFile
 from kvstore.server.observability.journal import JournalHandler
+from kvstore.server.observability.queued_writer import QueuedStream, loss_record
 
 LEVELS: Final = {
     "debug": logging.DEBUG,
@@ -99,14 +102,54 @@ class ConsoleFormatter(logging.Formatter):
         return "\t".join(parts)
 
 
+class _QueuedHandler(logging.StreamHandler[QueuedStream]):
+    def __init__(self, stream: QueuedStream) -> None:
+        super().__init__(stream)
+        stream.writer.describe_loss = self._describe_loss
+
+    def _describe_loss(self, count: int) -> bytes:
+        return self.stream.encode(self.format(loss_record(count)) + self.terminator)
+
+    def close(self) -> None:
+        self.stream.writer.drain()
+        if self.stream is not cast(object, sys.stderr):
+            self.stream.close()
+        super().close()
+
+
+def _may_block(stream: TextIO) -> bool:
+    """Return whether a stream writes to a pipe, socket or terminal, without a queue."""
+    try:
+        is_file = stat.S_ISREG(os.fstat(stream.fileno()).st_mode)
+    except (OSError, AttributeError):  # it is closed, or has no descriptor
+        return False
+    return not is_file and not isinstance(stream, QueuedStream)
+
+
+def _queued(stream: TextIO) -> TextIO:
+    if _may_block(stream):
+        return cast(TextIO, QueuedStream(stream.fileno(), stream.encoding))
+    return stream
+
+
+def _stream_handler(stream: TextIO) -> logging.Handler:
+    stream = _queued(stream)
+    if isinstance(stream, QueuedStream):
+        return _QueuedHandler(stream)
+    return logging.StreamHandler(stream)
+
+
 def _open_output(output: str, rotation: LogRotation | None) -> logging.Handler:
     if output in STREAM_OUTPUTS:
-        return logging.StreamHandler(sys.stdout if output == "stdout" else sys.stderr)
+        return _stream_handler(sys.stdout if output == "stdout" else sys.stderr)
     if output.startswith(("file:///", "file://localhost/")):
         output = unquote(output.removeprefix("file://").removeprefix("localhost"))
     try:
         if output == JOURNAL_OUTPUT:
             return JournalHandler()
+        if os.path.exists(output) and not os.path.isfile(output):  # a pipe or a device
+            with open(output, "a", encoding="utf-8") as stream:
+                return _stream_handler(stream)
         if rotation is not None:
             return RotatingFile(output, rotation)
         return logging.FileHandler(output, encoding="utf-8")
@@ -122,6 +165,8 @@ def setup_logging(config: Config) -> None:
     Raises:
         ConfigError: an output cannot be opened; the earlier set-up stays.
     """
+    # Python writes there too, for example when a log file's disk is full.
+    sys.stderr = _queued(sys.stderr)
     outputs = dict.fromkeys(config.log_outputs)
     handlers = [_open_output(output, config.log_rotation) for output in outputs]
     formatter = JsonFormatter() if config.log_format == "json" else ConsoleFormatter()

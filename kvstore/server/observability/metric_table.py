@@ -59,6 +59,9 @@ _SERVER: Final = {
     "etcd_server_proposals_pending": _gauge("Proposals waiting to be applied."),
     "etcd_server_proposals_failed_total": _counter("Proposals that failed."),
     "etcd_server_read_indexes_failed_total": _counter("ReadIndex requests that failed."),
+    "kvstore_log_lines_dropped_total": _counter(
+        "Lines dropped because nobody read a pipe, terminal or journal in `--log-outputs`."
+    ),
     "kvstore_loop_iteration_duration_seconds": _histogram(
         "Duration of one event loop iteration, excluding the wait for input.", ITERATION_BUCKETS_S
     ),

@@ -23,6 +23,7 @@ from kvstore.server.observability.health import HealthChecks
 from kvstore.server.observability.measurements import Measurements
 from kvstore.server.observability.metric_table import SPECS
 from kvstore.server.observability.process_stats import process_metrics
+from kvstore.server.observability.queued_writer import QueuedWriter
 from kvstore.server.peer.stats import Stats
 from kvstore.server.rpc.core import Core
 from kvstore.server.rpc.exposition import Value, exposition
@@ -124,6 +125,7 @@ class ServerMetrics:
             "kvstore_server_last_log_index": raft.last_index,
             "kvstore_server_last_log_term": untagged(raft.log.last_term),
             "kvstore_server_log_stalled": int(member.log_stall.is_stalled),
+            "kvstore_log_lines_dropped_total": QueuedWriter.dropped_in_process,
             "kvstore_loop_iteration_duration_seconds": core.scheduler.iterations,
             "kvstore_reads_refused_total": core.reader.refused,
             "etcd_server_slow_apply_total": member.apply_times.slow_count,
