@@ -122,12 +122,15 @@ def test_a_leader_whose_disk_hangs_makes_way_for_one_that_can_take_a_new_member(
         add(scenario, NEW)
     fail(scenario, hanging, "has a hanging disk")
     scenario.put(scenario.followers[0])
-    scenario.until(lambda: not hanging.member.is_leader, 5.0)
-    if not is_needed:
+    if is_needed:  # nobody could be elected before the new member runs
+        scenario.run(5.0)
+        assert hanging.member.is_leader
+    else:
         scenario.until(lambda: any(node.member.is_leader for node in scenario.followers), 5.0)
         scenario.leader = next(node for node in scenario.followers if node.member.is_leader)
         add(scenario, NEW)
     assert serves(scenario, start(scenario, NEW))
+    assert not hanging.member.is_leader
 
 
 @pytest.mark.parametrize("size", [1, 3])
