@@ -80,11 +80,26 @@ def test_parts_merge_to_the_answer_of_range(cluster: Cluster) -> None:
             parts = [part.range_response for part in stream(client, **request)]
             assert all(part.kvs and not part.HasField("header") for part in parts[:-1])
             assert all(not part.more and not part.count for part in parts[:-1])
+            assert parts[-1].kvs or len(parts) == 1
             whole = rpc_pb2.RangeResponse()
             for part in parts:
                 whole.MergeFrom(part)
             assert whole == client.get(**request)
             assert max(part.ByteSize() for part in parts) < 4 << 20, "grpc's own default limit"
+
+
+def test_a_reader_that_stops_at_a_full_page_has_the_revision_and_the_count(single: Cluster) -> None:
+    """RST-03, RST-08: kube-apiserver reads its pages like this."""
+    client, keys = single.client(0), 20
+    interval = fill(client, b"pages/", keys)
+    revision = client.get(b"x").header.revision
+    for limit in range(1, keys + 1):
+        parts, seen = stream(client, **interval, limit=limit), 0
+        while seen < limit:
+            part = next(parts).range_response
+            seen += len(part.kvs)
+        parts.cancel()
+        assert (part.header.revision, part.count, part.more) == (revision, keys, limit < keys)
 
 
 def test_bad_requests_are_refused_before_anything_is_sent(single: Cluster) -> None:

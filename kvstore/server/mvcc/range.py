@@ -139,6 +139,8 @@ Parts = Generator[Part, None, Result]
 def range_parts(store: Store, request: RangeRequest) -> Parts[None]:
     """Read a range in parts, all at the revision of the first one (RST-03..07).
 
+    The last part has the last key, because a reader may stop there: kube-apiserver does.
+
     Ignores order and filters of the request. Between parts anything may be written. Nothing is
     pinned: a slow reader does not delay a compaction, but the compaction ends the read.
 
@@ -155,11 +157,14 @@ def range_parts(store: Store, request: RangeRequest) -> Parts[None]:
         count = yield from _while_readable(store, revision, _count(store, start, end, revision))
         yield Part([], last=True, count=count)
         return
+    key_values: list[bytes] = []
     while True:
         batch_size = min(SLICE_KEYS, limit - sent) if limit else SLICE_KEYS
         selected, rest_start = keys_at(store, cursor, end, revision, batch_size)
         sent += len(selected)
-        key_values = yield from _fetch_parts(store, revision, selected, request.keys_only)
+        key_values = yield from _fetch_parts(
+            store, revision, selected, request.keys_only, key_values
+        )
         if rest_start is None:
             yield Part(key_values, last=True, count=sent)
             return
@@ -168,18 +173,22 @@ def range_parts(store: Store, request: RangeRequest) -> Parts[None]:
             rest = yield from _while_readable(store, revision, _count(store, cursor, end, revision))
             yield Part(key_values, last=True, more=rest > 0, count=sent + rest)
             return
-        yield Part(key_values)
+        yield Part(key_values[:-1])
+        key_values = key_values[-1:]  # the rest of the interval may turn out to be empty
         _check_readable(store, revision)
 
 
 def _fetch_parts(
-    store: Store, at: int, found: list[SelectedKey], keys_only: bool
+    store: Store, at: int, found: list[SelectedKey], keys_only: bool, key_values: list[bytes]
 ) -> Parts[list[bytes]]:
-    """Yield full parts with the KeyValues of `found`. Return the remaining KeyValues."""
-    key_values: list[bytes] = []
-    size = read_bytes = start = 0
-    batch_size = 1
+    """Append the KeyValues of `found` to `key_values`. Yield each full part that another key
+    follows, and return the remaining KeyValues."""
+    size, read_bytes, start, batch_size = sum(map(len, key_values)), 0, 0, 1
     while start < len(found):
+        if size >= PART_BYTES or read_bytes >= SLICE_BYTES:
+            yield Part(key_values)
+            _check_readable(store, at)
+            key_values, size, read_bytes, batch_size = [], 0, 0, 1
         values, batch_bytes = _read(store, found[start : start + batch_size], keys_only)
         read_bytes += batch_bytes
         for value in values:
@@ -189,12 +198,7 @@ def _fetch_parts(
             if size >= PART_BYTES:
                 break
         del values  # a stream that waits for its client must not hold further values
-        if size < PART_BYTES and read_bytes < SLICE_BYTES:
-            batch_size = min(2 * batch_size, PART_FETCH_KEYS)
-            continue
-        yield Part(key_values)
-        _check_readable(store, at)
-        key_values, size, read_bytes, batch_size = [], 0, 0, 1
+        batch_size = min(2 * batch_size, PART_FETCH_KEYS)
     return key_values
 
 

@@ -31,7 +31,7 @@ class RangeStreamService:
     async def range_stream(
         self, call: Call, requests: AsyncIterator[rpc_pb2.RangeRequest], send: Send
     ) -> None:
-        """Send the parts of a range. Only the last one has header, more and count (RST-03).
+        """Send a range in parts. The last one has the last key, header, more and count (RST-03).
 
         Raises:
             EtcdError: errors of the checks; FUTURE_REV; COMPACTED (RST-06); LEADER_CHANGED if a

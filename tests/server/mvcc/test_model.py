@@ -109,6 +109,7 @@ def test_a_stream_is_the_range_unless_a_compaction_overtakes_it(workload):
             assert (part.more, part.count) == (False, 0)
             workload.step()
         assert part.last
+        assert part.key_values or not key_values
         assert next(parts, None) is None
         return Range(key_values, part.more, part.count, now)
 

@@ -2,8 +2,10 @@
 
 from __future__ import annotations
 
+from itertools import accumulate
+
 import pytest
-from hypothesis import given
+from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from kvstore.api import errors
@@ -13,8 +15,10 @@ from kvstore.pb.rpc_pb2 import RangeRequest, RangeResponse
 from kvstore.server.apply.checks import check_range_stream
 from kvstore.server.mvcc import index as index_module
 from kvstore.server.mvcc.counts import CountCache
-from kvstore.server.mvcc.range import PART_BYTES, Part, range_parts
+from kvstore.server.mvcc.range import PART_BYTES, PART_FETCH_KEYS, Part, range_parts
+from kvstore.server.mvcc.steps import SLICE_BYTES, SLICE_KEYS
 from tests.harness.kv_member import ALL, KvMember, memory_member
+from tests.harness.sampling import around
 from tests.server.mvcc.limits import SHORT_SLICE
 
 KEYS = 2 * SHORT_SLICE + 5
@@ -34,6 +38,7 @@ def merged(parts: list[Part]) -> RangeResponse:
     assert [part.last for part in parts] == [False] * (len(parts) - 1) + [True]
     assert all(not part.more and not part.count for part in parts[:-1])
     kvs = [KeyValue.FromString(value) for part in parts for value in part.key_values]
+    assert parts[-1].key_values or not kvs, "a reader may stop at the last key"
     return RangeResponse(kvs=kvs, more=parts[-1].more, count=parts[-1].count)
 
 
@@ -88,6 +93,33 @@ def test_the_parts_make_the_response_of_any_request(
     assert merged(list(range_parts(member.store, request))) == at_once(member, request)
 
 
+@settings(max_examples=40)
+@given(
+    data=st.data(),
+    keys=around(2, PART_FETCH_KEYS, 26, SLICE_KEYS, 2 * SLICE_KEYS),
+    total_bytes=around(1, PART_BYTES, 2 * PART_BYTES, SLICE_BYTES, 3 * SLICE_BYTES),
+    later_keys=st.sampled_from([0, 1, SLICE_KEYS]),
+    keys_only=st.booleans(),
+)
+@pytest.mark.medium
+def test_the_last_key_comes_in_the_last_part_with_the_limits_that_ship(
+    data: st.DataObject, keys: int, total_bytes: int, later_keys: int, keys_only: bool
+) -> None:
+    """RST-03, RST-08: wherever a limit, the interval or the read revision ends the range."""
+    member = memory_member()
+    store = member.store
+    for prefix, count, value in ((b"a", keys, bytes(total_bytes // keys)), (b"b", later_keys, b"")):
+        txn = store.begin()
+        for number in range(count):
+            txn.put(prefix + b"%05d" % number, value, 0)
+        txn.commit()
+    sizes = [len(part.key_values) for part in range_parts(store, everything())]
+    for limit in (0, data.draw(around(*accumulate(sizes)))):
+        for revision in (0, 2):
+            request = everything(limit=limit, revision=revision, keys_only=keys_only)
+            assert merged(list(range_parts(store, request))) == at_once(member, request)
+
+
 @pytest.mark.parametrize("past", [0, 10])
 @pytest.mark.usefixtures("short_slices")
 def test_what_is_written_between_parts_is_not_seen(member: KvMember, past: int) -> None:
@@ -112,7 +144,7 @@ def test_a_compaction_past_the_revision_ends_it(member: KvMember) -> None:
     fill(member, KEYS)
     parts = range_parts(member.store, everything())
     first = next(parts)
-    assert len(first.key_values) == SHORT_SLICE
+    assert len(first.key_values) == SHORT_SLICE - 1
     member.put(b"later", b"")
     member.compact(member.revision)
     member.finish_compaction()

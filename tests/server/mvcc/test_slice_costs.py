@@ -115,7 +115,7 @@ def test_long_ranges_are_whole_with_the_limits_that_ship():
     (txn := store.begin()).put_many([(key, b"", 0) for key in keys])
     txn.commit()
     first, last = range_parts(store, everything())
-    assert list(map(key_of, first.key_values)) == keys[:-1]
+    assert list(map(key_of, first.key_values)) == keys[:-2]
     assert first.key_values + last.key_values == store.range(everything()).key_values
     assert last.count == len(keys)
 
@@ -145,7 +145,7 @@ def test_a_part_ends_with_the_value_that_fills_it(store, monkeypatch):
     for count, limit in limits_reached_by((1, 2, 5, 12)):
         lower_limits(monkeypatch, PART_BYTES=limit)
         sizes = [len(part.key_values) for part in range_parts(store, everything())]
-        assert sizes == [count] * (45 // count) + [45 % count]
+        assert sizes == split(45, count)
 
 
 def test_a_stream_that_waits_holds_no_value_beyond_its_part(store, monkeypatch):
