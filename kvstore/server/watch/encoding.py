@@ -36,6 +36,8 @@ CANCELED = b"\x20\x01"
 """WatchResponse.canceled = true (field 4)."""
 FRAGMENT = b"\x38\x01"
 """WatchResponse.fragment = true (field 7)."""
+LAST_FRAGMENT = b""
+"""Marks the last fragment for `merged`. Its flag is false, which takes no bytes."""
 
 
 def member_fields(cluster_id: int, member_id: int) -> bytes:
@@ -90,8 +92,9 @@ def message(parts: tuple[bytes, ...], size: int, id_field: bytes) -> Message:
 def merged(messages: Sequence[Message], events: Sequence[int]) -> list[Message]:
     """Join the messages of each watch_id into as few as the limits above allow.
 
-    A joined message has the header of its last part. Events are never moved ahead of a fragment, or
-    of a message without events, such as a progress notification.
+    A joined message has the header of its last part. Fragments are not joined, so that those of one
+    response keep one header (WCH-41). Events are never moved ahead of a fragment, or of a message
+    without events, such as a progress notification.
 
     Args:
         events: the number of events in each message.
@@ -103,7 +106,7 @@ def merged(messages: Sequence[Message], events: Sequence[int]) -> list[Message]:
     open_messages: dict[bytes, tuple[int, int, int]] = {}
     """watch_id -> (position in `out`, bytes of events, their number)."""
     for current, count in zip(messages, events, strict=True):
-        if not count or current[-2] is FRAGMENT:
+        if not count or current[-2] in (FRAGMENT, LAST_FRAGMENT):
             open_messages.clear()
             out.append(current)
             continue
@@ -155,5 +158,5 @@ def fragments(parts: Sequence[bytes], id_size: int, limit: int) -> list[tuple[by
             piece, size = [head], empty_size
         piece.append(part)
         size += len(part)
-    pieces.append(tuple(piece))
+    pieces.append((*piece, LAST_FRAGMENT))
     return pieces

@@ -30,7 +30,7 @@ from kvstore.server.watch.index import WatchIndex
 from kvstore.server.watch.stream import Watcher
 
 CATCH_UP_REVISIONS = 250
-"""Maximum number of revisions in one slice of `catch_up`, and so in one response (WCH-23)."""
+"""Maximum number of revisions in one slice of `catch_up`."""
 
 CATCH_UP_KEYS = 500
 """Maximum number of keys in a range whose history is read key by key."""
@@ -43,7 +43,7 @@ CATCH_UP_BYTES = 1 << 20
 """Bytes of events after which a slice reads no further revision."""
 
 CATCH_UP_RESPONSE_BYTES = 1 << 20
-"""Most bytes of events in a historical response with several revisions."""
+"""Most bytes of events in a slice's `Response` with several revisions. A `Backlog` joins them."""
 
 LONG_RESPONSE = 1000
 PACKED_BYTES = 64 << 10
@@ -102,6 +102,7 @@ class Response:
     """Index of the first item in `fields` that is not joined yet, and the bytes before it."""
     before_last: tuple[int, int] = (0, 0)
     """The revision before `last`, and the number of fields up to its end."""
+    revisions: int = 1
 
     def split_off_last(self) -> Response:
         """Move the last of several revisions to a response of its own."""
@@ -109,6 +110,7 @@ class Response:
         moved = self.fields[kept:]
         del self.fields[kept:]
         size = sum(map(len, moved))
+        self.revisions -= 1
         self.events -= len(moved)
         self.size -= size
         return Response(revision, revision, moved, len(moved), size)
@@ -148,6 +150,7 @@ class Cohort:
         fields, size = response.fields, response.size + len(event)
         if revision != response.last:
             response.before_last = response.last, len(fields)
+            response.revisions += 1
         elif revision != response.first:
             if size > self.most_bytes:
                 response = response.split_off_last()

@@ -128,6 +128,7 @@ def test_periodic_progress_is_not_lost_while_events_wait():
 def test_a_large_revision_shares_its_response_with_no_other(path, prev_kv, keys, size, monkeypatch):
     """Alone it may be just small enough for the client, however small its first event is."""
     monkeypatch.setattr("kvstore.server.watch.unsynced.has_few_keys", lambda *_: path == "few keys")
+    monkeypatch.setattr("kvstore.server.watch.backlog.BACKLOG_BYTES", keys * size)
     world = noting_world()
     client = world.client()
     large = [(b"k%d" % number, bytes(size)) for number in range(keys)]

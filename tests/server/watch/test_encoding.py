@@ -102,7 +102,8 @@ def test_each_fragment_holds_as_many_events_as_stay_below_the_limit():
         events = [random.randbytes(random.randint(3, 12)) for _ in range(random.randint(1, 8))]
         id_size, limit = random.randrange(4), random.randint(12, 40)
         *fragments, last = encoding.fragments([b"header", *events], id_size, limit)
-        fragments.append((*last, encoding.FRAGMENT))
+        assert last[-1] == encoding.LAST_FRAGMENT
+        fragments.append((*last[:-1], encoding.FRAGMENT))
         assert [event for fragment in fragments for event in fragment[1:-1]] == events
         for fragment in fragments:
             header, _, *further, flag = fragment

@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from kvstore.pb.kv_pb2 import KeyValue
-from kvstore.server.watch.history import CATCH_UP_RESPONSE_BYTES
+from kvstore.server.watch.backlog import BACKLOG_BYTES
 from kvstore.server.watch.hub import (
     MESSAGE_OVERHEAD_BYTES,
 )
@@ -211,14 +211,14 @@ def test_a_historical_response_holds_a_bounded_number_of_revisions() -> None:
 def test_a_historical_response_is_bounded_in_bytes_but_never_splits_a_revision() -> None:
     """WCH-21, WCH-23."""
     world = World()
-    half = b"x" * (CATCH_UP_RESPONSE_BYTES // 2)
+    half = b"x" * (BACKLOG_BYTES // 2)
     for _ in range(3):
         world.txn([(b"a1", half), (b"a2", half), (b"a3", half)])
     client = world.client()
     client.watch(b"a", b"b", start_revision=1)
     for revision in (2, 3, 4):
         world.catch_up()
-        assert revisions([client.take_one()]) == [revision] * 3
+        assert revisions([client.take(1)[0]]) == [revision] * 3
 
 
 FRAGMENT_LIMIT = 1000 + 512 * 1024
@@ -312,3 +312,16 @@ def test_many_watchers_of_all_kinds_get_the_same_event() -> None:
         assert revisions(responses) == [2] * 5
     world.put(b"zz", b"v")
     assert [[r.watch_id for r in client.take()] for client in clients] == [[4]] * 3
+
+
+def test_the_last_fragment_keeps_its_header_when_a_later_response_waits_behind_it() -> None:
+    """WCH-41: the Go client gives the whole response the header of its first fragment."""
+    for first_take in (1, 1 << 40):
+        world = World(max_request_bytes=1000)
+        client = world.client()
+        client.watch(b"a", b"b", fragment=True)
+        big_txn(world, FRAGMENT_LIMIT, 1)
+        world.put(b"a")
+        responses = client.take(first_take) + client.take()
+        found = [(each.header.revision, each.fragment) for each in responses]
+        assert found == [(2, True), (2, False), (3, False)]

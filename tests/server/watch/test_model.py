@@ -2,7 +2,7 @@
 
 The test keeps every event ever written and checks of each watch that what arrived is exactly the
 matching events from its start on, in order, whole revisions at a time, up to where it got; that
-progress never claims more; and that when all is read nothing is missing. As in the server, work
+no header claims more; and that when all is read nothing is missing. As in the server, work
 pauses between steps, history is read only when the hub asks, and a client reads only when woken.
 """
 
@@ -15,6 +15,7 @@ from random import Random
 import pytest
 
 from kvstore.pb.rpc_pb2 import WatchResponse
+from kvstore.server.watch import unsynced
 from kvstore.server.watch.index import interval
 from tests.harness.sampling import rest_long
 from tests.server.watch.world import NODELETE, NOPUT, PROGRESS_INTERVAL_S, TERM, Journal, World
@@ -27,6 +28,10 @@ RANGES = [
 SMALL_LIMITS = {
     "unsynced.CATCH_UP_EVENTS": 3,
     "unsynced.CATCH_UP_WATCHERS": 2,
+    "unsynced.HELD_BYTES": 300,
+    "backlog.BACKLOG_BYTES": 250,
+    "backlog.BACKLOG_EVENTS": 6,
+    "backlog.BACKLOG_REVISIONS": 4,
     "history.CATCH_UP_BYTES": 150,
     "history.CATCH_UP_COHORTS": 2,
     "history.CATCH_UP_KEYS": 1,
@@ -204,13 +209,14 @@ class Model:
     def receive_events(self, watch, response):
         assert watch.created_at is None
         self.events_read += len(response.events)
-        watch.fragments += response.events
+        watch.fragments.append(response)
         if response.fragment:
             assert watch.options["fragment"]
             return
-        events, watch.fragments = watch.fragments, []
-        last = events[-1].kv.mod_revision
-        assert last <= response.header.revision <= self.store.revision
+        assert all(fragment.header == response.header for fragment in watch.fragments)
+        events = [event for fragment in watch.fragments for event in fragment.events]
+        last, watch.fragments = response.header.revision, []
+        assert last <= self.store.revision
         for got, full in zip(events, self.missing(watch, last), strict=True):
             assert (got.type, got.kv) == (full.type, full.kv)
             if not watch.options["prev_kv"]:
@@ -224,15 +230,18 @@ class Model:
         for stream in streams:
             bodies = [b"".join(message[1:-1]) for message in stream.queue]
             assert stream.queued_bytes == sum(map(len, bodies))
+            backlogs = [w.backlog for w in stream.watchers.values() if w.backlog]
+            assert stream.backlog_bytes == sum(len(b"".join(each.fields)) for each in backlogs)
+            assert stream.backlog_bytes <= unsynced.HELD_BYTES
             waiting += len(WatchResponse.FromString(b"".join(bodies)).events)
-        unsynced = sum(not w.synced for stream in streams for w in stream.watchers.values())
-        assert (self.hub.streams, self.hub.slow_watchers) == (streams, unsynced)
+        behind = sum(not w.synced for stream in streams for w in stream.watchers.values())
+        assert (self.hub.streams, self.hub.slow_watchers) == (streams, behind)
         assert (self.hub.events_sent, self.hub.events_waiting()) == (self.events_read, waiting)
 
 
 @pytest.mark.parametrize("seed", rest_long(range(48), after=16))
 def test_every_watch_gets_exactly_its_events_in_order_whatever_happens(seed, monkeypatch):
-    """WCH-20, WCH-21, WCH-22, WCH-32."""
+    """WCH-20, WCH-21, WCH-22, WCH-24, WCH-32, WCH-41."""
     random = Random(seed)
     for name, limit in SMALL_LIMITS.items():
         if random.random() < seed % 4 / 3:  # from the limits that ship to small ones only

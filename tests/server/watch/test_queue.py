@@ -5,7 +5,6 @@ from __future__ import annotations
 from itertools import accumulate, product
 
 from kvstore.server.watch.encoding import PREFIX_BYTES
-from kvstore.server.watch.history import CATCH_UP_RESPONSE_BYTES
 from tests.server.watch.world import World, revisions
 
 
@@ -59,14 +58,17 @@ def test_history_is_asked_for_only_once_the_queue_has_capacity():
     assert asked == [0]
 
 
-def test_history_resumes_at_the_first_response_that_did_not_fit():
+def test_history_resumes_at_the_first_response_that_did_not_fit(monkeypatch):
+    """One sweep serves all watches, and the first fills the queue."""
+    monkeypatch.setattr("kvstore.server.watch.history.CATCH_UP_KEYS", 0)
     world = World(queue_limit=1)
-    written = [world.put(b"a", bytes(size)) for size in (1, CATCH_UP_RESPONSE_BYTES, 1)]
-    client = world.client()
-    client.watch(b"a", start_revision=1)
-    for revision in written:
+    written, client = [world.put(b"a") for _ in range(3)], world.client()
+    watches = [client.watch(b"a", start_revision=1) for _ in range(3)]
+    client.stream.max_responses = 1
+    for watch_id in watches:
         world.catch_up()
-        assert revisions(client.take()) == [revision]
+        response = client.take_one()
+        assert (response.watch_id, revisions([response])) == (watch_id, written)
 
 
 def test_each_field_counts_as_one_event_unless_their_number_is_given():

@@ -270,6 +270,7 @@ def test_history_of_few_keys_costs_their_own_events_alone() -> None:
     assert revisions([second]) == [r for r, key in enumerate(keys, 2) if key.startswith(b"k8")]
 
 
+@pytest.mark.usefixtures("no_backlogs")
 def test_a_range_of_many_keys_is_served_by_a_sweep(monkeypatch: pytest.MonkeyPatch) -> None:
     """WCH-49: to look at each key again for each slice would take too long."""
     monkeypatch.setattr(watch_history, "CATCH_UP_KEYS", 2)
@@ -286,6 +287,7 @@ def test_a_range_of_many_keys_is_served_by_a_sweep(monkeypatch: pytest.MonkeyPat
     assert revisions(many.take())[-1] == world.store.revision - 6
 
 
+@pytest.mark.usefixtures("no_backlogs")
 def test_a_slice_reads_a_bounded_number_of_events_of_single_keys() -> None:
     """WCH-49: and serves at least one watch."""
     world = World()
@@ -315,6 +317,7 @@ def test_a_slice_looks_at_a_bounded_number_of_watches() -> None:
     assert not world.hub.catch_up()
 
 
+@pytest.mark.usefixtures("no_backlogs")
 def test_a_slice_is_bounded_in_bytes(monkeypatch: pytest.MonkeyPatch) -> None:
     """WCH-49."""
     monkeypatch.setattr(watch_history, "CATCH_UP_BYTES", 10_000)
@@ -396,7 +399,8 @@ def test_little_history_is_read_ahead_of_a_client(
     client = world.client()
     client.watch(b"k", b"l", start_revision=deleted[0], prev_kv=True)
     world.catch_up()
-    assert len(read) == client.stream.queued_bytes // (HISTORY_BYTES // 3) == 3
+    waiting = client.stream.queued_bytes + client.stream.backlog_bytes
+    assert len(read) == waiting // (HISTORY_BYTES // 3) == 12
     found = []
     while responses := client.take():
         found += revisions(responses)

@@ -136,6 +136,7 @@ def test_a_slice_reads_no_further_key_once_it_has_enough_events(monkeypatch):
         assert enough <= world.hub.events_waiting() < enough + 2
 
 
+@pytest.mark.usefixtures("no_backlogs")
 def test_watchers_of_single_keys_are_served_round_robin(monkeypatch):
     monkeypatch.setattr(unsynced, "CATCH_UP_EVENTS", 1)
     monkeypatch.setattr(history, "CATCH_UP_REVISIONS", 1)
@@ -148,7 +149,7 @@ def test_watchers_of_single_keys_are_served_round_robin(monkeypatch):
         assert revisions(client.take()) == [revision]
 
 
-@pytest.mark.usefixtures("sweeps")
+@pytest.mark.usefixtures("sweeps", "no_backlogs")
 def test_sweeps_move_up_from_the_watcher_furthest_behind_before_they_start_over(monkeypatch):
     """Otherwise watchers that keep arriving behind the sweep could starve those ahead of it."""
     monkeypatch.setattr(history, "CATCH_UP_REVISIONS", 2)
@@ -220,7 +221,7 @@ def test_watchers_that_need_no_history_are_all_synced_by_one_slice():
     assert (world.hub.catch_up(), world.hub.slow_watchers) == (False, 0)
 
 
-@pytest.mark.usefixtures("sweeps")
+@pytest.mark.usefixtures("sweeps", "no_backlogs")
 def test_a_sweep_skips_ahead_to_the_next_watcher_instead_of_starting_over(monkeypatch):
     monkeypatch.setattr(history, "CATCH_UP_REVISIONS", 1)
     for start in range(3, 7):
