@@ -6,7 +6,8 @@ from itertools import pairwise
 
 import pytest
 
-from kvstore.pb import rpc_pb2
+from kvstore.pb import election_pb2, rpc_pb2
+from kvstore.server.node.request import Kind
 from kvstore.testing.world.random_config import RandomConfig
 from kvstore.testing.world.rpc import Exchange
 from tests.harness.scenario import Scenario
@@ -76,3 +77,26 @@ def test_progress_comes_at_its_interval_and_not_at_the_next_heartbeat() -> None:
     scenario.run(10 * PROGRESS_S)
     gaps = [later - earlier for earlier, later in pairwise(times)]
     assert gaps == pytest.approx([1.05 * PROGRESS_S] * 9, abs=0.08 * PROGRESS_S)
+
+
+def test_proclamations_that_wait_for_an_observer_keep_their_own_revisions(
+    scenario: Scenario,
+) -> None:
+    """CON-13: no header is ahead of a proclamation that is still to come."""
+    loop, node, messages = scenario.simulation.loop, scenario.leader, list[bytes]()
+
+    def proclaim(number: int) -> None:
+        put = rpc_pb2.PutRequest(key=b"election/1", value=b"%d" % number)
+        node.member.propose(Kind.PUT, put.SerializeToString(), lambda _: None)
+
+    proclaim(0)
+    scenario.run(1.0)
+    path = "/v3electionpb.Election/Observe"
+    stream = Exchange(loop, node, path, "client", on_message=messages.append, on_end=lambda _: None)
+    stream.send(election_pb2.LeaderRequest(name=b"election").SerializeToString(), last=True)
+    scenario.until(lambda: len(messages) == 1)
+    for number in range(1, 11):
+        proclaim(number)
+    scenario.until(lambda: len(messages) == 11)
+    for response in map(election_pb2.LeaderResponse.FromString, messages):
+        assert response.header.revision == response.kv.mod_revision

@@ -169,5 +169,7 @@ class ElectionService:
                     if event.type == kv_pb2.Event.DELETE:
                         return seen
                     update = election_pb2.LeaderResponse(header=response.header, kv=event.kv)
+                    # The watch batches revisions, and has the last of them in its header.
+                    update.header.revision = event.kv.mod_revision
                     await send([update.SerializeToString()])
                     seen = event.kv.key, event.kv.mod_revision

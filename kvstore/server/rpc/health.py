@@ -50,6 +50,7 @@ class HealthService:
                 await send([unknown.SerializeToString()])
                 await asyncio.Event().wait()
             while True:
-                changed = self._changed
+                sent = self._status
                 await send([self.check(call, request)])
-                await changed.wait()
+                while self._status == sent:
+                    await self._changed.wait()
