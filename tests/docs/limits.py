@@ -25,7 +25,7 @@ from kvstore.server.node import conf_changes, member, proposals, request
 from kvstore.server.peer import streams
 from kvstore.server.rpc import auth, lanes, reader, snapshot
 from kvstore.server.scheduling import scheduler
-from kvstore.server.watch import stream
+from kvstore.server.watch import stream, unsynced
 
 PAGE = Path(__file__).parents[2] / "docs/reference/limits.md"
 
@@ -137,7 +137,9 @@ _QUEUES: list[Row] = [
     ("Unsent events per watch stream", size(stream.QUEUE_BYTES), "",
      "The watches fall behind, and later catch up from history unless it has been compacted"),
     ("Unsent events per watch stream while catching up from history", size(stream.HISTORY_BYTES),
-     "", "Catching up pauses until the client reads more"),
+     "", "Catching up pauses until the client reads more; the last response may exceed the limit"),
+    ("Past events that a watch stream collects for its next responses", size(unsynced.HELD_BYTES),
+     "", "A [backlog](streams.md#backlogs) comes in several responses"),
     ("Concurrent snapshots", snapshot.MAX_SNAPSHOTS, "", _WAITS),
     ("Time that a client may stall a snapshot download", time(snapshot.STALL_S), "",
      _STALLED),
