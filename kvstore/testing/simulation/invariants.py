@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import inspect
+import platform
+import warnings
 from bisect import bisect_left, insort
 from collections.abc import Callable, Iterable, Iterator
 from functools import partial
@@ -13,7 +15,7 @@ from kvstore.client.values import Entry, encode, entry_of, prefix_end
 from kvstore.pb.kv_pb2 import KeyValue
 from kvstore.testing.faults.calls import SCRATCH_KEY
 from kvstore.testing.recording.calls import Span
-from kvstore.testing.simulation.returns import NOTHING, result_of, unwatched
+from kvstore.testing.simulation.returns import NOTHING, UNKNOWN_NONE, result_of, unwatched
 from kvstore.testing.world.aio import do_nothing
 
 __tracebackhide__ = True
@@ -98,6 +100,7 @@ class Invariants:
         self.broken: tuple[str, int, list[Span]] | None = None
         self._contents, self._fail = contents, fail
         self._always: list[Callable[[View], object]] = []
+        self._warned: set[str] = set()
         self._sometimes: dict[str, list[Callable[[View], object]]] = {}
 
     def always(self, check: Callable[[View], object]) -> None:
@@ -145,6 +148,15 @@ class Invariants:
         except BaseException:
             self.broken = self.broken or (name, view.revision, list(view._spans_read))
             raise
+        if result is UNKNOWN_NONE and name not in self._warned:
+            self._warned.add(name)
+            warnings.warn(
+                f"always: this version of kvstore does not know Python {platform.python_version()},"
+                f" so it cannot tell whether {name} has returned nothing or a missing value. It"
+                " lets None pass. Upgrade kvstore, or make the check return True or False",
+                RuntimeWarning,
+                stacklevel=1,
+            )
 
 
 def _takes_a_view(function: Callable[..., object]) -> bool:

@@ -6,6 +6,7 @@ debuggers use the trace function, which stays as it is.
 
 The trade-off: a None of unknown origin counts as computed. Python reports no call of a slot, such
 as ``d.__setitem__(key, value)``, and a None is not followed through attributes or containers.
+Bytecode changes with each version of Python, so it is read only on versions that were tested.
 """
 
 from __future__ import annotations
@@ -32,6 +33,12 @@ T = TypeVar("T")
 NOTHING: Final = object()
 """The result of a function that has returned nothing."""
 
+UNKNOWN_NONE: Final = object()
+"""A None on a Python whose bytecode is not known. It may be `NOTHING`, or computed."""
+
+NEWEST_PYTHON: Final = (3, 15)
+"""The newest version whose bytecode is known. After raising it, run test_invariants.py there."""
+
 _PROCEDURES: Final = frozenset(
     {print, setattr, delattr, operator.setitem, heapq.heappush, bisect.insort, warnings.warn}
 )
@@ -46,6 +53,7 @@ _MUTATORS: Final = frozenset(
 )
 """The built-in methods of `_MUTABLE` that never have a result."""
 
+_CONSTANTS: Final = ("LOAD_CONST", "LOAD_COMMON_CONSTANT", "RETURN_CONST")
 _JUMPS: Final = frozenset(dis.hasjrel)
 _ALWAYS_JUMP: Final = ("JUMP_FORWARD", "JUMP_BACKWARD")
 _EXITS: Final = ("RETURN_", "RAISE_", "RERAISE")
@@ -54,7 +62,10 @@ _NO_RESULT: Final = ("POP_", "STORE_", "DELETE_", "JUMP_", "NOP", "NOT_TAKEN", "
 
 
 def result_of(function: Callable[[Any], object], argument: object) -> object:
-    """Call a function once. Return its result, or `NOTHING` if it has returned nothing."""
+    """Call a function once. Return its result, `NOTHING` or `UNKNOWN_NONE`."""
+    if sys.version_info[:2] > NEWEST_PYTHON:
+        result = function(argument)
+        return UNKNOWN_NONE if result is None else result
     origins = _Origins()
     result = _profiled(origins.on_event, _call, function, argument)
     if result is not None:
@@ -247,7 +258,7 @@ class _Body:
 
 
 def _is_none(instruction: dis.Instruction) -> bool:
-    return instruction.opname in ("LOAD_CONST", "RETURN_CONST") and instruction.argval is None
+    return instruction.opname in _CONSTANTS and instruction.argval is None
 
 
 def _is_inside(inner: dis.Instruction, outer: dis.Instruction) -> bool:

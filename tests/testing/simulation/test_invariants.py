@@ -15,6 +15,7 @@ from collections import defaultdict, deque
 import pytest
 
 from kvstore.client import Put
+from kvstore.testing.simulation import returns
 from kvstore.testing.simulation.invariants import Broken, Contents, Invariants
 from tests.testing.simulation.once import failure, simulated
 
@@ -333,6 +334,49 @@ def test_a_check_that_has_returned_nothing_still_fails_once_it_computes_none():
         await sim.async_client().put("started", "1")
 
     assert "check returned None at revision 2" in failure(body)[1]
+
+
+@pytest.fixture
+def unknown_python(monkeypatch):
+    """Make this Python newer than all known ones, with bytecode that cannot be read."""
+    monkeypatch.setattr(returns, "NEWEST_PYTHON", (3, sys.version_info.minor - 1))
+    monkeypatch.setattr(returns, "_returns_nothing", None)
+
+
+@pytest.mark.usefixtures("unknown_python")
+@pytest.mark.filterwarnings("ignore:always. this version of kvstore does not know Python")
+def test_on_an_unknown_python_no_true_check_fails_and_a_false_one_still_does():
+    for check in PASSING.values():
+        always(check)
+    for check in (lambda s: False, lambda s: (False, "why"), lambda s: assert_empty(s, 1)):
+        with pytest.raises((Broken, AssertionError)):
+            always(check)
+
+
+@pytest.mark.usefixtures("unknown_python")
+def test_on_an_unknown_python_a_check_that_returns_none_gets_one_warning():
+    async def body(sim):
+        sim.always(assert_nothing_is_owned)
+        sim.always(lambda store: store.value(KEY) is None)
+        await sim.async_client().put("other", "1")
+
+    def assert_nothing_is_owned(store):
+        assert store.value(KEY) is None
+
+    with pytest.warns(RuntimeWarning, match="does not know Python .*assert_nothing_is") as warned:
+        simulated(body)
+    assert len(warned) == 1
+
+
+@pytest.mark.usefixtures("unknown_python")
+def test_where_warnings_are_errors_an_unknown_python_is_not_reported_as_a_broken_check():
+    async def body(sim):
+        sim.always(lambda store: store.revision == 1 or None)
+        await sim.async_client().put("other", "1")
+
+    _, text = failure(body)
+    assert "does not know Python" in text
+    assert "does not hold" not in text
 
 
 def test_a_tracer_sees_the_lines_of_a_check():
