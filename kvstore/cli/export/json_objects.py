@@ -125,7 +125,9 @@ class Reader:
                 if self._ended and "\n" not in self._text[self._position :]:
                     why += "; the file may be cut off, as by an export that did not finish"
                 raise self._error(why) from None
-            except (ValueError, RecursionError) as error:
+            except RecursionError:
+                raise self._error("this JSON is nested too deeply") from None
+            except ValueError as error:
                 raise self._error(str(error)) from None
             line = self._line
             self._advance(end)

@@ -87,7 +87,7 @@ def test_records_are_read_across_chunks_with_their_lines():
         (b'{"header": {}, "deleted": 1}', "this is not the output of get"),
         (b'!"key": "c", "value": ""}', "the export did not finish"),
         (b'{"key": "c", "value": ""', "this is not JSON .*may be cut off"),
-        (b"[" * 100_000, ".*recursion"),
+        (b"[" * 100_000, "this JSON is nested too deeply"),
     ],
     ids=lambda each: str(each)[:30],
 )
