@@ -32,7 +32,8 @@ class Backlog:
     due_at: int
     """The store's revision when the first event was read. The backlog is sent once history is read
     up to there, so that later writes cannot delay it."""
-    fields: list[bytes] = field(default_factory=list)
+    slices: list[list[bytes]] = field(default_factory=list)
+    """The encoded events of each slice. The watchers of a cohort share these lists."""
     last: int = 0
     """The revision of the last event."""
     revisions: int = 0
@@ -47,7 +48,7 @@ class Backlog:
         )
 
     def add(self, response: Response) -> None:
-        self.fields += response.fields
+        self.slices.append(response.fields)
         self.last = response.last
         self.revisions += response.revisions
         self.events += response.events

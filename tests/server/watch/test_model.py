@@ -231,7 +231,8 @@ class Model:
             bodies = [b"".join(message[1:-1]) for message in stream.queue]
             assert stream.queued_bytes == sum(map(len, bodies))
             backlogs = [w.backlog for w in stream.watchers.values() if w.backlog]
-            assert stream.backlog_bytes == sum(len(b"".join(each.fields)) for each in backlogs)
+            held = [b"".join(fields) for backlog in backlogs for fields in backlog.slices]
+            assert stream.backlog_bytes == sum(map(len, held))
             assert stream.backlog_bytes <= unsynced.HELD_BYTES
             waiting += len(WatchResponse.FromString(b"".join(bodies)).events)
         behind = sum(not w.synced for stream in streams for w in stream.watchers.values())
