@@ -236,3 +236,14 @@ def test_a_sweep_skips_ahead_to_the_next_watcher_instead_of_starting_over(monkey
             world.hub.catch_up()
             passing.stream.close()
         assert revisions(patient.take()) == [start]
+
+
+def test_a_long_backlog_is_read_once_even_if_sending_it_takes_several_slices(encodings):
+    world = World()
+    written = [world.put(b"a") for _ in range(2 * history.CATCH_UP_REVISIONS)]
+    clients = [world.client() for _ in range(unsynced.CATCH_UP_WATCHERS)]
+    for client in clients:
+        client.watch(b"a", start_revision=1)
+    world.catch_up()
+    assert world.hub.events_waiting() == len(clients) * len(written)
+    assert len(encodings) == len(written)
