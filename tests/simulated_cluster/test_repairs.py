@@ -130,7 +130,7 @@ def test_a_leader_whose_disk_hangs_makes_way_for_one_that_can_take_a_new_member(
         scenario.leader = next(node for node in scenario.followers if node.member.is_leader)
         add(scenario, NEW)
     assert serves(scenario, start(scenario, NEW))
-    assert not hanging.member.is_leader
+    scenario.until(lambda: not hanging.member.is_leader, 5.0)
 
 
 @pytest.mark.parametrize("size", [1, 3])
