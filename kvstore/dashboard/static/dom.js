@@ -1,8 +1,14 @@
 // Pages describe their content with h(); draw() updates the document in place, which keeps focus,
-// selection and scrolling. Strings only ever become text nodes or attribute values.
+// selection and scrolling. Strings only ever become text nodes or attribute values. Those that
+// people read get escapes here, so that no page can show a hidden character by mistake.
+
+import {printable} from "./escapes.js";
 
 const SVG = "http://www.w3.org/2000/svg";
 const LIVE = new Set(["value", "checked"]); // the user changes these, so compare with the element
+const SHOWN = new Set(["title", "aria-label", "placeholder"]);
+
+const shown = (text) => printable(String(text), {block: true});
 
 // h("p.dim.small", {title: "…"}, "text", child, [children]). The properties are optional.
 // `key` identifies an element among its siblings, and `created` is called with a new one.
@@ -23,7 +29,7 @@ function update(element, {props, children}) {
     if (name.startsWith("on")) element[name] = value && ((event) => void value(event));
     else if (value === old[name]) continue;
     else if (value === undefined || value === false) element.removeAttribute(name);
-    else element.setAttribute(name, value === true ? "" : value);
+    else element.setAttribute(name, value === true ? "" : SHOWN.has(name) ? shown(value) : value);
   }
   for (const name of LIVE) {
     if (name in props && String(element[name]) !== String(props[name])) element[name] = props[name];
@@ -57,7 +63,7 @@ function updateChildren(parent, children) {
       update(node, child);
       if (fresh) child.props.created?.(node);
     } else {
-      const text = child === false ? "" : String(child ?? ""); // an absent child keeps its position
+      const text = child === false ? "" : shown(child ?? ""); // an absent child keeps its position
       if (node.data !== text) node.data = text;
     }
   }

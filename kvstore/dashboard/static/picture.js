@@ -1,6 +1,7 @@
 // The members on a circle, with the links between them.
 
 import {h} from "./dom.js";
+import {printable} from "./escapes.js";
 
 export function roleOf(member, cluster) {
   if (!member.serves) return member.answers ? "not serving" : "no answer";
@@ -10,13 +11,14 @@ export function roleOf(member, cluster) {
 export const toneOf = (role) => ({leader: "lead", "not serving": "warn", "no answer": "bad"})[role] ?? "ok";
 
 // Keep the part of a long name in which it differs from the others, such as a host's number.
-function shortName(name, names, room) {
-  if (name.length <= room) return name;
+function shortName(text, texts, room) {
+  const [name, ...names] = [text, ...texts].map((each) => [...each]); // never cut a character in two
+  if (name.length <= room) return text;
   let shared = 0;
   while (shared < name.length && names.every((other) => other.at(-1 - shared) === name.at(-1 - shared))) shared += 1;
   const end = Math.max(name.length - shared, room - 1);
   const start = end - room + 1;
-  return `${start ? "…" : ""}${name.slice(start + Boolean(start && shared), end)}${shared ? "…" : ""}`;
+  return `${start ? "…" : ""}${name.slice(start + Boolean(start && shared), end).join("")}${shared ? "…" : ""}`;
 }
 
 // `faults` names injected faults by member. A partition is drawn before the members notice it.
@@ -41,7 +43,7 @@ export function picture(cluster, faults = new Map()) {
   };
   const node = ({member, x, y}) => {
     const role = roleOf(member, cluster);
-    const label = shortName(member.name, members.map(({name}) => name), Math.floor(radius / 4.8));
+    const label = shortName(printable(member.name), members.map(({name}) => printable(name)), Math.floor(radius / 4.8));
     return h("g.member", {class: toneOf(role), transform: `translate(${x} ${y})`},
       h("title", `${member.name}: ${role}`), h("circle", {r: radius}),
       h("text", {y: -1}, label), h("text.role", {y: 14}, role));

@@ -1,6 +1,7 @@
 // The page and its parameters are in the address, as #/keys?key=…, with any bytes percent-encoded.
 
-import {bytesOf, textOf} from "./text.js";
+import {bytesOf} from "./escapes.js";
+import {textOf} from "./text.js";
 
 function encode(text) {
   const plain = (byte) => /[\w./~-]/.test(String.fromCharCode(byte));

@@ -2,16 +2,7 @@
 // U+DCFF. This module converts, formats and shows them.
 
 import {h} from "./dom.js";
-
-const RAW = /([\udc80-\udcff])/u; // with the flag u, half of a pair does not match
-const HIDDEN = /([\p{C}\p{Zl}\p{Zp}]+)/u;
-const HIDDEN_IN_BLOCK = /((?:(?![\n\t])[\p{C}\p{Zl}\p{Zp}])+)/u;
-const NAMED = {"\n": "\\n", "\t": "\\t", "\r": "\\r"};
-const encoder = new TextEncoder();
-
-export function bytesOf(text) {
-  return text.split(RAW).flatMap((part, i) => (i % 2 ? part.charCodeAt(0) & 0xff : [...encoder.encode(part)]));
-}
+import {bytesOf, escapedParts, hexByte} from "./escapes.js";
 
 export function textOf(bytes) {
   const data = Uint8Array.from(bytes);
@@ -35,16 +26,9 @@ export function textOf(bytes) {
   return text;
 }
 
-const hexByte = (byte) => byte.toString(16).padStart(2, "0");
-
-function escaped(text) {
-  return [...text].map((c) => NAMED[c] ?? bytesOf(c).map((byte) => `\\x${hexByte(byte)}`).join("")).join("");
-}
-
 // Return nodes that show a text, with marked escapes for what would be invisible.
-export function visible(text, {block = false} = {}) {
-  const parts = text.split(block ? HIDDEN_IN_BLOCK : HIDDEN);
-  return parts.map((part, i) => (i % 2 ? h("span.escape", escaped(part)) : part));
+export function visible(text, options) {
+  return escapedParts(text, options).map((part, i) => (i % 2 ? h("span.escape", part) : part));
 }
 
 // Show a key or name with escapes. It must not change the direction of the text around it.

@@ -80,6 +80,29 @@ def test_pages_fit_a_phone_and_follow_dark_mode(ui, client, visit):
     expect(page.locator("body")).to_have_css("background-color", "rgb(17, 20, 23)")
 
 
+@ON_ONE_SERVER
+def test_no_page_shows_a_hidden_character_of_a_member_or_a_user(program, visit, tmp_path):
+    hidden = "\u200f\u202e\u200b"
+    name = f"a{hidden}b"
+    flags = [f"--name={name}"]
+    with Cluster(1, tmp_path / "cluster", program=program, links=False, flags=flags) as cluster:
+        cluster.flags += (f"--initial-cluster={name}={cluster.members[0].peer_url}",)
+        cluster.start()
+        client = cluster.client(timeout_s=WAIT_S)
+        client.put(f"{name}/{name}", name)
+        client.lock(f"lock/{name}", ttl=600, timeout_s=WAIT_S)
+        with dashboard_of(cluster, tmp_path, "--write", "--dial-timeout=20s") as ui:
+            page = visit(ui)
+            routes = {"cluster": "Fsync", f"keys?key={name}/{name}": "v1", "leases": "holds"}
+            for route, text in routes.items():
+                page.goto(f"{ui.url}#/{route}")
+                expect(page.locator("main")).to_contain_text(text)
+                expect(page.locator("main")).to_contain_text(r"a\xe2\x80\x8f\xe2\x80\xae")
+                labels = "(all) => all.map((each) => `${each.title}${each.ariaLabel}`).join()"
+                shown = page.text_content("body") + page.locator("body *").evaluate_all(labels)
+                assert not set(hidden) & set(shown), route
+
+
 def test_the_dashboard_outlives_its_members_and_marks_stale_data(program, visit, tmp_path):
     with Cluster(3, tmp_path / "cluster", program=program, links=False) as cluster:
         cluster.start()
