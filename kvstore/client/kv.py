@@ -77,6 +77,7 @@ class AsyncKV:
         """Write one key, and return etcd's response.
 
         Args:
+            value: None writes an empty value, like an omitted one. It does not delete the key.
             lease: a lease or its ID. The key is deleted when the lease ends.
             ttl: delete the key after this many seconds. The key gets its own lease, which is never
                 renewed. The server may lengthen a TTL that is under two seconds.
@@ -201,6 +202,9 @@ class AsyncKV:
 
         The function gets None if the key is missing, and is called again after a conflict with
         another writer. The key keeps its lease, and an unchanged value is not written.
+
+        Raises:
+            TypeError: the function returned None, as one without a ``return`` does.
         """
 
         def change(values: dict[AnyStr, AnyStr]) -> AnyStr:

@@ -135,7 +135,10 @@ Operations = Operation[R] | Iterable[Operation[R]]
 
 
 class Put(Operation[R]):
-    """Writes a key. The result is None, or the previous `Entry` if you pass ``prev_kv=True``."""
+    """Writes a key. The result is None, or the previous `Entry` if you pass ``prev_kv=True``.
+
+    As in `Client.put`, the value None is written as an empty value.
+    """
 
     @overload
     def __init__(

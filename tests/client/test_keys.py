@@ -117,6 +117,19 @@ def test_conditions(client):
     assert not any(client.txn(condition) for condition in false)
 
 
+def test_every_put_takes_none_for_an_empty_value(client):
+    with client.lock("lock") as lock:
+        for put in (client.put, lock.put, lambda *pair: client.txn(then=Put(*pair))):
+            client.put("k", "old")
+            put("k", None)
+            assert client.value("k") == ""
+    client.put("k", "kept")
+    client.put("k", None, ignore_value=True)
+    assert client.value("k") == "kept"
+    client.json.put("k", None)
+    assert client.value("k") == "null"
+
+
 def test_mistakes_are_named_and_change_nothing(client):
     async def asynchronous(values):
         values.clear()
