@@ -252,6 +252,17 @@ def test_bodies_that_want_to_harm_are_refused_and_harm_nobody(port: int) -> None
             assert ask(port, "/v3/kv/put", {"key": b64("after")}).status == 200
 
 
+@OURS_ONLY
+@pytest.mark.parametrize("depth", [499, 990, 9_000, 45_000, 500_000])
+def test_deep_nesting_in_an_unknown_field_leaves_the_member_serving(port: int, depth: int) -> None:
+    """HTP-10: short and long bodies, and those of streams, are parsed in different places."""
+    request = b'{"key":"YQ==","create_request":{"key":"YQ=="},"unknown":%s}'
+    body = request % (b"[" * depth + b"]" * depth)
+    for path in ("/v3/kv/range", "/v3/watch"):
+        assert _posted(port, path, body) in ({200} if depth < 500 else {200, 400})
+        assert ask(port, "/v3/kv/put", {"key": b64("after")}).status == 200
+
+
 def _posted(port: int, path: str, body: bytes) -> int:
     """Return the status of a request that need not be read to its end."""
     with socket.create_connection(("127.0.0.1", port), timeout=30) as plain:

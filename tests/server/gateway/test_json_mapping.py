@@ -9,12 +9,18 @@ from typing import Any
 import pytest
 from google.protobuf import json_format
 from google.protobuf.message import Message
-from hypothesis import given
+from hypothesis import example, given
 from hypothesis import strategies as st
 
 from kvstore.pb import kv_pb2, rpc_pb2
 from kvstore.pb._pool import POOL
-from kvstore.server.gateway.json_in import MAX_NESTING, MAX_NUMBER_CHARS, BadJson, decode
+from kvstore.server.gateway.json_in import (
+    MAX_NESTING,
+    MAX_NUMBER_CHARS,
+    SKIPPED_NESTING,
+    BadJson,
+    decode,
+)
 from kvstore.server.gateway.json_out import encode
 from kvstore.server.gateway.routes import ROUTES
 from tests.server.gateway.messages import any_message
@@ -280,6 +286,24 @@ def test_messages_nest_as_deep_as_protobuf_reads_them() -> None:
     deepest = read(nested(MAX_NESTING - 1), rpc_pb2.TxnRequest)
     assert rpc_pb2.TxnRequest.FromString(deepest.SerializeToString()) == deepest
     assert refusal(nested(MAX_NESTING + 1), rpc_pb2.TxnRequest) == "exceeded max recursion depth"
+
+
+@given(
+    depth=st.integers(1, 2 * SKIPPED_NESTING) | st.integers(1, 50_000),
+    brackets=st.sampled_from([("[", "]"), ('{"a":', "}")]),
+)
+@example(SKIPPED_NESTING, ("[", "]"))
+@example(SKIPPED_NESTING, ('{"a":', "}"))
+def test_an_unknown_field_of_any_depth_is_skipped_or_refused(
+    depth: int, brackets: tuple[str, str]
+) -> None:
+    """HTP-10: the limit on messages does not count what is skipped."""
+    opening, closing = brackets
+    try:
+        outcome = read(f'{{"unknown":{opening * depth}0{closing * depth},"limit":7}}').limit
+    except BadJson as error:
+        outcome = str(error)
+    assert outcome == 7 or (depth > SKIPPED_NESTING and outcome == "exceeded max depth")
 
 
 def test_an_error_quotes_no_more_than_a_little() -> None:
