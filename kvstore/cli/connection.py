@@ -7,6 +7,7 @@ import getpass
 import logging
 import os
 import sys
+from dataclasses import replace
 from typing import Final
 
 # Silence gRPC, which would log each refused handshake. Our own error already names the cause.
@@ -15,11 +16,13 @@ os.environ.setdefault("GRPC_VERBOSITY", "NONE")
 import grpc
 
 from kvstore.cli.global_flags import FLAGS
-from kvstore.client import Client, InvalidSetting, OutcomeUnknown, Tls, never_sent, parse_endpoints
+from kvstore.client import Client, InvalidSetting, OutcomeUnknown, never_sent, parse_endpoints
 from kvstore.client.channels import Options, uses_tls
+from kvstore.client.connecting import client_of
 from kvstore.client.hints import proxy_advice, tls_advice
-from kvstore.client.settings import MAX_OPTION, Settings, keepalive_options
+from kvstore.client.settings import MAX_OPTION, Settings, from_flags, tls_of, unmet_demand
 from kvstore.dashboard.monitor.silence import explain_silence
+from kvstore.text.connection_flags import PARSERS, ConnectionFlags
 
 _ALWAYS_VERIFIED: Final = "gRPC for Python always verifies a server; pass its CA as --cacert"
 
@@ -39,60 +42,53 @@ def settings_of(options: argparse.Namespace) -> Settings:
     if options.insecure_skip_tls_verify and _has_tls(options, options.endpoints):
         variable = "ETCDCTL_INSECURE_SKIP_TLS_VERIFY"  # only warn: etcdctl may need the variable
         sys.stderr.write(f"Warning: {variable} is ignored: {_ALWAYS_VERIFIED}\n")
-    return Settings(
-        options.endpoints,
-        _tls(options),
-        *_login(options),
-        options.command_timeout,
-        options.dial_timeout,
-        _channel_options(options) if "keepalive_time" in options else (),
-    )
+    settings = from_flags(_with_password(_flags(options, options.endpoints), options.given))
+    return replace(settings, options=(*settings.options, *_size_limits(options)))
+
+
+def _flags(options: argparse.Namespace, endpoints: str) -> ConnectionFlags:
+    values = {name: getattr(options, name) for name in PARSERS if name in options}
+    return replace(ConnectionFlags(**values), endpoints=endpoints)
 
 
 def check_transport(options: argparse.Namespace, endpoints: str) -> None:
     """Raise InvalidSetting if a flag about TLS would not apply to these endpoints."""
-    if not options.insecure_transport:
-        for plain in (each for each in parse_endpoints(endpoints) if each.secure is False):
-            raise InvalidSetting(
-                f"--insecure-transport=false demands TLS, but http://{plain.target} has none"
-            )
+    if unmet := unmet_demand(_flags(options, endpoints)):
+        raise InvalidSetting(f"--insecure-transport=false demands TLS, but {unmet} has none")
     skips = options.insecure_skip_tls_verify and "insecure_skip_tls_verify" in options.given
     if skips and _has_tls(options, endpoints):
         raise InvalidSetting(f"--insecure-skip-tls-verify is refused: {_ALWAYS_VERIFIED}")
 
 
 def _has_tls(options: argparse.Namespace, endpoints: str) -> bool:
-    return any(uses_tls(each, _tls(options)) for each in parse_endpoints(endpoints))
+    tls = tls_of(_flags(options, endpoints))
+    return any(uses_tls(each, tls) for each in parse_endpoints(endpoints))
 
 
-def _tls(options: argparse.Namespace) -> Tls | None:
-    files = {name: getattr(options, name) for name in ("cacert", "cert", "key")}
-    return Tls(**files) if any(files.values()) or not options.insecure_transport else None
-
-
-def _login(options: argparse.Namespace) -> tuple[str, str]:
-    user, colon, password = options.user.partition(":")
-    overrides_variable = colon and options.given & {"user", "password"} == {"user"}
-    if options.user and options.password and not overrides_variable:
-        return options.user, options.password
-    if overrides_variable and options.password not in ("", password):
-        sys.stderr.write(
-            "Warning: ETCDCTL_PASSWORD is ignored, because --user is read as NAME:PASSWORD;"
-            " pass a name that has a colon in ETCDCTL_USER instead\n"
-        )
+def _with_password(flags: ConnectionFlags, given: set[str]) -> ConnectionFlags:
+    """Prompt for a missing password, and let ``--user NAME:PASSWORD`` override the variable."""
+    _, colon, password = flags.user.partition(":")
+    if colon and given & {"user", "password"} == {"user"}:
+        if flags.password not in ("", password):
+            sys.stderr.write(
+                "Warning: ETCDCTL_PASSWORD is ignored, because --user is read as NAME:PASSWORD;"
+                " pass a name that has a colon in ETCDCTL_USER instead\n"
+            )
+        return replace(flags, password="")
+    if colon or flags.password or not flags.user:
+        return flags
     try:
-        return user, getpass.getpass() if user and not colon else password
+        return replace(flags, password=getpass.getpass())
     except EOFError:
         raise InvalidSetting("there is no password: pass --user NAME:PASSWORD") from None
 
 
-def _channel_options(options: argparse.Namespace) -> Options:
+def _size_limits(options: argparse.Namespace) -> Options:
     sizes = {
-        "grpc.max_send_message_length": options.max_request_bytes,
-        "grpc.max_receive_message_length": options.max_recv_bytes,
+        "grpc.max_send_message_length": getattr(options, "max_request_bytes", 0),
+        "grpc.max_receive_message_length": getattr(options, "max_recv_bytes", 0),
     }
-    limits = [(name, min(size, MAX_OPTION)) for name, size in sizes.items() if size > 0]
-    return [*keepalive_options(options.keepalive_time, options.keepalive_timeout), *limits]
+    return [(name, min(size, MAX_OPTION)) for name, size in sizes.items() if size > 0]
 
 
 def _start_debugging(options: argparse.Namespace) -> None:
@@ -105,15 +101,7 @@ def _start_debugging(options: argparse.Namespace) -> None:
 
 
 def connect(settings: Settings, endpoints: str | None = None) -> Client:
-    return Client(
-        settings.endpoints if endpoints is None else endpoints,
-        tls=settings.tls,
-        user=settings.user,
-        password=settings.password,
-        timeout_s=settings.timeout_s,
-        dial_timeout_s=settings.dial_timeout_s,
-        options=settings.options,
-    )
+    return client_of(settings if endpoints is None else replace(settings, endpoints=endpoints))
 
 
 def explain(error: grpc.RpcError, endpoints: str) -> str:

@@ -1,25 +1,35 @@
 """etcdctl's flags for reaching a cluster. Each has a variable, such as ``ETCDCTL_DIAL_TIMEOUT``.
 
 This module only declares them, so that `main` can find the command without importing gRPC.
-`connection` gives them their meaning.
+Those that a client shares take their syntax and defaults from `kvstore.text.connection_flags`.
 """
 
 from __future__ import annotations
 
 import argparse
-import csv
 from collections.abc import Callable, Mapping
+from functools import cache
 from typing import Any, Final, NamedTuple
 
-from kvstore.text.go_syntax import ValueSyntaxError, parse_bool, parse_duration_ns, parse_int
+from kvstore.text.connection_flags import DEFAULTS, PARSERS, parse_switch, variable_of
+from kvstore.text.go_syntax import ValueSyntaxError, parse_int
 from kvstore.text.quantities import plain_bytes
 
 
-def boolean(text: str) -> bool:
-    try:
-        return parse_bool(text)
-    except ValueSyntaxError:
-        raise argparse.ArgumentTypeError(f"{text!r} is neither true nor false") from None
+@cache
+def _argument_type(parse: Callable[[str], Any]) -> Callable[[str], Any]:
+    """Wrap a parser, so that argparse shows its errors. Equal parsers get the same wrapper."""
+
+    def convert(text: str) -> Any:
+        try:
+            return parse(text)
+        except ValueError as error:
+            raise argparse.ArgumentTypeError(str(error)) from None
+
+    return convert
+
+
+boolean: Final = _argument_type(parse_switch)
 
 
 def integer(text: str) -> int:
@@ -38,20 +48,6 @@ def byte_count(text: str) -> int:
         raise argparse.ArgumentTypeError(f"{text!r} is not {plain_bytes(text)}") from None
 
 
-def _seconds(text: str) -> float:
-    try:
-        return parse_duration_ns(f"{text}s" if text.replace(".", "").isdecimal() else text) / 1e9
-    except ValueSyntaxError:
-        raise argparse.ArgumentTypeError(
-            f"{text!r} is not a duration such as 30, 500ms or 1.5s"
-        ) from None
-
-
-def _unquoted_list(text: str) -> str:
-    """Remove the quotes that the items of a list may have."""
-    return ",".join(item for row in csv.reader(text.splitlines()) for item in row)
-
-
 class _Accumulate(argparse.Action):
     """Joins the values of a repeated flag with commas."""
 
@@ -65,30 +61,31 @@ class GlobalFlag(NamedTuple):
     kind: Callable[[str], object] = str
 
 
+def _shared(name: str, text: str) -> dict[str, GlobalFlag]:
+    """Declare a flag that is a field of `ConnectionFlags`."""
+    field = name.replace("-", "_")
+    default = getattr(DEFAULTS, field)
+    typed = f"{default:g}s" if isinstance(default, float) else str(default).lower()
+    return {name: GlobalFlag(typed, text, _argument_type(PARSERS[field]))}
+
+
 FLAGS: Final[Mapping[str, GlobalFlag]] = {
-    "endpoints": GlobalFlag(
-        "127.0.0.1:2379",
-        "members to connect to, separated by commas; may be repeated",
-        _unquoted_list,
-    ),
-    "cacert": GlobalFlag("", "CA file that verifies the servers' certificates"),
-    "cert": GlobalFlag("", "client certificate file"),
-    "key": GlobalFlag("", "client key file"),
-    "user": GlobalFlag("", "user to log in as: NAME or NAME:PASSWORD"),
-    "password": GlobalFlag("", "password; if set, all of --user is the name, including any colon"),
-    "dial-timeout": GlobalFlag("2s", "time allowed to connect", _seconds),
-    "command-timeout": GlobalFlag("5s", "time allowed for a request", _seconds),
-    "keepalive-time": GlobalFlag(
-        "30s",
+    **_shared("endpoints", "members to connect to, separated by commas; may be repeated"),
+    **_shared("cacert", "CA file that verifies the servers' certificates"),
+    **_shared("cert", "client certificate file"),
+    **_shared("key", "client key file"),
+    **_shared("user", "user to log in as: NAME or NAME:PASSWORD"),
+    **_shared("password", "password; if set, all of --user is the name, including any colon"),
+    **_shared("dial-timeout", "time allowed to connect"),
+    **_shared("command-timeout", "time allowed for a request"),
+    **_shared(
+        "keepalive-time",
         "idle time before the client pings the server, at least 10s; 0 disables pings",
-        _seconds,
     ),
-    "keepalive-timeout": GlobalFlag("20s", "time allowed to answer a ping", _seconds),
+    **_shared("keepalive-timeout", "time allowed to answer a ping"),
     "max-request-bytes": GlobalFlag("0", "largest request to send; 0 means no limit", byte_count),
     "max-recv-bytes": GlobalFlag("0", "largest response to accept; 0 means no limit", byte_count),
-    "insecure-transport": GlobalFlag(
-        "true", "allow connections without TLS; set to false to require TLS", boolean
-    ),
+    **_shared("insecure-transport", "allow connections without TLS; set to false to require TLS"),
     "debug": GlobalFlag("false", "print the settings and each failed endpoint", boolean),
     "insecure-skip-tls-verify": GlobalFlag(
         "false", "not supported (setting it with TLS is an error); use --cacert", boolean
@@ -130,7 +127,7 @@ def add_flags(
         parser.add_argument(
             *["-d"] * (name == "discovery-srv"),
             f"--{name}",
-            default=environment.get(f"ETCDCTL_{name.upper().replace('-', '_')}") or default,
+            default=environment.get(variable_of(name)) or default,
             help=argparse.SUPPRESS if hidden else shown,
             **keywords,
         )

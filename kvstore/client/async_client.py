@@ -37,7 +37,7 @@ from kvstore.client.recipes.queue import AsyncQueue
 from kvstore.client.recipes.registration import AsyncRegistration
 from kvstore.client.resource import Resource, opening
 from kvstore.client.runtime import Metadata, Runtime, Tasks
-from kvstore.client.settings import UNSET, Settings, from_environment
+from kvstore.client.settings import UNSET, Settings, base_settings
 from kvstore.client.snapshot import read_snapshot
 from kvstore.client.stream import first_response
 from kvstore.client.users import AsyncUsers
@@ -82,7 +82,7 @@ class AsyncClient(AsyncAdmin, AsyncUsers, Resource):
             InvalidSetting: an endpoint, a variable or a certificate file is malformed.
             OSError: a certificate file cannot be read.
         """
-        base = from_environment(os.environ) if endpoints is None else Settings(endpoints)
+        base = base_settings(endpoints, os.environ, tls)
         if timeout_s is None:
             timeout_s = math.inf
         settings = Settings(
@@ -93,7 +93,7 @@ class AsyncClient(AsyncAdmin, AsyncUsers, Resource):
             base.timeout_s if timeout_s is UNSET else timeout_s,
             base.dial_timeout_s if dial_timeout_s is UNSET else dial_timeout_s,
             tuple((dict(base.options) | dict(options)).items()),
-            may_split_user=not user and ":" in base.user,
+            may_split_user=not user and base.may_split_user,
         )
         self._use(Connection(settings, type(self)._runtime()))
 

@@ -1,4 +1,4 @@
-"""A client's connection settings, and the etcdctl variables that supply them."""
+"""A client's settings, and the one reading of the flags and variables that supply them."""
 
 from __future__ import annotations
 
@@ -7,23 +7,26 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import Any, Final
 
-from kvstore.client.channels import OPTIONS, Options, Tls
-from kvstore.client.endpoints import DEFAULT_HOST, DEFAULT_PORT
+from kvstore.client.channels import OPTIONS, Options, Tls, uses_tls
+from kvstore.client.endpoints import parse_endpoints
 from kvstore.client.errors import InvalidSetting
-from kvstore.text.go_syntax import ValueSyntaxError, parse_bool, parse_duration_ns
+from kvstore.text.connection_flags import (
+    DEFAULTS,
+    PARSERS,
+    ConnectionFlags,
+    parse_switch,
+    variable_of,
+)
 
 log: Final = logging.getLogger("kvstore.client")
 
-TIMEOUT_S: Final = 5.0
+TIMEOUT_S: Final = DEFAULTS.command_timeout
 """Time allowed for one request: the default of etcdctl's --command-timeout."""
-DIAL_TIMEOUT_S: Final = 2.0
+DIAL_TIMEOUT_S: Final = DEFAULTS.dial_timeout
 """Time allowed for one connection attempt, and for retries while no endpoint accepts one."""
 UNSET: Final[Any] = ...
 """Marks an argument that was not given."""
 
-KEEPALIVE_S: Final = 30.0
-KEEPALIVE_TIMEOUT_S: Final = 20.0
-"""Keepalive pings detect a connection that the network has dropped without a reset."""
 MIN_KEEPALIVE_S: Final = 10
 """Minimum ping interval, as in Go's gRPC. Servers close a connection that pings too often."""
 MAX_OPTION: Final = 2**31 - 1
@@ -37,6 +40,8 @@ _IGNORED: Final = {
     "MAX_RECV_BYTES": "pass the option grpc.max_receive_message_length",
 }
 """Variables that only cause a warning, because etcdctl may need them."""
+_TOLERATED: Final = frozenset({"insecure_transport", "keepalive_time", "keepalive_timeout"})
+"""Variables that may be malformed, as they may for etcdctl. Release 0.8.0 did not read them."""
 _SHUFFLE: Final = '{"loadBalancingConfig": [{"pick_first": {"shuffleAddressList": true}}]}'
 """Without shuffling, each new channel picks the first address of a name, even a cut-off one."""
 
@@ -52,11 +57,11 @@ class Settings:
     options: Options = ()
     may_split_user: bool = False
     """Whether a failed login is tried again with `user` read as NAME:PASSWORD. Releases up to 0.8.0
-    read ETCDCTL_USER that way even if ETCDCTL_PASSWORD was set."""
+    read ETCDCTL_USER and --discovery-user that way even if a password was given apart."""
 
     def channel_options(self) -> Options:
         """Return each option once, because grpcio ignores all but the first of equal names."""
-        merged: dict[str, int | str] = dict((*OPTIONS, *keepalive_options()))
+        merged: dict[str, int | str] = dict((*OPTIONS, *_keepalive_options(DEFAULTS)))
         merged["grpc.http2.max_pings_without_data"] = 0
         merged["grpc.enable_channelz"] = 0  # statistics that slow every call
         merged["grpc.service_config"] = _SHUFFLE
@@ -70,53 +75,95 @@ class Settings:
         return tuple(merged.items())
 
 
-def keepalive_options(
-    time_s: float = KEEPALIVE_S, timeout_s: float = KEEPALIVE_TIMEOUT_S
-) -> Options:
-    """Return the options for etcd's keepalive settings. A time of 0 turns the pings off."""
+def from_flags(flags: ConnectionFlags, *, may_split_user: bool = False) -> Settings:
+    """Return what the flags mean, by etcdctl's rules. Raises InvalidSetting."""
+    if unmet := unmet_demand(flags):
+        log.warning("the insecure-transport setting demands TLS, but %s has none", unmet)
+    user, password = flags.user, flags.password
+    if not password:
+        user, _, password = user.partition(":")
+    return Settings(
+        endpoints=flags.endpoints,
+        tls=tls_of(flags),
+        user=user,
+        password=password,
+        timeout_s=flags.command_timeout,
+        dial_timeout_s=flags.dial_timeout,
+        options=_keepalive_options(flags),
+        may_split_user=may_split_user and ":" in user,
+    )
+
+
+def tls_of(flags: ConnectionFlags) -> Tls | None:
+    """Return the files to use, or None if an endpoint without a scheme is plain text."""
+    files = (flags.cacert, flags.cert, flags.key)
+    return Tls(*files) if any(files) or not flags.insecure_transport else None
+
+
+def unmet_demand(flags: ConnectionFlags) -> str:
+    """Return an endpoint whose scheme overrides a demand for TLS, as in etcdctl; "" if none."""
+    demanded = [] if flags.insecure_transport else parse_endpoints(flags.endpoints)
+    return next((f"http://{each.target}" for each in demanded if each.secure is False), "")
+
+
+def _keepalive_options(flags: ConnectionFlags) -> Options:
+    """Return the options for the pings, which detect a connection that was dropped in silence."""
+    time_s, timeout_s = flags.keepalive_time, flags.keepalive_timeout
+    if timeout_s < 0.001:
+        timeout_s = DEFAULTS.keepalive_timeout
     seconds = {
         "grpc.keepalive_time_ms": max(time_s, MIN_KEEPALIVE_S) if time_s > 0 else MAX_OPTION,
-        "grpc.keepalive_timeout_ms": timeout_s if timeout_s >= 0.001 else KEEPALIVE_TIMEOUT_S,
+        "grpc.keepalive_timeout_ms": timeout_s,
     }
     return [(name, min(int(value * 1000), MAX_OPTION)) for name, value in seconds.items()]
 
 
-def from_environment(environment: Mapping[str, str]) -> Settings:
-    """Read etcdctl's variables. An empty one counts as unset. Raises InvalidSetting."""
+def from_environment(environment: Mapping[str, str], tls: Tls | None = None) -> Settings:
+    """Read etcdctl's variables. An empty one counts as unset. Raises InvalidSetting.
 
-    def text(name: str) -> str:
-        return environment.get(f"ETCDCTL_{name}", "")
+    Args:
+        tls: the files that the caller will use instead of those in the variables.
+    """
+    _warn_of_ignored(environment)
+    values: dict[str, Any] = {}
+    problems: dict[str, str] = {}
+    for name, parse in PARSERS.items():
+        if text := environment.get(variable_of(name)):
+            try:
+                values[name] = parse(text)
+            except ValueError as error:
+                problems[name] = f"{variable_of(name)}: {error}"
+    flags = ConnectionFlags(**values)
+    for name, problem in problems.items():
+        # Whoever misspells this switch may have meant to forbid plain text.
+        may_expose = name == "insecure_transport" and _has_plain_text(flags, tls)
+        if may_expose or name not in _TOLERATED:
+            raise InvalidSetting(problem)
+        log.warning("%s, so it is ignored", problem)
+    return from_flags(flags, may_split_user=True)
 
-    def seconds(name: str, default: float) -> float:
-        try:
-            return parse_duration_ns(text(name)) / 1e9 if text(name) else default
-        except ValueSyntaxError as error:
-            raise InvalidSetting(f"ETCDCTL_{name}={text(name)!r}: {error}") from None
 
-    def is_false(name: str) -> bool:
-        try:
-            return not parse_bool(text(name))
-        except ValueSyntaxError:
-            return False
+def _has_plain_text(flags: ConnectionFlags, tls: Tls | None) -> bool:
+    endpoints = parse_endpoints(flags.endpoints)
+    return not all(uses_tls(each, tls or tls_of(flags)) for each in endpoints)
 
+
+def _warn_of_ignored(environment: Mapping[str, str]) -> None:
     for name, advice in _IGNORED.items():
-        if text(name) and not is_false(name):
-            log.warning("ETCDCTL_%s is ignored: %s", name, advice)
-    endpoints = text("ENDPOINTS") or f"{DEFAULT_HOST}:{DEFAULT_PORT}"
-    demands_tls = is_false("INSECURE_TRANSPORT")  # as in etcdctl, http:// overrides this
-    files = (text("CACERT"), text("CERT"), text("KEY"))
-    user, password = text("USER"), text("PASSWORD")
-    if not password:
-        user, _, password = user.partition(":")
-    return Settings(
-        endpoints=endpoints,
-        tls=Tls(*files) if any(files) or demands_tls else None,
-        user=user,
-        password=password,
-        timeout_s=seconds("COMMAND_TIMEOUT", TIMEOUT_S),
-        dial_timeout_s=seconds("DIAL_TIMEOUT", DIAL_TIMEOUT_S),
-        options=keepalive_options(
-            seconds("KEEPALIVE_TIME", KEEPALIVE_S),
-            seconds("KEEPALIVE_TIMEOUT", KEEPALIVE_TIMEOUT_S),
-        ),
-    )
+        try:
+            is_set = parse_switch(environment.get(variable_of(name)) or "false")
+        except ValueError:
+            is_set = True
+        if is_set:
+            log.warning("%s is ignored: %s", variable_of(name), advice)
+
+
+def base_settings(
+    endpoints: str | Sequence[str] | Settings | None,
+    environment: Mapping[str, str],
+    tls: Tls | None,
+) -> Settings:
+    """Return the settings that a client's first argument stands for. Raises InvalidSetting."""
+    if endpoints is None:
+        return from_environment(environment, tls)
+    return endpoints if isinstance(endpoints, Settings) else Settings(endpoints)

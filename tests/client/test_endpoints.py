@@ -92,8 +92,24 @@ def test_variables():
     unset = from_environment({"ETCDCTL_ENDPOINTS": "", "ETCDCTL_DIAL_TIMEOUT": ""})
     assert (unset.endpoints, unset.dial_timeout_s) == ("127.0.0.1:2379", 2)
     assert from_environment({"ETCDCTL_COMMAND_TIMEOUT": "1m500ms"}).timeout_s == 60.5
-    with pytest.raises(InvalidSetting, match="ETCDCTL_DIAL_TIMEOUT='5'"):
-        from_environment({"ETCDCTL_DIAL_TIMEOUT": "5"})
+    assert from_environment({"ETCDCTL_ENDPOINTS": '"a:1",b:2'}).endpoints == "a:1,b:2"
+    with pytest.raises(InvalidSetting, match="ETCDCTL_DIAL_TIMEOUT: '5 s' is not a duration"):
+        from_environment({"ETCDCTL_DIAL_TIMEOUT": "5 s"})
+
+
+def test_a_malformed_keepalive_variable_is_named_and_ignored(caplog):
+    assert from_environment({"ETCDCTL_KEEPALIVE_TIME": "soon"}) == from_environment({})
+    assert "ETCDCTL_KEEPALIVE_TIME: 'soon' is not a duration" in caplog.text
+
+
+def test_a_misspelt_demand_for_tls_is_refused_unless_tls_is_used_anyway(caplog):
+    misspelt = {"ETCDCTL_INSECURE_TRANSPORT": "no"}
+    for endpoints, tls in ((":1", None), ("http://:1", Tls()), ("https://:1,unix://s", None)):
+        with pytest.raises(InvalidSetting, match="TRANSPORT: 'no' is neither true nor false"):
+            from_environment(misspelt | {"ETCDCTL_ENDPOINTS": endpoints}, tls)
+    with mock.patch.dict(os.environ, misspelt, clear=True):
+        assert AsyncClient(tls=Tls())._connection.settings.tls == Tls()
+    assert "neither true nor false" in caplog.text
 
 
 @pytest.mark.parametrize(("password", "login"), [("", ("a", "b:c")), ("pw", ("a:b:c", "pw"))])
@@ -102,10 +118,11 @@ def test_a_user_is_split_only_without_a_password(password, login):
     assert (settings.user, settings.password) == login
 
 
-def test_a_variable_can_demand_tls():
+def test_a_variable_can_demand_tls(caplog):
     demand = {"ETCDCTL_INSECURE_TRANSPORT": "false"}
     assert from_environment(demand).tls == Tls()
     assert from_environment(demand | {"ETCDCTL_ENDPOINTS": "http://:1"}).endpoints == "http://:1"
+    assert "demands TLS, but http://127.0.0.1:1 has none" in caplog.text
 
 
 def test_the_keepalive_variables_are_defaults_for_the_options():

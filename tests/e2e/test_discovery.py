@@ -153,7 +153,7 @@ def test_users_and_passwords_are_sent_to_the_service(tmp_path: Path) -> None:
 
 
 @pytest.mark.usefixtures("real_starts")
-def test_the_service_may_want_certificates(tmp_path: Path) -> None:
+def test_the_certificate_flags_alone_turn_tls_on(tmp_path: Path) -> None:
     authority = Authority(tmp_path / "certificates")
     (cert, key), (own_cert, own_key) = authority.sign("service"), authority.sign("member")
     folder = tmp_path / "service"
@@ -173,8 +173,6 @@ def test_the_service_may_want_certificates(tmp_path: Path) -> None:
 
         wait_until(sized, PATIENCE_S, "the service answers over TLS")
         flags = [
-            f"--discovery-endpoints={endpoint}",
-            "--discovery-insecure-transport=false",
             f"--discovery-cacert={authority.ca}",
             f"--discovery-cert={own_cert}",
             f"--discovery-key={own_key}",
@@ -185,7 +183,7 @@ def test_the_service_may_want_certificates(tmp_path: Path) -> None:
 
 
 def test_a_certificate_that_is_not_there_is_named(service: Cluster, tmp_path: Path) -> None:
-    flags = ["--discovery-insecure-transport=false", f"--discovery-cacert={tmp_path}/nowhere.pem"]
+    flags = [f"--discovery-cacert={tmp_path}/nowhere.pem"]
     with members(service, tmp_path / "cluster", 1, *flags) as cluster:
         cluster.launch(0)
         assert cluster.members[0].wait_exit(PATIENCE_S) == 1

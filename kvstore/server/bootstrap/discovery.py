@@ -24,8 +24,9 @@ os.environ.setdefault("GRPC_VERBOSITY", "NONE")  # gRPC's own log lines have ano
 
 import grpc
 
-from kvstore.client import Client, InvalidSetting, Tls, prefix_end
-from kvstore.client.settings import keepalive_options
+from kvstore.client import Client, InvalidSetting, prefix_end
+from kvstore.client.connecting import client_of
+from kvstore.client.settings import from_flags
 from kvstore.server.config.config import (
     Config,
     ConfigError,
@@ -155,17 +156,8 @@ class Registry:
 
 def _connect(discovery: Discovery) -> Client:
     """Connect to the service. Raises DiscoveryFailed if a certificate cannot be read."""
-    files = Tls(discovery.cacert, discovery.cert, discovery.key)
     try:
-        return Client(
-            discovery.endpoints,
-            tls=None if discovery.insecure_transport else files,
-            user=discovery.user,
-            password=discovery.password,
-            timeout_s=discovery.request_timeout_s,
-            dial_timeout_s=discovery.dial_timeout_s,
-            options=keepalive_options(discovery.keepalive_time_s, discovery.keepalive_timeout_s),
-        )
+        return client_of(from_flags(discovery, may_split_user=True))
     except InvalidSetting as error:
         raise DiscoveryFailed(f"discovery: {error}") from None
     except OSError as error:

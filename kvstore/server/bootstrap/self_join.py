@@ -13,7 +13,7 @@ import time
 from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import replace
 from itertools import product, starmap
-from typing import Any, Final
+from typing import Final
 
 os.environ.setdefault("GRPC_VERBOSITY", "NONE")  # gRPC's own log lines have another format
 
@@ -25,10 +25,11 @@ from kvstore.client import (
     InvalidSetting,
     OutcomeUnknown,
     PermissionDenied,
-    Tls,
     Unavailable,
     Unreachable,
 )
+from kvstore.client.connecting import client_of
+from kvstore.client.settings import from_flags
 from kvstore.pb import rpc_pb2
 from kvstore.server.bootstrap.join import JoinError, Remote, check_joinable, fetch
 from kvstore.server.config.config import Config
@@ -316,13 +317,12 @@ def check_own_cluster(config: Config, cluster: Cluster, member_id: int, own: Ide
 
 def _connect(config: Config, endpoints: tuple[str, ...], timeout_s: float | None = None) -> Client:
     """Connect to `endpoints`. With `timeout_s`, fail fast instead of dialing again."""
-    join = config.join
-    assert join is not None
-    files = (join.cacert, join.cert, join.key)
-    tls = Tls(*files) if any(files) else None
-    limits: dict[str, Any] = {"timeout_s": timeout_s, "dial_timeout_s": 0} if timeout_s else {}
+    assert config.join is not None
+    flags = replace(config.join, endpoints=endpoints)
+    if timeout_s:
+        flags = replace(flags, command_timeout=timeout_s, dial_timeout=0)
     try:
-        return Client(endpoints, tls=tls, user=join.user, password=join.password, **limits)
+        return client_of(from_flags(flags))
     except InvalidSetting as error:
         raise JoinError(f"--join: {error}") from None
     except OSError as error:

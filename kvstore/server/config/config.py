@@ -23,6 +23,7 @@ from kvstore.server.config.log_rotation import LogRotation
 from kvstore.server.config.urls import normal_url
 from kvstore.server.members.urls import UrlError, sort_urls
 from kvstore.server.sockets import SocketOptions, peer_sockets
+from kvstore.text.connection_flags import ConnectionFlags
 from kvstore.tls.settings import TlsSettings
 
 DEFAULT_NAME: Final = "default"
@@ -77,38 +78,23 @@ class DiscoveryFailed(Exception):
     """Discovery cannot form the requested cluster; the text is etcd's."""
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
-class Discovery:
-    """How to find a new cluster. Each field is the flag of the same name after ``discovery-``."""
+@dataclass(frozen=True, kw_only=True)
+class Discovery(ConnectionFlags):
+    """How to find a new cluster. Each field is the flag of the same name after ``discovery-``.
+
+    `command_timeout` is ``--discovery-request-timeout``.
+    """
 
     token: str
-    endpoints: tuple[str, ...]
-    """``host:port`` or URLs of the discovery service, at least one."""
-    dial_timeout_s: float = 2.0
-    request_timeout_s: float = 5.0
-    keepalive_time_s: float = 2.0
-    keepalive_timeout_s: float = 6.0
-    insecure_transport: bool = True
-    """Connect without TLS."""
-    cert: str = ""
-    key: str = ""
-    cacert: str = ""
-    user: str = ""
-    password: str = ""
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
-class Join:
+@dataclass(frozen=True, kw_only=True)
+class Join(ConnectionFlags):
     """How to join a running cluster. Each field is the flag of the same name after ``join-``."""
 
-    endpoints: tuple[str, ...]
+    endpoints: tuple[str, ...] = ()
     """``--join``: client endpoints of the cluster."""
     replace: bool = False
-    cacert: str = ""
-    cert: str = ""
-    key: str = ""
-    user: str = ""
-    password: str = field(default="", repr=False)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -31,24 +31,20 @@ def read_discovery(settings: Settings, read: Reader) -> Discovery | None:
             "multiple discovery or bootstrap flags are set. "
             'Choose one of "initial-cluster", "discovery-endpoints" or "discovery-srv"'
         )
-    user, password = read.text(_PREFIX + "user"), read.text(_PREFIX + "password")
-    name, colon, after_colon = user.partition(":")
-    if colon and password in ("", after_colon):  # otherwise the colon belongs to the name
-        user, password = name, after_colon
     cert, key = read.text(_PREFIX + "cert"), read.text(_PREFIX + "key")
     if bool(cert) != bool(key):
         raise ConfigError("--discovery-cert and --discovery-key must be set together")
     return Discovery(
         token=token,
         endpoints=tuple(dict.fromkeys(endpoint.strip() for endpoint in endpoints)),
-        dial_timeout_s=read.seconds(_PREFIX + "dial-timeout"),
-        request_timeout_s=read.seconds(_PREFIX + "request-timeout"),
-        keepalive_time_s=read.seconds(_PREFIX + "keepalive-time"),
-        keepalive_timeout_s=read.seconds(_PREFIX + "keepalive-timeout"),
+        dial_timeout=read.seconds(_PREFIX + "dial-timeout"),
+        command_timeout=read.seconds(_PREFIX + "request-timeout"),
+        keepalive_time=read.seconds(_PREFIX + "keepalive-time"),
+        keepalive_timeout=read.seconds(_PREFIX + "keepalive-timeout"),
         insecure_transport=read.switch(_PREFIX + "insecure-transport"),
         cert=cert,
         key=key,
         cacert=read.text(_PREFIX + "cacert"),
-        user=user,
-        password=password,
+        user=read.text(_PREFIX + "user"),
+        password=read.text(_PREFIX + "password"),
     )

@@ -22,8 +22,8 @@ def read_join(read: Reader) -> Join | None:
     cert, key = read.text("join-cert"), read.text("join-key")
     if bool(cert) != bool(key):
         raise ConfigError("--join-cert and --join-key must be set together")
-    user, colon, password = read.text("join-user").partition(":")
-    if user and not colon:
+    user = read.text("join-user")
+    if user and ":" not in user:  # there is no --join-password
         raise ConfigError("--join-user must be NAME:PASSWORD")
     return Join(
         endpoints=endpoints,
@@ -32,5 +32,4 @@ def read_join(read: Reader) -> Join | None:
         cert=cert or read.text("cert-file"),
         key=key or read.text("key-file"),
         user=user,
-        password=password,
     )

@@ -230,7 +230,7 @@ FLAGS: Final[tuple[Flag, ...]] = (
         _on("discovery-keepalive-timeout", Kind.DURATION, "6s",
              "v3 discovery keepalive timeout", key="discovery-config.client.keepalive-timeout"),
         _on("discovery-insecure-transport", Kind.BOOL, "true",
-             "allow v3 discovery without TLS",
+             "allow v3 discovery without TLS, unless a certificate or CA file is given",
              key="discovery-config.client.secure.insecure-transport"),
         _noop("discovery-insecure-skip-tls-verify", Kind.BOOL, "false",
              "v3 discovery without certificate check",

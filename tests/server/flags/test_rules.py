@@ -325,12 +325,3 @@ def test_a_name_and_its_address_are_the_same_peer() -> None:
     verify_bootstrap(config)
     with pytest.raises(ConfigError, match="missing from --initial-advertise-peer-urls"):
         verify_bootstrap(replace(config, initial_cluster=(("m1", ("http://localhost:2",)),)))
-
-
-@pytest.mark.parametrize(
-    ("password", "login"), [("", ("a", "b")), ("b", ("a", "b")), ("c", ("a:b", "c"))]
-)
-def test_the_discovery_user_may_have_a_colon_if_its_password_is_given_apart(password, login):
-    flags = ["--discovery-token=t", "--discovery-endpoints=127.0.0.1:1", "--discovery-user=a:b"]
-    discovery = config_of(*flags, f"--discovery-password={password}").discovery
-    assert (discovery.user, discovery.password) == login
