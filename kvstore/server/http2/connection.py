@@ -75,6 +75,10 @@ END_BYTES: Final = 1
 """Spare flow-control window after a request's last byte. END_STREAM needs no window, but nghttp2
 and Rust's h2 send it only while the window is open."""
 
+CREDIT_INTERVAL_S: Final = 1.0
+"""Longest silence of the server while an upload arrives. A gRPC client pings a silent server, and
+gives up if that ping waits too long behind the upload."""
+
 _TOO_LONG: Final = (FRAME_BYTES + 1) << 8
 _DRAIN_PING: Final = b"draining"
 
@@ -95,6 +99,7 @@ class Connection(Sender):
         "_block",
         "_blocks",
         "_credit",
+        "_credit_returned_at",
         "_decoder",
         "_draining",
         "_heads",
@@ -155,6 +160,7 @@ class Connection(Sender):
         """The highest stream id so far."""
         self._credit = CONNECTION_WINDOW
         """Bytes of bodies that the client may still send."""
+        self._credit_returned_at = 0.0
         self._holds_credit = False
         self._unreturned_credit = 0
         """Bytes consumed, but not yet returned to the client in a WINDOW_UPDATE."""
@@ -281,10 +287,14 @@ class Connection(Sender):
     def return_credit(self, size: int) -> None:
         """Return flow-control credit for `size` consumed bytes, in batches of half a window."""
         self._unreturned_credit += size
-        if self._unreturned_credit >= CONNECTION_WINDOW // 2 and not self._holds_credit:
+        if self._unreturned_credit >= CONNECTION_WINDOW // 2:
+            self._send_credit()
+
+    def _send_credit(self) -> None:
+        if self._unreturned_credit and not self._holds_credit:
             self.emit(frames.window_update(0, self._unreturned_credit))
             self._credit += self._unreturned_credit
-            self._unreturned_credit = 0
+            self._unreturned_credit, self._credit_returned_at = 0, self._now
 
     def hold_credit(self, holds: bool) -> None:
         """Suspend or resume the WINDOW_UPDATE frames for the connection."""
@@ -526,6 +536,8 @@ class Connection(Sender):
             return
         if padding:
             self.widen(upload, padding)
+        if self._now >= max(upload.began_at, self._credit_returned_at) + CREDIT_INTERVAL_S:
+            self._send_credit()
         upload.size = upload.size or upload.section[0].expected(upload.data)
         self._ask_for_window(upload)
 
