@@ -7,6 +7,8 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import Any, Final
 
+import grpc
+
 from kvstore.client.channels import OPTIONS, Options, Tls, uses_tls
 from kvstore.client.endpoints import parse_endpoints
 from kvstore.client.errors import InvalidSetting
@@ -31,6 +33,13 @@ MIN_KEEPALIVE_S: Final = 10
 """Minimum ping interval, as in Go's gRPC. Servers close a connection that pings too often."""
 MAX_OPTION: Final = 2**31 - 1
 """The largest value of a channel option. As a time, it means never."""
+
+FIXES_ITS_WINDOW: Final = tuple(map(int, grpc.__version__.split(".")[:2])) >= (1, 74)
+"""Whether grpcio keeps a given flow-control window. Older ones fall back to 64 KiB."""
+WINDOW_BYTES: Final = 16 << 20
+"""Unread bytes that a server may send on one stream. Go's gRPC grows its window to this size."""
+PROBE_TIMEOUT_MS: Final = 60_000
+"""grpcio's own limit for a ping, which leaves a bandwidth probe time to pass queued data."""
 
 _IGNORED: Final = {
     "INSECURE_SKIP_TLS_VERIFY": "grpcio always verifies a server; name its CA in ETCDCTL_CACERT",
@@ -67,10 +76,16 @@ class Settings:
         merged["grpc.service_config"] = _SHUFFLE
         if self.dial_timeout_s:  # despite its name, this limits one connection attempt
             merged["grpc.min_reconnect_backoff_ms"] = round(min(self.dial_timeout_s, 1e6) * 1000)
+        if FIXES_ITS_WINDOW:
+            # grpcio limits the time of every ping, even while data arrives. The pings that size its
+            # window wait behind that data, so use a fixed window. A keepalive follows only silence.
+            merged |= {"grpc.http2.bdp_probe": 0, "grpc.http2.lookahead_bytes": WINDOW_BYTES}
         merged |= self.options
-        timeout_ms = merged["grpc.keepalive_timeout_ms"]
+        timeout_ms = int(merged["grpc.keepalive_timeout_ms"])
         if timeout_ms and merged["grpc.keepalive_time_ms"] != MAX_OPTION:
-            # A newer grpcio waits this long for a ping's answer, whatever the keepalive timeout.
+            if merged.get("grpc.http2.bdp_probe", 1):
+                timeout_ms = max(timeout_ms, PROBE_TIMEOUT_MS)
+            # Since 1.59, grpcio waits this long for a ping's answer, not the keepalive timeout.
             merged.setdefault("grpc.http2.ping_timeout_ms", timeout_ms)
         return tuple(merged.items())
 

@@ -54,7 +54,8 @@ class Stream:
 
         Args:
             on_idle: called after each `idle_s` without a response, with the number of such periods
-                in a row. A grpc.RpcError from it ends the stream.
+                in a row. A grpc.RpcError from it ends the stream, except a timeout during which
+                responses have arrived.
         """
         try:
             self._open()
@@ -151,6 +152,11 @@ class Stream:
                     try:
                         if not self._closed:
                             await on_idle(self, periods)
+                    except grpc.RpcError as error:
+                        # On a slow link, a check waits behind the stream's own responses.
+                        timed_out = error.code() is grpc.StatusCode.DEADLINE_EXCEEDED
+                        if not timed_out or self._received == seen:
+                            raise
                     finally:
                         self.member.release()
         except grpc.RpcError as error:

@@ -35,6 +35,8 @@ IDLE_S: Final = 1.0
 """Interval of a watch's idle timer. After a whole interval of silence, the member is checked."""
 CHECK_S: Final = 2.0
 """Timeout of the linearizable read that checks an idle watch's member."""
+MAX_CHECK_S: Final = 128.0
+"""The most that this timeout grows to: enough for the largest value at 100 kbit/s."""
 RESUME_S: Final = 60.0
 """How long a watch tries to reconnect before its growing per-attempt timeout is reset."""
 CATCH_UP_S: Final = 0.3
@@ -71,6 +73,8 @@ class Watch:
         self._fragments: deque[rpc_pb2.WatchResponse] = deque()
         self._cluster_id = self._newest_revision = 0
         self._caught_up_at = monotonic()
+        self._check_s = CHECK_S
+        """Doubles with each timeout in a row, as a check may wait behind one large response."""
         self.closed = False
 
     @property
@@ -131,6 +135,7 @@ class Watch:
             return
         self._fragments.append(self._connection.from_server(response))
         if not response.fragment and not response.canceled:
+            self._check_s = CHECK_S
             events = response.events  # the header's revision can be ahead of the events (WCH-24)
             seen = events[-1].kv.mod_revision if events else response.header.revision
             self._create.start_revision = max(self._create.start_revision, seen + 1)
@@ -196,10 +201,13 @@ class Watch:
             return
         if monotonic() > member.current_at + IDLE_S:
             try:
-                await self._read_header(member, stream.metadata, CHECK_S)
+                await self._read_header(member, stream.metadata, self._check_s)
             except grpc.RpcError as error:
+                if error.code() is grpc.StatusCode.DEADLINE_EXCEEDED:
+                    self._check_s = min(2 * self._check_s, MAX_CHECK_S)
                 if is_transient(error):
                     raise
+            self._check_s = CHECK_S
         # Request progress, so that an idle watch's resume revision is not compacted. Back off
         # exponentially, because etcd's grpc-proxy never answers.
         due = periods.bit_count() == 1

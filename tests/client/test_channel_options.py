@@ -17,7 +17,7 @@ from grpc._cython import cygrpc
 import kvstore
 from kvstore.client.channels import dial
 from kvstore.client.history import REPLAY_OPTIONS
-from kvstore.client.settings import Settings
+from kvstore.client.settings import FIXES_ITS_WINDOW, WINDOW_BYTES, Settings
 from kvstore.testing.launch.processes import wait_until
 from tests.client.wire import Wire
 
@@ -162,6 +162,7 @@ def test_the_keepalive_timeout_ends_a_call_to_a_frozen_server(serve, connect):
     """Which of the two options has this effect depends on grpcio's version."""
     server = serve(does="freeze")
     options = (("grpc.keepalive_time_ms", 100), ("grpc.keepalive_timeout_ms", 200))
+    options += () if FIXES_ITS_WINDOW else (("grpc.http2.bdp_probe", 0),)
     needed = "keepalive_timeout_ms" if OLDEST else "http2.ping_timeout_ms"
     earlier = connect(server.target, *options, without=needed).future(b"")
     for _ in range(2):
@@ -178,9 +179,20 @@ def test_a_replay_has_a_fixed_window(serve, connect):
 
     ours, probing = served(), served("http2.bdp_probe")
     eventually(lambda: probing.pings > 0)
-    window = 65535 if OLDEST else 1 << 20  # the oldest keeps HTTP/2's default
+    window = 1 << 20 if FIXES_ITS_WINDOW else 65535  # HTTP/2's default
     assert (ours.pings, ours.windows) == (0, {window})
     assert 1 << 20 not in served("http2.lookahead_bytes").windows
+
+
+@observes("http2.bdp_probe", "http2.lookahead_bytes")
+def test_a_response_has_a_wide_window_and_no_ping_with_a_short_timeout(serve, connect):
+    server = serve(size=3 << 20)
+    connect(server.target)(b"", timeout=WAIT_S)
+    if FIXES_ITS_WINDOW:
+        assert (server.pings, server.windows) == (0, {WINDOW_BYTES})
+    else:
+        assert max(server.windows) > 65535
+        assert dict(Settings("").channel_options())["grpc.http2.ping_timeout_ms"] == 60_000
 
 
 @observes("service_config")
