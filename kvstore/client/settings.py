@@ -36,8 +36,9 @@ MAX_OPTION: Final = 2**31 - 1
 
 FIXES_ITS_WINDOW: Final = tuple(map(int, grpc.__version__.split(".")[:2])) >= (1, 74)
 """Whether grpcio keeps a given flow-control window. Older ones fall back to 64 KiB."""
-WINDOW_BYTES: Final = 16 << 20
-"""Unread bytes that a server may send on one stream. Go's gRPC grows its window to this size."""
+WINDOW_BYTES: Final = 32 << 20
+"""Unread bytes that a server may send on one stream: enough for 1 Gbit/s at a round trip of 250 ms.
+A larger window would let a watch that nobody reads take more memory."""
 PROBE_TIMEOUT_MS: Final = 60_000
 """grpcio's own limit for a ping, which leaves a bandwidth probe time to pass queued data."""
 
