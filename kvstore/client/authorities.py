@@ -11,13 +11,14 @@ import os
 import re
 import ssl
 from collections.abc import Iterator
-from datetime import UTC, datetime
+from datetime import datetime
 from functools import lru_cache
 from typing import Final
 
 import grpc
 
 from kvstore.system import WINDOWS
+from kvstore.system.clock import utc_now
 from kvstore.tls import der
 
 SYSTEM_DIRECTORIES: Final = ("/etc/ssl/certs", "/etc/pki/tls/certs")
@@ -42,7 +43,7 @@ def default_authorities() -> bytes:
 
 def without_superseded(pem: bytes) -> bytes:
     """Remove each expired authority that has a successor. grpcio tries only one of each name."""
-    now = datetime.now(UTC)
+    now = utc_now()
     found = {block: each for block in _BLOCK.findall(pem) if (each := _subject_and_end(block))}
     current = {subject for subject, end in found.values() if end >= now}
     for block, (subject, end) in found.items():

@@ -11,6 +11,7 @@ import grpc
 import grpc._channel
 
 from kvstore.client import green, worker
+from kvstore.client.timeouts import CallTimeout
 
 _CANCELLED: Final = grpc.StatusCode.CANCELLED.value
 _UNARY: Final = "unary"
@@ -38,17 +39,17 @@ def call_unary(stub: Any, request: Any, metadata: Any, timeout_s: float) -> Any:
     """Return the response. Cancelling the current job cancels the call."""
     if (job := worker.CURRENT.job) is None:
         if green.in_greenlet():  # futures share one of gevent's threads, and may be abandoned
-            return stub.future(request, timeout=timeout_s, metadata=metadata).result()
-        return stub(request, timeout=timeout_s, metadata=metadata)
+            return stub.future(request, timeout=CallTimeout(timeout_s), metadata=metadata).result()
+        return stub(request, timeout=CallTimeout(timeout_s), metadata=metadata)
     channel = getattr(stub, "_channel", None)
     try:
         if not hasattr(channel, "segregated_call"):  # as behind a tracing library's interceptor
-            future = stub.future(request, timeout=timeout_s, metadata=metadata)
+            future = stub.future(request, timeout=CallTimeout(timeout_s), metadata=metadata)
             worker.on_cancel(future.cancel, _UNARY)
             return future.result()
         if not isinstance(channel, _Cancelling):
             stub._channel = _Cancelling(channel)
-        return stub(request, timeout=timeout_s, metadata=metadata)
+        return stub(request, timeout=CallTimeout(timeout_s), metadata=metadata)
     finally:
         job.cancellers.pop(_UNARY, None)
 

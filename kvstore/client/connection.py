@@ -11,7 +11,6 @@ import os
 import threading
 from collections.abc import Awaitable, Callable
 from functools import partial
-from time import monotonic
 from typing import Any, Final, TypeVar
 
 import grpc
@@ -28,6 +27,7 @@ from kvstore.client.retries import MAX_ATTEMPT_S, MIN_ATTEMPT_S, Retries
 from kvstore.client.runtime import Metadata, Runtime
 from kvstore.client.settings import DIAL_TIMEOUT_S, Settings
 from kvstore.pb import health_pb2, rpc_pb2
+from kvstore.system.clock import monotonic
 
 T = TypeVar("T")
 log: Final = logging.getLogger("kvstore.client")

@@ -9,7 +9,6 @@ import os
 import re
 import ssl
 import stat
-import time
 from typing import Any, Final
 
 import grpc
@@ -17,6 +16,7 @@ import grpc
 from kvstore.client import worker
 from kvstore.client.authorities import default_authorities, without_superseded
 from kvstore.client.errors import InvalidSetting, UnusableFiles
+from kvstore.system.clock import unix_time
 
 log: Final = logging.getLogger("kvstore.client")
 
@@ -120,7 +120,7 @@ def _just_changed(path: str) -> bool:
         status = os.stat(path)
     except OSError:
         return True  # the constructor has read it, so it is being replaced
-    return time.time() - max(status.st_ctime, status.st_mtime) < RENEWAL_S
+    return unix_time() - max(status.st_ctime, status.st_mtime) < RENEWAL_S
 
 
 def _read_pem(path: str) -> bytes:

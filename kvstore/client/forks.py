@@ -21,6 +21,7 @@ import grpc
 
 from kvstore.client import green, worker
 from kvstore.system import procfs
+from kvstore.system.clock import monotonic
 
 DRAIN_S: Final = 3.0
 """The longest time that a fork waits for calls."""
@@ -134,13 +135,13 @@ class Forks:
         The calls of grpc.aio cannot end while their loop forks. Its idle channels are closed all
         the same, because an open stream can crash even a child that does not use grpcio.
         """
-        deadline = time.monotonic() + (BRIEF_S if self.async_clients else DRAIN_S)
+        deadline = monotonic() + (BRIEF_S if self.async_clients else DRAIN_S)
         while self._opening or self._active():
             channels = self._active()
             for channel in channels:
                 channel.wind_down()
             time.sleep(POLL_S)
-            if time.monotonic() > deadline or any(c in self._overdue for c in channels):
+            if monotonic() > deadline or any(c in self._overdue for c in channels):
                 self._overdue.update(self._active())
                 return
 
@@ -164,8 +165,8 @@ class Forks:
         green.wait_for_helper()
         if _pollers() and not self._used_elsewhere:
             gc.collect()  # grpc.aio's poller runs until the last of its objects is freed
-        deadline = time.monotonic() + (BRIEF_S if self._used_elsewhere else ENDING_S)
-        while (running := bool(_pollers()) or _core_is_running()) and time.monotonic() < deadline:
+        deadline = monotonic() + (BRIEF_S if self._used_elsewhere else ENDING_S)
+        while (running := bool(_pollers()) or _core_is_running()) and monotonic() < deadline:
             time.sleep(POLL_S)
         self._used_elsewhere = running
         if not procfs.mounted():

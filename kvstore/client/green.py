@@ -10,8 +10,9 @@ import queue
 import sys
 import threading
 from collections.abc import Callable
-from time import monotonic
 from typing import Any, Final, Protocol
+
+from kvstore.system.clock import monotonic
 
 POOL_THREADS: Final = 1024
 """Minimum size of gevent's thread pool. Each busy channel needs a thread; the default is ten."""

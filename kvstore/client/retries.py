@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
-from time import monotonic
 from typing import Final, NoReturn
 
 import grpc
@@ -11,6 +10,7 @@ import grpc
 from kvstore.client.dialer import PAUSE_S
 from kvstore.client.errors import Unavailable, Unreachable, UnusableFiles, port_hint
 from kvstore.client.hints import proxy_advice, tls_advice
+from kvstore.system.clock import monotonic
 
 MAX_PAUSE_S: Final = 0.5
 MIN_ATTEMPT_S: Final = 0.5

@@ -12,7 +12,7 @@ import ipaddress
 import os
 from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
-from datetime import UTC, datetime, timedelta
+from datetime import datetime, timedelta
 from pathlib import Path
 from typing import Final
 
@@ -22,6 +22,7 @@ from cryptography.hazmat.primitives import hashes, serialization
 from cryptography.hazmat.primitives.asymmetric import ec
 from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
 
+from kvstore.system.clock import utc_now
 from kvstore.system.files import sync_directory, sync_file
 from kvstore.tls.settings import EXPIRES_SOON, OWN_CERTIFICATE
 
@@ -134,7 +135,7 @@ def own_certificate(directory: Path, hosts: Sequence[str], years: int) -> tuple[
     if not (certificate.exists() and key_file.exists()):
         key = ec.generate_private_key(ec.SECP256R1())
         name = _name(NameOID.ORGANIZATION_NAME, "etcd")
-        builder = _leaf(_builder(name, name, key, datetime.now(UTC), years), hosts, SERVER_USAGE)
+        builder = _leaf(_builder(name, name, key, utc_now(), years), hosts, SERVER_USAGE)
         make_private_directory(directory)
         _pair(builder.sign(key, hashes.SHA256()), key).write(certificate, key_file)
     return certificate, key_file

@@ -10,7 +10,6 @@ arrivals. Each party has three keys under its lease:
 
 from __future__ import annotations
 
-from time import monotonic
 from typing import TYPE_CHECKING, Any
 
 from kvstore.client.errors import (
@@ -27,6 +26,7 @@ from kvstore.client.recipes.waiting import prefix_of, require_count, wait_for_ch
 from kvstore.client.retries import MAX_PAUSE_S
 from kvstore.client.txn import Delete, Get, Key, Operation, Put
 from kvstore.client.values import Data, Entry, encode, prefix_end
+from kvstore.system.clock import monotonic
 
 if TYPE_CHECKING:
     from kvstore.client.async_client import AsyncClient

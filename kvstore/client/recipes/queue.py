@@ -18,7 +18,6 @@ import contextlib
 import random
 from collections.abc import Callable, Sequence
 from functools import partial
-from time import monotonic
 from typing import TYPE_CHECKING, Any, Final, Generic, TypeVar
 
 from kvstore.client.connection import Connection
@@ -49,6 +48,7 @@ from kvstore.client.txn import (
     TxnResult,
 )
 from kvstore.client.values import Data, Entry, encode
+from kvstore.system.clock import monotonic
 
 if TYPE_CHECKING:
     from kvstore.client.async_client import AsyncClient

@@ -6,7 +6,6 @@ written again when its owner becomes a holder. So a release wakes two waiters, o
 
 from __future__ import annotations
 
-from time import monotonic
 from typing import TYPE_CHECKING
 
 from kvstore.client.errors import Unavailable
@@ -15,6 +14,7 @@ from kvstore.client.lock import AsyncLock
 from kvstore.client.recipes.waiting import prefix_of, require_count, wait_for_change
 from kvstore.client.retries import MAX_PAUSE_S
 from kvstore.client.values import Data, prefix_end
+from kvstore.system.clock import monotonic
 
 if TYPE_CHECKING:
     from kvstore.client.async_client import AsyncClient

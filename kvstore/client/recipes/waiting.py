@@ -4,13 +4,13 @@ from __future__ import annotations
 
 import contextlib
 import math
-from time import monotonic
 from typing import TYPE_CHECKING, Final, Unpack
 
 from kvstore.client.errors import Compacted, RolledBack
 from kvstore.client.fields import EventFields
 from kvstore.client.lease import AsyncLoss
 from kvstore.client.values import Data, encode
+from kvstore.system.clock import monotonic
 
 if TYPE_CHECKING:
     from kvstore.client.async_client import AsyncClient

@@ -4,13 +4,13 @@ from __future__ import annotations
 
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass
-from datetime import UTC, datetime
 from pathlib import Path
 from typing import Any, Final
 
 from kvstore.api.errors import ROLE_ALREADY_EXIST, USER_ALREADY_EXIST
 from kvstore.client import Tls, prefix_end
 from kvstore.pb import auth_pb2, rpc_pb2
+from kvstore.system.clock import utc_now
 from kvstore.testing.access.rpc_errors import ignoring
 from kvstore.tls.certificates import CLIENT_USAGE, PEER_USAGE, Authority
 
@@ -91,7 +91,7 @@ class Certificates:
     def __init__(self, directory: Path, *, mutual: bool) -> None:
         directory.mkdir(mode=0o700, exist_ok=True)
         self._directory = directory
-        self.authority = Authority.create("kvstore test authority", datetime.now(UTC))
+        self.authority = Authority.create("kvstore test authority", utc_now())
         cacert = directory / "ca.crt"
         cacert.write_bytes(self.authority.pair.certificate)
         identity = self._issue("kvstore-test-client", ()) if mutual else ()
@@ -118,5 +118,5 @@ class Certificates:
     def _issue(self, name: str, hosts: Sequence[str]) -> tuple[str, str]:
         cert, key = map(Path, self.member_files(name))
         usages = PEER_USAGE if hosts else CLIENT_USAGE
-        self.authority.issue(name, hosts, usages, datetime.now(UTC), years=1).write(cert, key)
+        self.authority.issue(name, hosts, usages, utc_now(), years=1).write(cert, key)
         return str(cert), str(key)

@@ -9,13 +9,13 @@ from __future__ import annotations
 
 import asyncio
 import math
-import time
 from collections import defaultdict
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass
 from enum import StrEnum
 from typing import Any, Final
 
+from kvstore.system.clock import monotonic
 from kvstore.testing.recording.calls import Call
 from kvstore.testing.recording.key_history import key_shape, lock_of
 from kvstore.testing.recording.run import Change
@@ -147,7 +147,7 @@ class Activity:
         self.shown.update(_NEEDS_BY_METHOD.get(method, ()))
         self.member = member
         if (killed_at := self._killed_at.get(caller)) is not None:
-            now = time.monotonic()
+            now = monotonic()
             if now > killed_at + IN_FLIGHT_S:
                 self._recovered_at[caller] = now + min(now - killed_at, MAX_START_S)
                 del self._killed_at[caller]
@@ -157,12 +157,12 @@ class Activity:
 
     def on_kill(self, caller: str) -> None:
         """Note that a fault kills a caller. Any thread may call this."""
-        self._killed_at[caller] = time.monotonic()
+        self._killed_at[caller] = monotonic()
 
     def has_recovered(self, caller: str) -> bool:
         """Return whether a killed caller has been back for as long as its restart took."""
         waiting = caller in self._killed_at
-        return not waiting and time.monotonic() >= self._recovered_at.get(caller, 0.0)
+        return not waiting and monotonic() >= self._recovered_at.get(caller, 0.0)
 
     def stops(self, caller: str, method: str, request: Any) -> Breakpoint | None:
         """Return the breakpoint that stops a request, if any."""
@@ -176,7 +176,7 @@ class Activity:
         """Like `stops`, but take a mapping from each written key to its lease."""
         leased = self.newest_leased_key(caller) if self._is_work(keys) else None
         shape, at = self._last_write.get(caller, (None, 0.0))
-        previous = shape if time.monotonic() < at + RELATED_S else None
+        previous = shape if monotonic() < at + RELATED_S else None
         write = Write(caller, _shape(method, keys), leased, previous, targets)
         for point in self.breakpoints:
             if point.hit is None and self._stops(point, write):
@@ -219,13 +219,13 @@ class Activity:
             self._add_leased_key(
                 caller, call.key, hash((caller, call.holder, call.ttl)), call.revision
             )
-            self.leased_keys[call.key].renewed = time.monotonic()
+            self.leased_keys[call.key].renewed = monotonic()
         elif call.key in self.leased_keys:
-            self.leased_keys.pop(call.key).ended = time.monotonic()
+            self.leased_keys.pop(call.key).ended = monotonic()
 
     def on_write(self, caller: str, call: Call, keys: dict[bytes, int]) -> None:
         """Note the keys that a call has written, each with its lease."""
-        now = time.monotonic()
+        now = monotonic()
         self.shown.add(Need.WRITE)
         if self._is_work(keys):
             self._last_work[caller] = now
@@ -242,7 +242,7 @@ class Activity:
         if old is not None and old.lease == lease:
             return
         if old is not None:
-            self.leased_keys.pop(key).ended = time.monotonic()
+            self.leased_keys.pop(key).ended = monotonic()
         self.ttl_s = self._ttls.get(lease, self.ttl_s)
         self.leased_keys[key] = LeasedKey(caller, key, lease, self.ttl_s, revision)
         if self.ttl_s:
@@ -255,7 +255,7 @@ class Activity:
         """Note an event of the store, which tells when a leased key is lost."""
         leased = self.leased_keys.get(change.key)
         if leased and change.lease != leased.lease and change.revision > leased.revision:
-            self.leased_keys.pop(change.key).ended = time.monotonic()
+            self.leased_keys.pop(change.key).ended = monotonic()
 
     def forget(self, caller: str) -> None:
         """Forget a caller's leased keys and last write, because its process has ended."""
@@ -293,7 +293,7 @@ class Activity:
 
     def idle_s(self) -> float:
         """Return the time since any caller last wrote something other than a leased key."""
-        return time.monotonic() - max(self._last_work.copy().values(), default=-math.inf)
+        return monotonic() - max(self._last_work.copy().values(), default=-math.inf)
 
     def taken_over(self, leased: LeasedKey) -> bool:
         """Return whether a leased key is lost, and another caller has done some work since."""

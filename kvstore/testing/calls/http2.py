@@ -10,11 +10,11 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import struct
-import time
 from typing import Final
 
 from kvstore.server.http2 import frames
 from kvstore.server.http2.hpack import BadBlock, Decoder, literal
+from kvstore.system.clock import monotonic
 from kvstore.testing.calls.streams import (
     READ_BYTES,
     End,
@@ -163,7 +163,7 @@ class _Stream(Stream):
             side.write(frames.frame(frames.DATA, 0, self._number, data[offset : offset + size]))
             side.window -= size
             self.granted -= size
-            side.data_sent_at = time.monotonic()
+            side.data_sent_at = monotonic()
             offset += size
             await side.writer.drain()
 
@@ -251,7 +251,7 @@ class _Relay:
         gRPC servers allow pings only after their own data, or now and then during a call.
         """
         answered = [stream.received_all for stream in self._member.streams.values()]
-        after_data = time.monotonic() - self._client.data_sent_at < _AFTER_DATA_S
+        after_data = monotonic() - self._client.data_sent_at < _AFTER_DATA_S
         return after_data or (bool(answered) and all(answered))
 
     def _data(self, side: _Side, flags: int, number: int, payload: bytes) -> None:

@@ -6,11 +6,11 @@ afterwards. So each *step*, meaning a method on a pattern of keys, gets its own 
 
 from __future__ import annotations
 
-import time
 from collections import defaultdict
 from collections.abc import Callable, Collection, Sequence
 from typing import Final
 
+from kvstore.system.clock import monotonic
 from kvstore.testing.calls import reads
 from kvstore.testing.calls.rules import WRITES, Range, Rule
 from kvstore.testing.launch.processes import never
@@ -47,12 +47,12 @@ class Refusal(Rule):
     @property
     def is_overcome(self) -> bool:
         """Whether every refused step has been retried and let through, and no new one began."""
-        return not self._awaiting_retry and time.monotonic() > self._last_progress + NEXT_STEP_S
+        return not self._awaiting_retry and monotonic() > self._last_progress + NEXT_STEP_S
 
     def selects(self, caller: str, names: Sequence[str], ranges: Collection[Range]) -> bool:
         if not self.has_begun():
             return False
-        now, first_tries = time.monotonic(), self._first_tries[caller]
+        now, first_tries = monotonic(), self._first_tries[caller]
         if names[0] not in self.tried:
             self._last_progress = now
             self.tried.add(names[0])

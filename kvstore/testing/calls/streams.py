@@ -3,12 +3,13 @@
 from __future__ import annotations
 
 import asyncio
-import time
 from abc import ABC, abstractmethod
 from collections import deque
 from collections.abc import Callable, Coroutine, Sequence
 from dataclasses import dataclass
 from typing import Any, Final, Protocol
+
+from kvstore.system.clock import monotonic
 
 
 class Reader(Protocol):
@@ -74,7 +75,7 @@ class Stream(ABC):
 
     def deliver(self, part: Part) -> None:
         """Queue a part for `receive`. Empty bytes only wake the receiver."""
-        self._inbox.append((time.monotonic(), part))
+        self._inbox.append((monotonic(), part))
         if self._waiter is not None and not self._waiter.done():
             self._waiter.set_result(None)
 

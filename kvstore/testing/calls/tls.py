@@ -8,10 +8,10 @@ from __future__ import annotations
 
 import ssl
 import tempfile
-from datetime import UTC, datetime
 from pathlib import Path
 from typing import Any
 
+from kvstore.system.clock import utc_now
 from kvstore.testing.access.security import Certificates
 from kvstore.testing.net.peer_flags import client_context
 from kvstore.tls.certificates import CLIENT_USAGE
@@ -51,9 +51,7 @@ class Contexts:
             if protocol is not None:
                 context.set_alpn_protocols([protocol])
             if name is not None:
-                pair = self._certificates.authority.issue(
-                    name, (), CLIENT_USAGE, datetime.now(UTC), 1
-                )
+                pair = self._certificates.authority.issue(name, (), CLIENT_USAGE, utc_now(), 1)
                 with tempfile.TemporaryDirectory() as directory:  # ssl loads only files
                     path = Path(directory, "client.pem")
                     path.write_bytes(pair.certificate + pair.key)

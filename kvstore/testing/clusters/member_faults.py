@@ -5,7 +5,6 @@ from __future__ import annotations
 import contextlib
 import signal
 import socket
-import time
 from collections.abc import Sequence
 from functools import partial
 from typing import TYPE_CHECKING, Final
@@ -13,7 +12,9 @@ from typing import TYPE_CHECKING, Final
 import grpc
 
 from kvstore.client import Rpcs
+from kvstore.client.timeouts import CallTimeout
 from kvstore.pb import rpc_pb2
+from kvstore.system.clock import monotonic
 from kvstore.testing.access.rpc_errors import needs_login
 from kvstore.testing.faults.injection import FaultMissed, Injection, Target
 from kvstore.testing.launch.processes import DETACHED_ADVICE, PROGRAM, START_S, Member, wait_until
@@ -156,12 +157,12 @@ def require_silence(cluster: Cluster, number: int, after: str) -> None:
     if (member.program or cluster.program) == PROGRAM:
         return
     call = Rpcs(cluster.channel(number))["Maintenance/Status"]
-    deadline = time.monotonic() + _SIGNAL_S
-    while time.monotonic() < deadline:
+    deadline = monotonic() + _SIGNAL_S
+    while monotonic() < deadline:
         try:
             call(
                 rpc_pb2.StatusRequest(),
-                timeout=_PROBE_S if member.running else probes.PROBE_TIMEOUT_S,
+                timeout=CallTimeout(_PROBE_S if member.running else probes.PROBE_TIMEOUT_S),
             )
         except grpc.RpcError as error:
             if not needs_login(error):

@@ -7,16 +7,16 @@ import os
 import shutil
 import subprocess
 import tempfile
-import time
 from collections.abc import Sequence
 from contextlib import ExitStack
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
+from kvstore.system.clock import utc_now
 from kvstore.testing.clusters.member_faults import kill_together, require_silence, start_again
 from kvstore.testing.faults.injection import Injection
 from kvstore.testing.launch.environment import child_environment
-from kvstore.testing.launch.processes import PROGRAM, Member, NotInTime
+from kvstore.testing.launch.processes import PROGRAM, Member, NotInTime, run_within
 from kvstore.testing.launch.scratch import scratch_directory
 
 if TYPE_CHECKING:
@@ -81,7 +81,7 @@ def replace_data(self: Cluster, members: Sequence[Member], restored: Path) -> Pa
     kill_together(members)
     for number in self.numbers:
         require_silence(self, number, "SIGKILL")
-    prefix = time.strftime("backup-%Y%m%d-%H%M%S-")
+    prefix = utc_now().astimezone().strftime("backup-%Y%m%d-%H%M%S-")
     backup = Path(tempfile.mkdtemp(prefix=prefix, dir=self.directory))
     moves = [(m.data_dir, backup / m.data_dir.name) for m in members if m.data_dir.exists()]
     moves += [(restored / member.name, member.data_dir) for member in members]
@@ -110,14 +110,7 @@ def _restore(
         f"--initial-cluster-token={flags.parse_known_args(cluster.command(number))[0].token}",
     ]
     try:
-        result = subprocess.run(
-            command,
-            env=child_environment(),
-            capture_output=True,
-            errors="replace",
-            timeout=_RESTORE_S,
-            check=False,
-        )
+        result = run_within(command, _RESTORE_S, child_environment())
     except subprocess.TimeoutExpired:
         raise NotInTime(f"not within {_RESTORE_S:g} s: {snapshot} is restored") from None
     if result.returncode:

@@ -5,9 +5,9 @@ A bug in the handling of one error shows only if that write fails and the follow
 
 from __future__ import annotations
 
-import time
 from typing import Final
 
+from kvstore.system.clock import monotonic
 from kvstore.testing.kube.proxy.writes import Attempt, WriteRule
 from kvstore.testing.recording.key_history import key_shape
 
@@ -22,7 +22,7 @@ class FailingWrites(WriteRule):
     """Treats writes as equal if their objects' names differ only in numbers or a random suffix."""
 
     def __init__(self, usual_s: float) -> None:
-        self.hits, self.failing_until, self._linger_s = 0, time.monotonic(), FAILING_SHARE * usual_s
+        self.hits, self.failing_until, self._linger_s = 0, monotonic(), FAILING_SHARE * usual_s
         self._failed_writes: list[tuple[str, bytes]] = []
 
     @property
@@ -31,7 +31,7 @@ class FailingWrites(WriteRule):
         return list(dict.fromkeys(kind for kind, _ in self._failed_writes))
 
     def refuses(self, attempt: Attempt) -> str:
-        request, now = attempt.request, time.monotonic()
+        request, now = attempt.request, monotonic()
         kind = f"{request.verb} {request.full_resource}/{request.subresource}".rstrip("/")
         write = kind, key_shape(request.shape(attempt.name))
         is_due = (

@@ -7,12 +7,12 @@ requests. The catalogue's faults on etcd's calls hit kube-apiserver, and have th
 from __future__ import annotations
 
 import contextlib
-import time
 from collections.abc import Callable
 from dataclasses import replace
 from functools import partial
 from typing import TYPE_CHECKING, Final
 
+from kvstore.system.clock import monotonic
 from kvstore.testing.calls.activity import LeasedKey, Need
 from kvstore.testing.faults.injection import FaultMissed, Injection
 from kvstore.testing.kinds import cluster_kinds, failing_writes, lagging, program_kinds
@@ -60,7 +60,7 @@ def _leader(scene: Scene) -> tuple[str, list[LeasedKey]]:
 
 def _outage(scene: Scene, inject: Callable[[str], Injection]) -> Script:
     """Cut off the leader just after it renews: an earlier fault may have made it step down."""
-    began = time.monotonic()
+    began = monotonic()
 
     def leads() -> bool:
         leased_keys = _leader(scene)[1]
@@ -70,13 +70,13 @@ def _outage(scene: Scene, inject: Callable[[str], Injection]) -> Script:
     name, leased_keys = _leader(scene)
     if not (names := [name] if leased_keys else [copy.name for copy in scene.copies()]):
         raise FaultMissed("no process of the program runs")
-    injection, end = inject(scene.random.choice(names)), time.monotonic()
+    injection, end = inject(scene.random.choice(names)), monotonic()
     if leased_keys:
         ttl_s = max((leased.ttl_s for leased in leased_keys), key=past_lease_s)
         end += past_lease_s(ttl_s)
         injection.detail = f"{'' if past_lease_s(ttl_s) else 'but not '}past its Lease of {ttl_s} s"
     yield injection
-    yield Wait(end - time.monotonic())
+    yield Wait(end - monotonic())
 
 
 @_on_requests(needs=Need.CALL)
@@ -164,7 +164,7 @@ def fail_write(scene: Scene) -> Script:
     )
     yield injection
     await_s = AWAIT_WRITE * scene.usual_s
-    yield Wait(MAX_FAILING * scene.usual_s, lambda: time.monotonic() > rule.failing_until + await_s)
+    yield Wait(MAX_FAILING * scene.usual_s, lambda: monotonic() > rule.failing_until + await_s)
     injection.detail = f"on {', then '.join(rule.kinds)}" * bool(rule.hits)
 
 

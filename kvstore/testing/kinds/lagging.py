@@ -6,12 +6,12 @@ watch wakes it. So while one resource is held back, in all copies, all others de
 
 from __future__ import annotations
 
-import time
 from collections.abc import Callable, Collection, Iterable
 from functools import partial
 from random import Random
 from typing import TYPE_CHECKING, Final
 
+from kvstore.system.clock import monotonic
 from kvstore.testing.faults.injection import FaultMissed
 from kvstore.testing.kinds.cluster_kinds import draw_seed, retrying
 from kvstore.testing.kinds.kind import Scene, Script, Wait
@@ -44,7 +44,7 @@ def silence_each(scene: Scene, plane: ControlPlane) -> Script:
     """Silence each chosen resource for its share of the time."""
     proxy = faults.proxy(plane)
     resources = yield from retrying(partial(_choose, proxy, draw_seed(scene)))
-    silence, end = _Silence(proxy), time.monotonic() + MAX_RESOURCES * scene.usual_s
+    silence, end = _Silence(proxy), monotonic() + MAX_RESOURCES * scene.usual_s
     silence.move_to(resources[0])
     injection = plane.etcd._injections.add(
         NAME, [], _describe(resources), unit="watch", hits=lambda: silence.hits, undo=silence.end
@@ -54,11 +54,11 @@ def silence_each(scene: Scene, plane: ControlPlane) -> Script:
     for number, resource in enumerate(resources):
         if number:
             silence.move_to(resource)
-        now = time.monotonic()
+        now = monotonic()
         share_s = (end - now) / (len(resources) - number)
         yield Wait(share_s, silence.is_behind)
         if silence.is_behind():  # the program needs time to act on the stale cache
-            yield Wait(max(share_s / 2, now + share_s - time.monotonic()))
+            yield Wait(max(share_s / 2, now + share_s - monotonic()))
         outcomes.append(resource if silence.is_behind() else f"{resource} (no event)")
     injection.detail = _describe(outcomes)
 

@@ -6,10 +6,10 @@ repairs whatever the next fault breaks. So does a former leader that does the sa
 
 from __future__ import annotations
 
-import time
 from collections.abc import Collection
 from typing import Final
 
+from kvstore.system.clock import monotonic
 from kvstore.testing.calls.activity import Activity, Need
 from kvstore.testing.kube.proxy.ports import RequestProxy
 
@@ -29,7 +29,7 @@ class Settling:
 
     def note_thaw(self) -> None:
         """Note that a replaced leader was resumed. It may keep working for one Lease duration."""
-        self._overlap_until = time.monotonic() + self._activity.ttl_s
+        self._overlap_until = monotonic() + self._activity.ttl_s
 
     def note_watches(self) -> None:
         """Expect the watches that are open now to be reopened. Call it before each fault."""
@@ -42,7 +42,7 @@ class Settling:
             running: the names of the copies that run.
             since: on the monotonic clock. A leader that has not renewed since may be giving up.
         """
-        if time.monotonic() < self._overlap_until:
+        if monotonic() < self._overlap_until:
             return "the former leader to give up"
         expected, stable = self._expected, self._open(STABLE_S)
         if Need.LEASE in self._activity.shown:
@@ -57,7 +57,7 @@ class Settling:
         return "the program to watch again" if lacks_watch else ""
 
     def _open(self, for_s: float) -> set[tuple[str, _WatchTarget]]:
-        watches, cutoff = set(), time.monotonic() - for_s
+        watches, cutoff = set(), monotonic() - for_s
         for watch in self._proxy.watches():
             if watch.opened <= cutoff:
                 query = watch.request.query

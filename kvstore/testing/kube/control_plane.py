@@ -6,7 +6,6 @@ import contextlib
 import os
 import re
 import shlex
-import subprocess
 import sys
 from collections.abc import Callable, Mapping, Sequence
 from pathlib import Path
@@ -32,7 +31,7 @@ from kvstore.testing.kube.programs import (
 )
 from kvstore.testing.kube.proxy.ports import RequestProxy
 from kvstore.testing.launch.environment import child_environment
-from kvstore.testing.launch.processes import NotInTime, free_ports, never, wait_until
+from kvstore.testing.launch.processes import NotInTime, free_ports, never, run_within, wait_until
 from kvstore.testing.report.sentences import describe
 
 NODES: Final = "nodes"
@@ -295,15 +294,8 @@ class ControlPlane:
         Raises ControlPlaneError if kubectl fails.
         """
         direct = {"KUBECONFIG": str(self.direct_kubeconfig)} if self._proxy else {}
-        done = subprocess.run(
-            [require(KUBECTL), *arguments],
-            input=stdin or "",
-            capture_output=True,
-            text=True,
-            timeout=KUBECTL_S,
-            env=child_environment(self.environment | direct),
-            check=False,
-        )
+        environment = child_environment(self.environment | direct)
+        done = run_within([require(KUBECTL), *arguments], KUBECTL_S, environment, stdin or "")
         if done.returncode:
             raise ControlPlaneError(f"kubectl {shlex.join(arguments)}: {done.stdout}{done.stderr}")
         return done.stdout

@@ -8,10 +8,10 @@ import json
 import os
 import secrets
 from collections.abc import Sequence
-from datetime import UTC, datetime
 from pathlib import Path
 from typing import Final
 
+from kvstore.system.clock import utc_now
 from kvstore.testing.access.certs import (
     AUTHORITY,
     DEFAULT_HOSTS,
@@ -40,7 +40,7 @@ class Credentials:
         """Make the files in a private directory. Raises CertsError, OSError."""
         folder = Folder(directory)
         holders = [_SIGNER, _EGRESS]
-        make_certificates(folder, DEFAULT_HOSTS, holders, datetime.now(UTC), years=MAX_YEARS)
+        make_certificates(folder, DEFAULT_HOSTS, holders, utc_now(), years=MAX_YEARS)
         self.authority, self._signer = folder.files(AUTHORITY)[0], folder.of_user(_SIGNER)
         self.signing_key = self._signer.key
         self.egress = folder.of_user(_EGRESS)

@@ -20,6 +20,7 @@ from urllib.parse import quote
 
 import yaml
 
+from kvstore.system.clock import monotonic
 from kvstore.testing.kube import documents
 from kvstore.testing.kube.api import APPLY, Api, ApiError, Object
 from kvstore.testing.kube.documents import Document, fields_of, items_of, text_of
@@ -193,7 +194,7 @@ def collection(
 
 
 def _write(api: Api, collection: str, manifest: Manifest) -> Object:
-    give_up_at = time.monotonic() + RETRY_S
+    give_up_at = monotonic() + RETRY_S
     while True:
         try:
             if not manifest.name:
@@ -201,7 +202,7 @@ def _write(api: Api, collection: str, manifest: Manifest) -> Object:
             path = f"{collection}/{quote(manifest.name, safe='')}?fieldManager=kvstore&force=true"
             return api.request("PATCH", path, manifest.text, APPLY)
         except ApiError as error:
-            if error.status not in _RETRYABLE_STATUSES or time.monotonic() > give_up_at:
+            if error.status not in _RETRYABLE_STATUSES or monotonic() > give_up_at:
                 raise
         time.sleep(_POLL_S)
 

@@ -15,11 +15,11 @@ import sys
 import threading
 import time
 from collections.abc import Iterator, Sequence
-from datetime import UTC, datetime
 from http import HTTPStatus
 from pathlib import Path
 from typing import Final
 
+from kvstore.system.clock import utc_now
 from kvstore.testing.kube.api import APPLY, MERGE, STRATEGIC, Api, ApiError, Object
 
 MAX_NODES: Final = 100
@@ -243,7 +243,7 @@ def _address(node: str) -> str:
 
 
 def _now(*, micro: bool = False) -> str:
-    return datetime.now(UTC).strftime(f"%Y-%m-%dT%H:%M:%S{'.%f' * micro}Z")
+    return utc_now().strftime(f"%Y-%m-%dT%H:%M:%S{'.%f' * micro}Z")
 
 
 @contextlib.contextmanager

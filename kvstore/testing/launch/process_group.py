@@ -20,6 +20,7 @@ from pathlib import Path
 from typing import Final
 
 from kvstore.system import procfs
+from kvstore.system.clock import monotonic
 from kvstore.system.posix import fcntl
 from kvstore.testing.launch.watchdog import WATCHDOG
 
@@ -70,9 +71,9 @@ class ProcessGroup(subprocess.Popen[bytes]):
             return self.returncode if self._ended else None
 
     def wait(self, timeout: float | None = None) -> int:
-        began = time.monotonic()
+        began = monotonic()
         while (code := self.poll()) is None:
-            if timeout is not None and time.monotonic() - began >= timeout:
+            if timeout is not None and monotonic() - began >= timeout:
                 raise subprocess.TimeoutExpired(self.args, timeout)
             time.sleep(_POLL_S)
         return code

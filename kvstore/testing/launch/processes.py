@@ -14,12 +14,15 @@ import signal
 import socket
 import subprocess
 import sys
+import tempfile
 import time
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
+from functools import partial
 from pathlib import Path
 from typing import Any, Final, NamedTuple, TypeVar
 
+from kvstore.system.clock import monotonic
 from kvstore.system.libc import remove_lmdb_semaphores
 from kvstore.system.ports import require_free
 from kvstore.testing.launch.environment import child_environment
@@ -63,14 +66,40 @@ def wait_until(
 
     Raises NotInTime after `timeout_s`, with `what` in its message.
     """
-    deadline = time.monotonic() + timeout_s
+    deadline = monotonic() + timeout_s
     while True:
         result = condition()
         if result is not None and result is not False:
             return result
-        if time.monotonic() >= deadline:
+        if monotonic() >= deadline:
             raise NotInTime(f"not within {timeout_s:.0f} s: {what}")
         time.sleep(poll_s)
+
+
+def run_within(
+    command: Sequence[str], timeout_s: float, environment: Mapping[str, str], stdin: str = ""
+) -> subprocess.CompletedProcess[str]:
+    """Like `subprocess.run`, whose own timeout never ends while a test has frozen time.
+
+    Raises subprocess.TimeoutExpired.
+    """
+    new_file = partial(tempfile.TemporaryFile, "w+", errors="replace")
+    with new_file() as source, new_file() as output, new_file() as errors:
+        source.write(stdin)
+        source.seek(0)
+        process = subprocess.Popen(
+            command, stdin=source, stdout=output, stderr=errors, env=environment
+        )
+        try:
+            code = wait_until(process.poll, timeout_s, "the command ends")
+        except NotInTime:
+            raise subprocess.TimeoutExpired(command, timeout_s) from None
+        finally:
+            process.kill()
+            process.wait()
+        output.seek(0)
+        errors.seek(0)
+        return subprocess.CompletedProcess(command, code, output.read(), errors.read())
 
 
 def free_ports(count: int) -> list[int]:

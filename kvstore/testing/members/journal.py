@@ -2,11 +2,11 @@
 
 from __future__ import annotations
 
-import time
 from collections import deque
 from collections.abc import Sequence
 from typing import Final, NamedTuple
 
+from kvstore.system.clock import monotonic
 from kvstore.testing.launch.processes import Member
 
 LOG_LINES: Final = 40
@@ -25,13 +25,13 @@ class Journal:
 
     def __init__(self, members: Sequence[Member]) -> None:
         self._members = members
-        self._began = time.monotonic()
+        self._began = monotonic()
         self._events: list[_Event] = []
 
     def record(self, text: str) -> None:
         """Note an operation that is about to begin."""
         sizes = {m.name: m.log_path.stat().st_size for m in self._members if m.log_path.exists()}
-        self._events.append(_Event(f"{time.monotonic() - self._began:7.3f} s  {text}", sizes))
+        self._events.append(_Event(f"{monotonic() - self._began:7.3f} s  {text}", sizes))
 
     def report(self) -> str:
         """Return all events, then the end of each member's log with the events marked in it."""

@@ -10,6 +10,7 @@ import contextlib
 import http.client
 import re
 import ssl
+import threading
 import time
 from collections.abc import Sequence
 from typing import Any, Final
@@ -17,8 +18,10 @@ from typing import Any, Final
 import grpc
 
 from kvstore.client import Rpcs
+from kvstore.client.timeouts import CallTimeout
 from kvstore.pb import rpc_pb2
 from kvstore.system import procfs
+from kvstore.system.clock import monotonic
 from kvstore.system.ports import has_listener
 from kvstore.testing.access.admin import Metadata
 from kvstore.testing.access.rpc_errors import needs_login
@@ -45,7 +48,7 @@ def send_by_grpc(
     call = Rpcs(cluster.channel(number))[rpc]
     # Older grpcio reconnects promptly only while a call waits for the connection.
     wait = cluster.members[number].running
-    return call(request, timeout=timeout_s, metadata=metadata, wait_for_ready=wait)
+    return call(request, timeout=CallTimeout(timeout_s), metadata=metadata, wait_for_ready=wait)
 
 
 def serves(cluster: ClusterView, number: int) -> bool:
@@ -60,10 +63,10 @@ def serves(cluster: ClusterView, number: int) -> bool:
 
 def wait_for_ports(members: Sequence[Member], timeout_s: float) -> None:
     """Wait briefly until starting members listen. A refused channel backs off for up to 0.2 s."""
-    deadline = time.monotonic() + min(timeout_s, _LISTENING_S)
+    deadline = monotonic() + min(timeout_s, _LISTENING_S)
     for member in members:
         address = member.place.host, member.place.client_port
-        while member.running and time.monotonic() < deadline and not has_listener(*address):
+        while member.running and monotonic() < deadline and not has_listener(*address):
             time.sleep(_PORT_POLL_S)
 
 
@@ -73,11 +76,11 @@ def wait_until_serving(cluster: ClusterView, number: int, timeout_s: float) -> N
     Raises NotInTime, MemberEnded.
     """
     member = cluster.members[number]
-    began = sampled_at = time.monotonic()
+    began = sampled_at = monotonic()
     counted_s = 0.0
     while not serves(cluster, number):
         time.sleep(POLL_S)
-        now = time.monotonic()
+        now = monotonic()
         if now - sampled_at < min(_SAMPLE_S, timeout_s):
             continue
         assert member.process is not None
@@ -100,11 +103,9 @@ def find_leader(cluster: ClusterView, timeout_s: float) -> int:
             return False
         if number not in reads:
             reads[number] = _read(cluster, number, _CONFIRM_S)
-        try:
-            error = reads[number].exception(POLL_S if timeout_s else PROBE_TIMEOUT_S)
-        except grpc.FutureTimeoutError:
+        if not _ends_within(reads[number], POLL_S if timeout_s else PROBE_TIMEOUT_S):
             return False  # the read stays in flight while the other members are asked
-        del reads[number]
+        error = reads.pop(number).exception()
         # A CORRUPT alarm, too, refuses the read only after the majority has answered.
         answered = error is None or needs_login(error) or error.code() is grpc.StatusCode.DATA_LOSS
         return answered and claims_to_lead(cluster, number)
@@ -119,20 +120,27 @@ def find_leader(cluster: ClusterView, timeout_s: float) -> int:
             read.cancel()
 
 
+def _ends_within(call: grpc.Future, timeout_s: float) -> bool:
+    """Wait for a call. The future's own timeout would never end while the test has frozen time."""
+    ended = threading.Event()
+    call.add_done_callback(lambda _: ended.set())
+    return ended.wait(timeout_s)
+
+
 def _read(
     cluster: ClusterView, number: int, timeout_s: float, *, serializable: bool = False
 ) -> grpc.Future:
     request = rpc_pb2.RangeRequest(key=b"health", serializable=serializable)
     call = Rpcs(cluster.channel(number))["KV/Range"]
     # Older grpcio reconnects promptly only while a call waits for the connection.
-    return call.future(request, timeout=timeout_s, wait_for_ready=True)
+    return call.future(request, timeout=CallTimeout(timeout_s), wait_for_ready=True)
 
 
 def claims_to_lead(cluster: ClusterView, number: int) -> bool:
     """Return whether a member reports itself as leader; False if it does not answer."""
-    call = Rpcs(cluster.channel(number))["Maintenance/Status"]
+    call, request = Rpcs(cluster.channel(number))["Maintenance/Status"], rpc_pb2.StatusRequest()
     try:
-        status = call(rpc_pb2.StatusRequest(), timeout=PROBE_TIMEOUT_S, wait_for_ready=True)
+        status = call(request, timeout=CallTimeout(PROBE_TIMEOUT_S), wait_for_ready=True)
     except grpc.RpcError as error:
         return needs_login(error) and _IS_LEADER.search(metrics(cluster, number)) is not None
     return bool(status.leader and status.leader == status.header.member_id)

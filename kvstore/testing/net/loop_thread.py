@@ -7,14 +7,23 @@ import threading
 from collections.abc import Callable, Coroutine
 from typing import Any, TypeVar
 
+from kvstore.system.clock import monotonic
+
 T = TypeVar("T")
+
+
+class _RealTimeLoop(asyncio.SelectorEventLoop):
+    """A loop whose timers keep running while a test has frozen time."""
+
+    def time(self) -> float:
+        return monotonic()
 
 
 class LoopThread:
     """A thread that runs an event loop from construction until `close`."""
 
     def __init__(self, name: str) -> None:
-        self.loop = asyncio.new_event_loop()
+        self.loop = _RealTimeLoop()
         self._tasks: set[asyncio.Task[Any]] = set()
         self._thread = threading.Thread(target=self.loop.run_forever, name=name, daemon=True)
         self._thread.start()

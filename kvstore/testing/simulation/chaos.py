@@ -9,7 +9,6 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-import time
 from collections.abc import Callable, Collection, Iterable, Sequence
 from functools import partial
 from random import Random
@@ -17,6 +16,7 @@ from typing import Final, NamedTuple
 
 import grpc
 
+from kvstore.system.clock import monotonic
 from kvstore.testing.faults.injection import FaultMissed, Injection
 from kvstore.testing.kinds.catalogue import KINDS, defaults, known
 from kvstore.testing.kinds.kind import Exact, Kind, Mix, Scene, Wait
@@ -85,7 +85,7 @@ class Chaos:
         if not names:
             raise ValueError("chaos: every kind of fault is left out")
         self.seconds += seconds
-        test, ends, end = running(), [], time.monotonic() + seconds
+        test, ends, end = running(), [], monotonic() + seconds
         start_s = self._gaps.uniform(0.0, min(GAP_S, seconds)) * (
             self._gaps.random() >= IMMEDIATE_START_SHARE
         )
@@ -167,7 +167,7 @@ async def _inject(kind: Kind, scene: Scene, end: float) -> Injection | None:
         contextlib.closing(kind.script(scene)) as script,
     ):
         for yielded in script:
-            left_s = max(MIN_FAULT_S, end - time.monotonic())
+            left_s = max(MIN_FAULT_S, end - monotonic())
             if isinstance(yielded, Injection):
                 injection = yielded
                 await asyncio.sleep(kind.seconds(min(usual_s, left_s), left_s, scene.activity))
@@ -183,6 +183,6 @@ async def _inject(kind: Kind, scene: Scene, end: float) -> Injection | None:
 
 
 async def _wait(wait: Wait) -> None:
-    end = time.monotonic() + wait.seconds
-    while not wait.until() and (left_s := end - time.monotonic()) > 0:
+    end = monotonic() + wait.seconds
+    while not wait.until() and (left_s := end - monotonic()) > 0:
         await asyncio.sleep(left_s if wait.until is never else POLL_S)

@@ -10,6 +10,7 @@ import _thread
 import asyncio
 import datetime
 import gc
+import importlib.util
 import itertools
 import os
 import random
@@ -32,6 +33,7 @@ import grpc
 from kvstore.client import runtime
 from kvstore.client.connection import Connection
 from kvstore.client.forks import Forks
+from kvstore.system.clock import OWN_TIME
 from kvstore.system.cpython import Function, Wrap, replaced_attribute
 from kvstore.testing.simulation import (
     executors,
@@ -57,6 +59,7 @@ EPOCH_S: Final = 1_800_000_000.0
 _NO_THREADS: Final = "use a task or an executor, or start another process with sim.spawn"
 _NO_SOCKETS: Final = "reach the cluster with Client, AsyncClient or aetcd, and fake other services"
 _NO_PROCESSES: Final = "start a function with sim.spawn, or test with kvstore chaos"
+_NO_TIME_MACHINE: Final = "put its decorator above @simulate, and let time pass with sleep"
 _LOOP_SOCKETS: Final = (
     *("create_connection", "create_server", "create_datagram_endpoint", "getaddrinfo"),
     *("create_unix_connection", "create_unix_server", "sock_connect", "add_reader", "add_writer"),
@@ -133,26 +136,50 @@ def _now(_: Function, kind: Any, tz: datetime.tzinfo | None = None) -> Any:
     return kind.fromtimestamp(_wall_clock(), tz)
 
 
-_DATES: Final[dict[tuple[type, str], Function]] = {
-    (datetime.datetime, "now"): _now,
-    (datetime.datetime, "utcnow"): lambda _, kind: kind.now(datetime.UTC).replace(tzinfo=None),
-    (datetime.date, "today"): lambda _, kind: kind.fromtimestamp(_wall_clock()),
+_DATES: Final[dict[tuple[str, str], Function]] = {
+    ("datetime", "now"): _now,
+    ("datetime", "utcnow"): lambda _, kind: kind.now(datetime.UTC).replace(tzinfo=None),
+    ("date", "today"): lambda _, kind: kind.fromtimestamp(_wall_clock()),
 }
 
 
-def _functions() -> Iterator[tuple[Any, Wrap]]:
+def _date_methods() -> Iterator[tuple[type, str, Function]]:
+    """Yield each class that defines one of `_DATES`. Under freezegun, its subclasses do too."""
+    for (class_name, name), virtual in _DATES.items():
+        for owner in getattr(datetime, class_name).__mro__:
+            if name in vars(owner):
+                yield owner, name, virtual
+
+
+def _time_functions() -> Iterator[tuple[str, Wrap]]:
     for name in ("time", "monotonic", "perf_counter", "process_time", "thread_time"):
         start_s = EPOCH_S if name == "time" else 0.0
-        yield getattr(time, name), _clock(start_s)
-        yield getattr(time, f"{name}_ns"), _clock_ns(start_s)
-    yield time.clock_gettime, inside(lambda _, clock: _read_clock_id(clock))
-    yield time.clock_gettime_ns, inside(lambda _, clock: round(_read_clock_id(clock) * 1e9))
-    for convert in (time.gmtime, time.localtime, time.ctime):
-        yield convert, inside(lambda real, at=None: real(_wall_clock() if at is None else at))
-    yield time.asctime, inside(lambda real, at=None: real(at or time.localtime()))
-    yield time.strftime, inside(lambda real, form, at=None: real(form, at or time.localtime()))
-    yield time.sleep, inside(_sleep, in_imports=False)
+        yield name, _clock(start_s)
+        yield f"{name}_ns", _clock_ns(start_s)
+    yield "clock_gettime", inside(lambda _, clock: _read_clock_id(clock))
+    yield "clock_gettime_ns", inside(lambda _, clock: round(_read_clock_id(clock) * 1e9))
+    for name in ("gmtime", "localtime", "ctime"):
+        yield name, inside(lambda real, at=None: real(_wall_clock() if at is None else at))
+    yield "asctime", inside(lambda real, at=None: real(at or time.localtime()))
+    yield "strftime", inside(lambda real, form, at=None: real(form, at or time.localtime()))
+    yield "sleep", inside(_sleep, in_imports=False)
 
+
+def _clocks(builtins: list[types.BuiltinFunctionType]) -> list[tuple[Any, Wrap]]:
+    """Return a patch for each version of each function of `time`.
+
+    Under freezegun, the module holds replacements, while `threading` still holds the originals.
+    """
+    originals = {each.__name__: each for each in builtins if each.__self__ is time}
+    patches = []
+    for name, wrap in _time_functions():
+        visible = getattr(time, name)
+        versions = dict.fromkeys((visible, originals.get(name, visible), getattr(OWN_TIME, name)))
+        patches += [(version, wrap) for version in versions]
+    return patches
+
+
+def _functions() -> Iterator[tuple[Any, Wrap]]:
     random_source = inside(
         lambda _, size, flags=0: running().random_source.randbytes(size), in_imports=False
     )
@@ -195,6 +222,11 @@ def _methods() -> Iterator[tuple[Any, str, Wrap]]:
         yield ProgramLoop, name, _refusing("a socket", _NO_SOCKETS)
     for name in ("subprocess_exec", "subprocess_shell"):
         yield ProgramLoop, name, _refusing("another process", _NO_PROCESSES)
+    # time-machine writes into the same C structures as our patches, which would crash Python.
+    if importlib.util.find_spec("_time_machine") is not None:
+        refusal = _refusing("starting or stopping time-machine", _NO_TIME_MACHINE)
+        for name in ("patch", "unpatch"):
+            yield importlib.import_module("_time_machine"), name, refusal
     # Our client sees each simulated pid as a fork, and so opens a connection for each process.
     yield Forks, "require_usable", inside(lambda *_: None)
 
@@ -204,22 +236,24 @@ class Sandbox:
 
     def __init__(self, stack: ExitStack) -> None:
         """Install the patches until `stack` is closed."""
-        # Find the `Random` instances and bound date methods that exist already, as from imports.
-        preexisting = gc.get_referrers(random.Random, datetime.datetime, datetime.date)
+        # Find the `Random` instances, clocks and bound date methods that exist, as from imports.
+        dates = list(_date_methods())
+        preexisting = gc.get_referrers(random.Random, time, *(owner for owner, _, _ in dates))
+        builtins = [each for each in preexisting if type(each) is types.BuiltinFunctionType]
         self._generators = _by_name([each for each in preexisting if type(each) is random.Random])
         self._inherited_connections: list[Connection] = []
         for generator in self._generators.values():
             stack.callback(generator.setstate, generator.getstate())
-        for method in preexisting:
-            if type(method) is types.BuiltinMethodType and isinstance(method.__self__, type):
-                for (owner, name), virtual in _DATES.items():
-                    if method.__name__ == name and issubclass(method.__self__, owner):
-                        wrap = inside(partial(_as_method_of, method.__self__, virtual))
-                        stack.enter_context(patching.function(method, wrap))
-        for (owner, name), virtual in _DATES.items():
+        for bound in builtins:
+            if isinstance(kind := bound.__self__, type):
+                for (class_name, name), virtual in _DATES.items():
+                    if bound.__name__ == name and issubclass(kind, getattr(datetime, class_name)):
+                        wrap = inside(partial(_as_method_of, kind, virtual))
+                        stack.enter_context(patching.function(bound, wrap))
+        for owner, name, virtual in dates:
             method = classmethod(inside(virtual)(partial(_class_method, vars(owner)[name])))
             stack.enter_context(replaced_attribute(owner, name, method))
-        for target, wrap in _functions():
+        for target, wrap in (*_clocks(builtins), *_functions()):
             stack.enter_context(patching.function(target, wrap))
         adopt = (Connection, "in_this_process", inside(self._in_this_process))
         for owner, name, wrap in (*_methods(), adopt):

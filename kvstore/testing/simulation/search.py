@@ -9,10 +9,10 @@ import inspect
 import itertools
 import math
 import os
-import time
 from collections.abc import Awaitable, Callable, Iterable, Iterator, Mapping
 from typing import Any, Concatenate, Final, NoReturn, ParamSpec
 
+from kvstore.system.clock import monotonic
 from kvstore.testing.access.security import User, parse_users
 from kvstore.testing.checks import rules
 from kvstore.testing.checks.patience import PATIENCE_S
@@ -141,7 +141,7 @@ class _Search:
     def __init__(self, test: Test, name: str) -> None:
         self._test, self._name = test, name
         self._settings, self._tally = settings.current(), Tally()
-        self._began = self._shown_at = time.monotonic()
+        self._began = self._shown_at = monotonic()
 
     def run(self, seeds: int | list[int]) -> None:
         """Replay the failure cached by the last pytest run, if any, and then try the seeds."""
@@ -192,13 +192,13 @@ class _Search:
                     )
                     why = result.untouched
                     raise SimulationError(f"no fault touched the program in {which}: {why}")
-                if tally.passed == target or (tally.passed and time.monotonic() >= end):
+                if tally.passed == target or (tally.passed and monotonic() >= end):
                     break
                 self._show_progress(f"{tally.passed:,}{f'/{target:,}' * (target < math.inf)} seeds")
         return None
 
     def _show_progress(self, text: str) -> None:
-        if (now := time.monotonic()) > max(
+        if (now := monotonic()) > max(
             self._began + PROGRESS_DELAY_S, self._shown_at + PROGRESS_DELAY_S / 10
         ):
             self._shown_at = now

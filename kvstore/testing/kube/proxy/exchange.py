@@ -4,13 +4,13 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-import time
 from collections import Counter, defaultdict
 from collections.abc import Iterable
 from dataclasses import dataclass, field, replace
 from http import HTTPStatus
 from typing import Final
 
+from kvstore.system.clock import monotonic
 from kvstore.testing.calls.activity import Activity
 from kvstore.testing.calls.call import Connection
 from kvstore.testing.calls.gate import Gate
@@ -63,7 +63,7 @@ class Exchange:
         self._client, self._server = client, server
         method = head.get(b":method").decode("latin-1")
         self._request = requests.parse(method, head.get(b":path").decode(errors="replace"))
-        self._began, self._revision = time.monotonic(), shared.recorder.revision
+        self._began, self._revision = monotonic(), shared.recorder.revision
         self._attempt: Attempt | None = None
         self._was_held = self._may_conflict = False
         fields = [each for each in head.fields if each[0].lower() != b"accept-encoding"]

@@ -5,13 +5,13 @@ from __future__ import annotations
 import asyncio
 import socket
 import ssl
-import time
 from collections import Counter
 from collections.abc import Callable, Coroutine
 from functools import partial
 from pathlib import Path
 from typing import Any, Final
 
+from kvstore.system.clock import monotonic_ns
 from kvstore.system.limits import OPEN_MAX, raise_open_files
 from kvstore.testing.calls import connections
 from kvstore.testing.calls.activity import Activity
@@ -50,8 +50,8 @@ class RequestProxy(Interceptor[Shared]):
         thread: the thread of the fault proxy, if any, so that both can use one recorder.
         """
         raise_open_files(OPEN_MAX)  # each connection takes two descriptors
-        began = time.monotonic_ns()
-        recorder = Recorder(lambda: time.monotonic_ns() - began, MAX_RECORDED_REQUESTS)
+        began = monotonic_ns()
+        recorder = Recorder(lambda: monotonic_ns() - began, MAX_RECORDED_REQUESTS)
         super().__init__(Shared(recorder=recorder))
         self._server, self._probe = server, Probe(server)
         self._accepting = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)

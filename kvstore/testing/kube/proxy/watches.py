@@ -6,11 +6,11 @@ gap.
 
 from __future__ import annotations
 
-import time
 from collections.abc import Awaitable, Callable
 from http import HTTPStatus
 from typing import Final
 
+from kvstore.system.clock import monotonic
 from kvstore.testing.calls.call import Connection
 from kvstore.testing.calls.record import Record
 from kvstore.testing.calls.streams import End, Head, Part, Stream, is_last
@@ -52,7 +52,7 @@ class OpenWatch:
     ) -> None:
         self.connection, self.request, self.record = connection, request, record
         self.withheld, self.ending = 0, False
-        self.opened, self._on_bookmark = time.monotonic(), on_bookmark
+        self.opened, self._on_bookmark = monotonic(), on_bookmark
         self._server, self._watch = server, record.call.watches[0]
         self._silenced_by: set[object] = set()
         self._held: list[Event] = []
@@ -114,7 +114,7 @@ class OpenWatch:
             await send(bytes(events.unsplit))
         if isinstance(part, End):
             timeout_s = self.request.number("timeoutSeconds")
-            if 0 < timeout_s <= time.monotonic() - began:
+            if 0 < timeout_s <= monotonic() - began:
                 self.record.end(watch, Ending.CLOSED)
             self.record.finish_with(OK if watch.ending is Ending.CLOSED else CUT)
         return part
