@@ -40,6 +40,7 @@ from kvstore.client.runtime import Metadata, Runtime, Tasks
 from kvstore.client.settings import UNSET, Settings, base_settings
 from kvstore.client.snapshot import read_snapshot
 from kvstore.client.stream import first_response
+from kvstore.client.timeouts import CallTimeout
 from kvstore.client.users import AsyncUsers
 from kvstore.client.values import Data, Event, decode, encode, with_range
 from kvstore.client.watch import Watch
@@ -146,7 +147,9 @@ class AsyncClient(AsyncAdmin, AsyncUsers, Resource):
 
             async def attempt(member: Member, metadata: Metadata, limit_s: float) -> Any:
                 require_streams()
-                call = member.stub(name)(request, timeout=limit_s, metadata=metadata)
+                stub = member.stub(name)
+                begin = partial(stub, request, timeout=CallTimeout(limit_s), metadata=metadata)
+                call = connection.runtime.stream(begin)
                 member.hold()
                 call.add_done_callback(lambda _: member.release())
                 worker.on_cancel(call.cancel)

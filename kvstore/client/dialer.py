@@ -10,7 +10,6 @@ import math
 import os
 import threading
 from collections.abc import Awaitable, Callable
-from time import monotonic
 from typing import Any, Final
 
 import grpc
@@ -20,8 +19,10 @@ from kvstore.client.channels import Rpcs, dial
 from kvstore.client.credentials import TlsFiles
 from kvstore.client.errors import INHERITED, Closed, Unavailable, deadline_exceeded, never_sent
 from kvstore.client.forks import FORKS, POLL_S
+from kvstore.client.intercepted import report_streams
 from kvstore.client.runtime import Runtime
 from kvstore.client.settings import DIAL_TIMEOUT_S, Settings
+from kvstore.system.clock import monotonic
 
 PAUSE_S: Final = 0.05
 """Pause after all endpoints have failed, before they are tried again."""
@@ -170,6 +171,7 @@ class Dialer:
                 return None
             credentials = self._credentials()
             channel = dial(self.runtime.api, self.target, credentials, self._options)
+            report_streams(channel)
             member = Member(self, channel, credentials)
             self._channels[member] = channel
             self._pending.add(member)

@@ -236,6 +236,11 @@ def is_transient(error: grpc.RpcError) -> bool:
     return error.code() in _TRANSIENT and details not in _CLASSES
 
 
+def is_unforeseen(error: ClientError) -> bool:
+    """Return whether no subclass fits an error, as for a proxy's status. It may well pass."""
+    return type(error) is ClientError
+
+
 def may_have_applied(error: grpc.RpcError) -> bool:
     """Return whether a write that failed in this way can have taken effect."""
     details = str(error.details())

@@ -16,6 +16,7 @@ from functools import partial
 from typing import Any, Final
 
 from kvstore.client import worker
+from kvstore.client.background import keep_going
 from kvstore.client.connection import Connection, log
 from kvstore.client.dialer import PAUSE_S, Member
 from kvstore.client.errors import (
@@ -25,6 +26,7 @@ from kvstore.client.errors import (
     LeaseLost,
     PermissionDenied,
     Unavailable,
+    is_unforeseen,
 )
 from kvstore.client.green import require_streams
 from kvstore.client.policy import READ
@@ -166,6 +168,8 @@ class Leases:
         self.connection = connection
         self._lock = threading.RLock()
         self._renewing: dict[int, list[AsyncLease]] = {}
+        self._has_task: set[int] = set()
+        """The TTLs whose leases a task is renewing."""
         self._revoking: dict[AsyncLease, None] = {}
         self._closed = False
         self._in_children: dict[Connection, Leases] = {}
@@ -198,10 +202,10 @@ class Leases:
             with self._lock:
                 if self._closed:
                     raise Closed("the client is closed")
-                if lease.ttl not in self._renewing:
-                    self._renewing[lease.ttl] = []
+                if lease.ttl not in self._has_task:
                     connection.runtime.spawn(self._keep_alive(lease.ttl, sent_at))
-                self._renewing[lease.ttl].append(lease)
+                    self._has_task.add(lease.ttl)  # only now, since `spawn` may fail
+                self._renewing.setdefault(lease.ttl, []).append(lease)
             GRANTED.get([]).append(lease)
             worker.on_cancel(partial(lease.lost._set, "its caller was interrupted"))
         return lease
@@ -241,18 +245,25 @@ class Leases:
         )
 
     async def _keep_alive(self, ttl: int, renewed_at: float) -> None:
-        due_at = renewed_at + RENEW_AFTER * ttl
-        with contextlib.suppress(Closed):
-            while True:
-                await self.connection.sleep(max(min(due_at - uptime(), WAKE_S), PAUSE_S))
-                with self._lock:
-                    alive = self._renewing[ttl] = [x for x in self._renewing[ttl] if not x.lost]
-                    if not alive:
-                        del self._renewing[ttl]
-                        return
-                    pending = deque(alive)
-                if (now := uptime()) >= due_at and await self._renew_all(pending):
-                    due_at = now + RENEW_AFTER * ttl
+        work = partial(self._renew_regularly, ttl, renewed_at + RENEW_AFTER * ttl)
+        try:
+            await keep_going(self.connection, f"renewing the leases of {ttl} s", work)
+        except BaseException:  # the program has cancelled the task, so the next grant needs another
+            self._has_task.discard(ttl)
+            raise
+
+    async def _renew_regularly(self, ttl: int, due_at: float) -> None:
+        while True:
+            await self.connection.sleep(max(min(due_at - uptime(), WAKE_S), PAUSE_S))
+            with self._lock:
+                alive = self._renewing[ttl] = [x for x in self._renewing[ttl] if not x.lost]
+                if not alive:
+                    del self._renewing[ttl]
+                    self._has_task.discard(ttl)
+                    return
+                pending = deque(alive)
+            if (now := uptime()) >= due_at and await self._renew_all(pending):
+                due_at = now + RENEW_AFTER * ttl
 
     async def _renew_all(self, pending: deque[AsyncLease]) -> bool:
         """Return False if the cluster was unavailable."""
@@ -260,6 +271,8 @@ class Leases:
             try:
                 await self.renew(pending)
             except ClientError as error:
+                if is_unforeseen(error):
+                    raise
                 log.info("lease %x was not renewed: %s", pending.popleft().id, error)
                 if not isinstance(error, PermissionDenied):  # a denial affects only one lease
                     return not isinstance(error, Unavailable)
@@ -284,13 +297,17 @@ class Leases:
         self._revoking.pop(lease, None)
 
     async def _revoke_later(self, lease: AsyncLease) -> None:
-        with contextlib.suppress(ClientError):
+        work = partial(self._revoke_after_outage, lease)
+        await keep_going(self.connection, f"revoking lease {lease.id:x}", work)
+        self._revoking.pop(lease, None)
+
+    async def _revoke_after_outage(self, lease: AsyncLease) -> None:
+        with contextlib.suppress(ClientError):  # after a refusal, the lease is left to expire
             while lease in self._revoking:
                 try:
                     await self._revoke(lease)
                 except Unavailable:
                     await self.connection.sleep(MAX_PAUSE_S)
-        self._revoking.pop(lease, None)
 
     async def close(self) -> None:
         """Revoke the leases that are being renewed. After a failure, leave the rest to expire."""

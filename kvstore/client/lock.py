@@ -10,9 +10,9 @@ import contextlib
 import math
 import threading
 from collections.abc import Callable
-from time import monotonic
 from typing import Any, Final, Self
 
+from kvstore.client.background import keep_going
 from kvstore.client.connection import Connection, log
 from kvstore.client.errors import (
     ClientError,
@@ -22,6 +22,7 @@ from kvstore.client.errors import (
     LockTimeout,
     OutcomeUnknown,
     Unavailable,
+    is_unforeseen,
 )
 from kvstore.client.kv import AsyncKV
 from kvstore.client.lease import AsyncLease, Leases
@@ -33,6 +34,7 @@ from kvstore.client.values import Data, encode
 from kvstore.client.watch import Watch
 from kvstore.client.watcher import wait_for_event
 from kvstore.pb import kv_pb2, rpc_pb2
+from kvstore.system.clock import monotonic
 
 UNWATCHED_S: Final = 0.1
 """Delay before a holder starts watching its own key, so that a brief hold needs no watch."""
@@ -200,6 +202,9 @@ class AsyncLock(AsyncKV, Resource):
             await wait_for_event(watch)
 
     async def _watch_own_key(self) -> None:
+        await keep_going(self._connection, f"watching the key {self.key!r}", self._watch_until_lost)
+
+    async def _watch_until_lost(self) -> None:
         pause_s = UNWATCHED_S
         while not await self.lost.wait(pause_s):
             try:
@@ -209,4 +214,6 @@ class AsyncLock(AsyncKV, Resource):
             except Unavailable:
                 pause_s = MAX_PAUSE_S
             except ClientError as error:
+                if is_unforeseen(error):
+                    raise
                 self.lost._set(f"its key cannot be watched: {error}")

@@ -8,8 +8,9 @@ from collections.abc import Callable, Iterator
 from typing import AnyStr, Generic, TypeVar
 
 from kvstore.client import worker
+from kvstore.client.background import keep_going
 from kvstore.client.connection import Connection, log
-from kvstore.client.errors import Closed, Compacted, RolledBack, Unavailable
+from kvstore.client.errors import ClientError, Closed, Compacted, RolledBack, Unavailable
 from kvstore.client.kv import MAX_PAGE_KEYS, AsyncKV, Pages
 from kvstore.client.retries import MAX_PAUSE_S
 from kvstore.client.values import decode, event_of, with_range, with_revision_ends
@@ -101,6 +102,14 @@ class Replica(Generic[AnyStr]):
 
     async def _run(self) -> None:
         try:
+            await keep_going(self.connection, f"the mirror of {self._prefix!r}", self._follow)
+            if not self.closed:  # the client was closed during the pause after an error
+                self._fail(Closed("the client is closed"))
+        finally:
+            self.stop()
+
+    async def _follow(self) -> None:
+        try:
             while not self.closed:
                 try:
                     await (self._list() if self.watch.closed else self._apply_next())
@@ -109,10 +118,15 @@ class Replica(Generic[AnyStr]):
                     self.watch.close()
                 except Unavailable:
                     await self.connection.sleep(MAX_PAUSE_S)
-        except Exception as error:
-            self.error = None if self.closed or self.connection.inherited else error
-        finally:
-            self.stop()
+        except ClientError as error:
+            self._fail(error)
+        except Exception:
+            self.watch.close()  # an update may be incomplete, so list the keys again
+            raise
+
+    def _fail(self, error: ClientError) -> None:
+        self.error = None if self.closed or self.connection.inherited else error
+        self.stop()
 
     async def _apply_next(self) -> None:
         received = with_revision_ends(checked(await self.watch.read()).events)

@@ -11,15 +11,17 @@ import contextlib
 import math
 import threading
 from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine, Iterable
-from time import monotonic
 from typing import Any, Final, Protocol, TypeVar
 
 import grpc
 
-from kvstore.client import green, worker
+from kvstore.client import green, timeouts, worker
 from kvstore.client.calls import call_unary, read_next
 from kvstore.client.errors import Closed, Unavailable
 from kvstore.client.forks import FORKS
+from kvstore.client.intercepted import is_intercepted, read_to_end, start_stream
+from kvstore.client.timeouts import CallTimeout
+from kvstore.system.clock import monotonic
 
 T = TypeVar("T")
 Metadata = Iterable[tuple[str, str]]
@@ -72,6 +74,12 @@ class Runtime(Protocol):
         """Return a function that sends a request (None ends), and the iterator for grpcio."""
 
     async def unary(self, stub: Any, request: Any, metadata: Metadata, timeout_s: float) -> Any: ...
+
+    def stream(self, begin: Callable[[], Any]) -> Any:
+        """Call a stream's stub, and return the call, which can be cancelled."""
+
+    def cancel(self, call: Any) -> None:
+        """Cancel a stream that will not be read again."""
 
     async def read(self, call: Any) -> Any:
         """Return a stream's next response, or None at its end."""
@@ -170,8 +178,10 @@ class Threads:
 
     def discard(self, channel: Any, then: Callable[[], None]) -> None:
         async def close() -> None:
-            channel.close()
-            then()
+            try:
+                channel.close()
+            finally:
+                then()
 
         self.start(close())  # closing waits for grpcio's thread, which may be this one
 
@@ -197,6 +207,12 @@ class Threads:
                 raise
             raise Closed("the client is closed") from None
 
+    def stream(self, begin: Callable[[], Any]) -> Any:
+        return start_stream(begin, self._is_open)
+
+    def cancel(self, call: Any) -> None:
+        call.cancel()
+
     async def read(self, call: Any) -> Any:
         return read_next(call)
 
@@ -219,7 +235,7 @@ class _TaskCondition:
 
     async def wait_for(self, predicate: Callable[[], object], timeout_s: float | None) -> bool:
         with contextlib.suppress(TimeoutError):
-            async with asyncio.timeout(None if timeout_s == math.inf else timeout_s):
+            async with timeouts.timeout(timeout_s):
                 while not predicate():
                     await self._changed.wait()
                 return True
@@ -292,10 +308,18 @@ class Tasks:
     async def unary(self, stub: Any, request: Any, metadata: Metadata, timeout_s: float) -> Any:
         self._require_own_loop()
         try:
-            return _usable(await stub(request, timeout=timeout_s, metadata=metadata))
+            return _usable(await stub(request, timeout=CallTimeout(timeout_s), metadata=metadata))
         except (asyncio.CancelledError, grpc.RpcError) as error:
             failure = _detached(error)
         raise failure
+
+    def stream(self, begin: Callable[[], Any]) -> Any:
+        return begin()
+
+    def cancel(self, call: Any) -> None:
+        call.cancel()
+        if is_intercepted(call) and asyncio._get_running_loop() is not None:
+            self.spawn(read_to_end(call))
 
     async def read(self, call: Any) -> Any:
         try:
@@ -312,7 +336,7 @@ class Tasks:
         if self._tasks:
             await asyncio.wait(self._tasks)
         if channels:
-            await asyncio.sleep(CLOSING_S)
+            await timeouts.sleep(CLOSING_S)
 
 
 def _usable(response: T | None) -> T:

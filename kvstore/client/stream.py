@@ -13,7 +13,7 @@ import grpc
 from kvstore.api.rpcs import find_rpc
 from kvstore.client import worker
 from kvstore.client.calls import without_finalizer
-from kvstore.client.connection import Connection
+from kvstore.client.connection import Connection, log
 from kvstore.client.dialer import Member
 from kvstore.client.errors import Unavailable, deadline_exceeded
 from kvstore.client.green import require_streams
@@ -71,7 +71,7 @@ class Stream:
 
     def _open(self) -> None:
         try:
-            self._call = without_finalizer(self._begin())
+            self._call = without_finalizer(self._connection.runtime.stream(self._begin))
         except ValueError:
             self._connection.require_open()
             raise
@@ -125,8 +125,11 @@ class Stream:
         self._connection.remove_closer(self.close)
         self._changed.notify()
         call, self._call = self._call, None  # a reference would keep the connection open
-        if call is not None:
-            call.cancel()
+        try:
+            if call is not None:
+                self._connection.runtime.cancel(call)
+        except Exception as error:  # as from an interceptor; release the channel all the same
+            worker.log_in_caller(partial(log.error, exc_info=error), "a call was not cancelled")
         self.send(None)
         with contextlib.suppress(IndexError):  # closed before, perhaps by another thread
             self._holding.pop().release()
@@ -161,6 +164,10 @@ class Stream:
                         self.member.release()
         except grpc.RpcError as error:
             self._error = error
+            self.close()
+        except Exception as error:  # without supervision, the stream could hang for good
+            log.exception("checking a stream to %s failed, so it ends", self.member.target)
+            self._error = Unavailable(f"the stream could not be checked: {error!r}")
             self.close()
 
 

@@ -10,7 +10,6 @@ from __future__ import annotations
 import re
 from collections import deque
 from functools import partial
-from time import monotonic
 from typing import Any, Final
 
 import grpc
@@ -30,6 +29,7 @@ from kvstore.client.retries import MAX_PAUSE_S
 from kvstore.client.runtime import Metadata
 from kvstore.client.stream import Stream
 from kvstore.pb import rpc_pb2
+from kvstore.system.clock import monotonic
 
 IDLE_S: Final = 1.0
 """Interval of a watch's idle timer. After a whole interval of silence, the member is checked."""
@@ -104,6 +104,13 @@ class Watch:
             except Unavailable:
                 await self._connection.sleep(MAX_PAUSE_S)
         return self._fragments.popleft()
+
+    def disconnect(self) -> None:
+        """Make the next `read` register again, as it must after an unexpected error."""
+        stream, self._stream = self._stream, None
+        self._fragments.clear()
+        if stream is not None:
+            stream.close()
 
     def close(self) -> None:
         """Make `read` raise Closed."""

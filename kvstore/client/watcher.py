@@ -6,8 +6,9 @@ import weakref
 from collections import deque
 from typing import Any, AnyStr, Final, Generic, Self
 
+from kvstore.client.background import keep_going
 from kvstore.client.connection import Connection
-from kvstore.client.errors import Closed, Compacted, RolledBack
+from kvstore.client.errors import ClientError, Closed, Compacted, RolledBack
 from kvstore.client.resource import Resource
 from kvstore.client.values import Event, event_of, with_revision_ends
 from kvstore.client.watch import Watch, checked
@@ -29,6 +30,15 @@ class _Buffer:
     async def fill(self) -> None:
         self._connection.add_closer(self.drained.notify)
         try:
+            await keep_going(self._connection, "a watch", self._read)
+            if self.error is None:  # closed during the pause after an error
+                self.error = Closed("the client is closed")
+        finally:
+            self._connection.remove_closer(self.drained.notify)
+            self.close()
+
+    async def _read(self) -> None:
+        try:
             while True:
                 events: list[kv_pb2.Event] = []
                 while (response := checked(await self.watch.read())).fragment:
@@ -37,11 +47,11 @@ class _Buffer:
                 self.filled.notify()
                 if len(self.events) > READ_AHEAD:
                     await self.drained.wait_for(self._may_read, None)
-        except Exception as error:
+        except ClientError as error:
             self.error = error
-        finally:
-            self._connection.remove_closer(self.drained.notify)
-            self.close()
+        except Exception:
+            self.watch.disconnect()
+            raise
 
     def _may_read(self) -> bool:
         return not self.events or self.watch.closed or self._connection.closed

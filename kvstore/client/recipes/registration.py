@@ -5,6 +5,7 @@ from __future__ import annotations
 import contextlib
 from typing import TYPE_CHECKING, Self
 
+from kvstore.client.background import keep_going
 from kvstore.client.connection import log
 from kvstore.client.errors import ClientError, Closed, LeaseLost, OutcomeUnknown, Unavailable
 from kvstore.client.lease import AsyncLease
@@ -25,18 +26,20 @@ class AsyncRegistration(Resource):
         self._key, self._value = encode(key), encode(value, "value")
         self._leases: list[AsyncLease] = []
         """The last lease is in use. The key may still be attached to an earlier, lost lease."""
+        self._revision = 0
+        """When the key was last known to exist, or 0 if it must be written."""
         self._closed = False
 
     async def _start(self) -> Self:
         async with contextlib.AsyncExitStack() as undo:
             undo.push_async_callback(self.close)
-            revision = 0
-            while not revision:
+            while not self._revision:
                 try:
-                    revision = await self._write()
+                    self._revision = await self._write()
                 except (OutcomeUnknown, LeaseLost):  # a member was reached, so retry
                     await self._client._connection.sleep(MAX_PAUSE_S)
-            self._client._connection.runtime.spawn(self._keep_registered(revision))
+            connection, what = self._client._connection, f"the registration of {self._key!r}"
+            connection.runtime.spawn(keep_going(connection, what, self._keep_registered))
             undo.pop_all()
         return self
 
@@ -60,25 +63,26 @@ class AsyncRegistration(Resource):
             self._leases.remove(old)
         return written.header.revision
 
-    async def _keep_registered(self, revision: int) -> None:
+    async def _keep_registered(self) -> None:
         client = self._client
-        with contextlib.suppress(Closed):
-            while not self._closed:
-                try:
-                    lost = self._leases[-1].lost
-                    if revision and not lost:
-                        await wait_for_change(client, self._key, revision, lost, filters=["NOPUT"])
-                        found = await client.get(self._key, count_only=True)
-                        revision = found.header.revision if found.count and not lost else 0
-                    elif not self._closed:
-                        revision = await self._write()
-                except Closed:
-                    raise
-                except ClientError as error:
-                    transient = isinstance(error, Unavailable | OutcomeUnknown | LeaseLost)
-                    report = log.info if transient else log.warning
-                    report("%r may not be registered, trying again: %s", self._key, error)
-                    await client._connection.sleep(MAX_PAUSE_S if transient else self._ttl)
+        while not self._closed:
+            try:
+                lost = self._leases[-1].lost
+                if self._revision and not lost:
+                    await wait_for_change(
+                        client, self._key, self._revision, lost, filters=["NOPUT"]
+                    )
+                    found = await client.get(self._key, count_only=True)
+                    self._revision = found.header.revision if found.count and not lost else 0
+                elif not self._closed:
+                    self._revision = await self._write()
+            except Closed:
+                raise
+            except ClientError as error:
+                transient = isinstance(error, Unavailable | OutcomeUnknown | LeaseLost)
+                report = log.info if transient else log.warning
+                report("%r may not be registered, trying again: %s", self._key, error)
+                await client._connection.sleep(MAX_PAUSE_S if transient else self._ttl)
 
     async def close(self) -> None:
         """Delete the key. In an outage, the client keeps trying in the background."""

@@ -1,0 +1,50 @@
+"""Keep the client's background work going after an error that it does not expect.
+
+Interceptors and other code of the program run inside our calls, and threads can run out. No caller
+is there to see such an error, and a lock must not be lost over it.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import math
+from collections.abc import Awaitable, Callable
+from typing import Final
+
+from kvstore.client.connection import Connection, log
+from kvstore.client.dialer import PAUSE_S
+from kvstore.client.errors import Closed
+from kvstore.client.retries import MAX_PAUSE_S
+from kvstore.system.clock import monotonic
+
+SERIES_S: Final = 10.0
+"""Errors that follow each other within this time form a series, during which the pause grows."""
+
+
+async def keep_going(
+    connection: Connection, what: str, work: Callable[[], Awaitable[object]]
+) -> None:
+    """Run `work` until it returns or raises Closed. After any other error, run it again.
+
+    Args:
+        what: names the work in the log.
+    """
+    errors, pause_s, failed_at = 0, PAUSE_S, -math.inf
+    logged: set[type[Exception]] = set()
+    with contextlib.suppress(Closed):
+        while True:
+            try:
+                await work()
+                return
+            except Closed:
+                raise
+            except Exception as error:
+                if monotonic() > failed_at + SERIES_S:
+                    errors, pause_s, logged = 0, PAUSE_S, set()
+                errors, failed_at = errors + 1, monotonic()
+                # Log a lasting error ever more rarely, or its tracebacks would flood the log.
+                if type(error) not in logged or errors.bit_count() == 1:
+                    logged.add(type(error))
+                    log.exception("%s failed (%d in a row), trying again: %r", what, errors, error)
+            await connection.sleep(pause_s)
+            pause_s = min(2 * pause_s, MAX_PAUSE_S)
