@@ -12,6 +12,7 @@ from hypothesis import example, given, settings
 from hypothesis import strategies as st
 
 from kvstore.client import AsyncClient, Client, dialer
+from kvstore.client.retries import MAX_PAUSE_S
 from kvstore.client.runtime import Tasks, Threads
 from kvstore.testing.simulation import channel, fibers
 from tests.client.peers import WAIT_S, eventually
@@ -144,7 +145,7 @@ def test_background_work_outlives_errors_at_drawn_places(place, kind, numbers, b
 @pytest.mark.medium
 @pytest.mark.parametrize("blocking", [True, False])
 def test_a_lasting_error_is_retried_slowly_and_logged_rarely(blocking):
-    failures, seconds = Failures(RuntimeError, range(10**9)), 120
+    failures, seconds = Failures(RuntimeError, range(10**9)), 60
 
     def program(client, other):
         lock = client.lock("lock", ttl=TTL_S)
@@ -160,8 +161,9 @@ def test_a_lasting_error_is_retried_slowly_and_logged_rarely(blocking):
 
     with failing([*PLACES["unary"], *PLACES["stream"]], failures) as records:
         in_simulation(program, blocking)
-    assert seconds < failures.raised < 3 * seconds
-    assert 0 < len(records) < 30
+    tasks = 3  # for the leases, the lock's key and the registration
+    assert seconds < failures.raised < tasks * seconds / MAX_PAUSE_S
+    assert 0 < len(records) < failures.raised / 4
 
 
 @pytest.mark.parametrize("blocking", [True, False])
