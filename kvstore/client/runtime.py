@@ -325,6 +325,8 @@ class Tasks:
         try:
             response = await call.read()
             return None if response is grpc.aio.EOF else response
+        except StopAsyncIteration:  # how older grpcio ends a stream that has interceptors
+            return None
         except (asyncio.CancelledError, grpc.RpcError) as error:
             failure = _detached(error)
         del call
