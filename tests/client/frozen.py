@@ -14,6 +14,8 @@ import uuid
 from concurrent.futures import ThreadPoolExecutor
 from datetime import UTC, datetime
 
+import pytest
+
 TTL_S = 8
 SHORT_S = 0.3
 HANG_S = 120
@@ -40,8 +42,6 @@ def not_early():
 
 
 def use(client, name, lock):
-    import pytest
-
     from kvstore.client import LockTimeout, OutcomeUnknown
     from kvstore.pb import rpc_pb2
 
@@ -90,8 +90,6 @@ def hold_lock(stack, connect, endpoint):
 
 
 def give_up_on_a_dead_endpoint(connect, endpoint):
-    import pytest
-
     from kvstore.client import Unavailable
 
     client = connect(endpoint, timeout_s=SHORT_S, dial_timeout_s=SHORT_S)

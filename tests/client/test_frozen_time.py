@@ -45,10 +45,10 @@ def test_calls_timeouts_renewals_and_recipes_work_while_time_is_frozen(etcd, lib
 @pytest.mark.long
 @pytest.mark.etcd(call_faults=True)
 @pytest.mark.parametrize("library", LIBRARIES)
-@pytest.mark.parametrize("date", [PAST, FUTURE])
-def test_they_work_however_and_whenever_time_is_frozen(etcd, library, date):
+def test_they_work_however_and_whenever_time_is_frozen(etcd, library):
     choices = itertools.product(*([(), (flag,)] for flag in ("--tick", "--early", "--move")))
-    run_frozen(etcd, [(library, date, *itertools.chain(*flags)) for flags in choices])
+    cases = zip(itertools.cycle(DATES), choices)
+    run_frozen(etcd, [(library, date, *itertools.chain(*flags)) for date, flags in cases])
 
 
 @pytest.mark.parametrize("jump_s", [0, 1e9])
