@@ -149,7 +149,7 @@ def simulated_starts(random: Random) -> Iterator[None]:
     with seeded_tokens(random), ExitStack() as patches:
         for owner, name, value in (
             (peer_pages, "get", _get),
-            (self_join, "Client", lambda endpoints, **_: JoinClient(_start(), endpoints)),
+            (self_join, "client_of", lambda settings: JoinClient(_start(), settings.endpoints)),
             (self_join, "time", clock),
             (self_join, "log", SimpleNamespace(warning=_note_warning, info=self_join.log.info)),
             (urls, "_addresses", lambda url: set()),
