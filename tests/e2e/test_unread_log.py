@@ -150,3 +150,29 @@ def test_a_fatal_error_ends_a_member_whose_log_pipe_is_full(start):
     member.process.send_signal(signal.SIGUSR1)
 
     assert member.process.wait(WAIT_S) == 1
+
+
+CRASH = """
+import atexit, sys
+from kvstore.server.config.config import Config
+from kvstore.server.observability import queued_writer
+from kvstore.server.observability.log import setup_logging
+
+queued_writer.DRAIN_S = 60.0
+setup_logging(Config(log_outputs=(sys.argv[1],)))
+atexit.register(print, "exiting", flush=True)
+raise RuntimeError("the cause")
+"""
+
+
+def test_a_crash_reaches_a_late_reader_of_standard_error_while_the_log_goes_to_a_file(tmp_path):
+    reader, writer = os.pipe()
+    fill(writer)
+    command = [sys.executable, "-c", CRASH, tmp_path / "log"]
+    with subprocess.Popen(command, stdout=subprocess.PIPE, stderr=writer) as process:
+        os.close(writer)
+        with open(reader, "rb") as errors:
+            assert process.stdout.readline() == b"exiting\n"
+            with pytest.raises(subprocess.TimeoutExpired):
+                process.wait(0.5)
+            assert errors.read().endswith(b"RuntimeError: the cause\n")

@@ -19,6 +19,7 @@ from kvstore.server.bootstrap.datadir import State
 from kvstore.server.config.config import Config
 from kvstore.server.members.urls import is_tls, is_unix, split_host_port
 from kvstore.server.node.ports import LogWriter
+from kvstore.server.observability.log import end_logging
 from kvstore.server.peer.secure import without_idle_auto
 from kvstore.server.peer.transport import PeerTransport
 from kvstore.server.scheduling.scheduler import after_input
@@ -120,7 +121,7 @@ class Machine:
 
     def fatal(self, error: BaseException) -> None:
         log.critical("fatal: %s", error, exc_info=error)
-        logging.shutdown()
+        end_logging()
         os._exit(FATAL_EXIT)
 
 

@@ -67,8 +67,8 @@ class LogStall:
         """The end of the leader's log when it last looked for an entry to time."""
         self._timed_index = self._timed_ticks = 0
         """The entry that the followers are being timed on (0 for none), and its age."""
-        self._sync_ticks = 0
-        """How long the followers took to store the last entry that was timed."""
+        self._sync_ticks = self._earlier_sync_ticks = 0
+        """How long the followers took to store the last two entries that were timed."""
 
     def write_ended(self) -> None:
         self._ticks, self._ticks_behind, self.is_stalled = 0, 0, False
@@ -76,7 +76,7 @@ class LogStall:
     def leader_changed(self) -> None:
         self._stalled_followers.clear()
         self._unreached_by.clear()
-        self._last_index = self._timed_index = self._sync_ticks = 0
+        self._last_index = self._timed_index = self._sync_ticks = self._earlier_sync_ticks = 0
 
     def tick(self) -> None:
         raft = self._raft
@@ -136,8 +136,10 @@ class LogStall:
         if not (is_far_behind and (is_election_certain or self.is_stalled)):
             return
         is_cheaper = self._ticks >= ELECTION_SYNCS * self._sync_ticks
-        # A time above the limit may be that of a hang that has ended, so it is soon taken again.
-        may_be_cheaper = self._ticks >= ELECTION_SYNCS * min(self._sync_ticks, self._limit)
+        # A long time may be that of an outage that has ended. Timing again at every write, though,
+        # would keep an idle cluster writing. So two long times are trusted, up to the limit.
+        trusted_ticks = min(self._sync_ticks, self._earlier_sync_ticks, self._limit)
+        may_be_cheaper = self._ticks >= ELECTION_SYNCS * trusted_ticks
         # Behind other entries, a new one would take two syncs.
         followers_are_idle = not self._timed_index and self._successor(raft.last_index)
         if successor and is_cheaper:
@@ -151,7 +153,8 @@ class LogStall:
         self._timed_ticks += 1
         successor = self._successor(self._timed_index) if self._timed_index else 0
         if successor:
-            self._timed_index, self._sync_ticks = 0, self._timed_ticks
+            self._earlier_sync_ticks, self._sync_ticks = self._sync_ticks, self._timed_ticks
+            self._timed_index = 0
         last_index = self._raft.last_index
         # An entry from before the last tick may be stored already, and would look fast.
         if not self._timed_index and last_index > self._last_index:

@@ -12,6 +12,7 @@ fields as one JSON object at the end.
 
 from __future__ import annotations
 
+import atexit
 import contextlib
 import faulthandler
 import json
@@ -111,8 +112,8 @@ class _QueuedHandler(logging.StreamHandler[QueuedStream]):
         return self.stream.encode(self.format(loss_record(count)) + self.terminator)
 
     def close(self) -> None:
-        self.stream.writer.drain()
-        if self.stream is not cast(object, sys.stderr):
+        if self.stream is not cast(object, sys.stderr):  # that one stays in use until the exit
+            self.stream.writer.drain()
             self.stream.close()
         super().close()
 
@@ -166,7 +167,9 @@ def setup_logging(config: Config) -> None:
         ConfigError: an output cannot be opened; the earlier set-up stays.
     """
     # Python writes there too, for example when a log file's disk is full.
-    sys.stderr = _queued(sys.stderr)
+    if _may_block(sys.stderr):
+        sys.stderr = _queued(sys.stderr)
+        atexit.register(_drain_stderr)
     outputs = dict.fromkeys(config.log_outputs)
     handlers = [_open_output(output, config.log_rotation) for output in outputs]
     formatter = JsonFormatter() if config.log_format == "json" else ConsoleFormatter()
@@ -180,6 +183,17 @@ def setup_logging(config: Config) -> None:
         root.addHandler(handler)
     root.setLevel(LEVELS[config.log_level])
     logging.captureWarnings(True)
+
+
+def end_logging() -> None:
+    """Write the lines that still wait, as a normal exit does. Call this before `os._exit`."""
+    logging.shutdown()
+    _drain_stderr()
+
+
+def _drain_stderr() -> None:
+    if isinstance(sys.stderr, QueuedStream):
+        sys.stderr.writer.drain()
 
 
 def trace_fatal_signals() -> None:

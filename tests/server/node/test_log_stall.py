@@ -141,10 +141,11 @@ def test_a_leader_stays_while_disks_hang_that_had_stored_all_it_sent(hanging):
     assert disks.confirms_leadership(disks.leader)
 
 
-def test_a_leader_leaves_soon_after_all_other_disks_have_recovered_from_a_long_hang():
+@pytest.mark.parametrize("hang_s", [5.0, 8.0, 35.0])
+def test_a_leader_leaves_soon_after_all_other_disks_have_recovered_from_a_hang(hang_s):
     disks = Disks(HANGS, HANGS, HANGS)
     disks.load()
-    disks.run(5 * TIMEOUT_S)
+    disks.run(hang_s)
     disks.sync_s |= dict.fromkeys(disks.followers, 0)
 
     assert disks.run(BEHIND_SHARE * TIMEOUT_S + SLACK_S, until=disks.has_election_begun)
