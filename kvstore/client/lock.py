@@ -25,7 +25,7 @@ from kvstore.client.errors import (
     is_unforeseen,
 )
 from kvstore.client.kv import AsyncKV
-from kvstore.client.lease import AsyncLease, Leases
+from kvstore.client.lease import TRUSTED, AsyncLease, Leases
 from kvstore.client.policy import policy_of
 from kvstore.client.resource import Resource
 from kvstore.client.retries import MAX_PAUSE_S
@@ -69,6 +69,8 @@ class AsyncLock(AsyncKV, Resource):
         self._name = name
         self._entered = threading.Lock()
         self._hint = ""
+        self._unchecked_since = math.inf
+        """When unexpected errors began to prevent the check that its key exists."""
         self.lease = lease
         self.lost = lease.lost
         self.key = b"%s/%x" % (encode(name), lease.id)
@@ -209,11 +211,16 @@ class AsyncLock(AsyncKV, Resource):
         while not await self.lost.wait(pause_s):
             try:
                 revision, pause_s = await self._check_own_key(), 0
+                self._unchecked_since = math.inf
                 if not self.lost:
                     await self._wait_for_deletion(self.key, revision, math.inf)
             except Unavailable:
                 pause_s = MAX_PAUSE_S
-            except ClientError as error:
-                if is_unforeseen(error):
+            except Exception as error:
+                is_final = isinstance(error, ClientError) and not is_unforeseen(error)
+                # The key may be gone, so trust it no longer than a lease that is not renewed.
+                self._unchecked_since = min(self._unchecked_since, monotonic())
+                is_overdue = monotonic() > self._unchecked_since + TRUSTED * self.lease.ttl
+                if not is_final and not is_overdue:
                     raise
                 self.lost._set(f"its key cannot be watched: {error}")

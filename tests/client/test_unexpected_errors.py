@@ -12,6 +12,7 @@ from hypothesis import example, given, settings
 from hypothesis import strategies as st
 
 from kvstore.client import AsyncClient, Client, dialer
+from kvstore.client.lock import AsyncLock
 from kvstore.client.retries import MAX_PAUSE_S
 from kvstore.client.runtime import Tasks, Threads
 from kvstore.testing.simulation import channel, fibers
@@ -235,3 +236,18 @@ def test_renewals_on_real_threads_and_tasks_outlive_errors(shared_etcd, connect)
         failures.start()
         eventually(lambda: loss._deadline > granted_until or loss.is_set())
     assert (loss.reason, len(records)) == ("", 2)
+
+
+def test_a_lock_whose_key_cannot_be_checked_for_a_ttl_is_lost_despite_its_renewals():
+    failures = Failures(RuntimeError, range(10**9))
+
+    def program(client, other):
+        lock = client.lock("lock", ttl=TTL_S)
+        failures.start()
+        assert not lock.lost.wait(TTL_S / 2)
+        assert lock.lost.wait(TTL_S)
+        failures.stop()
+        assert "its key cannot be watched" in lock.lost.reason
+
+    with failing([(AsyncLock, "_check_own_key")], failures):
+        in_simulation(program, blocking=True)
