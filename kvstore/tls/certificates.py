@@ -10,6 +10,7 @@ from __future__ import annotations
 
 import ipaddress
 import os
+import sys
 from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
 from datetime import datetime, timedelta
@@ -262,3 +263,22 @@ def _write(path: Path, content: bytes, mode: int) -> None:
     finally:
         part.unlink(missing_ok=True)
     sync_directory(path.parent)
+
+
+def _pin_datetime_classes() -> None:
+    """Make cryptography look up the real classes of `datetime`, which it keeps from its first use.
+
+    If that use came under freezegun, it would keep the stand-ins, and could sign nothing more in
+    this process once time runs again.
+    """
+    names = vars(sys.modules["datetime"])
+    current = {name: names[name] for name in ("date", "datetime")}
+    for name, kind in current.items():
+        names[name] = next(base for base in kind.__mro__ if base.__module__ == "datetime")
+    try:
+        valid_until(Authority.create("unused", utc_now()).pair.certificate)
+    finally:
+        names.update(current)
+
+
+_pin_datetime_classes()

@@ -138,3 +138,22 @@ def test_a_command_with_a_timeout_gets_its_input_and_returns_its_output():
     assert (done.returncode, done.stdout, done.stderr) == (1, "text\n", "failed\n")
     with pytest.raises(subprocess.TimeoutExpired):
         run_within([sys.executable, "-c", "import time; time.sleep(600)"], 0.1, {})
+
+
+@pytest.mark.medium
+@pytest.mark.parametrize("before", ["", "import kvstore.tls.certificates"])
+def test_certificates_can_be_made_after_the_first_was_made_under_freezegun(before):
+    program = f"""
+import datetime, freezegun
+{before}
+
+def sign():
+    from kvstore.tls.certificates import Authority, valid_until
+    authority = Authority.create("a", datetime.datetime.now(datetime.UTC))
+    return valid_until(authority.pair.certificate)
+
+with freezegun.freeze_time("{PAST}"):
+    assert sign().year == 2011 == datetime.datetime.now().year + 10
+assert type(sign()) is datetime.datetime
+"""
+    subprocess.run([sys.executable, "-c", program], check=True)
