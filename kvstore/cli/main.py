@@ -25,6 +25,7 @@ from kvstore.cli.commands import (
     usage,
 )
 from kvstore.system import WINDOWS, needs_posix
+from kvstore.text.connection_flags import unknown_variables
 from kvstore.text.spelling import did_you_mean, meant
 
 GC_OBJECTS: Final = 150_000
@@ -97,6 +98,8 @@ def _run(name: str, words: list[str], environment: Mapping[str, str]) -> int:
     command, api = COMMANDS[name], environment.get("ETCDCTL_API") or "3"
     if api != "3" and command.connects and name in IN_ETCDCTL:
         sys.stderr.write(f"Warning: ETCDCTL_API={api} is ignored: this is version 3\n")
+    if command.connects:
+        sys.stderr.writelines(f"Warning: {text}\n" for text in unknown_variables(environment))
     module = command.load()
     if not hasattr(module, "ACTIONS"):
         return int(module.main(words, environment) if command.connects else module.main(words))

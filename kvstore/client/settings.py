@@ -17,6 +17,7 @@ from kvstore.text.connection_flags import (
     PARSERS,
     ConnectionFlags,
     parse_switch,
+    unknown_variables,
     variable_of,
 )
 
@@ -165,6 +166,8 @@ def _has_plain_text(flags: ConnectionFlags, tls: Tls | None) -> bool:
 
 
 def _warn_of_ignored(environment: Mapping[str, str]) -> None:
+    for warning in unknown_variables(environment):
+        log.warning("%s", warning)
     for name, advice in _IGNORED.items():
         try:
             is_set = parse_switch(environment.get(variable_of(name)) or "false")

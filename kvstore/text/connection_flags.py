@@ -76,3 +76,29 @@ PARSERS: Final[Mapping[str, Callable[[str], Any]]] = {
 def variable_of(name: str) -> str:
     """Return the environment variable of a flag or field."""
     return f"ETCDCTL_{name.upper().replace('-', '_')}"
+
+
+_OTHER_VARIABLES: Final = (
+    "api",
+    "auth_jwt_token",
+    "debug",
+    "discovery_srv",
+    "discovery_srv_name",
+    "hex",
+    "insecure_discovery",
+    "insecure_skip_tls_verify",
+    "max_recv_bytes",
+    "max_request_bytes",
+    "watch_key",
+    "watch_range_end",
+    "write_out",
+)
+"""The variables that etcdctl reads beside those of `ConnectionFlags`."""
+
+
+def unknown_variables(environment: Mapping[str, str]) -> list[str]:
+    """Return a warning for each ``ETCDCTL_`` variable that is none of etcdctl's. A misspelt name
+    may hide a demand for TLS. The warnings leave out the values, which may be passwords."""
+    known = set(map(variable_of, (*PARSERS, *_OTHER_VARIABLES)))
+    names = sorted(name for name in environment if name.startswith(variable_of("")))
+    return [f"{name} is ignored: there is no such variable" for name in names if name not in known]

@@ -1,6 +1,7 @@
 """The commands, the Python clients, ``--join`` and discovery read their settings alike."""
 
 import asyncio
+import contextlib
 import os
 import tempfile
 from pathlib import Path
@@ -10,9 +11,12 @@ import pytest
 from hypothesis import example, given, settings
 from hypothesis import strategies as st
 
+from kvstore.cli import global_flags
 from kvstore.cli.completion import parser_of
 from kvstore.cli.connection import connect, settings_of
+from kvstore.cli.main import main
 from kvstore.client import AsyncClient, Client, ClientError, InvalidSetting
+from kvstore.client.settings import from_environment
 from kvstore.server.bootstrap import discovery, self_join
 from kvstore.server.flags.settings import build_config
 from kvstore.server.flags.sources import UsageError, parse_command_line, read_settings
@@ -185,3 +189,16 @@ def test_a_joined_login_still_works_beside_a_separate_password(members, reader, 
     """Release 0.8.0 ignored the separate password."""
     flags = {"endpoints": f"127.0.0.1:{members.ports['plain']}", "password": password}
     assert read(READERS[reader](flags | LOGINS["joined"]), "app")
+
+
+def test_a_misspelt_name_of_a_variable_is_reported_without_its_value(caplog, capsys):
+    known = dict.fromkeys(map(variable_of, [*global_flags.FLAGS, "api", "hex", "write-out"]), "")
+    environment = known | {"ETCDCTL_INSECURE_TRANSPOR": "secret"}
+    warning = "ETCDCTL_INSECURE_TRANSPOR is ignored: there is no such variable"
+
+    from_environment(environment)
+    with contextlib.suppress(SystemExit):
+        main(["get", "--help"], environment)
+
+    assert caplog.messages == [warning]
+    assert capsys.readouterr().err == f"Warning: {warning}\n"
