@@ -86,7 +86,9 @@ def test_a_follower_acknowledges_only_durable_entries_even_if_asked_again(durabl
         group.run()
     assert follower.sent == []
     follower.sync(durable)
-    assert [message.index - before for message in follower.sent] == [1, 2, 3][:durable]
+    assert [message.index - before for message in follower.sent] == [1, 1, 2, 2, 3, 3][
+        : 2 * durable
+    ]
 
 
 def test_any_number_of_events_in_one_iteration_cost_one_ready_loop_and_one_write():
