@@ -56,6 +56,7 @@ def check(ops: Iterable[Op], *, compactions: Sequence[Compaction] | None = None)
         )
     writers = [_as_write(op) for op in checked_ops if op.f in WRITES]
     findings = Findings()
+    findings += watch.check_addressed(checked_ops)
     done = [op for op in checked_ops if op.f in WRITES and op.outcome is Outcome.OK]
     refused = [op for op in done if not op.result[0]]
     reference = _collect([*writers, *streams], lists, refused, findings)
@@ -186,7 +187,10 @@ def _compare(
         expected = f"{value!r} (written at {modified})" if modified else "absent"
         shown = f"{found[1]!r} (written at {found[0]})" if found else "absent"
         text = f"at revision {revision}, a {what} shows {key!r} as {shown}, but it was {expected}"
-        findings.append(Finding(f"wrong {what}", text, [op] if witness is None else [witness, op]))
+        evidence = [op] if witness is None else [witness, op]
+        last_write = reference.before(key, revision + 1)
+        time = watch.time_of_passing(op, last_write[0]) if op.f == "watch" and last_write else None
+        findings.append(Finding(f"wrong {what}", text, evidence, time=time))
 
 
 def _check_caches(
@@ -217,7 +221,7 @@ def _replay_cache(ops: Sequence[Op], reference: Reference, findings: Findings) -
             continue
         if op.value[0] != revision + 1:
             text = f"watches from {op.value[0]}, and had seen all up to {revision}"
-            findings.append(Finding("resumed elsewhere", text, [before, op]))
+            findings.append(Finding("resumed elsewhere", text, [before, op], time=op.start))
         for header, events in op.result or ():
             for event in map(Event._make, events):
                 if event.kind == DELETE:

@@ -96,7 +96,7 @@ class _Response:
     def finding(self, kind: str, text: str, evidence: Op) -> Finding:
         at = f" at revision {self.revision}" if self.revision else ""
         claimed = f"{self.op.f.capitalize()} treated {self.key} as the holder{at}"
-        return Finding(kind, f"{claimed}, but {text}", [evidence, self.op])
+        return Finding(kind, f"{claimed}, but {text}", [evidence, self.op], time=self.arrived)
 
 
 class _Listings:
@@ -245,10 +245,11 @@ def _check_observe_order(op: Op) -> Iterator[Finding]:
     """Check that Observe never repeats or goes back. It may skip leaders and values (CON-13)."""
     if op.f != "observe":
         return
-    for earlier, later in pairwise(Entry(*row) for _, row in op.result):
+    reports = [(arrived, Entry(*row)) for arrived, row in op.result]
+    for (_, earlier), (arrived, later) in pairwise(reports):
         if _ORDER(later) <= _ORDER(earlier):
             text = f"Observe reported {list(later)} after {list(earlier)}"
-            yield Finding(OUT_OF_ORDER, text, [op])
+            yield Finding(OUT_OF_ORDER, text, [op], time=arrived)
 
 
 def _check_streams_keep_up(ops: Sequence[Op]) -> Iterator[Finding]:

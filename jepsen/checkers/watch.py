@@ -21,6 +21,7 @@ differ, that is a finding, whichever is right. Rules:
     bookmarkable   no event at or below a progress revision comes later
     sourced     every event is a write that did not certainly fail
     prev_kv, is_create, version   agree with the replayed history
+    addressed   every response is for a watch of its stream
     caught up   (`check_caught_up`) in the end every watcher saw the last write
 
 The trade-off: a write that appears in no event and no response is not missed, since nobody can know
@@ -31,8 +32,9 @@ from __future__ import annotations
 
 from bisect import bisect_left, bisect_right
 from collections import defaultdict
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from dataclasses import dataclass, field
+from itertools import chain, repeat
 from typing import Any, Final, NamedTuple
 
 from jepsen.checkers.compactions import Compaction, Compactions
@@ -43,6 +45,8 @@ from kvstore.testing.recording.records import Validity
 CHECKER: Final = "watch"
 PUT: Final = "PUT"
 DELETE: Final = "DELETE"
+STRAY: Final = "stray"
+"""The f of an operation that records a response for no open watch. Its result describes it."""
 
 
 class Event(NamedTuple):
@@ -91,6 +95,26 @@ def details_of(op: Op) -> Details:
     return Details(**op.value[1]) if op.value[1:] else Details()
 
 
+def _timed_responses(op: Op) -> Iterator[tuple[int | None, int, list[Any]]]:
+    """Yield the time, header revision and events of each response. Old histories lack the times."""
+    times = chain(details_of(op).times, repeat(None))
+    for time, (header, events) in zip(times, op.result or (), strict=False):
+        yield time, header, events
+
+
+def _timed_events(op: Op) -> Iterator[tuple[int | None, Event]]:
+    for time, _, events in _timed_responses(op):
+        yield from ((time, Event._make(event)) for event in events)
+
+
+def time_of_passing(op: Op, revision: int) -> int | None:
+    """Return when a watch first reported this revision or a later one, if that was recorded."""
+    for time, header, events in _timed_responses(op):
+        if (events[-1][0] if events else header) >= revision:
+            return time
+    return None
+
+
 class KnownWrite(NamedTuple):
     """A write that an operation observed. ``version`` is None if only the writer saw it."""
 
@@ -99,6 +123,8 @@ class KnownWrite(NamedTuple):
     by: Op
     version: tuple[int, int] | None = None
     """(version, create_revision)."""
+    time: int | None = None
+    """When a watch showed it. Other operations show it at their end."""
 
 
 @dataclass(slots=True)
@@ -125,13 +151,15 @@ class Reference:
         known = self.known.setdefault((revision, key), shown)
         if known[:2] != shown[:2]:
             text = f"{key!r} at {revision}: {known[:2]} for one, {shown[:2]} for another"
-            findings.append(Finding("watchers disagree", text, [known.by, shown.by]))
         elif known.version is None:
             self.known[revision, key] = known._replace(version=shown.version)
+            return
         elif shown.version not in (None, known.version):
             text = f"{key!r} at {revision}: version and create revision {known.version} for one,"
             text += f" {shown.version} for another"
-            findings.append(Finding("watchers disagree", text, [known.by, shown.by]))
+        else:
+            return
+        findings.append(Finding("watchers disagree", text, [known.by, shown.by], time=shown.time))
 
     def sort(self) -> None:
         """Build the indexes. Call this after all writes are noted, and again after adding more."""
@@ -153,10 +181,17 @@ def check(ops: Iterable[Op], *, compactions: Sequence[Compaction] | None = None)
     if not watchers:
         return Verdict(CHECKER, Validity.UNKNOWN, len(checked_ops), note="nobody watched")
     findings = Findings()
-    reference = collect(checked_ops, findings)
-    check_sources(checked_ops, findings)
+    findings += check_addressed(checked_ops)
+    writes_and_watches = [op for op in checked_ops if op.f != STRAY]
+    reference = collect(writes_and_watches, findings)
+    check_sources(writes_and_watches, findings)
     check_watchers(watchers, reference, findings, compactions=compactions)
     return findings.verdict(CHECKER, len(checked_ops))
+
+
+def check_addressed(ops: Iterable[Op]) -> list[Finding]:
+    """Find the responses that were for no open watch of their stream."""
+    return [Finding("response for no watch", op.result, [op]) for op in ops if op.f == STRAY]
 
 
 def collect(ops: Iterable[Op], findings: Findings) -> Reference:
@@ -164,9 +199,10 @@ def collect(ops: Iterable[Op], findings: Findings) -> Reference:
     reference = Reference()
     for op in ops:
         if op.f == "watch":
-            for event in events_of(op):
+            for time, event in _timed_events(op):
                 value = event.value if event.kind == PUT else None
-                write = KnownWrite(event.kind, value, op, (event.version, event.create_revision))
+                version = (event.version, event.create_revision)
+                write = KnownWrite(event.kind, value, op, version, time)
                 reference.note(event.revision, event.key, write, findings)
         elif op.outcome is Outcome.OK and op.revision and op.result is not False:
             kind, value = write_of(op)
@@ -209,7 +245,7 @@ def check_sources(
             possible.add(write)
     reported: set[tuple[str, str, Any]] = set()
     for op in ops:
-        for event in events_of(op) if op.f == "watch" else ():
+        for time, event in _timed_events(op) if op.f == "watch" else ():
             write = (event.key, event.kind, event.value if event.kind == PUT else None)
             if write in possible or write in reported:
                 continue
@@ -217,9 +253,10 @@ def check_sources(
                 continue
             reported.add(write)
             if write in failed:
-                findings.append(Finding("failed write is there", f"{event}", [failed[write], op]))
+                evidence = [failed[write], op]
+                findings.append(Finding("failed write is there", f"{event}", evidence, time=time))
             else:
-                findings.append(Finding("event out of nowhere", f"{event}", [op]))
+                findings.append(Finding("event out of nowhere", f"{event}", [op], time=time))
 
 
 def check_watchers(
@@ -264,7 +301,7 @@ def check_jumps(watchers: Iterable[Op], compactions: Iterable[Compaction]) -> li
         before, compacted = reached.get(op.client), requested.highest(op.start)
         if before is not None and before[0] + 1 < op.value[0] and compacted < op.value[0]:
             text = f"had reached {before[0]} and went on at {op.value[0]}, compacted: {compacted}"
-            findings.append(Finding("history skipped", text, [before[1], op]))
+            findings.append(Finding("history skipped", text, [before[1], op], time=op.start))
         revisions = [events[-1][0] if events else header for header, events in op.result or ()]
         start = op.value[0] - 1
         reached[op.client] = max([start, *revisions]), op
@@ -294,8 +331,8 @@ class Watcher:
         floor = start if op.value[0] or details.is_kvstore else 0
         seen: set[tuple[int, str]] = set()
         bookmark = last_event = last = 0
-        for number, (header, events) in enumerate(op.result or ()):
-            self._time = details.times[number] if details.times[number:] else None
+        for time, header, events in _timed_responses(op):
+            self._time = time
             if not events:
                 if header < bookmark:
                     self._report("progress went back", f"from {bookmark} to {header}")
@@ -322,7 +359,7 @@ class Watcher:
                 seen.add((event.revision, event.key))
                 last, last_event = max(last, event.revision), event.revision
                 self._check_event(event)
-                self._check_prev_kv_is_there(event, number)
+                self._check_prev_kv_is_there(event)
         self._check_gaps(start, last, seen)
 
     def _covers(self, key: str) -> bool:
@@ -344,19 +381,12 @@ class Watcher:
             if self._reference.known[revision, key].kind not in self._details.filters
         ]
         if missing:
-            self._time = self._time_of_passing(missing[0][0])
+            self._time = time_of_passing(self._op, missing[0][0])
             witness = self._reference.known[missing[0]].by
             more = f" and {len(missing) - 1} more" if missing[1:] else ""
             text = f"a watcher reached revision {last} without seeing the change of"
             text += f" {missing[0][1]!r} at revision {missing[0][0]}{more}"
             self._report(self._kind_of_loss(missing[0][0], missing[-1][0], seen), text, witness)
-
-    def _time_of_passing(self, revision: int) -> int | None:
-        """Return when the watch first reported this revision or a later one."""
-        for time, (header, events) in zip(self._details.times, self._op.result, strict=False):
-            if (events[-1][0] if events else header) >= revision:
-                return time
-        return None
 
     def _kind_of_loss(self, first: int, last: int, seen: set[tuple[int, str]]) -> str:
         """Classify the loss of the events from revision `first` to `last`, for the finding."""
@@ -372,15 +402,18 @@ class Watcher:
             return "event lost while catching up"
         return "lost event"
 
-    def _check_prev_kv_is_there(self, event: Event, response: int) -> None:
+    def _check_prev_kv_is_there(self, event: Event) -> None:
         """Check that an event has a previous value exactly if it should (WCH-27..29)."""
         details = self._details
         if event.previous is not None:
             if not details.prev_kv:
                 self._report("prev_kv not asked for", f"{event} has a previous value")
         elif details.prev_kv and self._compactions and event.create_revision != event.revision:
-            time = details.times[response] if details.times else self._op.end
-            if self._compactions.highest(time) < event.revision:
+            time = self._op.end if self._time is None else self._time
+            # etcd forgets a watch's options when it is cancelled, and still sends its queued
+            # events. The client has given those up, so they need not be complete.
+            is_cancelled = details.cancel_sent is not None and details.cancel_sent <= time
+            if not is_cancelled and self._compactions.highest(time) < event.revision:
                 self._report("prev_kv missing", f"{event} changed a key, but has no previous value")
 
     def _check_event(self, event: Event) -> None:
@@ -428,6 +461,7 @@ def _check_resumptions(watchers: Iterable[Op], findings: Findings) -> None:
         before = last.get((op.client, op.key))
         if before is not None and revisions and op.value[0] and min(revisions) <= before[0]:
             text = f"was shown {before[0]}, resumed at {op.value[0]} and got {min(revisions)}"
-            findings.append(Finding("resumed too early", text, [before[1], op]))
+            time = next(time for time, event in _timed_events(op) if event.revision <= before[0])
+            findings.append(Finding("resumed too early", text, [before[1], op], time=time))
         if revisions:
             last[op.client, op.key] = (max(revisions), op)

@@ -7,7 +7,6 @@ each watch of a stream. No watch resumes another. Rules, in addition to those fo
     cancelled   a watch ends only at its client's request, or with a compact revision that somebody
                 requested and that is above the revision which the watch needed next
     live        a watch that is open at the end reaches the last write
-    addressed   every response is for a watch of its stream; f ``stray`` records the others
 """
 
 from __future__ import annotations
@@ -29,9 +28,7 @@ def check(ops: Iterable[Op], *, compactions: Iterable[Compaction]) -> Verdict:
     watches = [op for op in checked_ops if op.f == "watch"]
     writes = [op for op in checked_ops if op.f in ("put", "delete")]
     findings, requested = Findings(), Compactions(compactions)
-    findings += (
-        Finding("response for no watch", o.result, [o]) for o in checked_ops if o.f == "stray"
-    )
+    findings += watch.check_addressed(checked_ops)
     reference = watch.collect([*writes, *watches], findings)
     watch.check_sources([*writes, *watches], findings)
     for op in watches:

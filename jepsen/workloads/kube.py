@@ -14,7 +14,7 @@ from jepsen.checkers.compactions import compactions
 from jepsen.history import Op, Outcome
 from jepsen.verdict import Verdict
 from jepsen.workloads.base import Workload
-from jepsen.workloads.watch import event_record
+from jepsen.workloads.watch_stream import WatchStream
 from kvstore.pb import rpc_pb2
 
 PODS = "kube/pods/"
@@ -203,36 +203,24 @@ class _Cache:
 
     async def _watch(self, connection: Connection) -> bool:
         """Read one stream; return whether the cache can resume without a relist."""
-        recorder = self._workload.recorder
-        start = self._revision + 1
-        op = blank(
-            self._client, self._workload.name, "watch_cache", self._prefix, [start], connection.name
-        )
-        op.start, op.result = recorder.now(), []
         create = rpc_pb2.WatchCreateRequest(
             key=self._prefix.encode(),
             range_end=self._end,
-            start_revision=start,
+            start_revision=self._revision + 1,
             prev_kv=True,
             progress_notify=True,
         )
         responses_left = self._workload.random.randint(FEWEST_RESPONSES, MOST_RESPONSES)
-        try:
+        stream = WatchStream(self._workload, connection, client=self._client, f="watch_cache")
+        with stream.only(create) as watched:
             async for response in connection.watch(create, ask_s=PROGRESS_EVERY_S):
+                stream.take(response)
                 if response.canceled:
                     return not response.compact_revision
                 if response.created:
                     continue
-                events = [event_record(event) for event in response.events]
-                op.result.append([response.header.revision, events])
-                reached = events[-1][0] if events else response.header.revision
-                self._revision = max(self._revision, reached)
+                self._revision = max(self._revision, watched.reached)
                 responses_left -= 1
                 if not responses_left or self._workload.finished(self._revision):
                     break
-        except Failed as failure:
-            op.error = str(failure)
-        finally:
-            op.end, op.outcome = recorder.now(), Outcome.INFO
-            recorder.records.append(op)
         return True

@@ -6,14 +6,15 @@ import asyncio
 from collections.abc import Iterable, Sequence
 from typing import Any, ClassVar
 
-from jepsen.chaos.client import TIMEOUT_S, Connection, Failed
+from jepsen.chaos.client import TIMEOUT_S, Connection
 from jepsen.chaos.recorder import Recorder, blank
 from jepsen.checkers import watch
 from jepsen.checkers.compactions import compactions
 from jepsen.history import Op, Outcome
 from jepsen.verdict import Verdict
 from jepsen.workloads.base import Workload
-from kvstore.pb import kv_pb2, rpc_pb2
+from jepsen.workloads.watch_stream import PADDING, WatchStream
+from kvstore.pb import rpc_pb2
 from kvstore.testing.recording.records import Validity
 
 KEYS = 6
@@ -21,8 +22,6 @@ WATCHERS = 6
 PREFIX = "watch/"
 LAST = "watch/~last"
 RETRY_S = 0.1
-PADDING = b"." * 4096
-"""A suffix that makes a value large. It is stripped from the recorded history."""
 FINISH_S = 60.0
 """How long watchers may take to see the last write after everything was healed."""
 
@@ -116,19 +115,11 @@ class Watch(Writers):
         while not finished:
             connection = connections[attempt % len(connections)]
             attempt += 1
-            client = 1000 + number
-            op = blank(client, self.name, "watch", PREFIX, [next_revision], connection.name)
-            op.value.append({"times": []})
-            op.result = []
-            op.start = self.recorder.now()
-            try:
-                next_revision, finished = await self._stream(op, connection, next_revision)
-            finally:  # record the stream even if it is cancelled
-                op.end, op.outcome = self.recorder.now(), Outcome.INFO
-                self.recorder.records.append(op)
+            stream = WatchStream(self, connection, client=1000 + number)
+            next_revision, finished = await self._read(stream, next_revision)
             await asyncio.sleep(RETRY_S)
 
-    async def _stream(self, op: Op, connection: Connection, next_revision: int) -> tuple[int, bool]:
+    async def _read(self, stream: WatchStream, next_revision: int) -> tuple[int, bool]:
         """Read one stream. Return the next revision, and whether the last write has arrived."""
         create = rpc_pb2.WatchCreateRequest(
             key=PREFIX.encode(),
@@ -137,21 +128,14 @@ class Watch(Writers):
             prev_kv=True,
             progress_notify=True,
         )
-        try:
-            async for response in connection.watch(create):
+        with stream.only(create) as watched:
+            async for response in stream.connection.watch(create):
+                stream.take(response)
                 if response.canceled:
                     return max(next_revision, int(response.compact_revision)), False
-                if response.created:
-                    continue
-                events = [event_record(event) for event in response.events]
-                op.result.append([response.header.revision, events])
-                op.value[1]["times"].append(self.recorder.now())
-                reached = events[-1][0] if events else response.header.revision
-                next_revision = max(next_revision, reached + 1)
-                if events and events[-1][2] == LAST:
+                next_revision = max(next_revision, watched.reached + 1)
+                if response.events and response.events[-1].kv.key == LAST.encode():
                     return next_revision, True
-        except Failed:
-            pass
         return next_revision, False
 
     async def end(self, connections: Sequence[Connection]) -> None:
@@ -173,23 +157,3 @@ class Watch(Writers):
         elif verdict.validity is Validity.VALID:
             verdict.validity, verdict.note = Validity.UNKNOWN, "the last write failed"
         return [verdict]
-
-
-def _text(data: bytes) -> str:
-    return data.removesuffix(PADDING).decode(errors="replace")
-
-
-def event_record(event: kv_pb2.Event) -> list[Any]:
-    """Convert an event to its form in a history (see `checkers.watch`)."""
-    kv = event.kv
-    is_put = event.type == kv_pb2.Event.PUT
-    previous = _text(event.prev_kv.value) if event.HasField("prev_kv") else None
-    return [
-        kv.mod_revision,
-        "PUT" if is_put else "DELETE",
-        _text(kv.key),
-        _text(kv.value) if is_put else None,
-        kv.version,
-        kv.create_revision,
-        previous,
-    ]

@@ -1,21 +1,27 @@
-"""Records the watches that share one stream, each as an operation (see `checkers.watchers`)."""
+"""Records the watches of a stream, each as an operation (see `checkers.watch`).
+
+Every workload that watches uses it, so that each response has the time at which it was read.
+"""
 
 from __future__ import annotations
 
+import contextlib
 from collections import deque
+from collections.abc import Iterator
 from dataclasses import dataclass
-from typing import Final
+from typing import Any, Final
 
-from jepsen.chaos.client import Connection
+from jepsen.chaos.client import Connection, Failed
 from jepsen.chaos.recorder import blank
-from jepsen.checkers.watch import DELETE, PUT, Details
+from jepsen.checkers.watch import DELETE, PUT, STRAY, Details
 from jepsen.history import Op
 from jepsen.workloads.base import Workload
-from jepsen.workloads.watch import event_record
-from kvstore.pb import rpc_pb2
+from kvstore.pb import kv_pb2, rpc_pb2
 
 CLIENT: Final = 3000
-"""The client number of all these watches."""
+"""The client number of the watches that do not resume one another."""
+PADDING: Final = b"." * 4096
+"""A suffix that makes a value large. It is stripped from the recorded history."""
 WHOLE_STREAM: Final = -1
 """The watch ID in the response to a progress request."""
 
@@ -41,11 +47,22 @@ class WatchStream:
     overtake the progress, which then seems to hold for the new watch.
     """
 
-    def __init__(self, workload: Workload, connection: Connection, *, slow: bool = False) -> None:
+    def __init__(
+        self,
+        workload: Workload,
+        connection: Connection,
+        *,
+        slow: bool = False,
+        client: int = CLIENT,
+        f: str = "watch",
+    ) -> None:
+        """`client` and `f` are those of the recorded operations."""
         self.connection = connection
         self.slow = slow
         self.live: dict[int, Watched] = {}
         """The created watches, by their IDs."""
+        self._client = client
+        self._f = f
         self._workload = workload
         self._recorder = workload.recorder
         self._pending: deque[Watched] = deque()
@@ -64,10 +81,27 @@ class WatchStream:
             slow=self.slow,
             is_kvstore=self._workload.is_kvstore,
         )
-        op = self._op("watch", create.key.decode())
+        op = self._op(self._f, create.key.decode())
         op.value, op.result = [create.start_revision], []
         self._pending.append(Watched(op, details))
         return rpc_pb2.WatchRequest(create_request=create)
+
+    @contextlib.contextmanager
+    def only(self, create: rpc_pb2.WatchCreateRequest) -> Iterator[Watched]:
+        """Record the stream's only watch, which the block reads, and the error that breaks it.
+
+        The watch is recorded even if it was never created: its client must still catch up.
+        """
+        self.create(create)
+        watched = self._pending[-1]
+        try:
+            yield watched
+        except Failed as failure:
+            watched.op.error = str(failure)
+        finally:
+            if self._pending:
+                self._record(self._pending.pop())
+            self.close()
 
     def cancel(self, watch_id: int) -> rpc_pb2.WatchRequest:
         """Return the request that cancels a watch, which may have ended already."""
@@ -121,7 +155,7 @@ class WatchStream:
             self.live[response.watch_id] = watched
 
     def _add_response(self, watched: Watched, response: rpc_pb2.WatchResponse) -> None:
-        header, events = response.header.revision, [*map(event_record, response.events)]
+        header, events = response.header.revision, [*map(_event_record, response.events)]
         watched.op.result.append([header, events])
         watched.details.times.append(self._recorder.now())
         watched.reached = max(watched.reached, events[-1][0] if events else header)
@@ -132,11 +166,31 @@ class WatchStream:
         self._recorder.records.append(watched.op)
 
     def _record_stray(self, text: str) -> None:
-        op = self._op("stray", "")
+        op = self._op(STRAY, "")
         op.result = text
         self._recorder.records.append(op)
 
     def _op(self, f: str, key: str) -> Op:
-        op = blank(CLIENT, self._workload.name, f, key, None, self.connection.name)
+        op = blank(self._client, self._workload.name, f, key, None, self.connection.name)
         op.start = op.end = self._recorder.now()
         return op
+
+
+def _text(data: bytes) -> str:
+    return data.removesuffix(PADDING).decode(errors="replace")
+
+
+def _event_record(event: kv_pb2.Event) -> list[Any]:
+    """Convert an event to its form in a history (see `checkers.watch`)."""
+    kv = event.kv
+    is_put = event.type == kv_pb2.Event.PUT
+    previous = _text(event.prev_kv.value) if event.HasField("prev_kv") else None
+    return [
+        kv.mod_revision,
+        "PUT" if is_put else "DELETE",
+        _text(kv.key),
+        _text(kv.value) if is_put else None,
+        kv.version,
+        kv.create_revision,
+        previous,
+    ]

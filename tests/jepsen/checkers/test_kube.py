@@ -13,6 +13,7 @@ from hypothesis import strategies as st
 
 from jepsen.checkers import kube
 from jepsen.history import Op, Outcome
+from jepsen.report.circumstances import time_of
 from kvstore.testing.recording.records import Validity
 
 PODS = "kube/pods/"
@@ -181,6 +182,27 @@ def test_each_fault_is_named(name: str) -> None:
     verdict = kube.check(ops, compactions=[])
     assert verdict.validity is Validity.INVALID
     assert kind in {finding.kind for finding in verdict.findings}, verdict.findings
+
+
+@pytest.mark.parametrize(
+    ("events", "kinds"),
+    [
+        ([], {"lost event", "wrong cache"}),
+        ([[5, "PUT", PODS + "b", "x", 2, 3, "b1"]], {"watchers disagree", "event out of nowhere"}),
+        ([[5, "DELETE", PODS + "b", None, 0, 0, None]], {"prev_kv missing"}),
+    ],
+)
+@pytest.mark.parametrize(("details", "time"), [([{"times": [100, 200]}], 200), ([], 900)])
+def test_a_finding_has_the_time_of_its_response_or_in_an_old_history_of_its_streams_end(
+    events: list[Any], kinds: set[str], details: list[Any], time: int
+) -> None:
+    ops = scenario()[:LAST_LIST]
+    stream = ops[STREAM]
+    stream.result[1:], stream.end = [[5, events]], 900
+    stream.value += details
+    findings = kube.check(ops, compactions=[]).findings
+    assert kinds <= {finding.kind for finding in findings}
+    assert {time_of(finding) for finding in findings} == {time}
 
 
 def test_a_cache_that_misses_a_deletion_differs_from_the_state() -> None:

@@ -8,7 +8,7 @@ from unittest.mock import Mock
 
 import pytest
 
-from jepsen.chaos.client import Connection
+from jepsen.chaos.client import Connection, Failed
 from jepsen.chaos.recorder import Recorder
 from jepsen.checkers import watchers
 from jepsen.checkers.compactions import FOREVER, Compaction, compactions
@@ -16,6 +16,8 @@ from jepsen.checkers.excuses import skipped_rules
 from jepsen.history import Op, Outcome
 from jepsen.sim.plan import Plan
 from jepsen.sim.simulator import run
+from jepsen.workloads.kube import Kube
+from jepsen.workloads.watch import Watch
 from jepsen.workloads.watch_stream import WatchStream
 from jepsen.workloads.watchers import Watchers
 from kvstore.pb.rpc_pb2 import ResponseHeader, WatchCreateRequest, WatchResponse
@@ -52,7 +54,9 @@ def put(revision: int, *, prev_kv: bool = True) -> list[Any]:
         (5, [put(5, prev_kv=False)], {"is_kvstore": True}, "prev_kv missing"),
         (6, [put(6, prev_kv=False)], {}, "prev_kv missing"),
         (5, [put(5), put(6, prev_kv=False)], {}, "prev_kv missing"),
-        (5, [put(5), put(6, prev_kv=False)], {"cancel_sent": 20}, "prev_kv missing"),
+        (5, [put(5), put(6, prev_kv=False)], {"cancel_sent": 20, "times": [15, 21]}, ""),
+        (5, [put(5), put(6, prev_kv=False)], {"cancel_sent": 20, "times": [15, 19]},
+         "prev_kv missing"),
         (4, [put(4, prev_kv=False)], {"times": [50], "is_kvstore": True}, ""),
         (4, [put(4, prev_kv=False)], {"times": [49], "is_kvstore": True}, "prev_kv missing"),
         (3, [], {"compact_revision": 4}, ""),
@@ -122,6 +126,29 @@ def test_a_response_for_no_watch_is_a_finding(created: bool) -> None:
     WatchStream(workload, Connection("m0", Mock())).take(WatchResponse(created=created))
     (verdict,) = workload.judge(workload.recorder.ops())
     assert [finding.kind for finding in verdict.findings] == ["response for no watch"]
+
+
+def test_a_watch_that_was_never_created_is_recorded_and_must_still_catch_up() -> None:
+    workload = Watch(Recorder(), Random(0))
+    with WatchStream(workload, Connection("m0", Mock())).only(WatchCreateRequest(key=b"watch/")):
+        raise Failed(Outcome.FAIL, "UNAVAILABLE: no leader")
+    (watch,) = workload.recorder.ops()
+    assert watch.error == "UNAVAILABLE: no leader"
+    last = Op(-1, "watch", "put", "watch/~last", "", 1, 2, Outcome.OK, None, 9)
+    (verdict,) = workload.judge([watch, last])
+    assert [finding.kind for finding in verdict.findings] == ["watch fell silent"]
+
+
+@pytest.mark.parametrize(("kind", "f"), [(Watch, "watch"), (Kube, "watch_cache")])
+def test_a_response_for_another_watch_is_a_finding_in_every_workload(kind: Any, f: str) -> None:
+    workload = kind(Recorder(), Random(0))
+    stream = WatchStream(workload, Connection("m0", Mock()), f=f)
+    with stream.only(WatchCreateRequest(key=b"a", start_revision=2)):
+        stream.take(WatchResponse(watch_id=0, created=True))
+        stream.take(WatchResponse(watch_id=7))
+    listed = Op(1, "kube", "list", "b", [10], 0, 0, Outcome.OK, [], 1)
+    (verdict,) = workload.judge([listed, *workload.recorder.ops()])
+    assert "response for no watch" in [finding.kind for finding in verdict.findings]
 
 
 @pytest.mark.medium
