@@ -6,12 +6,18 @@ A compaction or a snapshot can erase a difference, so a run compares after each 
 from __future__ import annotations
 
 import asyncio
+import contextlib
+import itertools
 import statistics
+import time
 from collections import Counter
 from collections.abc import Callable, Mapping, Sequence
-from typing import Final
+from typing import Final, NamedTuple
 
+from jepsen.chaos import differences
 from jepsen.chaos.client import Connection, Failed
+from jepsen.chaos.faults.base import RECOVERY_S
+from jepsen.history import Outcome
 from jepsen.verdict import Finding, Verdict
 from kvstore.api import errors
 from kvstore.testing.recording.records import Validity
@@ -22,8 +28,16 @@ CONFIRMATIONS: Final = 5
 members differ briefly."""
 PAUSE_S: Final = 0.5
 _KEY: Final = b"chaos/probe"
+_OVERLOAD_CODES: Final = ("DEADLINE_EXCEEDED", "RESOURCE_EXHAUSTED", "UNAVAILABLE")
 
-_State = dict[str, object]
+
+class _State(NamedTuple):
+    """What a member holds at a revision."""
+
+    facts: dict[str, object]
+    """Name -> value of each number that sums up its keys and their history."""
+    roles: dict[int, str]
+    """Its member list, in the order of the IDs."""
 
 
 class Agreement:
@@ -37,13 +51,16 @@ class Agreement:
     async def compare(self, connections: Sequence[Connection], when: str) -> list[str]:
         """Compare the members, and return the names of those that differ from the majority."""
         verdict, problem = self.verdict, ""
-        differences, began = 0, self._clock()
+        mismatches, began = 0, self._clock()
         terms: set[int | None] = set()
-        for attempt in range(1, ATTEMPTS + 1):
+        deadline = time.monotonic() + RECOVERY_S
+        for attempt in itertools.count(1):
+            may_pass = False
             try:
-                states = await _states(connections, timeout_s=attempt)
+                revision, states = await _states(connections, timeout_s=min(attempt, ATTEMPTS))
             except Failed as failure:
                 problem = f"the members could not be compared {when}: {failure}"
+                may_pass = _may_be_overload(failure)
                 terms.update([await _term(connection) for connection in connections])
             else:
                 if not _outliers(states):
@@ -53,16 +70,20 @@ class Agreement:
                     verdict.checked += len(states)
                     self._conclude(Validity.VALID)
                     return []
-                if (differences := differences + 1) == CONFIRMATIONS:
+                if (mismatches := mismatches + 1) == CONFIRMATIONS:
                     verdict.checked += len(states)
-                    text = f"{when}, {_describe(states)}"
+                    text = f"{when}, {await _describe(connections, revision, states)}"
                     verdict.add(
                         [Finding("members differ", text, time=began, since=self._agreed_at)]
                     )
                     return _outliers(states)
+            # An overloaded machine causes elections or timeouts. A stable leader rules that out.
+            is_to_blame = not mismatches and len(terms) == 1 and None not in terms
+            is_too_early = is_to_blame and may_pass and time.monotonic() < deadline
+            if attempt >= ATTEMPTS and not is_too_early:
+                break
             await asyncio.sleep(PAUSE_S)
-        # An overloaded machine causes elections or timeouts. A stable leader rules that out.
-        if not differences and len(terms) == 1 and None not in terms:
+        if is_to_blame:
             verdict.add([Finding("requests fail without a fault", problem, time=began)])
         self._conclude(Validity.UNKNOWN, problem)
         return []
@@ -73,6 +94,11 @@ class Agreement:
             self.verdict.validity, self.verdict.note = validity, note or self.verdict.note
 
 
+def _may_be_overload(failure: Failed) -> bool:
+    """Return whether a correct member can fail like this until it has recovered from a fault."""
+    return failure.outcome is Outcome.INFO or str(failure).startswith(_OVERLOAD_CODES)
+
+
 async def _term(connection: Connection) -> int | None:
     """Return a member's term from a linearizable read, or None if the read fails."""
     try:
@@ -81,12 +107,15 @@ async def _term(connection: Connection) -> int | None:
         return None
 
 
-async def _states(connections: Sequence[Connection], timeout_s: float) -> dict[str, _State]:
+async def _states(
+    connections: Sequence[Connection], timeout_s: float
+) -> tuple[int, dict[str, _State]]:
+    """Return a new revision, and each member's state at it."""
     # Compare at the median revision, since a diverged member's revision may be far off.
     revisions = await asyncio.gather(*(_write(each, timeout_s) for each in connections))
     revision = statistics.median_low(revisions)
     states = await asyncio.gather(*(_state(each, revision, timeout_s) for each in connections))
-    return {each.name: state for each, state in zip(connections, states, strict=True)}
+    return revision, {each.name: state for each, state in zip(connections, states, strict=True)}
 
 
 async def _write(connection: Connection, timeout_s: float) -> int:
@@ -108,17 +137,17 @@ async def _state(connection: Connection, revision: int, timeout_s: float) -> _St
     except Failed as failure:
         if not str(failure).endswith(errors.FUTURE_REV.message):
             raise
-        return {f"acknowledged revision {revision}": "missing"}
+        return _State({f"acknowledged revision {revision}": "missing"}, {})
     hashed = await connection.call("hash_kv", timeout_s, revision=revision)
     listed = await connection.call("member_list", timeout_s)
-    members = sorted(f"{each.ID:x}{' (learner)' * each.isLearner}" for each in listed.members)
-    return {
+    roles = {each.ID: "a learner" if each.isLearner else "a voter" for each in listed.members}
+    facts: dict[str, object] = {
         f"acknowledged revision {revision}": "present",
         "compact revision": max(hashed.compact_revision, 0),
         f"hash at revision {revision}": hashed.hash,
         f"number of keys at revision {revision}": keys.count,
-        "member list": " ".join(members),
     }
+    return _State(facts, dict(sorted(roles.items())))
 
 
 def _outliers(states: Mapping[str, _State]) -> list[str]:
@@ -126,7 +155,17 @@ def _outliers(states: Mapping[str, _State]) -> list[str]:
     return [name for name, state in states.items() if str(state) != majority_state]
 
 
-def _describe(states: Mapping[str, _State]) -> str:
-    first, *others = states.values()
-    field = next(name for name in first if any(other[name] != first[name] for other in others))
-    return f"the {field} is " + ", ".join(f"{state[field]} on {n}" for n, state in states.items())
+async def _describe(
+    connections: Sequence[Connection], revision: int, states: Mapping[str, _State]
+) -> str:
+    """Name the first key that differs, or else the first number or member that does."""
+    facts = {name: state.facts for name, state in states.items()}
+    first, *others = facts.values()
+    fact = next((name for name in first if any(each[name] != first[name] for each in others)), "")
+    if not fact:
+        return differences.first_member({name: state.roles for name, state in states.items()})
+    with contextlib.suppress(Failed):  # the finding stands without its key
+        if key := await differences.first_key(connections, revision):
+            return key
+    held = {name: each[fact] for name, each in facts.items()}
+    return f"the {fact} is {differences.by_member(held)}"

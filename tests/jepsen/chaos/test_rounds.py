@@ -77,6 +77,7 @@ def test_a_follower_is_cut_off_for_longer_if_the_election_timeout_is_longer(tmp_
 def test_a_new_voter_that_is_never_admitted_beside_a_hanging_disk_is_found(tmp_path, monkeypatch):
     monkeypatch.setattr(membership, "CHANGE_S", 10.0)
     monkeypatch.setattr("jepsen.chaos.nemesis.REPAIR_S", 0.5)
+    monkeypatch.setattr("jepsen.chaos.nemesis.RECOVERY_S", 2.0)
     result = run_in_order(tmp_path, "replace-failing", program=program("no-provisional-members"))
     assert "membership change stuck" in kinds_of_findings(result), summary(result)
 
@@ -116,7 +117,8 @@ def test_members_at_different_revisions_differ_and_the_minority_is_named(tmp_pat
         assert asyncio.run(compare(one, one))[1].validity is Validity.VALID
         differing, verdict = asyncio.run(compare(one, other, one))
     assert differing == ["m1"]
-    assert verdict.findings[0].text.endswith("is present on m0, missing on m1, present on m2")
+    difference = "key 'chaos/probe' at revision 2 is '' on m0 and m2, but absent on m1"
+    assert verdict.findings[0].text == f"now, {difference}"
 
 
 @pytest.mark.parametrize(
@@ -131,6 +133,7 @@ def test_failing_requests_are_a_finding_only_while_reads_show_a_steady_leader(
         await connection.close()
 
     monkeypatch.setattr(agreement, "PAUSE_S", 0)
+    monkeypatch.setattr(agreement, "RECOVERY_S", 0)
     comparisons = agreement.Agreement()
     with Cluster(1, tmp_path, call_faults=True) as cluster:
         cluster.start()
