@@ -15,7 +15,7 @@ from typing import Any, Final, NamedTuple
 
 import grpc
 
-from jepsen.chaos.faults import Done, Fault, changes, cluster_options
+from jepsen.chaos.faults import Done, Fault, changes, cluster_options, fair_time
 from jepsen.chaos.faults.base import RECOVERY_S, ChangeStuck, NoLeader, NothingToHit, all_running
 from jepsen.chaos.progress import Progress
 from jepsen.chaos.recorder import Recorder
@@ -31,7 +31,7 @@ from kvstore.testing.recording import records
 from kvstore.testing.recording.records import Validity
 
 REPAIR_S: Final = 5.0
-"""How long a repair waits for a member to serve before replacing it."""
+"""How long to wait for a member once the run has a finding. No finding rests on this wait."""
 FIRST_HIT_S: Final = 4.0
 """How much longer a fault on calls is held if it has hit no call yet. Some programs call rarely."""
 ENDED: Final = "a member ended by itself"
@@ -121,6 +121,8 @@ class Nemesis:
         self.is_down = False
         self.is_starved: Callable[[], bool] = lambda: False
         self.stop = asyncio.Event()
+        self._in_force = 0
+        """The number of faults that have begun and not ended."""
         self._cluster = cluster
         self._recorder = recorder
         self._progress = progress
@@ -179,6 +181,8 @@ class Nemesis:
         record.may_miss = fault.may_miss
         done = Done([])
         self._progress.fault(fault.name)
+        self._in_force += 1
+        fair_time.is_overlapped.set(lambda: self._in_force > 1)
         try:
             done = await asyncio.to_thread(fault.begin)
             record.targets, record.detail, self.has_begun = done.targets, done.detail, True
@@ -199,6 +203,7 @@ class Nemesis:
             self._failed(fault, done, error)
             return False
         finally:
+            self._in_force -= 1
             begun.set()
             fault.abandon()
             record.end, record.effect = self._recorder.now(), done.effect
@@ -220,13 +225,19 @@ class Nemesis:
                 self._progress.say(f"           {NO_RECOVERY} {text}")
 
     def _wait_ready(self) -> None:
-        """Wait until the members serve, but only briefly if the previous wait timed out."""
+        """Wait until the members serve. Raises NotInTime only after the promised time.
+
+        An outage that is already a finding gets a brief wait, and is not reported again.
+        """
+        is_reported = self.is_down and bool(self.outages)
         try:
-            self._cluster.wait_ready(timeout_s=REPAIR_S if self.is_down else RECOVERY_S)
+            self._cluster.wait_ready(timeout_s=REPAIR_S if is_reported else RECOVERY_S)
         except NotInTime:
             self.is_down = True
-            raise
-        self.is_down = False
+            if not is_reported:
+                raise
+        else:
+            self.is_down = False
 
     async def _hold(self, fault: Fault, seconds: float) -> None:
         with contextlib.suppress(TimeoutError):
@@ -283,7 +294,6 @@ class Nemesis:
             done.findings.append(Finding(ENDED, str(error)))
         elif isinstance(error, ChangeStuck) and not self.is_starved():
             done.findings.append(Finding("membership change stuck", str(error)))
-            self.is_down = True
         why = str(error).partition("\n")[0]
         if isinstance(error, grpc.Call):
             hint = (

@@ -35,9 +35,9 @@ SLOW_READS, SLOW_READ_S = 100, 0.008
 """After its stall, a slow client reads this many responses, with this pause after each."""
 REOPEN_S: Final = 0.3
 POLL_S: Final = 0.05
-FINISH_POLLS: Final = 400
-"""How long a watch may take to show a write that its member has applied. Counting polls instead of
-seconds gives a starved machine more time."""
+FINISH_POLLS: Final = 1200
+"""How long a watch may take to show a write that its member has applied: a minute. Counting polls
+instead of seconds gives a starved machine more time."""
 
 _Requests = AsyncGenerator[rpc_pb2.WatchRequest]
 

@@ -79,7 +79,10 @@ def is_traced(pid: int) -> bool:
 
 def is_busy(pid: int) -> bool:
     """Return whether a process or a descendant computes, or waits for a processor or a disk."""
-    return any(_stat(str(each))[:1] in (["R"], ["D"]) for each in _family(pid, _children()))
+    # A process has the state of its main thread, which mostly sleeps in a Go program such as etcd.
+    family = _family(pid, _children())
+    threads = (f"{each}/task/{thread}" for each in family for thread in _list(f"{each}/task"))
+    return any(_stat(thread)[:1] in (["R"], ["D"]) for thread in threads)
 
 
 def lists_sockets() -> bool:

@@ -109,7 +109,6 @@ class KillInChange(KillAtWork):
 
     def end(self, done: Done) -> None:
         super().end(done)
-        with changes.must_complete(self.cluster):
-            # The change may be in the victim's log, and can still commit after its restart.
-            self.cluster.wait_ready(timeout_s=membership.CHANGE_S)
-            membership.unlist(self.cluster, self._learner, membership.CHANGE_S)
+        # The change may be in the victim's log, and can still commit after its restart.
+        changes.await_service(self.cluster)
+        changes.unlist(self.cluster, self._learner)

@@ -2,14 +2,15 @@
 
 from __future__ import annotations
 
-import contextlib
 import re
 import time
-from collections.abc import Iterator
+from collections.abc import Callable
+from functools import partial
 from typing import Final
 
 from jepsen.chaos.faults import shim
 from jepsen.chaos.faults.base import ChangeStuck, Done, Excuse
+from jepsen.chaos.faults.fair_time import SAMPLE_S, FairTime
 from kvstore.testing import Cluster, MemberEnded, NotInTime
 from kvstore.testing.members import membership
 
@@ -17,18 +18,47 @@ JOIN_ATTEMPTS: Final = 5
 _CRASH: Final = re.compile(r"Traceback \(most recent|^goroutine \d+ ", re.MULTILINE)
 
 
-@contextlib.contextmanager
-def must_complete(cluster: Cluster) -> Iterator[None]:
-    """Turn a timeout into ChangeStuck if a quorum was running for all of `CHANGE_S`."""
-    began = time.monotonic()
-    try:
-        yield
-    except NotInTime as error:
-        # No member is started during a wait, so a member that runs now has run throughout.
-        running = sum(cluster.members[i].running for i in cluster.numbers)
-        if 2 * running > len(cluster.numbers) and time.monotonic() - began >= membership.CHANGE_S:
-            raise ChangeStuck(str(error)) from error
-        raise
+def complete(cluster: Cluster, step: Callable[[float], object]) -> None:
+    """Repeat a step that times out, until the cluster has had `CHANGE_S` of fair time for it.
+
+    Args:
+        step: takes a timeout in seconds, and raises NotInTime.
+
+    Raises:
+        ChangeStuck: the time is up, and a majority was running.
+        NotInTime: the step gave up early, or a majority is not running.
+    """
+    began, timeout_s = time.monotonic(), membership.CHANGE_S
+    first_error = ""
+    with FairTime(cluster) as fair_time:
+        while True:
+            deadline = time.monotonic() + timeout_s
+            try:
+                step(timeout_s)
+                return
+            except NotInTime as error:
+                # No member is started during a step, so a member that runs now has run throughout.
+                running = sum(cluster.members[i].running for i in cluster.numbers)
+                if 2 * running <= len(cluster.numbers) or time.monotonic() < deadline:
+                    raise
+                first_error = first_error or str(error)
+                if fair_time.seconds >= membership.CHANGE_S:
+                    waited_s = time.monotonic() - began
+                    raise ChangeStuck(f"{first_error}; gave up after {waited_s:.0f} s") from error
+            timeout_s = max(membership.CHANGE_S - fair_time.seconds, SAMPLE_S)
+
+
+def add(cluster: Cluster, number: int, *, learner: bool = False) -> None:
+    complete(cluster, partial(membership.add, cluster, number, learner))
+
+
+def unlist(cluster: Cluster, number: int) -> None:
+    complete(cluster, partial(membership.unlist, cluster, number))
+
+
+def await_service(cluster: Cluster, *numbers: int) -> None:
+    """Wait until members serve, by default all that run."""
+    complete(cluster, lambda timeout_s: cluster.wait_ready(*numbers, timeout_s=timeout_s))
 
 
 def spare_member(cluster: Cluster) -> int:
@@ -46,14 +76,13 @@ def spare_member(cluster: Cluster) -> int:
 def replace(cluster: Cluster, number: int, done: Done, *, learner: bool = False) -> None:
     """Make a member a voter with an empty disk, whether or not it is in the cluster now."""
     cluster.members[number].kill()
-    with must_complete(cluster):
-        if not cluster.members[number].removed:
-            membership.unlist(cluster, number, membership.CHANGE_S)
-        membership.wipe(cluster, number)
-        membership.add(cluster, number, learner, membership.CHANGE_S)
-        start_new(cluster, number, done)
-        if learner:
-            cluster.promote_member(number)
+    if not cluster.members[number].removed:
+        unlist(cluster, number)
+    membership.wipe(cluster, number)
+    add(cluster, number, learner=learner)
+    start_new(cluster, number, done)
+    if learner:
+        complete(cluster, partial(cluster.promote_member, number))
 
 
 def start_new(cluster: Cluster, number: int, done: Done) -> None:
@@ -66,7 +95,8 @@ def start_new(cluster: Cluster, number: int, done: Done) -> None:
     for attempt in range(1, JOIN_ATTEMPTS + 1):
         excuse = Excuse(cluster, number)
         try:
-            cluster.start(number, timeout_s=membership.CHANGE_S)
+            cluster.start(number, wait=False)
+            await_service(cluster, number)
             return
         except MemberEnded:
             has_joined = (member.data_dir / "member" / "wal").exists()

@@ -19,7 +19,7 @@ from pathlib import Path
 from random import Random
 from typing import ClassVar, NamedTuple
 
-from jepsen.chaos.faults.base import Done, Excuse, Fault, Resource
+from jepsen.chaos.faults.base import EXIT_S, Done, Excuse, Fault, Resource
 from jepsen.chaos.faults.maintenance import Call
 from jepsen.chaos.faults.syncs import SyncFault
 from jepsen.power import disk
@@ -192,9 +192,11 @@ class FailingSync(SlowSync):
     def end(self, done: Done) -> None:
         super().end(done)
         done.detail = f"{done.effect} failed" + ", of the log alone" * self._log_alone
-        if self.ends(self._victim, END_S if done.effect else 0.0):
+        must_end = done.effect > (0 if self._log_alone else MANY_FAILURES)
+        may_end_s = END_S if done.effect else 0.0
+        if self.ends(self._victim, EXIT_S if must_end else may_end_s):
             self._excuse.ends(done)
-        elif done.effect > (0 if self._log_alone else MANY_FAILURES):
+        elif must_end:
             text = f"{done.targets[0]} runs on after {done.effect} failed syncs"
             done.findings.append(Finding("failed syncs survived", text))
         self.start_ended(self._victim)

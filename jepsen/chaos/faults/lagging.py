@@ -18,7 +18,7 @@ from jepsen.chaos.faults.links import LinkFault, cut
 from jepsen.client import PIPELINE
 from kvstore.pb import rpc_pb2
 from kvstore.testing import Cluster, NotInTime, wait_until
-from kvstore.testing.members import membership, probes
+from kvstore.testing.members import probes
 
 CUT_OFF_S: Final = 7.0
 """How long the follower is isolated. It exceeds the request timeout, so clients see timeouts."""
@@ -123,9 +123,8 @@ class LagFollower(_Episode):
             self.cluster._admin.call(self._leader, "Cluster/MemberAdd", addition, RECEIPT_S)
         self.leave_behind(done, CUT_OFF_S)
         done.effect = int(_becomes_true(self.has_snapshot))
-        with changes.must_complete(self.cluster):
-            self.cluster.wait_ready(timeout_s=membership.CHANGE_S)
-            membership.unlist(self.cluster, learner, membership.CHANGE_S)
+        changes.await_service(self.cluster)
+        changes.unlist(self.cluster, learner)
 
 
 class KillInSnapshot(_Episode):

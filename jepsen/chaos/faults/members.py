@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import contextlib
 import time
+from functools import partial
 
 import grpc
 
@@ -32,8 +33,7 @@ JOIN_S = 4.0
 def _remove(fault: Fault, number: int, done: Done) -> None:
     """Remove a running member, and check that it ends by itself."""
     cluster, member = fault.cluster, fault.cluster.members[number]
-    with changes.must_complete(cluster):
-        membership.unlist(cluster, number, membership.CHANGE_S)
+    changes.unlist(cluster, number)
     try:
         # A removed member may stay while no voter answers, so first wait for the voters.
         cluster.wait_ready(timeout_s=membership.CHANGE_S)
@@ -89,9 +89,9 @@ class AddMemberAndRestart(AddMember):
                 text = f"after a restart, {name} does not list {added.name} as a voter"
                 done.findings.append(Finding("promotion forgotten", text))
 
-        with changes.must_complete(cluster):
-            cluster.start(witness, timeout_s=membership.CHANGE_S)
-            retry(check, membership.CHANGE_S, f"{name} lists the members")
+        cluster.start(witness, wait=False)
+        changes.await_service(cluster, witness)
+        changes.complete(cluster, partial(retry, check, what=f"{name} lists the members"))
 
 
 class RemoveMember(Fault):
@@ -168,8 +168,7 @@ class ReplaceFailing(SyncFault):
         self._victim = self.random.choice([i for i in on_shared_disk if i != leader])
         self._new = changes.spare_member(cluster)
         victim_id = cluster.status(self._victim, membership.CHANGE_S).header.member_id
-        with changes.must_complete(cluster):
-            membership.add(cluster, self._new, False, membership.CHANGE_S)
+        changes.add(cluster, self._new)
         done = self.hits(self._victim)
         done.detail = f"by {cluster.members[self._new].name}"
         self.change_syncs(self._victim, STALL_S)
@@ -181,9 +180,8 @@ class ReplaceFailing(SyncFault):
 
     def end(self, done: Done) -> None:
         try:
-            with changes.must_complete(self.cluster):
-                changes.start_new(self.cluster, self._new, done)
-                membership.unlist(self.cluster, self._victim, membership.CHANGE_S)
+            changes.start_new(self.cluster, self._new, done)
+            changes.unlist(self.cluster, self._victim)
         finally:
             done.effect = self.mend_syncs()
             self.cluster.members[self._victim].kill()

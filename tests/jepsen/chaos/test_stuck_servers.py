@@ -4,20 +4,25 @@ from __future__ import annotations
 
 import asyncio
 import signal
+import subprocess
 import sys
+import threading
+import time
 from pathlib import Path
 from random import Random
 
 import pytest
 
 from jepsen.chaos import nemesis
-from jepsen.chaos.faults import FAULTS, members, processes
-from jepsen.chaos.nemesis import Nemesis
+from jepsen.chaos.faults import FAULTS, Done, changes, fair_time, members, processes
+from jepsen.chaos.faults.base import ChangeStuck
+from jepsen.chaos.nemesis import Nemesis, Timed
 from jepsen.chaos.progress import LinesOnly
 from jepsen.chaos.recorder import Recorder
 from jepsen.chaos.runner import Plan, Result, run
 from jepsen.chaos.throttle import Throttle
 from jepsen.verdict import Verdict
+from kvstore.system import procfs
 from kvstore.testing import Cluster, NotInTime, wait_until
 from kvstore.testing.members import membership
 from kvstore.testing.recording.records import Fault, Validity
@@ -89,6 +94,109 @@ def test_a_change_that_fails_while_a_member_is_down_is_not_called_stuck(
     with Cluster(1, tmp_path, links=False) as cluster, pytest.raises(NotInTime) as raised:
         members.AddMember(cluster, Random(1)).begin()
     assert raised.type is NotInTime
+
+
+def times_out(timeout_s: float) -> None:
+    wait_until(lambda: False, timeout_s, "the change completes")
+
+
+@pytest.fixture
+def short_changes(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(membership, "CHANGE_S", 0.1)
+    monkeypatch.setattr(fair_time, "SAMPLE_S", 0.01)
+    monkeypatch.setattr(changes, "SAMPLE_S", 0.01)
+
+
+def test_a_change_gets_ten_times_as_long_while_the_members_wait_for_a_processor(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, short_changes: None
+) -> None:
+    with Cluster(1, tmp_path, links=False) as cluster:
+        cluster.start()
+        monkeypatch.setattr(procfs, "is_busy", lambda pid: True)
+        began = time.monotonic()
+        with pytest.raises(ChangeStuck, match="the change completes; gave up after"):
+            changes.complete(cluster, times_out)
+        assert time.monotonic() - began >= 10 * membership.CHANGE_S
+
+
+@pytest.mark.skipif(not procfs.mounted(), reason="it needs /proc")
+def test_a_member_is_busy_even_if_its_main_thread_sleeps() -> None:
+    # Hashing releases the interpreter's lock, so the main thread never waits for that.
+    program = (
+        "import hashlib, signal, sys, threading\n"
+        "work = ('sha256', b'', b'', 1 << 30)\n"
+        "sys.stdin.readline()\n"
+        "threading.Thread(target=hashlib.pbkdf2_hmac, args=work).start()\n"
+        "print(flush=True)\n"
+        "signal.pause()\n"
+    )
+    pipes = {"stdin": subprocess.PIPE, "stdout": subprocess.PIPE}
+    with subprocess.Popen([sys.executable, "-c", program], **pipes) as process:
+        try:
+            wait_until(lambda: not procfs.is_busy(process.pid), DEADLINE_S, "it is idle")
+            process.stdin.close()
+            process.stdout.readline()
+            status = Path(f"/proc/{process.pid}/status")
+            wait_until(
+                lambda: "(sleeping)" in status.read_text() and procfs.is_busy(process.pid),
+                DEADLINE_S,
+                "only its second thread works",
+            )
+        finally:
+            process.kill()
+
+
+def test_a_change_is_not_stuck_while_another_fault_is_in_force(
+    tmp_path: Path, short_changes: None
+) -> None:
+    waited_long = threading.Event()
+
+    class Obstacle(processes.Pause):
+        def begin(self) -> Done:
+            return Done([], effect=1)
+
+        def end(self, done: Done) -> None:
+            waited_long.wait(DEADLINE_S)
+
+    class Change(Obstacle):
+        def end(self, done: Done) -> None:
+            completes_at = time.monotonic() + 5 * membership.CHANGE_S
+
+            def step(timeout_s: float) -> None:
+                wait_until(lambda: time.monotonic() > completes_at, timeout_s, "it completes")
+
+            try:
+                changes.complete(self.cluster, step)
+            finally:
+                waited_long.set()
+
+    with Cluster(1, tmp_path, links=False) as cluster:
+        cluster.start()
+        injector = nemesis_of(cluster)
+        faults = [Timed(kind(cluster, Random(1)), 0.0) for kind in (Obstacle, Change)]
+        asyncio.run(injector.inject_together(faults))
+    assert not injector.errors
+
+
+def test_after_a_stuck_change_the_members_get_the_whole_time_to_recover(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    class Stuck(processes.Pause):
+        def begin(self) -> Done:
+            self.cluster.kill(0)
+            self.cluster.start(0, wait=False)
+            raise ChangeStuck("the change never completes")
+
+    async def get_stuck(cluster: Cluster) -> list[Verdict]:
+        injector = nemesis_of(cluster)
+        await injector.inject(Stuck(cluster, Random(1)), 0.0)
+        return await injector.recover()
+
+    monkeypatch.setattr(nemesis, "REPAIR_S", 0.0)
+    with Cluster(1, tmp_path, links=False) as cluster:
+        cluster.start()
+        (verdict,) = asyncio.run(get_stuck(cluster))
+    assert verdict.validity is Validity.VALID
 
 
 def test_a_fault_that_finds_no_leader_only_misses(
