@@ -6,7 +6,7 @@ import itertools
 import shlex
 import shutil
 import sys
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from functools import partial
 from pathlib import Path
 from typing import Final
@@ -95,7 +95,9 @@ def _run_once(invocation: Invocation, seed: int, directory: Path) -> Validity:
             progress.say(f"seed {plan.seed}, in {directory}")
             result = run(plan, progress=progress)
             progress.phase("writing the report")
-            html.write(report, page(result, invocation.without_password(command)))
+            narrow = partial(_narrower_command, invocation, result)
+            mask = invocation.without_password
+            html.write(report, page(result, mask(command), narrow=lambda each: mask(narrow(each))))
     except KeyboardInterrupt:
         written = directory / HISTORY
         how = f"history so far: {written}" if written.exists() else "clients had done nothing yet"
@@ -104,7 +106,6 @@ def _run_once(invocation: Invocation, seed: int, directory: Path) -> Validity:
     notes = _untested(
         result, lists_absent=not brief or bool(options.named_faults or options.every_fault)
     )
-    narrow = partial(_narrower_command, invocation, result)
     print(
         terminal.summary(result.verdicts, result.records, notes, brief=brief, narrow=narrow), end=""
     )
@@ -156,8 +157,10 @@ def mutant_outcome(verdicts: Sequence[Verdict], mutant: Mutant) -> str:
     return found
 
 
-def page(result: Result, command: str) -> str:
-    """Return the report of a run as HTML."""
+def page(
+    result: Result, command: str, *, narrow: Callable[[Finding], str] = lambda finding: ""
+) -> str:
+    """Return the report of a run as HTML. For `command` and `narrow`, see `html.render`."""
     plan = result.plan
     rate = f"{plan.rate:g} operations per second each"
     run_facts = {"network": plan.network, "clients": f"{plan.clients} for each workload, {rate}"}
@@ -168,6 +171,7 @@ def page(result: Result, command: str) -> str:
         command=command,
         facts=facts(plan.seed, plan.size, plan.program, plan.flags) | run_facts,
         left_out=result.left_out,
+        narrow=narrow,
     )
 
 

@@ -12,15 +12,19 @@ from jepsen.chaos.faults import FAULTS
 from jepsen.checkers.excuses import skipped_rules
 from jepsen.history import Op, Outcome, Record
 from jepsen.report.circumstances import describe, time_of
+from jepsen.report.harm import harm_of
 from jepsen.verdict import Finding, Verdict, worst
-from kvstore.testing.recording.records import Fault, Validity
+from kvstore.testing.recording.records import NS_PER_S, Fault, Validity
 from kvstore.text.words import count, duration, printable
 
 MAX_SENTENCE: Final = 300
 _CAUSES: Final = ("two leaders", "term went back", "vote forgotten", "members differ")
-"""Kinds of findings that explain wrong answers, the deepest cause first."""
+"""Kinds of findings that explain other damage to the data, the deepest cause first."""
 _CLEAREST: Final = ("durability", "linearizable", "revisions", "logs", "set", "lease", "recovery")
 """Checkers whose findings need the least explanation, best first."""
+_BY_MESSAGE: Final = ("logs", "hashes", "episodes", "calls")
+"""Checkers with few kinds of findings, in which another message is probably another bug."""
+MAY_FOLLOW: Final = "may follow from the difference between members"
 _PLAIN_KINDS: Final = {"against real time": "outdated answer"}
 """Words for the kinds of findings that only a reader of the checkers would understand."""
 
@@ -32,17 +36,26 @@ class Similar:
     checker: str
     kind: str
     findings: Sequence[Finding]
-    may_follow: bool = False
-    """Whether all overlap a time in which members differed, and so may be mere consequences."""
+    consequences: int = 0
+    """How many findings overlap a time in which members differed. They come last."""
+
+    @property
+    def may_follow(self) -> bool:
+        """Whether all findings may be mere consequences."""
+        return self.consequences == len(self.findings)
 
     def describe(self, records: Sequence[Record]) -> str:
         """Return the time of the first finding, and what came before it."""
-        caveat = "; it may follow from the difference between members" * self.may_follow
+        time = time_of(self.findings[0])
+        if self.checker == "episodes" and time is not None:
+            # Episodes have a cluster of their own, which the recorded faults do not hit.
+            return f"at {time / NS_PER_S:.1f} s, in an episode"
+        caveat = f"; it {MAY_FOLLOW}" * self.may_follow
         return describe(self.findings[0], records) + caveat
 
 
 def fold(verdicts: Sequence[Verdict]) -> list[Similar]:
-    """Group the findings: first a cause of others, or else the best counter-example."""
+    """Group the findings: the most harmful first, and those that may follow from another last."""
     pairs = [(verdict, finding) for verdict in verdicts for finding in verdict.findings]
     damaged = [(f.since, f.until or math.inf) for _, f in pairs if f.since is not None]
 
@@ -55,20 +68,21 @@ def fold(verdicts: Sequence[Verdict]) -> list[Similar]:
 
     groups: dict[tuple[str, str, str], list[Finding]] = {}
     for verdict, finding in sorted(pairs, key=lambda pair: (may_follow(pair[1]), _rank(*pair))):
-        # Crashes and differences have one kind each, but another message is probably another bug.
-        by_message = verdict.checker in ("logs", "hashes")
-        cause = re.sub(r"\w*\d\w*", "", finding.text) if by_message else ""
+        message = finding.text.partition("\n")[0] if verdict.checker in _BY_MESSAGE else ""
+        cause = re.sub(r"\w*\d\w*", "", message)
         groups.setdefault((verdict.checker, finding.kind, cause), []).append(finding)
     return [
-        Similar(checker, kind, found, may_follow(found[0]))
+        Similar(checker, kind, found, sum(map(may_follow, found)))
         for (checker, kind, _), found in groups.items()
     ]
 
 
 def _rank(verdict: Verdict, finding: Finding) -> tuple[int, ...]:
+    """Order findings by their harm, and those of equal harm by how much they explain."""
     stale = _stale_read(finding)
     return (
         verdict.validity is not Validity.INVALID,
+        harm_of(finding.kind),
         (*_CAUSES, finding.kind).index(finding.kind),
         stale is None,
         (*_CLEAREST, verdict.checker).index(verdict.checker),

@@ -4,15 +4,16 @@ from __future__ import annotations
 
 import math
 from collections import Counter, defaultdict
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from pathlib import Path
 from typing import Final
 
 from jepsen.history import Op, Outcome, Record
 from jepsen.report import counter_example, glossary, headline
-from jepsen.report.headline import Similar
+from jepsen.report.circumstances import time_of
+from jepsen.report.headline import MAY_FOLLOW, Similar
 from jepsen.report.series import Interval, intervals, length_s
-from jepsen.verdict import MAX_FINDINGS, Verdict, worst
+from jepsen.verdict import MAX_FINDINGS, Finding, Verdict, worst
 from kvstore.testing.recording.records import NS_PER_S, Fault, Sample, Validity
 from kvstore.testing.report import page, svg
 from kvstore.testing.report.page import text
@@ -35,6 +36,7 @@ def render(
     command: str,
     facts: Mapping[str, str],
     left_out: Mapping[str, str] | None = None,
+    narrow: Callable[[Finding], str] = lambda finding: "",
 ) -> str:
     """Return the page.
 
@@ -42,17 +44,18 @@ def render(
         command: the command that repeats the run.
         facts: name -> value: seed, versions, machine.
         left_out: fault -> why it could not be injected here.
+        narrow: returns a shorter command that looks for a finding.
     """
     ops = [record for record in records if isinstance(record, Op)]
     faults = [record for record in records if isinstance(record, Fault)]
     samples = [record for record in records if isinstance(record, Sample)]
     groups, validity = headline.fold(verdicts), worst(verdicts)
     sections = {
-        "Counter-example": counter_example.draw(groups[0].findings[0]) if groups else "",
+        "Counter-example": _evidence(groups[0], narrow) if groups else "",
         "Timeline": _timeline(
             ops, faults, samples, groups, cut_short=any(v.found for v in verdicts)
         ),
-        "Findings": "".join(_similar(group, faults) for group in groups),
+        "Findings": "".join(_similar(group, faults, narrow) for group in groups),
         "Checks": _checks(verdicts),
         "Workloads": _workloads(ops, verdicts),
         "Errors": _errors(ops),
@@ -81,13 +84,15 @@ def _timeline(
     length = max([length_s([*ops, *samples]), *(fault.end / NS_PER_S for fault in faults)])
     axis, buckets = Timeline(0, round(length * NS_PER_S)), intervals(ops, length, BARS)
     findings = [finding for group in groups for finding in group.findings if finding.ops]
+    times = [time_of(finding) or 0 for finding in findings]
     markers = [
-        axis.bar("wrong", f.ops[-1].end, f.ops[-1].end, headline.explain(f)) for f in findings
+        axis.bar("wrong", time, time, headline.explain(finding))
+        for finding, time in zip(findings, times, strict=True)
     ]
     title = f"Findings (the first {MAX_FINDINGS} of each kind)" if cut_short else "Findings"
     lanes = [caption(title, {}), lane("wrong answers", "".join(markers))] if markers else []
     lanes += [*_throughput(buckets, length), *_latency(buckets)]
-    example_ops = groups[0].findings[0].ops if groups else []
+    example = groups[0].findings[0] if groups else None
     healing = max((max(fault.start, fault.end) for fault in faults), default=None)
     return axis.draw(
         lanes,
@@ -95,7 +100,7 @@ def _timeline(
         samples,
         glossary.fault,
         healing=healing,
-        wrong=example_ops[-1].end if example_ops else None,
+        wrong=time_of(example) if example and example.ops else None,
     )
 
 
@@ -132,15 +137,26 @@ def _latency(buckets: Sequence[Interval]) -> list[str]:
     ]
 
 
-def _similar(group: Similar, faults: Sequence[Fault]) -> str:
-    first, *others = group.findings
+def _evidence(group: Similar, narrow: Callable[[Finding], str]) -> str:
+    """Draw a group's first finding, with the command that looks for it unless it only follows."""
+    drawing = counter_example.draw(group.findings[0])
+    if group.may_follow or not (command := narrow(group.findings[0])):
+        return drawing
+    return f'{drawing}<p class="dim">narrow:</p>{page.command(command)}'
+
+
+def _similar(group: Similar, faults: Sequence[Fault], narrow: Callable[[Finding], str]) -> str:
+    independent = len(group.findings) - group.consequences
+    mark = f' <span class="badge unknown">{MAY_FOLLOW}</span>'
+    first, *others = (
+        text(headline.explain(finding)) + (mark if position >= independent else "")
+        for position, finding in enumerate(group.findings)
+    )
     more = f" <small>and {len(others)} similar</small>" if others else ""
-    when = group.describe(faults)
-    items = "".join(f"<li>{text(headline.explain(finding))}" for finding in others)
+    items = "".join(f"<li>{other}" for other in others)
     return (
-        f'<details class="finding"><summary><b>{text(group.checker)}</b>:'
-        f" {text(headline.explain(first))}{more}</summary>"
-        f'<p class="dim">{text(when)}</p>{counter_example.draw(first)}'
+        f'<details class="finding"><summary><b>{text(group.checker)}</b>: {first}{more}</summary>'
+        f'<p class="dim">{text(group.describe(faults))}</p>{_evidence(group, narrow)}'
         + (f'<ul class="dim">{items}</ul>' if items else "")
         + "</details>"
     )

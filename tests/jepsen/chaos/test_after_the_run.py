@@ -8,10 +8,12 @@ from pathlib import Path
 
 import pytest
 
+from jepsen.chaos.faults import FAULTS, Done, Fault
 from jepsen.power import disk
+from jepsen.verdict import Finding
 from kvstore.testing import wait_until
 from tests.harness.etcdctl import distro_binary
-from tests.jepsen.commands import chaos, jepsen_here, start
+from tests.jepsen.commands import chaos, chaos_here, jepsen_here, start
 
 pytestmark = pytest.mark.medium
 
@@ -25,9 +27,31 @@ def test_etcd_diverges_only_after_the_other_checks_and_the_narrower_command_show
     assert re.search("^durability +valid", output, re.MULTILINE)
     narrower = shlex.split(re.search("narrow: .*kvstore chaos (.*)", output)[1])
     assert "--workloads=requests" in narrower
+    report = (tmp_path / "first" / "report.html").read_text()
+    assert "--workloads=requests" in report
+    assert re.search("members differ: after transactions .*, key .* at revision ", output)
     _, output = chaos(tmp_path / "second", *narrower)
     assert "Invalid: members differ" in output
     assert "narrow:" not in output
+
+
+def test_the_narrower_command_has_the_password_on_the_terminal_but_not_in_the_report(
+    tmp_path, monkeypatch
+):
+    class Finds(Fault):
+        name = "finds"
+
+        def begin(self):
+            return Done([], effect=1, findings=[Finding("damage is served", "by m0")])
+
+    monkeypatch.setitem(FAULTS, Finds.name, Finds)
+    words = ["--faults=finds,pause", "--every-fault", "--seconds=1", "--pause-seconds=0.1"]
+    monkeypatch.setattr("jepsen.chaos.server_command.NARROW_S", 0.5)
+    _, output = chaos_here(tmp_path, *SMALL, *words, "--user=app:s3cret")
+    assert re.search("narrow: .*--user=app:s3cret", output)
+    report = (tmp_path / "report.html").read_text()
+    assert re.search("narrow:</p><pre[^<]*--user=app:PASSWORD", report)
+    assert "s3cret" not in report
 
 
 @pytest.mark.parametrize("is_named", [False, True])

@@ -177,6 +177,26 @@ def test_a_long_counter_example_keeps_its_wrong_response() -> None:
     assert '<b>712</b> <span class="badge invalid">wrong answer' in drawn
 
 
+def test_the_page_has_narrower_commands_and_marks_the_findings_that_may_only_follow() -> None:
+    def at(kind: str, time: int) -> Finding:
+        return Finding(kind, f"at {time}", [Op(0, "set", "read", "", None, time, time, Outcome.OK)])
+
+    differ = Finding("members differ", "after kill", time=22, since=19, until=30)
+    findings = [at("lost write", 21), at("lost write", 40), at("stale read", 23)]
+    verdicts = [
+        Verdict("hashes", Validity.INVALID, 1, [differ]),
+        Verdict("set", Validity.INVALID, 1, findings),
+    ]
+    page = html.render(
+        [], verdicts, title="", command="", facts={}, narrow=lambda finding: f"find {finding.text}"
+    )
+    assert re.findall('"command">find (.*?)<', page) == ["after kill", "after kill", "at 40"]
+    assert re.findall(r"(<li>|</b>: )([\w ]+: at \d+) <span[^>]*>may follow", page) == [
+        ("<li>", "lost write: at 21"),
+        ("</b>: ", "stale read: at 23"),
+    ]
+
+
 def test_a_cycle_blames_no_single_operation() -> None:
     assert "wrong" not in counter_example.draw(Finding("G2", "text", stale_read(), cycle=True))
 
