@@ -19,11 +19,12 @@ from typing import Any, Final
 
 from google.protobuf.message import Message
 
+from jepsen.checkers import explanations
 from jepsen.checkers.leases import NS_PER_S
 from jepsen.checkers.model import Model
 from jepsen.history import Op, Outcome
 from jepsen.verdict import Finding, Findings, Verdict
-from kvstore.api.errors import COMPACTED, FUTURE_REV, KEY_NOT_FOUND, LEASE_NOT_FOUND
+from kvstore.api.errors import COMPACTED, FUTURE_REV, KEY_NOT_FOUND, LEASE_NOT_FOUND, Code
 from kvstore.pb import rpc_pb2
 from kvstore.pb.kv_pb2 import KeyValue
 from kvstore.testing.recording.records import Validity
@@ -42,8 +43,6 @@ FUTURE: Final = 1 << 50
 """A revision that no run reaches."""
 TTL_S: Final = 120
 """The leases' TTL. They are not renewed, so a prefix is checked for half a TTL after a grant."""
-_REFUSALS: Final = tuple(e.message for e in (COMPACTED, FUTURE_REV, KEY_NOT_FOUND, LEASE_NOT_FOUND))
-"""The errors that depend on the state. Faults explain the others."""
 
 
 def to_json(value: Any) -> Any:
@@ -109,7 +108,7 @@ class Prefix:
             if op.f == "stream" or any(getattr(each, "revision", 0) for each in executed):
                 due.append(COMPACTED.message)  # a compaction can also overtake a stream (RST-06)
             error = op.error.partition(": ")[2]
-            if error in _REFUSALS and error not in due:
+            if error not in due and not _is_beyond_the_model(op):
                 return self._finding("wrongly refused", op, f'was refused with "{error}"')
             return None
         if due:
@@ -161,6 +160,15 @@ class Prefix:
     def _finding(self, kind: str, op: Op, text: str) -> Finding:
         self.known = False
         return Finding(kind, f"a {op.f} request under {op.key} {text}", [*self._last_write, op])
+
+
+def _is_beyond_the_model(op: Op) -> bool:
+    """Return whether an operation's error can have a cause other than the keys and leases."""
+    code = explanations.code_of(op.error)
+    # `checkers.calls` judges these two, since it knows the faults and the server's version.
+    is_damage = code == Code.DATA_LOSS.name
+    lacks_streams = op.f == "stream" and code == Code.UNIMPLEMENTED.name
+    return explanations.by_fault(op.error) or is_damage or lacks_streams
 
 
 def _difference(got: Any, expected: Any, path: str) -> str:

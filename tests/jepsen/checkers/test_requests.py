@@ -12,6 +12,7 @@ from jepsen.checkers.requests import FUTURE, REQUESTS, check_requests, to_json
 from jepsen.history import Op, Outcome
 from jepsen.sim.plan import Plan
 from jepsen.sim.simulator import run
+from kvstore.api import errors
 from kvstore.api.errors import COMPACTED, FUTURE_REV, KEY_NOT_FOUND, LEASE_NOT_FOUND, NO_LEADER
 from kvstore.pb.kv_pb2 import KeyValue
 from kvstore.testing.recording.records import Validity
@@ -22,7 +23,8 @@ def answered(f: str, request: Any, revision: int, **response: Any) -> Op:
 
 
 def refused(f: str, request: Any, error: Any) -> Op:
-    return Op(0, REQUESTS, f, "p/", request, 0, 0, Outcome.FAIL, error=f"CODE: {error.message}")
+    text = f"{error.code.name}: {error.message}"
+    return Op(0, REQUESTS, f, "p/", request, 0, 0, Outcome.FAIL, error=text)
 
 
 def read(at: int, *kvs: Any, **fields: Any) -> Op:
@@ -98,6 +100,23 @@ def test_an_error_must_come_exactly_if_the_state_calls_for_it(f, fields, error):
     assert kinds(REVOKE, refused(f, fields, error)) == []
     assert kinds(REVOKE, answered(f, fields, 9)) == ["wrongly accepted"]
     assert kinds(refused("put", PUT.value, error)) == ["wrongly refused"]
+
+
+@pytest.mark.parametrize("error", [errors.DUPLICATE_KEY, errors.LEASE_EXIST, errors.USER_EMPTY])
+def test_a_valid_request_must_not_get_an_error_that_no_fault_explains(error):
+    assert kinds(refused("put", PUT.value, error)) == ["wrongly refused"]
+    assert kinds(refused("range", A | {"revision": FUTURE}, error)) == ["wrongly refused"]
+
+
+@pytest.mark.parametrize("error", [NO_LEADER, errors.AUTH_OLD_REVISION, errors.CORRUPT])
+def test_a_fault_may_make_any_request_fail(error):
+    assert kinds(refused("put", PUT.value, error)) == []
+
+
+def test_a_server_may_lack_streams_but_no_other_request():
+    unknown = errors.Status(errors.Code.UNIMPLEMENTED, "unknown method")
+    assert kinds(refused("stream", A, unknown)) == []
+    assert kinds(refused("range", A, unknown)) == ["wrongly refused"]
 
 
 def test_the_branch_that_is_not_taken_causes_no_error():
