@@ -1,10 +1,11 @@
 """The history of a run: the record format that workloads, checkers and reports share.
 
-A history is a list of records ordered by start: operations (`Op`), faults (`Fault`) and occasional
-samples of the members' state (`Sample`). Its file has one JSON object per line. An operation is one
-record with a start and an end, not two events, because checkers work on intervals and people read
-the file. Times are integer nanoseconds since the start of the run: on one monotonic clock for real
-processes, in virtual time for the simulation.
+A history is a list of records ordered by start: operations (`Op`), faults (`Fault`), occasional
+samples of the members' state (`Sample`), and the calls on the wire (`CallCount`, `CallError`). Its
+file has one JSON object per line. An operation is one record with a start and an end, not two
+events, because checkers work on intervals and people read the file. Times are integer nanoseconds
+since the start of the run: on one monotonic clock for real processes, in virtual time for the
+simulation.
 
 The file's first line may give the number of records. A file with fewer is refused, since a missing
 write would make a correct read look wrong.
@@ -26,6 +27,8 @@ from dataclasses import dataclass
 from enum import StrEnum
 from pathlib import Path
 from typing import Any, TypeAlias
+
+import grpc
 
 from kvstore.testing.recording.records import Fault, Sample
 
@@ -63,11 +66,49 @@ class Op:
     """``CODE: text`` of the error that the client got, if any."""
 
 
-Record: TypeAlias = Op | Fault | Sample
-_KINDS: dict[str, type[Op] | type[Fault] | type[Sample]] = {
+@dataclass(slots=True)
+class CallCount:
+    """All calls of one RPC, such as ``KV/Put``, which were sent from ``start`` to ``end``."""
+
+    rpc: str
+    start: int
+    end: int
+    sent: int = 0
+    succeeded: int = 0
+    absent: bool = False
+    """Whether the server's version lacks this RPC."""
+
+
+@dataclass(slots=True)
+class CallError:
+    """A call that failed, or a watch that the server cancelled without a compaction.
+
+    Of the errors that any fault explains, only the first of each RPC and text is recorded.
+    """
+
+    rpc: str
+    sender: str
+    """The workload, or another part of the run; see `checkers.calls`."""
+    member: str
+    start: int
+    end: int
+    error: str
+    fields: list[str]
+    """The fields of the request that decide which errors it can get, as far as they are set."""
+
+
+def error_text(error: grpc.RpcError) -> str:
+    """Return an error in the form that records have."""
+    return f"{error.code().name}: {error.details() or ''}"[:200]
+
+
+Record: TypeAlias = Op | Fault | Sample | CallCount | CallError
+_KINDS: dict[str, type[Record]] = {
     "op": Op,
     "fault": Fault,
     "sample": Sample,
+    "call-count": CallCount,
+    "call-error": CallError,
 }
 _NAMES = {kind: name for name, kind in _KINDS.items()}
 _HEADER = '{"type":"history","records":%d}\n'

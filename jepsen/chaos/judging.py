@@ -8,7 +8,7 @@ from __future__ import annotations
 from collections import Counter
 from collections.abc import Sequence
 
-from jepsen.checkers import durability, monotonic, terms
+from jepsen.checkers import calls, durability, monotonic, terms
 from jepsen.history import Op, Outcome, Record
 from jepsen.verdict import Verdict
 from jepsen.workloads import Workload
@@ -22,6 +22,8 @@ def judge(records: Sequence[Record], workloads: Sequence[Workload]) -> list[Verd
     """Run every checker that needs only the history, and return the verdicts."""
     ops = [record for record in records if isinstance(record, Op)]
     verdicts = [worth(records, workloads), monotonic.check(ops)]
+    if (of_calls := calls.check_calls(records)).checked:  # histories up to 0.9.0 have no calls
+        verdicts.append(of_calls)
     if (of_terms := terms.check(records)).checked:  # not every server reports its terms
         verdicts.append(of_terms)
     if any(workload.name in durability.WORKLOADS for workload in workloads):

@@ -14,6 +14,7 @@ CHECKS: Final = {
     "logs": "no member crashed or ended by itself",
     "faults": "members joined, left and stopped, snapshots restored, and no damage was served",
     "worth": "enough operations succeeded, and the faults hit",
+    "calls": "each kind of call succeeded, and a fault or the state explains every error",
     "monotonic": "the revision in the answers never went back",
     "terms": "no term had two leaders, and no member forgot its term or its vote",
     "durability": "every acknowledged write is on every member at the end",

@@ -11,7 +11,7 @@ from typing import Any, Final
 
 import grpc
 
-from jepsen.chaos.client import TIMEOUT_S, Connection, Failed, failed
+from jepsen.chaos.client import TIMEOUT_S, Connection, Failed, failed, write_first
 from jepsen.chaos.recorder import Recorder, blank
 from jepsen.checkers.users import (
     AFTER_LOGIN,
@@ -202,7 +202,7 @@ class _Calls:
     async def _create_watch(self, rpc: str, request: Any, **options: Any) -> Any:
         call = self.member.rpcs[rpc](**options)
         try:
-            await call.write(request)
+            await write_first(call, request)
             response = await call.read()
         except grpc.RpcError as error:
             raise failed(error) from None

@@ -139,6 +139,8 @@ class Cluster:
         self.directory = directory
         parsed = parse_users(users or {})
         self.root_password = parsed[ROOT].password if parsed else ""
+        self._interceptor_for: Callable[[str], Any] | None = None
+        """Returns a gRPC interceptor for the `channel` to the member of this name."""
         self._admin = Admin(self, parsed, partial(probes.send_by_grpc, self))
         self._layout = layout = self._new_layout(
             directory,
@@ -210,7 +212,10 @@ class Cluster:
         if number not in self._channels:
             endpoint = self.members[number].own_endpoint
             self._channels[number] = open_channel(endpoint, self.tls)
-        return self._channels[number]
+        if self._interceptor_for is None:
+            return self._channels[number]
+        interceptor = self._interceptor_for(self.members[number].name)
+        return grpc.intercept_channel(self._channels[number], interceptor)
 
     def command(self, number: int) -> list[str]:
         """Return the full command line of a member."""

@@ -18,11 +18,11 @@ from jepsen.chaos.faults import FAULTS
 from jepsen.chaos.runner import HISTORY, Plan, run
 from jepsen.cli.chaos import parser, summary
 from jepsen.commands import end
-from jepsen.history import Op, Outcome
+from jepsen.history import CallCount, CallError, Op, Outcome
 from jepsen.workloads import WORKLOADS
 from kvstore.testing.recording.records import Fault, Sample, Validity
 from tests.harness.etcdctl import distro_binary
-from tests.jepsen.chaos import mix
+from tests.jepsen.chaos import mix, senders
 from tests.jepsen.commands import jepsen_here
 
 
@@ -55,7 +55,8 @@ def test_under_all_faults_and_all_workloads_every_promise_is_kept(tmp_path: Path
     assert judged >= set(WORKLOADS) - {"register"} | {"linearizable", "revisions"}
     read = list(history.read(tmp_path / "run" / HISTORY))
     assert Counter(map(type, read)) == Counter(map(type, result.records))
-    assert {type(record) for record in read} == {Op, Fault, Sample}
+    assert {type(record) for record in read} == {Op, Fault, Sample, CallCount, CallError}
+    assert {record.rpc for record in read if isinstance(record, CallCount)} <= {*senders.SENT}
 
 
 @pytest.mark.long
