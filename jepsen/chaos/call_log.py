@@ -48,10 +48,12 @@ class CallLog:
 
     Attributes:
         absent: the RPCs that the server's version lacks. Set it before the first call.
+        limits: texts of the errors that the members' flags explain. They are not recorded.
     """
 
     def __init__(self, records: list[Record], now: Callable[[], int]) -> None:
         self.absent: frozenset[str] = frozenset()
+        self.limits: list[str] = []
         self._records = records
         self._now = now
         self._counts: dict[str, CallCount] = {}
@@ -94,7 +96,7 @@ class CallLog:
                 self._counts[call.rpc].succeeded += 1
 
     def _add_error(self, call: _Call, error: str) -> None:
-        if (call.rpc, error) in self._explained:
+        if (call.rpc, error) in self._explained or any(text in error for text in self.limits):
             return
         if by_fault(error):
             self._explained.add((call.rpc, error))

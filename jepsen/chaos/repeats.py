@@ -19,6 +19,7 @@ from kvstore.testing import Cluster, NotInTime
 from kvstore.testing.members import membership
 
 _KEY: Final = b"chaos/repeated"
+_STATUS: Final = "Maintenance/Status"
 _TTL_S: Final = 10
 _TIMEOUT_S: Final = 20.0
 
@@ -30,7 +31,8 @@ def repeat(cluster: Cluster, rpc: str) -> None:
 
 
 def _call(rpc: str, cluster: Cluster, **fields: Any) -> Any:
-    return cluster._admin.call(cluster.leader(), rpc, find_rpc(rpc).request(**fields), _TIMEOUT_S)
+    number = cluster.numbers[0] if rpc == _STATUS else cluster.leader()  # `leader` calls Status
+    return cluster._admin.call(number, rpc, find_rpc(rpc).request(**fields), _TIMEOUT_S)
 
 
 def _compact(cluster: Cluster) -> None:
@@ -65,7 +67,7 @@ def _snapshot(cluster: Cluster) -> None:
 
 
 _WITHOUT_FIELDS: Final = (
-    *("Maintenance/Status", "Maintenance/Alarm", "Maintenance/HashKV", "Maintenance/Defragment"),
+    *(_STATUS, "Maintenance/Alarm", "Maintenance/HashKV", "Maintenance/Defragment"),
     *("Cluster/MemberList", "Lease/LeaseLeases"),
 )
 REPEATABLE: Final[dict[str, Callable[[Cluster], object]]] = {

@@ -10,6 +10,8 @@ An error is explained either by a fault or by the state:
   was such is for the workload's checker to say. No client creates a lease, user or role twice, so
   "already exists" is never explained.
 
+An error about a limit is explained only if the user has set that limit; see `LIMITS`.
+
 An error is ``CODE: text``. Its code decides if gRPC gives it a meaning. Otherwise its text must be
 in etcd's table, whatever the code: the Lock and Election services return all errors as UNKNOWN.
 """
@@ -22,6 +24,13 @@ from typing import Final
 from kvstore.api import errors
 from kvstore.api.errors import Code, Status
 from kvstore.testing.access.rpc_errors import STALE_TOKEN
+
+LIMITS: Final = {
+    "max-request-bytes": (errors.REQUEST_TOO_LARGE.message, "received message larger than max"),
+    "max-txn-ops": (errors.TOO_MANY_OPS.message,),
+    "max-txn-keys": (errors.TOO_MANY_KEYS.message,),
+}
+"""A flag of the server -> the texts of its errors. All requests are within the default limits."""
 
 _CHANGES: Final = ("Cluster/MemberAdd", "Cluster/MemberRemove", "Cluster/MemberPromote")
 

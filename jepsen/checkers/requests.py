@@ -24,6 +24,7 @@ from jepsen.checkers.leases import NS_PER_S
 from jepsen.checkers.model import Model
 from jepsen.history import Op, Outcome
 from jepsen.verdict import Finding, Findings, Verdict
+from kvstore.api import errors
 from kvstore.api.errors import COMPACTED, FUTURE_REV, KEY_NOT_FOUND, LEASE_NOT_FOUND, Code
 from kvstore.pb import rpc_pb2
 from kvstore.pb.kv_pb2 import KeyValue
@@ -43,6 +44,12 @@ FUTURE: Final = 1 << 50
 """A revision that no run reaches."""
 TTL_S: Final = 120
 """The leases' TTL. They are not renewed, so a prefix is checked for half a TTL after a grant."""
+_JUDGED_ELSEWHERE: Final = (
+    *(errors.PERMISSION_DENIED, errors.USER_EMPTY),
+    *(errors.REQUEST_TOO_LARGE, errors.TOO_MANY_OPS, errors.TOO_MANY_KEYS),
+)
+"""Errors that depend on permissions or flags. `checkers.calls` knows these in a real run,
+and the oracles in a simulated one."""
 
 
 def to_json(value: Any) -> Any:
@@ -165,10 +172,11 @@ class Prefix:
 def _is_beyond_the_model(op: Op) -> bool:
     """Return whether an operation's error can have a cause other than the keys and leases."""
     code = explanations.code_of(op.error)
-    # `checkers.calls` judges these two, since it knows the faults and the server's version.
+    if code == Code.UNIMPLEMENTED.name:
+        return op.f == "stream"  # `checkers.calls` knows whether the server must have it
     is_damage = code == Code.DATA_LOSS.name
-    lacks_streams = op.f == "stream" and code == Code.UNIMPLEMENTED.name
-    return explanations.by_fault(op.error) or is_damage or lacks_streams
+    is_judged_elsewhere = is_damage or explanations.says(op.error, *_JUDGED_ELSEWHERE)
+    return is_judged_elsewhere or explanations.by_fault(op.error)
 
 
 def _difference(got: Any, expected: Any, path: str) -> str:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+from functools import partial
 from random import Random
 
 import pytest
@@ -23,6 +24,7 @@ from kvstore.api import errors
 from kvstore.api.errors import Code, Status
 from kvstore.pb import rpc_pb2
 from kvstore.testing import Cluster
+from kvstore.testing.access.rpc_errors import retry
 from kvstore.testing.members import membership
 from kvstore.testing.recording.records import Validity
 from tests.jepsen.chaos.senders import BY_FAULT, BY_WORKLOAD
@@ -32,6 +34,11 @@ DEADLINE_S = 60
 LOGIN = ("app", "secret")
 LIST_MEMBERS = rpc_pb2.MemberListRequest(linearizable=True)
 QUICK_RPCS = ("KV/Txn", "Watch/Watch", "Lease/LeaseTimeToLive")
+HOPELESS_STEPS = {
+    "Cluster/MemberAdd": "is added",
+    "Cluster/MemberPromote": "is promoted",
+    "Cluster/MemberRemove": "is removed",
+}
 EITHER_ERROR = pytest.mark.parametrize(
     "status", [UNEXPLAINED, UNAVAILABLE], ids=lambda status: status.code.name
 )
@@ -66,7 +73,7 @@ def seed(request):
 @contextlib.asynccontextmanager
 async def loaded(cluster, recorder, name, seed):
     workload = ALL_WORKLOADS[name](recorder, Random(seed))
-    load = Load(cluster, [workload], LOGIN if name == "users" else None)
+    load = Load(cluster, [workload], LOGIN if cluster.root_password else None)
     try:
         async with asyncio.timeout(DEADLINE_S):
             await load.start(seed=1, clients=4, rate=100)
@@ -96,6 +103,12 @@ def verdict_on_refusal(started, rpc, status, seed):
     with refusal.of(rpc, status):
         asyncio.run(work())
     return of_calls(judge(recorder.records, []))
+
+
+def retry_briefly(refused, step, timeout_s, what):
+    """Lower the time limit of the step of a membership change that cannot succeed."""
+    hopeless = HOPELESS_STEPS.get(refused)
+    retry(step, 1.0 if hopeless and what.endswith(hopeless) else timeout_s, what)
 
 
 def of_calls(verdicts):
@@ -132,7 +145,7 @@ def test_a_server_that_refuses_an_rpc_of_a_workload_is_not_valid(rpc, status, se
 def test_a_server_that_refuses_an_rpc_of_a_fault_is_not_valid(rpc, status, tmp_path, monkeypatch):
     monkeypatch.setattr(load_module, "UNTESTED_S", 0.1)
     if status == UNAVAILABLE:
-        monkeypatch.setattr(membership, "CHANGE_S", 8.0)
+        monkeypatch.setattr(membership, "retry", partial(retry_briefly, rpc))
     refusal = Refusal(tmp_path / "refusal")
     plan = Plan(
         seed=1,
@@ -163,6 +176,24 @@ def test_a_server_that_refuses_an_rpc_of_a_fault_is_not_valid(rpc, status, tmp_p
 def test_kvstore_must_have_the_rpcs_that_its_announced_version_lacks(plain, seed):
     rpc, status = "KV/RangeStream", Status(Code.UNIMPLEMENTED, "unknown method RangeStream")
     assert_blames(verdict_on_refusal(plain, rpc, status, seed), rpc, status)
+
+
+@pytest.mark.medium
+@pytest.mark.parametrize("is_lowered", [True, False])
+def test_an_error_about_a_limit_is_a_finding_unless_the_user_has_set_that_limit(
+    is_lowered, plain, seed, monkeypatch
+):
+    async def work():
+        async with loaded(cluster, recorder, "set", seed) as load:
+            with refusal.of("KV/Txn", errors.TOO_MANY_OPS), pytest.raises(Failed):
+                await load.connections[0].call("txn")
+
+    (cluster, refusal), recorder = plain, Recorder()
+    if is_lowered:
+        monkeypatch.setenv("ETCD_MAX_TXN_OPS", "1")
+    asyncio.run(work())
+    expected = Validity.UNKNOWN if is_lowered else Validity.INVALID
+    assert calls.check_calls(recorder.records).validity is expected
 
 
 @pytest.mark.medium
@@ -197,7 +228,7 @@ def test_a_run_goes_on_until_a_call_that_failed_only_in_a_fault_has_succeeded(pl
 @pytest.mark.long
 def test_each_call_of_a_fault_can_be_repeated_with_success(tmp_path):
     async def work():
-        async with loaded(cluster, recorder, "users", 1):
+        async with loaded(cluster, recorder, "lease", 1):
             for rpc in REPEATABLE:
                 before = successes(rpc)
                 while successes(rpc) == before:

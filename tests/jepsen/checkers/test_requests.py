@@ -102,14 +102,14 @@ def test_an_error_must_come_exactly_if_the_state_calls_for_it(f, fields, error):
     assert kinds(refused("put", PUT.value, error)) == ["wrongly refused"]
 
 
-@pytest.mark.parametrize("error", [errors.DUPLICATE_KEY, errors.LEASE_EXIST, errors.USER_EMPTY])
+@pytest.mark.parametrize("error", [errors.DUPLICATE_KEY, errors.LEASE_EXIST, errors.EMPTY_KEY])
 def test_a_valid_request_must_not_get_an_error_that_no_fault_explains(error):
     assert kinds(refused("put", PUT.value, error)) == ["wrongly refused"]
     assert kinds(refused("range", A | {"revision": FUTURE}, error)) == ["wrongly refused"]
 
 
-@pytest.mark.parametrize("error", [NO_LEADER, errors.AUTH_OLD_REVISION, errors.CORRUPT])
-def test_a_fault_may_make_any_request_fail(error):
+@pytest.mark.parametrize("error", [NO_LEADER, errors.CORRUPT, errors.PERMISSION_DENIED])
+def test_a_fault_or_a_change_of_permissions_may_make_any_request_fail(error):
     assert kinds(refused("put", PUT.value, error)) == []
 
 
