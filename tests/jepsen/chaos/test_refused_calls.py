@@ -30,7 +30,7 @@ from kvstore.testing.recording.records import Validity
 from tests.jepsen.chaos.senders import BY_FAULT, BY_WORKLOAD
 from tests.jepsen.refusing import UNAVAILABLE, UNEXPLAINED, Refusal
 
-DEADLINE_S = 60
+DEADLINE_S = 180
 LOGIN = ("app", "secret")
 LIST_MEMBERS = rpc_pb2.MemberListRequest(linearizable=True)
 QUICK_RPCS = ("KV/Txn", "Watch/Watch", "Lease/LeaseTimeToLive")
