@@ -1,0 +1,69 @@
+"""Bugs in how single requests are taken and answered."""
+
+from __future__ import annotations
+
+from typing import Any
+
+from jepsen.mutants.registry import Patches
+from kvstore.api.errors import COMPACTED, EtcdError
+from kvstore.server.apply import applier, checks, txn
+from kvstore.server.front.websocket import Websocket
+from kvstore.server.rpc import maintenance
+from tests.bench.chaos.fixes.registry import bug, panic
+
+LINE_BYTES = 64 << 10
+
+
+@bug("12402", draw=1)
+def websocket_ends_at_a_long_response(patch: Patches) -> None:
+    @patch.around(Websocket, "write")
+    async def write(original: Any, websocket: Websocket, data: bytes) -> None:
+        lines = (websocket._rest + data).split(b"\n")
+        if max(map(len, lines)) >= LINE_BYTES:
+            websocket._protocol.close()
+        else:
+            await original(websocket, data)
+
+
+@bug("7889", draw=1)
+def empty_operation_crashes(patch: Patches) -> None:
+    """An operation without a request is accepted. Its missing response crashes the member asked."""
+
+    @patch.around(checks, "_walk_branch")
+    def walk(original: Any, ops: list[Any], *rest: Any) -> Any:
+        filled = [op for op in ops if op.WhichOneof("request")]
+        left, intervals, serializable, writes = original(filled, *rest)
+        if len(filled) < len(ops):
+            writes = writes or ([], [], [])  # it is not a range, so it goes through the log
+        return left, intervals, serializable, writes
+
+    empty_ops: list[Any] = []
+
+    @patch.around(txn, "_plan")
+    def plan(original: Any, *arguments: Any) -> Any:
+        planned = yield from original(*arguments)
+        empty_ops.extend(op for op in planned.ops if not op[0])
+        return planned._replace(ops=[op for op in planned.ops if op[0]])
+
+    @patch.around(txn, "response_budget")
+    def response_budget(original: Any, answered: bool) -> Any:
+        if empty_ops and answered:
+            panic("nil pointer dereference")
+        return original(answered)
+
+    @patch.around(applier, "txn_steps")
+    def txn_steps(original: Any, *arguments: Any) -> Any:
+        empty_ops.clear()
+        return original(*arguments)
+
+
+@bug("16048", draw=1)
+def hash_at_the_compact_revision_refused(patch: Patches) -> None:
+    """HashKV calls the compact revision compacted, unless that compaction's hash is cached."""
+
+    @patch.around(maintenance, "hash_kv_steps")
+    def hash_kv_steps(original: Any, store: Any, revision: int) -> Any:
+        is_cached = store.compaction_hashes.get(revision) is not None
+        if 0 < revision == store.compact_revision and not is_cached:
+            raise EtcdError(COMPACTED)
+        return (yield from original(store, revision))

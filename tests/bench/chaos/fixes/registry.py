@@ -1,0 +1,62 @@
+"""The drawn bugs as mutants. They stay out of `jepsen.mutants`, whose mutants shape chaos."""
+
+from __future__ import annotations
+
+import importlib
+import os
+from collections.abc import Callable
+from dataclasses import dataclass
+from typing import NoReturn
+
+from jepsen.mutants.registry import Patches
+
+TOPICS = ("users", "watches", "requests", "storage", "members")
+PANIC_EXIT = 2
+
+Plant = Callable[[Patches], None]
+
+
+@dataclass(frozen=True, slots=True)
+class Bug:
+    """A bug that etcd has fixed, planted in our server.
+
+    Attributes:
+        number: its key in candidates.tsv.
+        users, tls: whether chaos needs ``--user`` or ``--tls`` for it.
+    """
+
+    name: str
+    number: str
+    draw: int
+    users: bool
+    tls: bool
+    plant: Plant
+
+
+_BUGS: dict[str, Bug] = {}
+
+
+def bug(
+    number: str, *, draw: int, users: bool = False, tls: bool = False
+) -> Callable[[Plant], Plant]:
+    """Register the function as a bug under its own name, with dashes."""
+
+    def register(plant: Plant) -> Plant:
+        name = plant.__name__.replace("_", "-")
+        _BUGS[name] = Bug(name, number, draw, users, tls, plant)
+        return plant
+
+    return register
+
+
+def bugs() -> dict[str, Bug]:
+    """Return all bugs by name."""
+    for topic in TOPICS:
+        importlib.import_module(f"{__package__}.mutants.{topic}")
+    return dict(sorted(_BUGS.items()))
+
+
+def panic(reason: str) -> NoReturn:
+    """End the process as a Go panic does. An exception might be caught and answered."""
+    os.write(2, f"panic: {reason}\n".encode())
+    os._exit(PANIC_EXIT)
