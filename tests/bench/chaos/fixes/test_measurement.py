@@ -12,7 +12,7 @@ from tests.bench.chaos.fixes.registry import bugs
 from tests.bench.chaos.fixes.server import write_wrapper
 
 
-@pytest.mark.parametrize("number", [1])
+@pytest.mark.parametrize("number", draw.SIZES)
 def test_the_planted_bugs_are_those_that_the_seed_draws(number):
     planted = [bug.number for bug in bugs().values() if bug.draw == number]
     assert sorted(planted) == sorted(draw.drawn(number))

@@ -3,17 +3,26 @@
 from __future__ import annotations
 
 import asyncio
+from contextlib import suppress
+from functools import partial
 from typing import Any
 
 from jepsen.mutants.registry import Patches
 from kvstore.api.errors import UNHEALTHY, EtcdError
 from kvstore.server.bootstrap import datadir
+from kvstore.server.lease import encoding
+from kvstore.server.lease.checkpoints import CHECKPOINT_BATCH
 from kvstore.server.main.process import Server
 from kvstore.server.members import rules
 from kvstore.server.node import conf_changes
+from kvstore.server.node.lease_keeper import LeaseKeeper
+from kvstore.server.node.member import Member
 from kvstore.server.node.request import Kind
-from raft import CONF_CHANGE, ConfChangeType
+from raft import CONF_CHANGE, ConfChangeType, MessageKind, election
 from tests.bench.chaos.fixes.registry import bug, panic
+
+CHECKPOINT_REPEATS = 500
+"""The rounds of etcd's loop over due checkpoints."""
 
 
 @bug("19167", draw=1)
@@ -65,3 +74,47 @@ def adding_a_member_needs_all_voters(patch: Patches) -> None:
         voters = cluster.voters()
         if rules._active(voters, **contact) < len(voters):
             raise EtcdError(UNHEALTHY)
+
+
+@bug("8525", draw=2)
+def pre_votes_of_an_earlier_term_are_dropped(patch: Patches) -> None:
+    """The member with the longer log never learns the later term of one with a shorter log."""
+
+    @patch.around(election, "step_lower_term")
+    def step_lower_term(original: Any, raft: Any, message: Any) -> None:
+        if message.kind != MessageKind.PRE_VOTE:
+            original(raft, message)
+
+
+@bug("14087", draw=2)
+def deposed_leader_repeats_its_checkpoints(patch: Patches) -> None:
+    """A leader that is deposed with a full batch of checkpoints in flight proposes it again."""
+    in_flight: dict[int, bytes] = {}
+    """Log index -> body."""
+
+    @patch.around(Member, "propose_as_leader")
+    def propose(
+        original: Any, member: Member, kind: Kind, body: bytes, *rest: Any, **named: Any
+    ) -> None:
+        original(member, kind, body, *rest, **named)
+        if kind == Kind.LEASE_CHECKPOINT:
+            in_flight.clear()
+            if len(encoding.decode_checkpoints(body)) == CHECKPOINT_BATCH:
+                in_flight[member.raft.last_index] = body
+
+    def repeat(member: Member, body: bytes, times: int, _: object = None) -> None:
+        if times and not member.is_leader:
+            with suppress(EtcdError):
+                member.propose(
+                    Kind.LEASE_CHECKPOINT, body, partial(repeat, member, body, times - 1)
+                )
+
+    @patch.around(LeaseKeeper, "tick")
+    def tick(original: Any, keeper: LeaseKeeper) -> None:
+        member = keeper._member
+        for index in list(in_flight):
+            if not member.is_leader:
+                repeat(member, in_flight.pop(index), CHECKPOINT_REPEATS)
+            elif index <= member.applied_index:
+                del in_flight[index]
+        original(keeper)

@@ -6,8 +6,12 @@ from typing import Any
 
 from jepsen.mutants.registry import Patches
 from kvstore.api.errors import COMPACTED, EtcdError
+from kvstore.pb import rpc_pb2
 from kvstore.server.apply import applier, checks, txn
+from kvstore.server.flags import settings
+from kvstore.server.front.streams import RpcStream
 from kvstore.server.front.websocket import Websocket
+from kvstore.server.main.process import Server
 from kvstore.server.rpc import maintenance
 from tests.bench.chaos.fixes.registry import bug, panic
 
@@ -67,3 +71,39 @@ def hash_at_the_compact_revision_refused(patch: Patches) -> None:
         if 0 < revision == store.compact_revision and not is_cached:
             raise EtcdError(COMPACTED)
         return (yield from original(store, revision))
+
+
+@bug("20790", draw=2)
+def status_has_no_default_quota(patch: Patches) -> None:
+    """Status repeats the quota's flag, in which 0 stands for the default."""
+    flag_values: list[int] = []
+
+    @patch.around(settings, "_quota")
+    def quota(original: Any, flag_value: int) -> Any:
+        flag_values.append(flag_value)
+        return original(flag_value)
+
+    @patch.around(maintenance.MaintenanceService, "status")
+    def status(original: Any, *arguments: Any) -> bytes:
+        response = rpc_pb2.StatusResponse.FromString(original(*arguments))
+        response.dbSizeQuota = flag_values[-1]
+        return response.SerializeToString()
+
+
+@bug("8904", draw=2, tls=True)
+def broken_tls_stream_is_ended_twice(patch: Patches) -> None:
+    """If a stream breaks during both a send and a receive, each of them writes the final status."""
+    client_urls: list[str] = []
+
+    @patch.around(Server, "start")
+    async def start(original: Any, server: Server) -> None:
+        client_urls.extend(server.parts.config.listen_client_urls)
+        await original(server)
+
+    @patch.around(RpcStream, "_changed")
+    def changed(original: Any, rpc: RpcStream) -> None:
+        if rpc.stream.closed and any(url.startswith("https:") for url in client_urls):
+            waits = [each for each in (rpc._reader, rpc._writer) if each and not each.done()]
+            if len(waits) == 2:
+                panic("send on closed channel")
+        original(rpc)

@@ -5,16 +5,24 @@ from __future__ import annotations
 import os
 import re
 from contextlib import closing, suppress
+from threading import Event
 from typing import Any
 
 import lmdb
 
 from jepsen.mutants.registry import Patches
 from kvstore.server.bootstrap import datadir, first_start
-from kvstore.server.storage.backend.contract import TABLES
+from kvstore.server.lease.encoding import encode_checkpoints
+from kvstore.server.main.snapshots import MemberSnapshots
+from kvstore.server.node.member import Member
+from kvstore.server.node.request import Kind, encode
+from kvstore.server.storage.backend.contract import LEASES, TABLES
 from kvstore.server.storage.backend.lmdb import PACKED_SUFFIX, LmdbBackend
 from kvstore.server.storage.backend.readonly import CRC_BYTES, SEEDS
+from kvstore.server.storage.wal import replay
 from kvstore.server.storage.wal.log import Wal
+from raft import NORMAL
+from raft.log import Log
 from tests.bench.chaos.fixes.registry import bug
 
 
@@ -73,3 +81,61 @@ def _records_of(path: str) -> list[tuple[str, bytes, bytes]]:
             with copy.begin(copy.open_db(table.encode(), create=False)) as txn:
                 found += [(table, key, raw[CRC_BYTES:]) for key, raw in txn.cursor()]
     return found
+
+
+@bug("11817", draw=2)
+def snapshot_during_a_compaction_deadlocks(patch: Patches) -> None:
+    """The installation holds the store and waits for the compaction, which needs it to give up."""
+
+    @patch.around(MemberSnapshots, "install")
+    def install(original: Any, snapshots: MemberSnapshots, meta: Any) -> None:
+        store = snapshots.core.store
+        if store.finished_compact_revision < store.compact_revision:
+            Event().wait()
+        original(snapshots, meta)
+
+
+@bug("11935", draw=2)
+def leases_stored_without_the_applied_index(patch: Patches) -> None:
+    """Grants and revocations do not store the applied index, so a start repeats those entries."""
+
+    @patch.around(Member, "begin_commit")
+    def begin_commit(original: Any, member: Any) -> Any:
+        written = {table for table, changes in member.backend._buffer.pending.items() if changes}
+        if written - {LEASES}:
+            return original(member)
+        if not written:
+            return None
+        member._frozen = member.durable
+        return member.backend.freeze()
+
+
+@bug("15069", draw=2)
+def torn_write_beyond_a_segment_is_not_repaired(patch: Patches) -> None:
+    """A torn last record is refused if it did not fit into the space that the log had reserved.
+
+    etcd lets such a record extend its file. Ours begins a new segment.
+    """
+
+    @patch.around(replay, "_check_end")
+    def check_end(original: Any, log: Any) -> None:
+        last = log.segments[-1]
+        if last.broken is not None and last.empty and last.header.sequence:
+            raise last.corrupt()
+        original(log)
+
+
+@bug("10063", draw=2)
+def entry_after_the_first_page_is_skipped(patch: Patches) -> None:
+    """If a start finds more committed entries than fit a page, the next page begins one late."""
+    skipped: list[int | None] = []
+
+    @patch.around(Log, "take_committed")
+    def take_committed(original: Any, log: Log, max_bytes: int) -> Any:
+        first, entries = original(log, max_bytes)
+        if not skipped:
+            skipped.append(first + len(entries) if log.has_committed else None)
+        elif first == skipped[0]:
+            no_effect = encode(Kind.LEASE_CHECKPOINT, encode_checkpoints([]))
+            entries = [(entries[0][0], NORMAL, no_effect), *entries[1:]]
+        return first, entries

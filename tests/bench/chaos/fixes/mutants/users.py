@@ -9,6 +9,7 @@ from kvstore.api.errors import AUTH_OLD_REVISION, EtcdError
 from kvstore.pb import rpc_pb2
 from kvstore.server.apply.users import Users, is_login
 from kvstore.server.auth import passwords, records
+from kvstore.server.auth.authorization import Authorizer
 from kvstore.server.auth.store import AuthStore
 from kvstore.server.auth.tokens import SimpleTokens
 from kvstore.server.lease import encoding
@@ -207,3 +208,11 @@ def user_without_options_gets_no_password(patch: Patches) -> None:
         if isinstance(request, rpc_pb2.AuthUserAddRequest) and not request.HasField("options"):
             entry.hashedPassword = ""
         return entry
+
+
+@bug("21811", draw=2, users=True)
+def status_needs_root(patch: Patches) -> None:
+    @patch.around(Authorizer, "check")
+    def check(original: Any, authorizer: Authorizer, path: str, *rest: Any) -> None:
+        is_status = path == "/etcdserverpb.Maintenance/Status"
+        original(authorizer, "/etcdserverpb.Maintenance/Hash" if is_status else path, *rest)

@@ -67,3 +67,29 @@ def catching_up_reads_an_unmapped_file(patch: Patches) -> None:
         finally:
             steps.close()
         os.kill(os.getpid(), signal.SIGSEGV)
+
+
+@bug("11758", draw=2, users=True)
+def refused_watch_ends_the_reading_of_requests(patch: Patches) -> None:
+    """After it has refused a caller, the server ignores all further requests on that stream."""
+    reasons: set[str] = set()
+    ignored: set[WatchStream] = set()
+
+    @patch.around(watch, "refusal")
+    def refusal(original: Any, error: EtcdError) -> Any:
+        reasons.add(reason := original(error))
+        return reason
+
+    @patch.around(WatchStream, "refuse")
+    def refuse(original: Any, stream: WatchStream, reason: str, term: int) -> None:
+        if stream not in ignored:
+            original(stream, reason, term)
+        if reason in reasons:
+            ignored.add(stream)
+
+    def take_request(original: Any, stream: WatchStream, *rest: Any, **named: Any) -> None:
+        if stream not in ignored:
+            original(stream, *rest, **named)
+
+    for name in ("create", "cancel", "progress"):
+        patch.around(WatchStream, name)(take_request)

@@ -3,10 +3,14 @@
 from __future__ import annotations
 
 import signal
+import time
 
-from jepsen.hunts.processes import PATIENCE_S
+from jepsen.hunts.processes import PATIENCE_S, until_answered
+from kvstore.pb.rpc_pb2 import LeaseGrantRequest
+from kvstore.server.lease.checkpoints import CHECKPOINT_BATCH
 from kvstore.server.members.rules import HEALTH_INTERVAL_S
 from kvstore.testing.launch.processes import free_ports, wait_until
+from tests.bench.chaos.fixes import variants
 from tests.bench.chaos.fixes.symptoms.stage import NEVER_S, Stage, error_of, happens, starts
 
 
@@ -45,3 +49,59 @@ def adding_a_member_needs_all_voters(stage: Stage) -> bool:
 
 def _unused_url() -> str:
     return f"http://127.0.0.1:{free_ports(1)[0]}"
+
+
+def pre_votes_of_an_earlier_term_are_dropped(stage: Stage) -> bool:
+    timing = ("--heartbeat-interval=50", "--election-timeout=500")
+    cluster = stage.cluster(3, *timing, links=True)
+    survivor, stray = cluster.followers()
+    cluster.own_flags[stray] = ["--pre-vote=false"]
+    cluster.restart(stray)
+    with cluster.partitioned([stray]):
+        until_answered(lambda: cluster.client(survivor).put(b"longer log"))
+        time.sleep(5)  # for five campaigns or more; no response tells a candidate's term
+        leader = cluster.leader()
+        survivor = 3 - leader - stray
+        cluster.kill(stray)
+        cluster.kill(leader)
+        cluster.links.reset(stray)  # or the proxy would still deliver its requests for votes
+    del cluster.own_flags[stray]
+    cluster.start(stray, wait=False)
+    log = cluster.members[stray].log_path
+    wait_until(lambda: log.read_text().count("serving peer traffic") == 3, PATIENCE_S, "it listens")
+    client = cluster.client(survivor)
+    return not happens(lambda: not error_of(lambda: client.put(b"k", timeout=1)), 2 * NEVER_S)
+
+
+def deposed_leader_repeats_its_checkpoints(stage: Stage) -> bool:
+    ttl_s, election_s, lease = 100, 3, 1
+    program = stage.program(variant=variants.with_frequent_checkpoints)
+    cluster = stage.cluster(3, f"--election-timeout={election_s}000", program=program, links=True)
+
+    def hand_over(to: int) -> None:
+        target = cluster.status(to).header.member_id
+        cluster.client(cluster.leader()).move_leader(target)
+
+    def seconds_left(number: int) -> int:
+        return int(until_answered(lambda: cluster.client(number).time_to_live(lease)).TTL)
+
+    # Grant them all at once, so that this leader hands over before its first checkpoint.
+    grant = cluster.client(cluster.leader()).rpcs["Lease/LeaseGrant"]
+    requests = [LeaseGrantRequest(TTL=ttl_s, ID=1 + n) for n in range(CHECKPOINT_BATCH)]
+    for call in [grant.future(request, timeout=PATIENCE_S) for request in requests]:
+        call.result()
+    deposed = cluster.followers()[0]
+    hand_over(deposed)  # makes all checkpoints due at once
+    left_at_checkpoint = ttl_s + election_s - variants.CHECKPOINT_S
+    # Cut it off two seconds before: it leads for an election timeout longer, and commits nothing.
+    wait_until(lambda: seconds_left(deposed) <= left_at_checkpoint + 1, PATIENCE_S, "that moment")
+    with cluster.partitioned([deposed]):
+        wait_until(lambda: not cluster.status(deposed).leader, PATIENCE_S, "it steps down")
+        successor = cluster.leader()
+        promised_end = time.monotonic() + ttl_s
+        assert ttl_s == until_answered(lambda: cluster.client(successor).keep_alive_once(lease)).TTL
+    until_answered(lambda: cluster.client(deposed).put(b"is back"))
+    third = 3 - deposed - successor
+    hand_over(third)
+    rounded_up = seconds_left(third) + 1
+    return time.monotonic() + rounded_up < promised_end

@@ -8,10 +8,10 @@ import socket
 
 from wsproto import ConnectionType, WSConnection, events
 
-from jepsen.client import DEFAULT_TIMEOUT
-from jepsen.hunts.processes import until_answered
+from jepsen.client import DEFAULT_TIMEOUT, Calls
+from jepsen.hunts.processes import until_answered, watch_call
 from kvstore.pb import rpc_pb2
-from tests.bench.chaos.fixes.symptoms.stage import Stage, error_of, has_crashed
+from tests.bench.chaos.fixes.symptoms.stage import Stage, error_of, happens, has_crashed
 
 
 def _is_answered_by_websocket(endpoint: str, key: bytes) -> bool:
@@ -55,3 +55,17 @@ def hash_at_the_compact_revision_refused(stage: Stage) -> bool:
     cluster.start(0)
     until_answered(client.status)
     return "compacted" in error_of(lambda: client.hash_kv(revision))
+
+
+def status_has_no_default_quota(stage: Stage) -> bool:
+    return not stage.cluster().client(0).status().dbSizeQuota
+
+
+def broken_tls_stream_is_ended_twice(stage: Stage) -> bool:
+    cluster = stage.cluster(tls=True)
+    client = Calls(cluster.channel(0))
+    with watch_call(client) as unread:
+        unread.ask(b"k")
+        for _ in range(30):  # more than the stream's window takes
+            client.put(b"k", bytes(1_000_000))
+    return happens(lambda: not cluster.members[0].running)

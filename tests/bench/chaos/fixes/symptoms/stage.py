@@ -14,6 +14,7 @@ from jepsen.client import DEFAULT_TIMEOUT, Client
 from jepsen.hunts.processes import PATIENCE_S, Processes
 from kvstore.pb import rpc_pb2
 from kvstore.testing.launch.processes import MemberEnded, NotInTime, wait_until
+from tests.bench.chaos.fixes.registry import Plant
 from tests.bench.chaos.fixes.server import write_wrapper
 
 USERS = {"app": "secret"}
@@ -28,13 +29,13 @@ class Stage:
     def __init__(self, name: str, directory: Path, cleanup: ExitStack) -> None:
         self.name, self.directory, self.cleanup = name, directory, cleanup
 
-    def program(self, name: str = "", *, kill_point: str = "") -> tuple[str]:
+    def program(self, name: str = "", *, variant: Plant | None = None) -> tuple[str]:
         """Return the command of a server, by default of the one under test."""
         name = name or self.name
-        path = self.directory / f"{name}-{kill_point}.sh"
-        if kill_point:
-            return (str(write_wrapper(path, kill_point, name, module="kill_points")),)
-        return (str(write_wrapper(path, name)),)
+        if variant is None:
+            return (str(write_wrapper(self.directory / f"{name}.sh", name)),)
+        path = self.directory / f"{name}-{variant.__name__}.sh"
+        return (str(write_wrapper(path, variant.__name__, name, module="variants")),)
 
     def cluster(self, size: int = 1, *flags: str, start: bool = True, **options: Any) -> Processes:
         options = {"program": self.program(), "flags": flags, "links": False, **options}

@@ -112,3 +112,9 @@ def user_without_options_gets_no_password(stage: Stage) -> bool:
     client.call("Auth/AuthEnable", rpc_pb2.AuthEnableRequest())
     assert token_of(client)
     return "authentication failed" in error_of(lambda: token_of(client, "plain", "secret"))
+
+
+def status_needs_root(stage: Stage) -> bool:
+    client = stage.cluster(users=USERS).client(0)
+    assert log_in(client).status().leader
+    return "permission denied" in error_of(log_in(client, "app", "secret").status)

@@ -55,3 +55,12 @@ def catching_up_reads_an_unmapped_file(stage: Stage) -> bool:
             if error_of(watches.next) or error_of(client.defragment):
                 break
     return has_crashed(cluster, 0)
+
+
+def refused_watch_ends_the_reading_of_requests(stage: Stage) -> bool:
+    app = log_in(stage.cluster(users=RESTRICTED).client(0), "app", "secret")
+    with watch_stream(app, NEVER_S) as (create, responses):
+        create(b"closed")
+        assert next(responses).canceled
+        create(b"open")
+        return bool(error_of(lambda: next(responses)))
