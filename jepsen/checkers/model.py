@@ -24,6 +24,13 @@ _RESULTS: dict[int, Callable[[Any, Any], bool]] = {
 }
 
 
+def contains(start: bytes, end: bytes, key: bytes) -> bool:
+    """Return whether a request's `key` and `range_end` include a key (RNG-02 to RNG-04)."""
+    if not end:
+        return key == start
+    return start <= key and (end == b"\0" or key < end)
+
+
 class Revisions(Protocol):
     """A source of the store's keys at any revision."""
 
@@ -83,11 +90,12 @@ class Model:
     def _find(self, start: bytes, end: bytes, revision: int = 0) -> list[KeyValue]:
         """Return a range's live keys, ascending. Revision 0 includes this request's writes."""
         end = end or start + b"\0"
+        revision = max(revision, 0)
         kvs = self._revisions.range_at(start, end, revision or self._before)
         if revision or not self.written:
             return kvs
         live: dict[bytes, KeyValue | None] = {kv.key: kv for kv in kvs}
-        live |= {key: kv for key, kv in self.written.items() if start <= key < end}
+        live |= {key: kv for key, kv in self.written.items() if contains(start, end, key)}
         return [kv for _, kv in sorted(live.items()) if kv is not None]
 
     def _range(self, request: rpc_pb2.RangeRequest) -> rpc_pb2.RangeResponse:
@@ -98,7 +106,7 @@ class Model:
             field = _FIELDS[request.sort_target]
             descending = request.sort_order == rpc_pb2.RangeRequest.DESCEND
             kvs.sort(key=lambda kv: getattr(kv, field), reverse=descending)
-        page = [] if request.count_only else kvs[: request.limit or None]
+        page = [] if request.count_only else kvs[: max(request.limit, 0) or None]
         if request.keys_only:
             page = [_without_value(kv) for kv in page]
         more = not request.count_only and len(page) < len(kvs)

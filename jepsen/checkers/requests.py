@@ -154,7 +154,7 @@ class Prefix:
             text = f"was answered at revision {revision}, after an answer at {self.revision}"
             return self._finding("stale answer", op, text)
         if response != expected:
-            return self._finding("wrong answer", op, _difference(response, expected, "response"))
+            return self._finding("wrong answer", op, difference(response, expected, "response"))
         if not serializable:
             self.revision = revision
         if model.written:
@@ -179,15 +179,15 @@ def _is_beyond_the_model(op: Op) -> bool:
     return is_judged_elsewhere or explanations.by_fault(op.error)
 
 
-def _difference(got: Any, expected: Any, path: str) -> str:
+def difference(got: Any, expected: Any, path: str) -> str:
     """Describe the first field in which two unequal messages differ."""
     if isinstance(got, dict) and isinstance(expected, dict):
         names = ("succeeded", "count", *expected, *got)  # likely causes come first
         name = next(name for name in names if got.get(name) != expected.get(name))
-        return _difference(got.get(name), expected.get(name), f"{path}.{name}")
+        return difference(got.get(name), expected.get(name), f"{path}.{name}")
     if isinstance(got, list) and isinstance(expected, list) and len(got) == len(expected):
         index = next(index for index, each in enumerate(got) if each != expected[index])
-        return _difference(got[index], expected[index], f"{path}[{index}]")
+        return difference(got[index], expected[index], f"{path}[{index}]")
     return f"got {got or 'nothing'!s:.200} as {path}, instead of {expected or 'nothing'!s:.200}"
 
 
