@@ -151,17 +151,22 @@ def metrics(cluster: ClusterView, number: int, timeout_s: float = PROBE_TIMEOUT_
     return http_get(cluster, number, "/metrics", timeout_s)
 
 
-def http_get(cluster: ClusterView, number: int, path: str, timeout_s: float) -> bytes:
-    """Return a page from a member's client port; b"" if it does not answer."""
+def http_connection(
+    cluster: ClusterView, number: int, timeout_s: float | None
+) -> http.client.HTTPConnection:
+    """Return a connection to a member's client port, which its first request opens."""
     address = cluster.members[number].own_endpoint
     if cluster.tls is None:
-        connection = http.client.HTTPConnection(address, timeout=timeout_s)
-    else:
-        context = ssl.create_default_context(cafile=cluster.tls.cacert)
-        if cluster.tls.cert:
-            context.load_cert_chain(cluster.tls.cert, cluster.tls.key)
-        connection = http.client.HTTPSConnection(address, timeout=timeout_s, context=context)
-    with contextlib.closing(connection):
+        return http.client.HTTPConnection(address, timeout=timeout_s)
+    context = ssl.create_default_context(cafile=cluster.tls.cacert)
+    if cluster.tls.cert:
+        context.load_cert_chain(cluster.tls.cert, cluster.tls.key)
+    return http.client.HTTPSConnection(address, timeout=timeout_s, context=context)
+
+
+def http_get(cluster: ClusterView, number: int, path: str, timeout_s: float) -> bytes:
+    """Return a page from a member's client port; b"" if it does not answer."""
+    with contextlib.closing(http_connection(cluster, number, timeout_s)) as connection:
         try:
             connection.request("GET", path)
             return connection.getresponse().read()

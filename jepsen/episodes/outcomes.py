@@ -1,0 +1,64 @@
+"""The ways in which an episode ends early, and the words for its requests."""
+
+from __future__ import annotations
+
+import re
+from typing import Any, Final
+
+from google.protobuf import text_format
+
+WRONG_ANSWER: Final = "wrong answer"
+WRONGLY_ACCEPTED: Final = "wrongly accepted"
+WRONGLY_REFUSED: Final = "wrongly refused"
+APPLIED: Final = "refused but applied"
+CHANGED: Final = "changed by a fault"
+NO_ANSWER: Final = "no answer"
+MEMBER_ENDED: Final = "member ended"
+NO_RECOVERY: Final = "no recovery"
+_MAX_REQUEST: Final = 400
+_MAX_TEXT: Final = 30
+_QUOTED: Final = re.compile(r'"(?:[^"\\]++|\\.)*+"')
+
+
+class Violation(Exception):
+    """The server has broken a rule.
+
+    Attributes:
+        kind: one of the constants above.
+        rpc: the call that has shown it, if one did.
+    """
+
+    def __init__(self, kind: str, text: str, rpc: str = "") -> None:
+        super().__init__(text)
+        self.kind = kind
+        self.rpc = rpc
+
+
+class Unanswered(Exception):
+    """A call got no definite answer, so the state is unknown. A busy machine can cause that.
+
+    Attributes:
+        is_steady: the leader has stayed, and answers another call promptly.
+    """
+
+    def __init__(self, rpc: str, text: str, *, is_steady: bool) -> None:
+        super().__init__(text)
+        self.rpc = rpc
+        self.is_steady = is_steady
+
+
+class Stopped(Exception):
+    """The run was interrupted."""
+
+
+def _shorten(quoted: re.Match[str]) -> str:
+    return quoted[0] if len(quoted[0]) <= _MAX_TEXT else f'{quoted[0][:_MAX_TEXT]}…"'
+
+
+def describe(rpc: str, request: Any) -> str:
+    """Return a request as one short line, such as ``Put {key: "a"}``."""
+    fields = _QUOTED.sub(_shorten, text_format.MessageToString(request, as_one_line=True))
+    if len(fields) > _MAX_REQUEST:
+        fields = f"{fields[:_MAX_REQUEST]}… ({request.ByteSize():,} bytes)"
+    name = rpc.partition("/")[2]
+    return f"{name} {{{fields}}}" if fields else name

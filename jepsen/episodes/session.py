@@ -1,0 +1,333 @@
+"""The one client of a cluster at rest. It compares every answer with the model's."""
+
+from __future__ import annotations
+
+import contextlib
+import threading
+import time
+from collections import Counter
+from dataclasses import dataclass, field
+from typing import Any, Final, NoReturn
+
+import grpc
+
+from jepsen.chaos.faults.base import RECOVERY_S, runs_kvstore
+from jepsen.checkers.requests import difference, to_json
+from jepsen.episodes import outcomes, transport
+from jepsen.episodes.model import RULES, access, keys, queues
+from jepsen.episodes.model.rule import Refused, Wrong
+from jepsen.episodes.model.state import Limits, State, User
+from jepsen.episodes.outcomes import Stopped, Unanswered, Violation
+from jepsen.episodes.transport import Route
+from kvstore.api import errors
+from kvstore.api.errors import Code, EtcdError, Status
+from kvstore.api.rpcs import find_rpc
+from kvstore.pb import rpc_pb2
+from kvstore.testing import Cluster
+from kvstore.testing.access.rpc_errors import STALE_TOKEN
+from kvstore.testing.access.security import ROOT
+from kvstore.testing.members import probes
+
+ATTEMPTS: Final = 3
+"""How often a call is sent if its token is stale, or if it is a read that gets no answer."""
+DENIALS: Final = (
+    *STALE_TOKEN,
+    "permission denied",
+    "user name is empty",
+    "user name not found",
+    "user not found",
+)
+"""Endings of the errors for a caller without the right. etcd's versions choose differently."""
+_READS: Final = (
+    *("Range", "RangeStream", "LeaseTimeToLive", "LeaseLeases", "MemberList", "Leader", "Observe"),
+    *("Status", "Hash", "HashKV", "Snapshot", "Downgrade", "Check", "Watch"),
+    *("AuthStatus", "Authenticate", "UserGet", "UserList", "RoleGet", "RoleList"),
+)
+_INDEFINITE_CODES: Final = (Code.UNAVAILABLE, Code.DEADLINE_EXCEEDED, Code.CANCELLED)
+_TEMPORARY: Final = (
+    errors.RAFT_PROPOSAL_DROPPED.message,
+    errors.NOT_PRIMARY_LESSOR.message,
+    errors.CONTEXT_DEADLINE_EXCEEDED.message,
+    errors.LEADER_CHANGED.message,
+    errors.NO_LEADER.message,
+    errors.TIMEOUT.message,
+    errors.NOT_LEADER.message,
+    errors.REQUEST_TOO_MANY_REQUESTS.message,
+    "lease: renew timeout",
+)
+"""Errors of an election or a backlog, which etcd may send as UNKNOWN (GEN-08, GEN-09, CON-08)."""
+_STRICT_REFUSALS: Final = (errors.UNHEALTHY.message, errors.MEMBER_NOT_ENOUGH_STARTED.message)
+"""With --strict-reconfig-check, any membership change may get these (CLU-07, CLU-08)."""
+_SHOW_THE_REVISION: Final = ("KV/", "Lease/LeaseGrant", "Lease/LeaseRevoke", "Maintenance/Status")
+"""The RPCs whose header must have the store's revision (GEN-04)."""
+
+
+def _is_read(rpc: str) -> bool:
+    return rpc.partition("/")[2] in _READS
+
+
+def _may_precede_denial(status: Status) -> bool:
+    """Return whether an error is about a malformed request or an alarm, which may come first."""
+    is_malformed = status.code is Code.INVALID_ARGUMENT or status == errors.ELECTION_MISSING_LEADER
+    return is_malformed or status.code in (Code.RESOURCE_EXHAUSTED, Code.DATA_LOSS)
+
+
+@dataclass(slots=True)
+class Tally:
+    """The calls by RPC: those that were sent, and those that were served as the model says."""
+
+    sent: Counter[str] = field(default_factory=Counter)
+    right: Counter[str] = field(default_factory=Counter)
+
+
+class Session:
+    """Sends requests, and raises `Violation` or `Unanswered` unless the answer is the right one.
+
+    Attributes:
+        absent: the members that a fault has taken away.
+        steps: what has been done, as lines for a finding: all requests but reads, and the faults.
+        ended_tokens: tokens whose user was deleted or has a new password.
+    """
+
+    def __init__(
+        self, cluster: Cluster, limits: Limits, tally: Tally, stop: threading.Event
+    ) -> None:
+        self.cluster = cluster
+        self.state = State(limits, has_certificate=bool(cluster.tls and cluster.tls.cert))
+        self.tally = tally
+        self.stop = stop
+        self.absent: set[int] = set()
+        self.steps: list[str] = []
+        self.ended_tokens: list[str] = []
+        self.has_range_stream = True
+        self._tokens: dict[str, tuple[User, str]] = {}
+        self._current: set[int] = set()
+        self._cluster_id = self._term = 0
+        self.adopt_members()
+
+    @property
+    def present(self) -> list[int]:
+        return [number for number in self.cluster.numbers if number not in self.absent]
+
+    def id_of(self, member: int) -> int:
+        url = self.cluster.members[member].peer_url
+        return next(each.ID for each in self.state.members.values() if url in each.peerURLs)
+
+    def adopt_members(self) -> None:
+        """Take the member list and the cluster's ID from a cluster that has just been founded."""
+        # A simple token names a log index, for which etcd would wait on the new cluster.
+        self._tokens.clear()
+        self.ended_tokens.clear()
+        self.after_fault()
+        request = rpc_pb2.MemberListRequest(linearizable=True)
+        listed = self.cluster._admin.call(
+            self.present[0], "Cluster/MemberList", request, RECOVERY_S
+        )
+        self.state.members = {member.ID: member for member in listed.members}
+        for number in self.cluster.numbers:  # a member publishes these after its start (CLU-16)
+            self.expect_member(number, self.id_of(number))
+        self._cluster_id = listed.header.cluster_id
+
+    def expect_member(self, number: int, member_id: int) -> None:
+        """Put a started member into the model's list, with the name and URLs of its flags."""
+        member = self.cluster.members[number]
+        self.state.members[member_id] = rpc_pb2.Member(
+            ID=member_id,
+            name=member.name,
+            peerURLs=[member.peer_url],
+            clientURLs=[self.cluster.client_urls[self.cluster.numbers.index(number)]],
+            isLearner=member.learner,
+        )
+
+    def after_fault(self) -> None:
+        """Wait until the present members serve. Raises NotInTime, MemberEnded."""
+        self._current.clear()
+        self.catch_up(*self.present)
+        self._term = self._current_term()
+
+    def catch_up(self, *members: int) -> None:
+        """Wait until members have applied every write, so that their local reads are exact too."""
+        for member in set(members) - self._current:
+            probes.wait_until_serving(self.cluster, member, RECOVERY_S)
+            self._current.add(member)
+
+    def call(
+        self,
+        member: int,
+        rpc: str,
+        fields: dict[str, Any] | None = None,
+        *,
+        caller: str = ROOT,
+        token: str = "",
+        as_json: bool = False,
+    ) -> Any:
+        """Send a request and check its answer. Returns the response, or None for a due refusal.
+
+        Args:
+            caller: a user with a password, or "" for nobody.
+            token: an invalid token to send, if `caller` is "".
+        """
+        request = find_rpc(rpc).request(**fields or {})
+        is_read = _is_read(rpc) or keys.is_read(request)
+        route = Route(self.cluster, member, token, as_json and transport.has_json_route(rpc))
+        for attempt in range(1, ATTEMPTS + 1):
+            route = self._prepare(route, rpc, caller)
+            answer = self._send(route, rpc, request)
+            if not isinstance(answer, Status) or attempt == ATTEMPTS:
+                break
+            if caller and self.state.auth.enabled and answer.message.endswith(STALE_TOKEN):
+                del self._tokens[caller]
+            elif is_read and self._is_unanswered(rpc, answer):
+                self._current.clear()
+            else:
+                break
+        if not is_read:
+            self._current = {member}
+            refusal = f', refused with "{answer.message}"' if isinstance(answer, Status) else ""
+            self.steps.append(self.describe(route, rpc, request, caller) + refusal)
+        try:
+            if isinstance(answer, Status) and self._is_unanswered(rpc, answer):
+                failure = f'failed with {answer.code.name} "{answer.message}"'
+                self.tally.sent[rpc] += 1
+                self.give_up(rpc, f"{self.describe(route, rpc, request, caller)} {failure}")
+            return self._check(member, rpc, request, caller, answer)
+        except Violation as violation:
+            text = f"{self.describe(route, rpc, request, caller)} {violation}"
+            raise Violation(violation.kind, text, rpc) from None
+
+    def describe(self, route: Route, rpc: str, request: Any, caller: str) -> str:
+        words = [outcomes.describe(rpc, request), f"on {self.cluster.members[route.member].name}"]
+        if self.state.auth.enabled and caller != ROOT:
+            nobody = "with an invalid token" if route.token else "without a token"
+            words.append(f"from {caller}" if caller else nobody)
+        return " ".join(words + ["as JSON"] * route.as_json)
+
+    def _prepare(self, route: Route, rpc: str, caller: str) -> Route:
+        if self.stop.is_set():
+            raise Stopped
+        # The leader answers for leases, whichever member is asked (LSE-08, LSE-16).
+        self.catch_up(*self.present if rpc.startswith("Lease/") else [route.member])
+        return route._replace(token=self.token(route.member, caller)) if caller else route
+
+    def token(self, member: int, caller: str) -> str:
+        """Return a user's token. Without authentication it is an old one, which must be ignored."""
+        users = self.state.auth.users
+        for name, (user, token) in list(self._tokens.items()):
+            if users.get(name) is not user:
+                self.ended_tokens.append(token)
+                del self._tokens[name]
+        if self.state.auth.enabled and caller not in self._tokens:
+            login = {"name": caller, "password": users[caller].password}
+            response = self.call(member, "Auth/Authenticate", login, caller="")
+            self._tokens[caller] = users[caller], response.token
+        return self._tokens[caller][1] if caller in self._tokens else ""
+
+    def _send(self, route: Route, rpc: str, request: Any) -> Any:
+        """Return the response, or the `Status` of the error."""
+        self.state.sent_at = time.monotonic()
+        try:
+            return transport.send(route, rpc, request)
+        except EtcdError as error:
+            return error.status
+        finally:
+            self.state.answered_at = time.monotonic()
+
+    def _check(self, member: int, rpc: str, request: Any, caller: str, answer: Any) -> Any:
+        if isinstance(answer, Status) and self._is_excused(rpc, answer):
+            return None
+        self.tally.sent[rpc] += 1
+        is_allowed = access.is_allowed(self.state, caller, rpc, request)
+        if isinstance(answer, Status):
+            if is_allowed or not answer.message.endswith(DENIALS):
+                self._check_refusal(rpc, request, answer, is_denied=is_allowed is False)
+            self.tally.right[rpc] += 1
+            return None
+        if is_allowed is False:
+            raise Violation(outcomes.WRONGLY_ACCEPTED, "was served although it lacks permission")
+        self._check_response(rpc, request, answer)
+        self.check_header(member, rpc, getattr(answer, "header", rpc_pb2.ResponseHeader()))
+        self.tally.right[rpc] += 1
+        return answer
+
+    def _is_excused(self, rpc: str, status: Status) -> bool:
+        """Return whether an error tells nothing about the server, and had no effect."""
+        is_missing = rpc == "KV/RangeStream" and status.code is Code.UNIMPLEMENTED
+        if is_missing and not runs_kvstore(self.cluster) and not self.tally.right[rpc]:
+            self.has_range_stream = False  # it is new in etcd 3.7
+            return True
+        if rpc.startswith("Auth/") and status == errors.CORRUPT:  # only kvstore refuses these
+            return self.state.has_alarm(rpc_pb2.CORRUPT) and not _is_read(rpc)
+        if rpc == "Cluster/MemberPromote" and status == errors.LEARNER_NOT_READY:
+            return any(self.cluster.members[number].learner for number in self.cluster.numbers)
+        if rpc == "Cluster/MemberAdd" and status == errors.MEMBER_NOT_FOUND:
+            # etcd makes an ID from the URL and the current second, so it may be a removed one.
+            return self.state.sent_at - self.state.added_at < 1.0
+        return rpc.startswith("Cluster/") and status.message in _STRICT_REFUSALS
+
+    def _is_unanswered(self, rpc: str, status: Status) -> bool:
+        """Return whether an error leaves open what the request did."""
+        if self._is_excused(rpc, status):
+            return False
+        if status.code in _INDEFINITE_CODES:
+            return True
+        may_be_untyped = status.code is Code.UNKNOWN or rpc == "Maintenance/MoveLeader"
+        return may_be_untyped and any(text in status.message for text in _TEMPORARY)
+
+    def _check_refusal(self, rpc: str, request: Any, status: Status, *, is_denied: bool) -> None:
+        got = f'{status.code.name} "{status.message}"'
+        due: tuple[Status, ...] = ()
+        try:
+            with contextlib.suppress(Wrong):
+                RULES[rpc](self.state, request, find_rpc(rpc).response())
+        except Refused as refused:
+            due = refused.statuses
+        if is_denied:  # any other error would tell the caller about the state
+            due = (errors.PERMISSION_DENIED, *filter(_may_precede_denial, due))
+        # These services pass errors on without their codes (CON-08).
+        has_own_code = rpc not in queues.RULES
+        for each in due:
+            if each.message == status.message and (each.code is status.code or not has_own_code):
+                return
+        instead = f', instead of {due[0].code.name} "{due[0].message}"' if due else ""
+        raise Violation(outcomes.WRONGLY_REFUSED, f"was refused with {got}{instead}")
+
+    def _check_response(self, rpc: str, request: Any, response: Any) -> None:
+        try:
+            expected = RULES[rpc](self.state, request, response)
+        except Refused as refused:
+            text = f'was not refused with "{refused.statuses[0].message}"'
+            raise Violation(outcomes.WRONGLY_ACCEPTED, text) from None
+        except Wrong as wrong:
+            raise Violation(outcomes.WRONG_ANSWER, str(wrong)) from None
+        if expected is not response and hasattr(expected, "header"):
+            expected.header.MergeFrom(response.header)
+        # The first test is quick. The second ignores the headers inside a transaction.
+        if response != expected and to_json(response) != to_json(expected):
+            text = difference(to_json(response), to_json(expected), "response")
+            raise Violation(outcomes.WRONG_ANSWER, text)
+
+    def check_header(self, member: int, rpc: str, header: Any) -> None:
+        """Check a header's fields. Only some RPCs must have them (GEN-01, GEN-04, GEN-05)."""
+        self._term = max(self._term, header.raft_term)
+        is_required = rpc.startswith(_SHOW_THE_REVISION)
+        expected = {"cluster_id": self._cluster_id, "member_id": self.id_of(member)}
+        if is_required:
+            expected["revision"] = self.state.store.revision
+        for name, value in expected.items():
+            got = getattr(header, name)
+            if got != value and (got or is_required):
+                text = f"got {got} as header.{name}, instead of {value}"
+                raise Violation(outcomes.WRONG_ANSWER, text)
+
+    def give_up(self, rpc: str, text: str) -> NoReturn:
+        """Raise `Unanswered`, or MemberEnded if that is why no answer came."""
+        self._current.clear()
+        began = time.monotonic()
+        self.catch_up(*self.present)
+        is_prompt = time.monotonic() - began < probes.PROBE_TIMEOUT_S
+        raise Unanswered(rpc, text, is_steady=is_prompt and 0 < self._term == self._current_term())
+
+    def _current_term(self) -> int:
+        with contextlib.suppress(grpc.RpcError):
+            return int(self.cluster.status(self.present[0], transport.CALL_S).raftTerm)
+        return 0
