@@ -1,0 +1,17 @@
+"""The requests of episodes, by kind. They go to the edges often, and some must be refused."""
+
+from __future__ import annotations
+
+from typing import Final
+
+from jepsen.episodes.draws import keys, leases, operations, queues, users, watches
+from jepsen.episodes.draws.base import Kind
+
+KINDS: Final[tuple[Kind, ...]] = (
+    *keys.KINDS,
+    *leases.KINDS,
+    *operations.KINDS,
+    *queues.KINDS,
+    *users.KINDS,
+    *watches.KINDS,
+)
