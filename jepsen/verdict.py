@@ -31,6 +31,8 @@ class Finding:
     """For lasting damage, the last time at which the cluster was known to be free of it."""
     until: int | None = None
     """When the cluster was free of that damage again, if it ever was."""
+    episode: int | None = None
+    """The number of the episode that has shown it, on a cluster of its own."""
 
     @property
     def wrong(self) -> Op | None:

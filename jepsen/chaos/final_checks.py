@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import re
 from collections.abc import Sequence
+from pathlib import Path
 
 from jepsen.chaos.faults import Done
 from jepsen.verdict import Finding, Verdict
@@ -47,6 +48,12 @@ def scan_logs(
             findings.append(Finding("crash in the log", text, time=time))
     validity = Validity.INVALID if findings else Validity.VALID
     return Verdict("logs", validity, len(cluster.members), findings)
+
+
+def crash_in(log: Path) -> str:
+    """Return the cause of the first crash in a member's log, or ""."""
+    found = _CRASH.search(log.read_bytes()) if log.exists() else None
+    return found[found.lastindex or 0].decode(errors="replace") if found else ""
 
 
 def _time_of_line(name: str, offset: int, samples: Sequence[Sample]) -> int | None:

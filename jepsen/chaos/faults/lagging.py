@@ -40,17 +40,27 @@ _ETCD_DEFAULTS: Final = {
 _RECEIVED: Final = re.compile(rb"^etcd_network_snapshot_receive_success\S* (\S+)", re.MULTILINE)
 
 
-def _setting(cluster: Cluster, name: str) -> int:
+def setting(cluster: Cluster, name: str) -> int:
     text = tuning.setting(name, cluster.flags) or ""
     return int(text) if text.isdigit() else _ETCD_DEFAULTS[name]
 
 
-def _kept_entries(cluster: Cluster) -> int:
+def kept_entries(cluster: Cluster) -> int:
     """Return how many entries a member's log holds at most."""
-    return _setting(cluster, "snapshot-count") + _setting(cluster, "snapshot-catchup-entries")
+    return setting(cluster, "snapshot-count") + setting(cluster, "snapshot-catchup-entries")
 
 
-class _Episode(LinkFault):
+def retention_s(cluster: Cluster) -> float:
+    """Return a time after which no leader keeps its log for a silent follower."""
+    return RETENTION_TIMEOUTS * setting(cluster, "election-timeout") / 1000
+
+
+def snapshots_received(cluster: Cluster, member: int) -> float:
+    """Return how many snapshots a member has received since its start."""
+    return sum(map(float, _RECEIVED.findall(probes.metrics(cluster, member))))
+
+
+class _Lag(LinkFault):
     """Cuts a follower off from its peers. Its clients and their watches stay."""
 
     takes_long = True
@@ -60,27 +70,26 @@ class _Episode(LinkFault):
 
     @classmethod
     def available(cls, cluster: Cluster) -> str:
-        if _kept_entries(cluster) > MAX_ENTRIES:
+        if kept_entries(cluster) > MAX_ENTRIES:
             return "it needs a lower --snapshot-count"
         return fewer_than_three(cluster) or super().available(cluster)
 
     def change(self) -> Done:
         self._leader = self.leader()
         self.victim = self.random.choice([i for i in self.up() if i != self._leader])
-        self._received = self._snapshots()
+        self._received = snapshots_received(self.cluster, self.victim)
         self.set_links(self.around(self.victim), cut)
         self._began = time.monotonic()
         return self.hits(self.victim)
 
     def leave_behind(self, done: Done, cut_off_s: float = 0.0) -> None:
         """Write until the leader has compacted its log past the follower, then heal the links."""
-        target_index = self._last_index() + _kept_entries(self.cluster) + PIPELINE
+        target_index = self._last_index() + kept_entries(self.cluster) + PIPELINE
         while self._last_index() < target_index and time.monotonic() < self._began + FLOOD_S:
             self._write(PIPELINE)
             if self.stopped():
                 break
-        retention_s = RETENTION_TIMEOUTS * _setting(self.cluster, "election-timeout") / 1000
-        heal_at = self._began + max(cut_off_s, retention_s)
+        heal_at = self._began + max(cut_off_s, retention_s(self.cluster))
         while time.monotonic() < heal_at and not self.stopped():
             time.sleep(POLL_S)
         self._write(1)  # only a commit compacts the log
@@ -99,13 +108,10 @@ class _Episode(LinkFault):
         return int(self.cluster.status(self._leader, FLOOD_S).raftIndex)
 
     def has_snapshot(self) -> bool:
-        return self._snapshots() > self._received
-
-    def _snapshots(self) -> float:
-        return sum(map(float, _RECEIVED.findall(probes.metrics(self.cluster, self.victim))))
+        return snapshots_received(self.cluster, self.victim) > self._received
 
 
-class LagFollower(_Episode):
+class LagFollower(_Lag):
     """Cut a follower off until it needs a snapshot, and change the membership meanwhile."""
 
     name = "lag-follower"
@@ -127,7 +133,7 @@ class LagFollower(_Episode):
         changes.unlist(self.cluster, learner)
 
 
-class KillInSnapshot(_Episode):
+class KillInSnapshot(_Lag):
     """SIGKILL a follower while it receives or installs a snapshot, then start it."""
 
     name = "kill-in-snapshot"
@@ -144,7 +150,7 @@ class KillInSnapshot(_Episode):
         self.start_ended(self.victim)
 
 
-class DefragmentInSnapshot(_Episode):
+class DefragmentInSnapshot(_Lag):
     """Defragment a follower repeatedly while it receives a snapshot, then kill and restart it."""
 
     name = "defragment-in-snapshot"

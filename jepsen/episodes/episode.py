@@ -1,0 +1,175 @@
+"""One episode, which its seed and its number determine; see the package's docstring."""
+
+from __future__ import annotations
+
+import contextlib
+from collections.abc import Sequence
+from random import Random
+from typing import Final
+
+from jepsen.chaos.faults.base import RECOVERY_S
+from jepsen.episodes import faults, outcomes
+from jepsen.episodes.draws import KINDS, leases, operations, users, watches
+from jepsen.episodes.draws.base import Draws, Kind
+from jepsen.episodes.model.state import EVERYTHING
+from jepsen.episodes.outcomes import Violation
+from jepsen.episodes.session import Session
+from jepsen.episodes.survey import await_expiries, survey
+
+_SET_UP: Final = (15, 70)
+"""The fewest and the most requests of a set-up."""
+_WITHOUT_FAULT: Final = 4
+"""How many times longer the set-up is if no fault takes time."""
+_AFTERWARDS: Final = 8
+_ALARM_LASTS: Final = 0.85
+"""The chance that an alarm of the set-up outlasts the next request."""
+_MAX_HISTORY_BYTES: Final = 100_000
+"""A longer history is compacted after its episode, since every later survey would read it."""
+
+
+def fault_of(seed: int, number: int, size: int) -> faults.Kind:
+    """Return an episode's fault. Consecutive episodes go through all kinds, by their weights."""
+    possible = [kind for kind in faults.KINDS if size >= 3 or not kind.needs_three]
+    kinds = [kind for kind in possible for _ in range(kind.weight)]
+    passes, position = divmod(number - 1, len(kinds))
+    Random(f"{seed}/faults/{passes}").shuffle(kinds)
+    return kinds[position]
+
+
+class Episode:
+    """An episode on a cluster without keys, leases, alarms or users, which it leaves so.
+
+    Attributes:
+        focus: where in `Session.steps` the few requests begin, once they have.
+    """
+
+    def __init__(
+        self, session: Session, seed: int, number: int, *, has_users: bool, has_json: bool
+    ) -> None:
+        self.fault = fault_of(seed, number, len(session.cluster.numbers))
+        self.focus: int | None = None
+        self._session = session
+        self._seed = f"{seed}/episode/{number}"
+        self._random = Random(self._seed)
+        self._draws = Draws(session, self._random, has_users=has_users, has_json=has_json)
+        self._requests = 0
+        is_member_list_fixed = self.fault.changes_members
+        self._kinds = [k for k in KINDS if not (is_member_list_fixed and k is operations.LEARNER)]
+
+    def run(self) -> None:
+        """Raises `Violation`, `Unanswered`, and what `Cluster` raises."""
+        session = self._session
+        session.steps.clear()
+        session.state.store.forget_compacted()
+        try:
+            victim = self._draw_victim()
+            self._set_up(victim)
+            self.focus = len(session.steps)
+            self._inject(self.fault.script, victim, self._few_requests())
+            if self.fault.script is not faults.no_fault:
+                [sequel] = self._random.choices([*faults.SEQUELS], [*faults.SEQUELS.values()])
+                if sequel is not faults.no_fault:
+                    self._inject(sequel, victim, [])
+            self._clean_up()
+        finally:
+            for stream in self._draws.watches:
+                stream.close()
+
+    def _next_draws(self) -> Draws:
+        self._requests += 1
+        self._draws.random = Random(f"{self._seed}/{self._requests}")
+        return self._draws
+
+    def _draw_victim(self) -> int:
+        cluster = self._session.cluster
+        leader = cluster.leader(RECOVERY_S)
+        followers = [number for number in cluster.numbers if number != leader]
+        follower = self._random.choice(followers or [leader])
+        return leader if self._random.random() < self.fault.on_leader else follower
+
+    def _set_up(self, victim: int) -> None:
+        random = self._random
+        if random.random() < 0.5 or self._draws.has_users:
+            users.populate(self._next_draws())
+        leases.grant(self._next_draws())
+        length = random.randint(*_SET_UP)
+        self._send_any(length * (_WITHOUT_FAULT if self.fault.script is faults.no_fault else 1))
+        if random.random() < 0.7:
+            operations.disarm(self._next_draws())
+        watches.watch(self._next_draws(), victim)
+        if random.random() < 0.7:  # so that the victim's caches have something to go stale
+            survey(self._session, [victim], self._draws.keys)
+
+    def _send_any(self, count: int) -> None:
+        weights = [kind.weight for kind in self._kinds]
+        for kind in self._random.choices(self._kinds, weights, k=count):
+            kind.send(self._next_draws())
+            if self._random.random() > _ALARM_LASTS:
+                operations.disarm(self._next_draws())
+
+    def _few_requests(self) -> list[Kind]:
+        """Draw the last requests before the fault. Those that tidy up the store come last."""
+        random = self._random
+        changes = [kind for kind in self._kinds if kind.is_change]
+        # Each kind gets a fair chance, but the heavy ones are slow, and keys are what matters most.
+        weights = [min(max(kind.weight * 2, 0.3), 3) if kind.weight else 2 for kind in changes]
+        subset = random.choices(changes, weights, k=random.randint(1, 3))
+        chosen = [random.choice(subset) for _ in range(random.randint(1, 5))]
+        by_name = {kind.name: kind for kind in changes}
+        for name, share in (("delete", 0.3), ("compaction", 0.4), ("defragmentation", 0.2)):
+            chosen += [by_name[name]] * (random.random() < share)
+        # An expiry changes the state at an unknown time, so no request may follow it.
+        return [k for k in chosen if k.weight] + [k for k in chosen if not k.weight][:1]
+
+    def _inject(self, script: faults.Script, victim: int, requests: Sequence[Kind]) -> None:
+        """Inject a fault around the requests, and read every member; without any, the victim."""
+        session, random = self._session, Random(self._random.random())
+        with contextlib.contextmanager(script)(session, victim, random):
+            for kind in requests:
+                kind.send(self._next_draws())
+            if script in faults.SEND_REQUESTS:
+                await_expiries(session)
+            if random.random() < 0.3 and requests and requests[-1].weight:
+                survey(session, session.present[:1], self._draws.keys)
+        try:
+            survey(session, session.present if requests else [victim], self._draws.keys)
+            for stream in self._draws.watches:
+                stream.await_events()
+        except Violation as violation:
+            if script is faults.no_fault:
+                raise
+            raise Violation(outcomes.CHANGED, str(violation), violation.rpc) from None
+
+    def _clean_up(self) -> None:
+        """Use the state once more, and take it apart with checked requests."""
+        session, state, draws = self._session, self._session.state, self._draws
+        session.steps.append("every member has shown the right state")
+        self._send_any(_AFTERWARDS)
+        operations.disarm(self._next_draws())
+        member = draws.member()
+        for lease in sorted(state.leases):
+            session.call(member, "Lease/LeaseRevoke", {"ID": lease})
+        for key in draws.keys:  # an event for each watch that should still be alive
+            session.call(member, "KV/Put", {"key": key})
+        for each in session.present:
+            session.call(each, "KV/Range", {**EVERYTHING, "keys_only": True})
+        session.call(member, "KV/DeleteRange", EVERYTHING)
+        for stream in draws.watches:
+            stream.await_events()
+            stream.cancel()
+        for learner in operations.learners(draws):
+            session.call(member, "Cluster/MemberRemove", {"ID": learner})
+        self._remove_users(member)
+        if sum(event.ByteSize() for event in state.store.events) > _MAX_HISTORY_BYTES:
+            session.call(member, "KV/Put", {"key": b"a"})  # or the deletions would stay
+            session.call(member, "KV/DeleteRange", EVERYTHING)
+            session.call(member, "KV/Compact", {"revision": state.store.revision})
+
+    def _remove_users(self, member: int) -> None:
+        session, auth = self._session, self._session.state.auth
+        if auth.enabled:
+            session.call(member, "Auth/AuthDisable")
+        for name in sorted(auth.users):
+            session.call(member, "Auth/UserDelete", {"name": name})
+        for name in sorted(auth.roles):
+            session.call(member, "Auth/RoleDelete", {"role": name})

@@ -1,0 +1,257 @@
+"""The faults of episodes.
+
+Each is a generator. It yields once, where the episode's few requests belong, and has healed the
+cluster when it ends. `victim` is the member that it affects most.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import time
+from collections.abc import Callable, Iterator
+from functools import partial
+from random import Random
+from typing import Final, NamedTuple, TypeAlias
+
+from jepsen.chaos.faults import changes, lagging
+from jepsen.chaos.faults.base import EXIT_S, RECOVERY_S, Done, starter
+from jepsen.chaos.faults.processes import GRACEFUL
+from jepsen.episodes import outcomes, transport
+from jepsen.episodes.outcomes import Violation
+from jepsen.episodes.session import Session
+from kvstore.pb import rpc_pb2
+from kvstore.testing.members import membership
+
+Script: TypeAlias = Callable[[Session, int, Random], Iterator[None]]
+_BATCH: Final = 500
+_POLL_S: Final = 0.1
+
+
+class Unavailable(Exception):
+    """The fault cannot be injected here. The text says why."""
+
+
+def _name(session: Session, member: int) -> str:
+    role = "the leader" if member == session.cluster.leader(RECOVERY_S) else "the follower"
+    return f"{role} {session.cluster.members[member].name}"
+
+
+def _start(session: Session) -> None:
+    session.cluster.start(timeout_s=RECOVERY_S)
+    session.absent.clear()
+    session.after_fault()
+
+
+def _wait_for_commit(random: Random) -> None:
+    """Often let members write their databases, so that a start reads those and not just the log."""
+    time.sleep(random.choice((0.0, lagging.COMMIT_S)))
+
+
+def no_fault(session: Session, victim: int, random: Random) -> Iterator[None]:
+    yield
+
+
+def kill(session: Session, victim: int, random: Random) -> Iterator[None]:
+    yield
+    session.catch_up(victim)
+    session.steps.append(f"SIGKILL of {_name(session, victim)}, and its start")
+    _wait_for_commit(random)
+    session.cluster.kill(victim)
+    _start(session)
+
+
+def kill_all(session: Session, victim: int, random: Random) -> Iterator[None]:
+    yield
+    session.steps.append("SIGKILL of all members, and their start")
+    _wait_for_commit(random)
+    session.cluster.kill()
+    _start(session)
+
+
+def terminate(session: Session, victim: int, random: Random) -> Iterator[None]:
+    yield
+    session.catch_up(victim)
+    session.steps.append(f"SIGTERM of {_name(session, victim)}, and its start")
+    _stop(session, victim)
+    _start(session)
+
+
+def _stop(session: Session, member: int) -> None:
+    if (code := session.cluster.stop(member, EXIT_S)) not in GRACEFUL:
+        name = session.cluster.members[member].name
+        raise Violation(outcomes.MEMBER_ENDED, f"{name} ended with {code} at SIGTERM")
+
+
+def move_leader(session: Session, victim: int, random: Random) -> Iterator[None]:
+    yield
+    session.catch_up(victim)
+    target = {"targetID": session.id_of(victim)}
+    session.call(session.cluster.leader(RECOVERY_S), "Maintenance/MoveLeader", target)
+    session.after_fault()
+
+
+def isolate(session: Session, victim: int, random: Random) -> Iterator[None]:
+    _cut_off(session, victim)
+    yield
+    session.steps.append("the partition heals")
+    _reconnect(session, victim)
+
+
+def _cut_off(session: Session, victim: int) -> None:
+    session.steps.append(f"a partition cuts off {_name(session, victim)}")
+    session.catch_up(victim)
+    session.cluster.partition([victim])
+    session.absent.add(victim)
+    session.after_fault()
+
+
+def _reconnect(session: Session, victim: int) -> None:
+    cluster = session.cluster
+    assert cluster.links is not None
+    for other in session.present:  # or the entries in the proxies' buffers would still arrive
+        cluster.links.reset(victim, other)
+        cluster.links.reset(other, victim)
+    cluster.heal()
+    session.absent.clear()
+    session.after_fault()
+
+
+def lag(session: Session, victim: int, random: Random) -> Iterator[None]:
+    """Keep a member away, by a partition or a kill, until it needs a snapshot."""
+    cluster, is_down = session.cluster, random.random() < 0.25
+    received = lagging.snapshots_received(cluster, victim)
+    if is_down:
+        session.steps.append(f"SIGKILL of {_name(session, victim)}")
+        cluster.kill(victim)
+        session.absent.add(victim)
+        session.after_fault()
+    else:
+        _cut_off(session, victim)
+    returns_at = time.monotonic() + lagging.retention_s(cluster)
+    yield
+    _fill_log(session, lagging.kept_entries(cluster))
+    session.stop.wait(returns_at - time.monotonic())
+    _fill_log(session, lagging.setting(cluster, "snapshot-count") + 1)  # until its next snapshot
+    session.steps.append(f"{cluster.members[victim].name} returns")
+    if is_down:
+        _start(session)
+    else:
+        _reconnect(session, victim)
+    if lagging.snapshots_received(cluster, victim) > (0 if is_down else received):
+        session.steps[-1] += ", and gets a snapshot"
+
+
+def _fill_log(session: Session, entries: int) -> None:
+    """Append entries that change nothing, and that no alarm refuses."""
+    leader = session.cluster.leader(RECOVERY_S)
+    send = starter(session.cluster, leader, "Maintenance/Alarm", transport.CALL_S)
+    request = rpc_pb2.AlarmRequest(action="DEACTIVATE", memberID=1, alarm=rpc_pb2.NOSPACE)
+    for done in range(0, entries, _BATCH):
+        for call in [send(request) for _ in range(min(_BATCH, entries - done))]:
+            call.exception()
+
+
+def new_member(session: Session, victim: int, random: Random) -> Iterator[None]:
+    """Replace a member by one with an empty disk, which often begins as a learner."""
+    yield
+    cluster, as_learner = session.cluster, random.random() < 0.6
+    how = "a learner that is then promoted" if as_learner else "a new voter"
+    session.steps.append(f"{_name(session, victim)} is replaced by {how}")
+    del session.state.members[session.id_of(victim)]
+    cluster.members[victim].kill()
+    changes.unlist(cluster, victim)
+    membership.wipe(cluster, victim)
+    changes.add(cluster, victim, learner=as_learner)
+    changes.start_new(cluster, victim, Done([]))
+    session.expect_member(victim, membership.id_of(cluster, victim) or 0)
+    if as_learner:
+        _promote(session, victim, random)
+    session.after_fault()
+
+
+def _promote(session: Session, learner: int, random: Random) -> None:
+    """Promote a learner through any voter, as soon as it has caught up."""
+    session.absent.add(learner)
+    session.after_fault()
+    voter, deadline = random.choice(session.present), time.monotonic() + RECOVERY_S
+    while not session.call(voter, "Cluster/MemberPromote", {"ID": session.id_of(learner)}):
+        refusal = session.steps.pop()
+        if time.monotonic() > deadline:
+            session.give_up("Cluster/MemberPromote", f"{refusal}, for {RECOVERY_S:g} s")
+        session.stop.wait(_POLL_S)
+    session.cluster.members[learner].learner = False
+    session.absent.clear()
+
+
+def restore(session: Session, victim: int, random: Random) -> Iterator[None]:
+    yield
+    path = session.cluster.directory / "snapshot.db"
+    path.write_bytes(session.call(victim, "Maintenance/Snapshot").blob)
+    session.steps.append(f"all members are restored from a snapshot of {_name(session, victim)}")
+    try:
+        session.cluster.rollback(path)
+    except RuntimeError as error:  # etcdutl is missing
+        raise Unavailable(str(error)) from None
+    except ValueError as error:
+        raise Violation(outcomes.WRONGLY_REFUSED, str(error)) from None
+    session.adopt_members()
+
+
+def force_new_cluster(session: Session, victim: int, random: Random) -> Iterator[None]:
+    """Go on with one member, as after the loss of a majority."""
+    yield
+    cluster = session.cluster
+    session.catch_up(victim)
+    session.steps.append(f"all members stop, and {_name(session, victim)} forces a new cluster")
+    others = [number for number in cluster.numbers if number != victim]
+    cluster.kill(*others)
+    _stop(session, victim)  # after a kill, etcd may not know that its last entries are committed
+    for number in others:
+        cluster.members[number].removed = True
+    kept = session.id_of(victim)
+    session.state.members = {kept: session.state.members[kept]}
+    with contextlib.ExitStack() as stack:
+        stack.callback(partial(setattr, cluster, "flags", cluster.flags))
+        cluster.flags += ("--force-new-cluster",)
+        _start(session)
+
+
+class Kind(NamedTuple):
+    """A kind of fault.
+
+    Attributes:
+        weight: how many episodes of each pass through `KINDS` have it.
+        on_leader: the share of them in which the victim is the leader.
+        needs_three: the others must keep a majority without the victim.
+        changes_members: it cannot follow the addition of a learner that never starts.
+    """
+
+    script: Script
+    weight: int
+    on_leader: float = 0.4
+    needs_three: bool = False
+    changes_members: bool = False
+
+    @property
+    def name(self) -> str:
+        return self.script.__name__.replace("_", "-")
+
+
+NO_FAULT: Final = Kind(no_fault, 4)
+KINDS: Final = (
+    NO_FAULT,
+    Kind(kill, 2),
+    Kind(kill_all, 3),
+    Kind(terminate, 1),
+    Kind(move_leader, 1, on_leader=0.0),
+    Kind(isolate, 1, on_leader=1.0, needs_three=True),
+    Kind(lag, 5, on_leader=0.2, needs_three=True),
+    Kind(new_member, 2, on_leader=0.2, needs_three=True, changes_members=True),
+    Kind(restore, 1, changes_members=True),
+    Kind(force_new_cluster, 1, on_leader=0.0, needs_three=True),
+)
+SEND_REQUESTS: Final = (move_leader, new_member, restore)
+"""The faults that send checked requests, and so cannot overlap the expiry of a lease."""
+SEQUELS: Final[dict[Script, float]] = {no_fault: 0.3, move_leader: 0.45, kill: 0.25}
+"""What may happen to the victim after the survey, and how often. Only as the leader does it answer
+for leases, and only a restart shows what it has written to its files."""
