@@ -26,13 +26,23 @@ SIZE: Final = 3
 SECONDS: Final = 60
 KUBERNETES_S: Final = 90
 SERVER_S: Final = 90
+EPISODE_SHARE: Final = 0.5
+"""Share of a server test's time for episodes, unless the user chooses faults or workloads."""
 FAULT_S: Final = 2.0
 SERVER_FAULT_S: Final = 1.2
 """Default mean fault length in a server test: enough for an election with the `tuning` flags."""
 MAX_RATE: Final = 50
 SUM_OF_RATES: Final = 160
 """Sum of the per-client rates of all workloads. It keeps their one process below one core."""
-ONLY_FOR_SERVER: Final = ("workloads", "clients", "rate", "network", "every_fault", "until_failure")
+ONLY_FOR_SERVER: Final = (
+    "workloads",
+    "clients",
+    "rate",
+    "network",
+    "every_fault",
+    "until_failure",
+    "episode",
+)
 
 
 def add(parser: argparse.ArgumentParser) -> None:
@@ -98,6 +108,12 @@ def add(parser: argparse.ArgumentParser) -> None:
         help="repeat a server test with new seeds until a run fails, at most RUNS times if given",
     )
     parser.add_argument(
+        "--episode",
+        type=whole(1),
+        metavar="NUMBER",
+        help="run only this episode of a server test, as a finding's narrow: command does",
+    )
+    parser.add_argument(
         "--list-faults", action="store_true", help="print all faults with their effects, and exit"
     )
     parser.add_argument(
@@ -140,6 +156,9 @@ def add(parser: argparse.ArgumentParser) -> None:
 
 def complete(parser: argparse.ArgumentParser, options: argparse.Namespace) -> None:
     """Fill in the defaults that depend on other options. Exits if options conflict."""
+    is_chosen = bool(options.faults or options.workloads)
+    if is_chosen and options.episode:
+        parser.error("an episode draws its own fault and requests: omit --faults and --workloads")
     options.faults = options.faults or tuple(FAULTS)
     kinds = [ALL_FAULTS[name] for name in options.faults]
     for kind in kinds:
@@ -160,6 +179,7 @@ def complete(parser: argparse.ArgumentParser, options: argparse.Namespace) -> No
     choose_times(options, IN_EVERY_RUN, SERVER_S, SERVER_FAULT_S)
     if options.seconds >= SERVER_S and not options.every_fault:
         options.owed = [name for name in options.faults if name in IN_EVERY_RUN]
+    options.episodes_s = 0.0 if is_chosen else EPISODE_SHARE * options.seconds
 
 
 def choose_times(

@@ -59,7 +59,7 @@ def execute(invocation: Invocation) -> Validity:
             print(f"\nRun {number} failed.")
             return validity
         if validity is Validity.VALID:  # the members' data would fill the disk
-            shutil.rmtree(directory / "members")
+            shutil.rmtree(directory / "members", ignore_errors=True)
         unknown_runs += validity is Validity.UNKNOWN
         print(f"\nNo failure in {count(number, 'run')} ({unknown_runs} unknown).\n")
         if number == options.until_failure:
@@ -69,18 +69,18 @@ def execute(invocation: Invocation) -> Validity:
 
 def _run_once(invocation: Invocation, seed: int, directory: Path) -> Validity:
     options = invocation.options
-    tuning_flags = tuning.flags(ask(invocation.server, "--help"), options.flags)
+    help_text = ask(invocation.server, "--help")
     plan = Plan(
         seed,
         workloads=options.workloads,
         faults=options.faults,
         size=options.size,
-        seconds=options.seconds,
+        seconds=options.seconds - options.episodes_s,
         fault_s=options.fault_seconds,
         pause_s=options.pause_seconds,
         clients=options.clients,
         rate=options.rate,
-        flags=(*tuning_flags, *options.flags),
+        flags=(*tuning.flags(help_text, options.flags), *options.flags),
         network=options.network,
         directory=directory,
         program=invocation.server,
@@ -88,12 +88,17 @@ def _run_once(invocation: Invocation, seed: int, directory: Path) -> Validity:
         required=tuple(options.owed),
         tls=options.tls,
         user=options.user or "",
+        episodes_s=options.episodes_s,
+        episode=options.episode,
+        episode_flags=(*tuning.flags(help_text, options.flags, at_rest=True), *options.flags),
     )
     command, report = invocation.repeat(seed=seed, until_failure=None), directory / REPORT
     try:
         with Progress(sys.stdout) as progress:
             progress.say(f"seed {plan.seed}, in {directory}")
-            result = run(plan, progress=progress)
+            result = run(
+                plan, progress=progress, narrow=partial(_episode_command, invocation, plan)
+            )
             progress.phase("writing the report")
             narrow = partial(_narrower_command, invocation, result)
             mask = invocation.without_password
@@ -114,12 +119,15 @@ def _run_once(invocation: Invocation, seed: int, directory: Path) -> Validity:
         print(f"mutant {options.mutant}: {outcome}")
     print(f"report: {report}")
     print(f"repeat: {_runnable(command)}")
-    print("judge again:", shlex.join([sys.executable, "-m", "jepsen", "check", str(directory)]))
+    if not plan.episode:
+        print("judge again:", shlex.join([sys.executable, "-m", "jepsen", "check", str(directory)]))
     return result.validity
 
 
 def _narrower_command(invocation: Invocation, result: Result, finding: Finding) -> str:
     """Return the command for a short run with only the workloads and faults around a finding."""
+    if finding.episode:
+        return _episode_command(invocation, result.plan, finding)
     if circumstances.time_of(finding) is None:
         return ""
     faults = [fault.name for fault in circumstances.faults_before(finding, result.records)]
@@ -135,6 +143,12 @@ def _narrower_command(invocation: Invocation, result: Result, finding: Finding) 
     changes["faults"] = ",".join(dict.fromkeys(faults))
     changes["seconds"] = f"{min(NARROW_S, result.plan.seconds):g}"
     return _runnable(invocation.repeat(seed=result.plan.seed, until_failure=None, **changes))
+
+
+def _episode_command(invocation: Invocation, plan: Plan, finding: Finding) -> str:
+    """Return the command that repeats a finding's episode, unless that is this run."""
+    changes = {"seed": plan.seed, "episode": finding.episode, "until_failure": None}
+    return "" if plan.episode else _runnable(invocation.repeat(**changes))
 
 
 def _runnable(command: str) -> str:
@@ -181,6 +195,8 @@ def summary(result: Result) -> str:
 
 
 def _untested(result: Result, *, lists_absent: bool) -> list[str]:
+    if result.plan.episode:
+        return []
     hit = {each.name for each in result.records if isinstance(each, Fault) and each.effect}
     untested = [name for name in dict.fromkeys(result.plan.faults) if name not in hit]
     has_terms = any(verdict.checker == terms.CHECKER for verdict in result.verdicts)

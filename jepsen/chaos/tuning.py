@@ -18,14 +18,23 @@ _GROUPS: Final[tuple[dict[str, object], ...]] = (
     {"strict-reconfig-check": "false"},
 )
 """Groups of interdependent flags. A whole group is skipped if the user sets any flag in it."""
+_AT_REST: Final[tuple[dict[str, object], ...]] = (
+    _GROUPS[0],
+    # So few entries that a member needs a snapshot as soon as the leader stops waiting for it.
+    {"snapshot-count": 50},
+    {"snapshot-catchup-entries": 10},
+    *_GROUPS[3:],
+    {"bcrypt-cost": 4},
+)
+"""The groups for the clusters of episodes."""
 _PREFIXES: Final = ("", "experimental-")
 
 
-def flags(help_text: str, given: Sequence[str]) -> tuple[str, ...]:
+def flags(help_text: str, given: Sequence[str], *, at_rest: bool = False) -> tuple[str, ...]:
     """Return the tuning flags that the server supports and that the user has not set."""
     supported = set(re.findall(r"--([\w-]+)", help_text))
     chosen: list[str] = []
-    for group in _GROUPS:
+    for group in _AT_REST if at_rest else _GROUPS:
         if all(setting(name, given) is None for name in group):
             for name, value in group.items():
                 chosen += [f"--{p}{name}={value}" for p in _PREFIXES if p + name in supported][:1]

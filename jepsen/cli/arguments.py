@@ -22,6 +22,7 @@ from kvstore.cli.parser import Parser
 _ABBREVIATED: Final = {
     "--b": "--binary",
     "--co": "--copies",
+    "--e": "--every-fault",
     "--l": "--loop",
     "--lo": "--loop",
     "--pa": "--pause-seconds",

@@ -8,6 +8,7 @@ from typing import Final
 from jepsen.chaos.faults import ALL_FAULTS
 
 CHECKS: Final = {
+    "episodes": "at rest, every answer was right, and no fault changed what a client can read",
     "recovery": "every member served again after each fault",
     "clients": "the clients could handle every answer",
     "hashes": "after each fault, all members held the same data and member list",

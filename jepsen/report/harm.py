@@ -42,6 +42,7 @@ _KINDS: Final = {
         "members differ",
         "older value came again",
         "promotion forgotten",
+        "refused but applied",
         "restored snapshot differs",
         "revision used twice",
         "snapshot cannot be restored",

@@ -14,7 +14,7 @@ from jepsen.history import Op, Outcome, Record
 from jepsen.report.circumstances import describe, time_of
 from jepsen.report.harm import harm_of
 from jepsen.verdict import Finding, Verdict, worst
-from kvstore.testing.recording.records import NS_PER_S, Fault, Validity
+from kvstore.testing.recording.records import Fault, Validity
 from kvstore.text.words import count, duration, printable
 
 MAX_SENTENCE: Final = 300
@@ -46,10 +46,6 @@ class Similar:
 
     def describe(self, records: Sequence[Record]) -> str:
         """Return the time of the first finding, and what came before it."""
-        time = time_of(self.findings[0])
-        if self.checker == "episodes" and time is not None:
-            # Episodes have a cluster of their own, which the recorded faults do not hit.
-            return f"at {time / NS_PER_S:.1f} s, in an episode"
         caveat = f"; it {MAY_FOLLOW}" * self.may_follow
         return describe(self.findings[0], records) + caveat
 
@@ -96,7 +92,13 @@ def sentence(verdicts: Sequence[Verdict], records: Sequence[Record] | None = Non
     """Return the run's verdict and its main reason as one sentence."""
     validity = worst(verdicts)
     if validity is Validity.VALID:
-        during = "" if records is None else f" in {tried(records)}"
+        episodes = [verdict.note for verdict in verdicts if verdict.checker == "episodes"]
+        parts = (
+            episodes
+            if records is None or (episodes and not records)
+            else [*episodes, tried(records)]
+        )
+        during = f" in {' at rest, and in '.join(parts)}" if parts else ""
         return f"Valid: every check passed{during}."
     if validity is Validity.UNKNOWN:
         undecided = [verdict for verdict in verdicts if verdict.validity is Validity.UNKNOWN]

@@ -34,6 +34,8 @@ from tests.bench.chaos.bugs import attribute, revealable_mutants
 
 VERDICTS = {0: "valid", 1: "invalid", 3: "unknown"}
 HANGS_S = 1800
+ROUNDS = "\nstarting the cluster\n"
+"""The line that ends the episodes."""
 
 
 def run(options, server, seed, words):
@@ -52,7 +54,7 @@ def run(options, server, seed, words):
             end(process)
     printed = (folder / "output.txt").read_text()
     findings = re.findall(r"^    (\S.*)", printed.rpartition("writing the report")[2], re.MULTILINE)
-    faults = re.findall(r"^ +[\d.]+ s  (\S+)", printed, re.MULTILINE)
+    faults = re.findall(r"^ +[\d.]+ s  (\S+)", printed.partition(ROUNDS)[2], re.MULTILINE)
     row = ledger.Row(
         date=datetime.date.today().isoformat(),
         commit=options.commit,

@@ -15,7 +15,7 @@ SYMPTOMS = {
     "20221": "^event before the start",
     "20271": "failed to recover v3 backend from snapshot|recovering backend from snapshot error",
     "15247-or-LSE-09": "^lease ended early",
-    "18667": "^members differ: after transactions",
+    "18667": "^refused but applied",
     "PR-22387": "^granted after its lease ended.*Campaign",
 }
 """etcd issue number -> the finding that matches that bug's symptom (model-labelled)."""
