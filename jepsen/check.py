@@ -31,8 +31,8 @@ def main(arguments: Sequence[str]) -> int:
     """Run the command. Returns 0 for valid, 1 for invalid, 3 for unknown, 2 without a history."""
     parser = Parser(
         prog="python -m jepsen check",
-        description="Check a recorded history again. Checks that need live members (recovery,"
-        " hashes, logs) are not repeated. Exit code: 0 valid, 1 invalid, 3 unknown.",
+        description="Check a recorded history again. Checks that need live members (episodes,"
+        " recovery, hashes, logs) are not repeated. Exit code: 0 valid, 1 invalid, 3 unknown.",
     )
     parser.add_argument("path", type=Path, help="directory of a run, or a history file")
     parser.add_argument("--report", type=output_file, help="also write an HTML report to this file")

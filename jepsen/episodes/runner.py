@@ -221,14 +221,15 @@ class _Run:
         if len(shown) > 2 * _SHOWN_STEPS:
             left_out = f"… {count(len(shown) - 2 * _SHOWN_STEPS, 'more request')}"
             shown[_SHOWN_STEPS:-_SHOWN_STEPS] = [left_out]
-        intro = f"in episode {number}, after {count(max(first, 0), 'request')} of its set-up"
+        elapsed_s, set_up = time.monotonic() - self._began, count(max(first, 0), "request")
+        intro = f"at {elapsed_s:.1f} s, in episode {number}, after {set_up} of its set-up"
         lines = [str(violation), intro + (" and:" if shown else ""), *(f"  {s}" for s in shown)]
         lines.append(f"logs and data: {session.cluster.directory}")
         finding = Finding(violation.kind, "\n".join(lines), episode=number)
         self._findings.append(finding)
         if command := self._narrow(finding):
             lines.append(f"narrow: {command}")
-        lines[0] = f"{time.monotonic() - self._began:7.1f} s  FOUND {violation.kind}: {lines[0]}"
+        lines[0] = f"{elapsed_s:7.1f} s  FOUND {violation.kind}: {lines[0]}"
         self._say(("\n" + " " * 11).join(lines))
 
     def _untested(self) -> str:

@@ -23,7 +23,7 @@ STEP_S: Final = (0.05, 0.3)
 """Shortest and longest time between two steps of `WakeLeader`."""
 
 
-class _Episode(LinkFault):
+class _LeaderFault(LinkFault):
     _resources = Resource.PROCESSES | Resource.PEER_LINKS
 
     @classmethod
@@ -42,7 +42,7 @@ class _Episode(LinkFault):
         return False
 
 
-class StallLeader(_Episode, SyncFault):
+class StallLeader(_LeaderFault, SyncFault):
     """Block the leader's fsyncs for longer than the lease TTLs, while another member takes over."""
 
     name = "stall-leader"
@@ -65,7 +65,7 @@ class StallLeader(_Episode, SyncFault):
         done.effect = self.mend_syncs()
 
 
-class WakeLeader(_Episode):
+class WakeLeader(_LeaderFault):
     """Pause the leader until it is replaced. Then deliver the delayed messages, link by link."""
 
     name = "wake-leader"
@@ -93,7 +93,7 @@ class WakeLeader(_Episode):
         time.sleep(self.random.uniform(*STEP_S))
 
 
-class UnseatLeaders(_Episode):
+class UnseatLeaders(_LeaderFault):
     """Isolate each new leader in turn. The other members must elect a leader and keep serving."""
 
     name = "unseat-leaders"

@@ -13,11 +13,14 @@ ALL_RPCS: Final = tuple(
     for service in file.DESCRIPTOR.services_by_name.values()
     for rpc in rpcs_of(service.full_name)
 )
-NOT_SENT: Final = (
-    *("Auth/AuthEnable", "Auth/AuthDisable", "Cluster/MemberUpdate"),
-    *("Maintenance/Hash", "Maintenance/Downgrade"),
+ONLY_IN_EPISODES: Final = (
+    "Auth/AuthEnable",
+    "Auth/AuthDisable",
+    "Cluster/MemberUpdate",
+    "Maintenance/Hash",
+    "Maintenance/Downgrade",
 )
-SENT: Final = tuple(rpc for rpc in ALL_RPCS if rpc not in NOT_SENT)
+SENT: Final = tuple(rpc for rpc in ALL_RPCS if rpc not in ONLY_IN_EPISODES)
 
 BY_FAULT: Final = {
     "KV/Compact": "compact",

@@ -70,8 +70,8 @@ def test_an_episode_is_not_blamed_on_the_faults_or_differences_of_the_other_clus
     differ = Finding("members differ", "after kill", time=9 * NS_PER_S, since=0)
     verdicts = [
         Verdict("hashes", Validity.INVALID, 1, [differ]),
-        invalid("episodes", "no answer", 2 * NS_PER_S),
+        Verdict("episodes", Validity.INVALID, 1, [Finding("no answer", "text", episode=2)]),
     ]
     records = [Fault("kill", ["m1"], 0, NS_PER_S), Op(0, "set", "read", "", None, 0, 1, Outcome.OK)]
     printed = summary(verdicts, records, narrow=lambda finding: finding.kind)
-    assert "        at 2.0 s, in an episode\n        narrow: no answer\n" in printed
+    assert "    no answer: text\n        narrow: no answer\n" in printed

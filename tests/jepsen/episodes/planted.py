@@ -1,0 +1,56 @@
+"""Members with a bug of etcd that the next write would mend: ``planted.py NAME <flags>``."""
+
+import sys
+
+from jepsen.mutants.registry import Patches
+from kvstore.cli.main import main
+from kvstore.server.auth.store import AuthStore
+from kvstore.server.mvcc.store import DELETE, Store
+
+
+def program(bug):
+    """Return the command of a member with one of the bugs below."""
+    return (sys.executable, "-P", __file__, bug.__name__, "kvstore", "server")
+
+
+def revision_goes_back(patches):
+    """17780: a start forgets the newest revision, if that is a compacted deletion."""
+
+    @patches.around(Store, "restore")
+    def restore(original, store, *arguments):
+        original(store, *arguments)
+        tombstone = store.revision << 1 | 1
+        ends_deleted = any(each.revisions[-1] == tombstone for each in store.index.records.values())
+        if ends_deleted and store.compact_revision == store.revision:
+            store.revision = store.newest = store.revision - 1
+
+
+def deletion_is_lost(patches):
+    """19179: after a start, the history lacks a deletion at the compact revision."""
+    compacted_at_start = []
+
+    @patches.around(Store, "restore")
+    def restore(original, store, *arguments):
+        original(store, *arguments)
+        compacted_at_start[:] = [store.compact_revision]
+
+    @patches.around(Store, "history")
+    def history(original, store, *arguments):
+        for revision, event in original(store, *arguments):
+            if not (event[0] == DELETE and revision in compacted_at_start):
+                yield revision, event
+
+
+def permissions_stay_cached(patches):
+    """13883: a snapshot leaves the cache of permissions as it was."""
+
+    @patches.around(AuthStore, "restore")
+    def restore(original, store, backend):
+        cached = dict(store.permissions._known)
+        original(store, backend)
+        store.permissions._known.update(cached)
+
+
+if __name__ == "__main__":
+    globals()[sys.argv[1]](Patches())
+    sys.exit(main(sys.argv[3:]))

@@ -1,0 +1,78 @@
+"""A survey finds the damage of a fault before a write mends it, and passes a correct server."""
+
+import contextlib
+from random import Random
+
+import pytest
+
+from jepsen.chaos.faults import lagging
+from jepsen.episodes import faults
+from jepsen.episodes.outcomes import Violation
+from jepsen.episodes.survey import survey
+from kvstore.testing.launch.processes import PROGRAM
+from tests.jepsen.episodes import planted
+from tests.jepsen.episodes.sessions import new_session
+
+pytestmark = pytest.mark.medium
+
+
+class Patient(Random):
+    """Draws a partition for a lag, and the longest wait before a kill."""
+
+    def random(self):
+        return 0.9
+
+    def choice(self, choices):
+        return max(choices)
+
+
+def fault(script, session, victim):
+    return contextlib.contextmanager(script)(session, victim, Patient())
+
+
+def delete_compact_and_restart(directory, program):
+    with new_session(directory, program=program) as session:
+        with fault(faults.terminate, session, 0):
+            session.call(0, "KV/Put", {"key": b"a"})
+            session.call(0, "KV/DeleteRange", {"key": b"a"})
+            session.call(0, "KV/Compact", {"revision": 3, "physical": True})
+            survey(session, [0], [b"a"])
+        survey(session, [0], [b"a"])
+        return session
+
+
+def revoke_a_permission_during_a_lag(directory, program):
+    with new_session(directory, 3, program) as session:
+        leader = session.cluster.leader()
+        victim = (leader + 1) % 3
+        for user, role in (("root", "root"), ("ann", "red")):
+            session.call(leader, "Auth/UserAdd", {"name": user, "password": user})
+            session.call(leader, "Auth/RoleAdd", {"name": role})
+            session.call(leader, "Auth/UserGrantRole", {"user": user, "role": role})
+        session.call(leader, "Auth/RoleGrantPermission", {"name": "red", "perm": {"key": b"a"}})
+        session.call(leader, "Auth/AuthEnable")
+        survey(session, [victim], [b"a"])
+        with fault(faults.lag, session, victim):
+            session.call(leader, "Auth/RoleRevokePermission", {"role": "red", "key": b"a"})
+        assert lagging.snapshots_received(session.cluster, victim)
+        survey(session, [victim], [b"a"])
+        return session
+
+
+@pytest.mark.parametrize(
+    ("bug", "story", "symptom"),
+    [
+        (planted.revision_goes_back, delete_compact_and_restart, "got 2 as header.revision"),
+        (planted.deletion_is_lost, delete_compact_and_restart, "without the deletion of 'a'"),
+        (planted.permissions_stay_cached, revoke_a_permission_during_a_lag, "lacks permission"),
+    ],
+)
+def test_a_survey_finds_a_bug_that_the_next_write_would_mend(bug, story, symptom, tmp_path):
+    with pytest.raises(Violation, match=symptom):
+        story(tmp_path, planted.program(bug))
+
+
+@pytest.mark.parametrize("story", [delete_compact_and_restart, revoke_a_permission_during_a_lag])
+def test_a_survey_passes_the_same_server_without_the_bug(story, tmp_path):
+    tally = story(tmp_path, PROGRAM).tally
+    assert tally.right["KV/Range"] and tally.right == tally.sent
