@@ -51,7 +51,8 @@ def add(parser: argparse.ArgumentParser) -> None:
         type=quantities.seconds,
         default=SECONDS,
         help=f"how long to inject faults (default: at least {SECONDS} for a program,"
-        f" {KUBERNETES_S} with --kubernetes, and {SERVER_S} for a server test)",
+        f" {KUBERNETES_S} with --kubernetes, and {SERVER_S} for a server test, which gives half"
+        " of that to episodes unless you pass --faults or --workloads)",
     )
     parser.add_argument(
         "--size",

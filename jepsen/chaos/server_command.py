@@ -16,6 +16,7 @@ from jepsen.chaos.invocation import REPORT, Invocation, UsageError, ask, facts
 from jepsen.chaos.progress import Progress
 from jepsen.chaos.runner import HISTORY, Plan, Result, run
 from jepsen.checkers import terms
+from jepsen.episodes import runner as episodes
 from jepsen.mutants.registry import Chaos, Mutant, mutants
 from jepsen.report import circumstances, glossary, html, terminal
 from jepsen.verdict import Finding, Verdict
@@ -207,4 +208,7 @@ def _untested(result: Result, *, lists_absent: bool) -> list[str]:
             name for name in untested if lists_absent and name not in result.left_out
         ],
     }
-    return [f"{title}: {', '.join(names)}." for title, names in lists.items() if names]
+    notes = [f"{title}: {', '.join(names)}." for title, names in lists.items() if names]
+    if why := result.left_out.get(episodes.CHECKER):
+        notes.append(f"No episodes ran: {why}.")
+    return notes

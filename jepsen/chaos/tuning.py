@@ -41,6 +41,11 @@ def flags(help_text: str, given: Sequence[str], *, at_rest: bool = False) -> tup
     return tuple(chosen)
 
 
+def is_off(name: str, given: Sequence[str]) -> bool:
+    """Return whether a boolean setting of the members is set to false, in any of Go's spellings."""
+    return (setting(name, given) or "").lower() in ("false", "f", "0")
+
+
 def setting(name: str, given: Sequence[str]) -> str | None:
     """Return the value that flags or the environment give to a setting of the members."""
     spellings = [prefix + name for prefix in _PREFIXES]

@@ -7,7 +7,6 @@ from collections.abc import Sequence
 from random import Random
 from typing import Final
 
-from jepsen.chaos.faults.base import RECOVERY_S
 from jepsen.episodes import faults, outcomes
 from jepsen.episodes.draws import KINDS, leases, operations, users, watches
 from jepsen.episodes.draws.base import Draws, Kind
@@ -81,9 +80,8 @@ class Episode:
         return self._draws
 
     def _draw_victim(self) -> int:
-        cluster = self._session.cluster
-        leader = cluster.leader(RECOVERY_S)
-        followers = [number for number in cluster.numbers if number != leader]
+        leader = self._session.leader()
+        followers = [number for number in self._session.present if number != leader]
         follower = self._random.choice(followers or [leader])
         return leader if self._random.random() < self.fault.on_leader else follower
 
@@ -131,6 +129,7 @@ class Episode:
                 await_expiries(session)
             if random.random() < 0.3 and requests and requests[-1].weight:
                 survey(session, session.present[:1], self._draws.keys)
+            session.expect_running()
         try:
             survey(session, session.present if requests else [victim], self._draws.keys)
             for stream in self._draws.watches:

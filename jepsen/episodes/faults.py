@@ -32,7 +32,7 @@ class Unavailable(Exception):
 
 
 def _name(session: Session, member: int) -> str:
-    role = "the leader" if member == session.cluster.leader(RECOVERY_S) else "the follower"
+    role = "the leader" if member == session.leader() else "the follower"
     return f"{role} {session.cluster.members[member].name}"
 
 
@@ -77,6 +77,7 @@ def terminate(session: Session, victim: int, random: Random) -> Iterator[None]:
 
 
 def _stop(session: Session, member: int) -> None:
+    session.expect_running()
     if (code := session.cluster.stop(member, EXIT_S)) not in GRACEFUL:
         name = session.cluster.members[member].name
         raise Violation(outcomes.MEMBER_ENDED, f"{name} ended with {code} at SIGTERM")
@@ -86,7 +87,7 @@ def move_leader(session: Session, victim: int, random: Random) -> Iterator[None]
     yield
     session.catch_up(victim)
     target = {"targetID": session.id_of(victim)}
-    session.call(session.cluster.leader(RECOVERY_S), "Maintenance/MoveLeader", target)
+    session.call(session.leader(), "Maintenance/MoveLeader", target)
     session.after_fault()
 
 
@@ -119,6 +120,8 @@ def _reconnect(session: Session, victim: int) -> None:
 def lag(session: Session, victim: int, random: Random) -> Iterator[None]:
     """Keep a member away, by a partition or a kill, until it needs a snapshot."""
     cluster, is_down = session.cluster, random.random() < 0.25
+    if lagging.kept_entries(cluster) > lagging.MAX_ENTRIES:
+        raise Unavailable("a lag needs a lower --snapshot-count")
     received = lagging.snapshots_received(cluster, victim)
     if is_down:
         session.steps.append(f"SIGKILL of {_name(session, victim)}")
@@ -143,7 +146,7 @@ def lag(session: Session, victim: int, random: Random) -> Iterator[None]:
 
 def _fill_log(session: Session, entries: int) -> None:
     """Append entries that change nothing, and that no alarm refuses."""
-    leader = session.cluster.leader(RECOVERY_S)
+    leader = session.leader()
     send = starter(session.cluster, leader, "Maintenance/Alarm", transport.CALL_S)
     request = rpc_pb2.AlarmRequest(action="DEACTIVATE", memberID=1, alarm=rpc_pb2.NOSPACE)
     for done in range(0, entries, _BATCH):
@@ -205,6 +208,7 @@ def force_new_cluster(session: Session, victim: int, random: Random) -> Iterator
     session.steps.append(f"all members stop, and {_name(session, victim)} forces a new cluster")
     others = [number for number in cluster.numbers if number != victim]
     cluster.kill(*others)
+    session.absent.update(others)
     _stop(session, victim)  # after a kill, etcd may not know that its last entries are committed
     for number in others:
         cluster.members[number].removed = True

@@ -14,6 +14,7 @@ APPLIED: Final = "refused but applied"
 CHANGED: Final = "changed by a fault"
 NO_ANSWER: Final = "no answer"
 MEMBER_ENDED: Final = "member ended"
+CRASH: Final = "crash in the log"
 NO_RECOVERY: Final = "no recovery"
 _MAX_REQUEST: Final = 400
 _MAX_TEXT: Final = 30

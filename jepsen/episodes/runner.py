@@ -66,12 +66,14 @@ def obstacle(flags: tuple[str, ...]) -> str:
     """Return why no episode can run with these flags of the members, or ""."""
     reasons = {
         "auto-compaction-retention": "a cluster that compacts by itself is never at rest",
-        "max-learners": "they assume etcd's default of --max-learners",
+        "max-txn-keys": "their transactions may exceed --max-txn-keys",
         "config-file": "they cannot tell the limits that --config-file sets",
     }
     found = (why for name, why in reasons.items() if tuning.setting(name, flags) not in (None, "0"))
     if why := next(found, ""):
         return why
+    if _number("max-learners", flags, 1) != 1:
+        return "they assume etcd's default of --max-learners"
     limits, quota = _limits(flags), _number("quota-backend-bytes", flags, 0)
     # An episode may write some dozen of the largest values, and their space is not freed at once.
     if 0 < quota < max(100 * limits.request_bytes, 256 << 20):
@@ -158,7 +160,13 @@ class _Run:
                     return
                 earlier: Unanswered | None = None
                 for _ in range(2):  # a call without an answer is a finding only if that repeats
-                    session = session or cluster.enter_context(self._new_session(number))
+                    try:
+                        session = session or cluster.enter_context(self._new_session(number))
+                    except NotStarted as error:
+                        if not self._clusters:  # then no cluster starts with these settings
+                            raise
+                        self._abandoned.append(f"episode {number}: {_cause(error)}")
+                        break
                     failure = self._run_one(session, number, earlier)
                     if failure or len(session.cluster.numbers) != self._settings.size:
                         cluster.close()
@@ -175,12 +183,12 @@ class _Run:
         options = {**settings.cluster_options, "flags": settings.flags}
         with start_cluster(settings.size, directory, (), **options) as cluster:
             cluster.root_password = ROOT
-            self._clusters.append(cluster)
             self._tallies.append(tally := Tally())
             try:
                 session = Session(cluster, _limits(settings.flags), tally, self._stop)
             except (grpc.RpcError, NotInTime, MemberEnded) as error:
                 raise NotStarted(f"its members could not be listed: {_cause(error)}") from error
+            self._clusters.append(cluster)
             yield session
         if cluster.directory not in self._kept:
             shutil.rmtree(directory)
@@ -190,12 +198,15 @@ class _Run:
     ) -> Exception | None:
         """Run an episode, record its result, and return why it did not pass."""
         settings = self._settings
-        has_json = tuning.setting("enable-grpc-gateway", settings.flags) not in ("false", "0")
+        has_json = not tuning.is_off("enable-grpc-gateway", settings.flags)
         episode = Episode(
             session, settings.seed, number, has_users=settings.has_users, has_json=has_json
         )
         try:
             episode.run()
+            for member in session.cluster.members:
+                if crash := crash_in(member.log_path):
+                    raise Violation(outcomes.CRASH, f"{member.name}: {crash}")
         except Exception as error:
             if self._stop.is_set():
                 raise Stopped from None
@@ -234,8 +245,9 @@ class _Run:
 
     def _untested(self) -> str:
         """Return why the episodes so far prove too little, or ""."""
-        sent = {rpc for tally in self._tallies for rpc in list(tally.sent)}
-        if failed := [rpc for rpc in sent if not any(each.right[rpc] for each in self._tallies)]:
+        tallies = self._tallies
+        unanswered = {rpc for each in tallies for rpc, calls in [*each.unanswered.items()] if calls}
+        if failed := [rpc for rpc in unanswered if not any(each.served[rpc] for each in tallies)]:
             return f"these calls never succeeded: {', '.join(sorted(failed))}"
         if self._settings.only:
             return "" if self._passed else "the episode did not come to its end"
@@ -244,7 +256,7 @@ class _Run:
         return ""
 
     def _verdict(self) -> Verdict:
-        checked = sum(tally.right.total() for tally in self._tallies)
+        checked = sum(each.served.total() + each.refused.total() for each in self._tallies)
         kinds = ", ".join(f"{n} {name}" for name, n in sorted(Counter(self._passed).items()))
         summary = f"{count(len(self._passed), 'episode')} passed" + (kinds and f" ({kinds})")
         if failed := self._failures.total():

@@ -11,7 +11,9 @@ from typing import Any, Final, NoReturn
 
 import grpc
 
+from jepsen.chaos import tuning
 from jepsen.chaos.faults.base import RECOVERY_S, runs_kvstore
+from jepsen.checkers.explanations import by_fault
 from jepsen.checkers.requests import difference, to_json
 from jepsen.episodes import outcomes, transport
 from jepsen.episodes.model import RULES, access, keys, queues
@@ -26,6 +28,7 @@ from kvstore.pb import rpc_pb2
 from kvstore.testing import Cluster
 from kvstore.testing.access.rpc_errors import STALE_TOKEN
 from kvstore.testing.access.security import ROOT
+from kvstore.testing.launch.processes import POLL_S
 from kvstore.testing.members import probes
 
 ATTEMPTS: Final = 3
@@ -43,19 +46,8 @@ _READS: Final = (
     *("Status", "Hash", "HashKV", "Snapshot", "Downgrade", "Check", "Watch"),
     *("AuthStatus", "Authenticate", "UserGet", "UserList", "RoleGet", "RoleList"),
 )
-_INDEFINITE_CODES: Final = (Code.UNAVAILABLE, Code.DEADLINE_EXCEEDED, Code.CANCELLED)
-_TEMPORARY: Final = (
-    errors.RAFT_PROPOSAL_DROPPED.message,
-    errors.NOT_PRIMARY_LESSOR.message,
-    errors.CONTEXT_DEADLINE_EXCEEDED.message,
-    errors.LEADER_CHANGED.message,
-    errors.NO_LEADER.message,
-    errors.TIMEOUT.message,
-    errors.NOT_LEADER.message,
-    errors.REQUEST_TOO_MANY_REQUESTS.message,
-    "lease: renew timeout",
-)
-"""Errors of an election or a backlog, which etcd may send as UNKNOWN (GEN-08, GEN-09, CON-08)."""
+_UNTYPED_TIMEOUTS: Final = (errors.NOT_LEADER.message, "lease: renew timeout")
+"""Errors of an election that etcd sends as UNKNOWN, besides those that `by_fault` knows."""
 _STRICT_REFUSALS: Final = (errors.UNHEALTHY.message, errors.MEMBER_NOT_ENOUGH_STARTED.message)
 """With --strict-reconfig-check, any membership change may get these (CLU-07, CLU-08)."""
 _SHOW_THE_REVISION: Final = ("KV/", "Lease/LeaseGrant", "Lease/LeaseRevoke", "Maintenance/Status")
@@ -74,10 +66,16 @@ def _may_precede_denial(status: Status) -> bool:
 
 @dataclass(slots=True)
 class Tally:
-    """The calls by RPC: those that were sent, and those that were served as the model says."""
+    """The calls by RPC.
 
-    sent: Counter[str] = field(default_factory=Counter)
-    right: Counter[str] = field(default_factory=Counter)
+    Attributes:
+        served, refused: those that got the right response, or an error that was due.
+        unanswered: those that should have been served, but got no definite answer.
+    """
+
+    served: Counter[str] = field(default_factory=Counter)
+    refused: Counter[str] = field(default_factory=Counter)
+    unanswered: Counter[str] = field(default_factory=Counter)
 
 
 class Session:
@@ -118,6 +116,7 @@ class Session:
         # A simple token names a log index, for which etcd would wait on the new cluster.
         self._tokens.clear()
         self.ended_tokens.clear()
+        self.cluster._admin.forget_token()
         self.after_fault()
         request = rpc_pb2.MemberListRequest(linearizable=True)
         listed = self.cluster._admin.call(
@@ -151,6 +150,24 @@ class Session:
             probes.wait_until_serving(self.cluster, member, RECOVERY_S)
             self._current.add(member)
 
+    def leader(self) -> int:
+        """Return the leader. A busy machine can keep it from being found, which is no finding."""
+        deadline = time.monotonic() + RECOVERY_S
+        while (leader := self.cluster.leader_now()) is None:
+            if self.stop.wait(POLL_S):
+                raise Stopped
+            self._current.clear()
+            self.catch_up(*self.present)
+            if time.monotonic() > deadline:
+                raise Unanswered("leader", "the members served, but none led", is_steady=False)
+        return leader
+
+    def expect_running(self) -> None:
+        """Raise MemberEnded if a member has crashed. A fault would start it again unnoticed."""
+        for member in self.present:
+            if not self.cluster.members[member].running:
+                probes.serves(self.cluster, member)
+
     def call(
         self,
         member: int,
@@ -175,7 +192,7 @@ class Session:
             answer = self._send(route, rpc, request)
             if not isinstance(answer, Status) or attempt == ATTEMPTS:
                 break
-            if caller and self.state.auth.enabled and answer.message.endswith(STALE_TOKEN):
+            if self.has_stale_token(caller, answer.message):
                 del self._tokens[caller]
             elif is_read and self._is_unanswered(rpc, answer):
                 self._current.clear()
@@ -185,15 +202,22 @@ class Session:
             self._current = {member}
             refusal = f', refused with "{answer.message}"' if isinstance(answer, Status) else ""
             self.steps.append(self.describe(route, rpc, request, caller) + refusal)
+        if isinstance(answer, Status) and (
+            self._is_unanswered(rpc, answer) or self.has_stale_token(caller, answer.message)
+        ):
+            is_allowed = access.is_allowed(self.state, caller, rpc, request)
+            self.tally.unanswered[rpc] += bool(is_allowed and not self._due_refusals(rpc, request))
+            failure = f'failed with {answer.code.name} "{answer.message}"'
+            self.give_up(rpc, f"{self.describe(route, rpc, request, caller)} {failure}")
         try:
-            if isinstance(answer, Status) and self._is_unanswered(rpc, answer):
-                failure = f'failed with {answer.code.name} "{answer.message}"'
-                self.tally.sent[rpc] += 1
-                self.give_up(rpc, f"{self.describe(route, rpc, request, caller)} {failure}")
             return self._check(member, rpc, request, caller, answer)
         except Violation as violation:
             text = f"{self.describe(route, rpc, request, caller)} {violation}"
             raise Violation(violation.kind, text, rpc) from None
+
+    def has_stale_token(self, caller: str, error: str) -> bool:
+        """Return whether an error asks a user to log in again, as after a long pause."""
+        return bool(caller) and self.state.auth.enabled and error.endswith(STALE_TOKEN)
 
     def describe(self, route: Route, rpc: str, request: Any, caller: str) -> str:
         words = [outcomes.describe(rpc, request), f"on {self.cluster.members[route.member].name}"]
@@ -233,54 +257,57 @@ class Session:
             self.state.answered_at = time.monotonic()
 
     def _check(self, member: int, rpc: str, request: Any, caller: str, answer: Any) -> Any:
-        if isinstance(answer, Status) and self._is_excused(rpc, answer):
-            return None
-        self.tally.sent[rpc] += 1
         is_allowed = access.is_allowed(self.state, caller, rpc, request)
         if isinstance(answer, Status):
-            if is_allowed or not answer.message.endswith(DENIALS):
+            is_due_denial = not is_allowed and answer.message.endswith(DENIALS)
+            if not (is_due_denial or self._is_excused(rpc, answer)):
                 self._check_refusal(rpc, request, answer, is_denied=is_allowed is False)
-            self.tally.right[rpc] += 1
+            self.tally.refused[rpc] += 1
             return None
         if is_allowed is False:
             raise Violation(outcomes.WRONGLY_ACCEPTED, "was served although it lacks permission")
         self._check_response(rpc, request, answer)
         self.check_header(member, rpc, getattr(answer, "header", rpc_pb2.ResponseHeader()))
-        self.tally.right[rpc] += 1
+        self.tally.served[rpc] += 1
         return answer
 
     def _is_excused(self, rpc: str, status: Status) -> bool:
         """Return whether an error tells nothing about the server, and had no effect."""
         is_missing = rpc == "KV/RangeStream" and status.code is Code.UNIMPLEMENTED
-        if is_missing and not runs_kvstore(self.cluster) and not self.tally.right[rpc]:
+        if is_missing and not runs_kvstore(self.cluster) and not self.tally.served[rpc]:
             self.has_range_stream = False  # it is new in etcd 3.7
             return True
         if rpc.startswith("Auth/") and status == errors.CORRUPT:  # only kvstore refuses these
             return self.state.has_alarm(rpc_pb2.CORRUPT) and not _is_read(rpc)
         if rpc == "Cluster/MemberPromote" and status == errors.LEARNER_NOT_READY:
             return any(self.cluster.members[number].learner for number in self.cluster.numbers)
-        if rpc == "Cluster/MemberAdd" and status == errors.MEMBER_NOT_FOUND:
-            # etcd makes an ID from the URL and the current second, so it may be a removed one.
+        if rpc == "Cluster/MemberAdd" and status in (errors.MEMBER_EXIST, errors.MEMBER_NOT_FOUND):
+            # etcd makes an ID from the URL and the current second, so it may have been used.
             return self.state.sent_at - self.state.added_at < 1.0
-        return rpc.startswith("Cluster/") and status.message in _STRICT_REFUSALS
+        is_strict = not tuning.is_off("strict-reconfig-check", self.cluster.flags)
+        changes_size = rpc in ("Cluster/MemberAdd", "Cluster/MemberRemove")
+        return is_strict and changes_size and status.message in _STRICT_REFUSALS
 
     def _is_unanswered(self, rpc: str, status: Status) -> bool:
-        """Return whether an error leaves open what the request did."""
-        if self._is_excused(rpc, status):
+        """Return whether an error is one of a fault or a busy machine, and so proves nothing."""
+        if self._is_excused(rpc, status) or status.message.endswith(STALE_TOKEN):
             return False
-        if status.code in _INDEFINITE_CODES:
-            return True
-        may_be_untyped = status.code is Code.UNKNOWN or rpc == "Maintenance/MoveLeader"
-        return may_be_untyped and any(text in status.message for text in _TEMPORARY)
+        # The leader may have changed since it was chosen.
+        is_misdirected = rpc == "Maintenance/MoveLeader" and status == errors.NOT_LEADER
+        is_untyped = status.code is Code.UNKNOWN and status.message.endswith(_UNTYPED_TIMEOUTS)
+        return is_misdirected or is_untyped or by_fault(f"{status.code.name}: {status.message}")
 
-    def _check_refusal(self, rpc: str, request: Any, status: Status, *, is_denied: bool) -> None:
-        got = f'{status.code.name} "{status.message}"'
-        due: tuple[Status, ...] = ()
+    def _due_refusals(self, rpc: str, request: Any) -> tuple[Status, ...]:
+        """Return the errors that a request must get. If there are none, the state is spoilt."""
         try:
             with contextlib.suppress(Wrong):
                 RULES[rpc](self.state, request, find_rpc(rpc).response())
         except Refused as refused:
-            due = refused.statuses
+            return refused.statuses
+        return ()
+
+    def _check_refusal(self, rpc: str, request: Any, status: Status, *, is_denied: bool) -> None:
+        due = self._due_refusals(rpc, request)
         if is_denied:  # any other error would tell the caller about the state
             due = (errors.PERMISSION_DENIED, *filter(_may_precede_denial, due))
         # These services pass errors on without their codes (CON-08).
@@ -288,6 +315,7 @@ class Session:
         for each in due:
             if each.message == status.message and (each.code is status.code or not has_own_code):
                 return
+        got = f'{status.code.name} "{status.message}"'
         instead = f', instead of {due[0].code.name} "{due[0].message}"' if due else ""
         raise Violation(outcomes.WRONGLY_REFUSED, f"was refused with {got}{instead}")
 

@@ -63,7 +63,8 @@ def send(route: Route, rpc: str, request: Any) -> Any:
             return merged
         for first in responses:
             return first
-        raise EtcdError(Status(Code.UNKNOWN, "the stream ended without a response"))
+        # etcd ends an Observe in this way if its own read fails.
+        raise EtcdError(Status(Code.UNAVAILABLE, "the stream ended without a response"))
 
 
 def _call(route: Route, rpc: str, request: Any, stack: contextlib.ExitStack) -> Iterator[Any]:

@@ -78,7 +78,6 @@ class Watches:
     def create(self, **fields: Any) -> str:
         """Create a watch, and return a line that describes it."""
         self._session.catch_up(self._route.member)
-        self._session.tally.sent[RPC] += 1
         self._creating = create = WatchCreateRequest(**fields)
         request = WatchRequest(create_request=create)
         if self._stream is None:
@@ -86,7 +85,7 @@ class Watches:
         else:
             self._stream.send(request)
         self._receive_until(lambda: self._creating is None, "was not confirmed")
-        self._session.tally.right[RPC] += 1
+        self._session.tally.served[RPC] += 1
         return self._describe(create)
 
     def await_events(self) -> None:
@@ -173,6 +172,9 @@ class Watches:
         }
         due = tuple(reason for reason, applies in reasons.items() if applies)
         if response.canceled:
+            if is_allowed and self._session.has_stale_token(self._caller, response.cancel_reason):
+                text = f'was refused with "{response.cancel_reason}"'
+                self._session.give_up(RPC, f"{self._describe(request)} {text}")
             possible = due + DENIALS * (not is_allowed)
             if request.watch_id in self._used_ids:  # a compacted watch may keep its ID (WCH-16)
                 possible += (errors.WATCH_DUPLICATE_ID,)

@@ -149,11 +149,11 @@ def _malformed(draws: Draws) -> None:
 def _most_operations(draws: Draws) -> None:
     """Send a transaction with as many operations as allowed, or one more."""
     count = draws.state.limits.txn_ops + draws.chance(0.5)
-    read = {"request_range": {"key": draws.key(), "count_only": True}}
+    read = {"request_range": {"key": b"a", "count_only": True}}
     nested = {"request_txn": {"success": [read] * (count - 1)}}
     forms: list[Fields] = [
         {draws.pick(("success", "failure")): [read] * count},
-        {"compare": [{"key": draws.key()}] * count},
+        {"compare": [{"key": b"a"}] * count},
         {"success": [nested]},
     ]
     draws.send("KV/Txn", draws.pick(forms), others=0)

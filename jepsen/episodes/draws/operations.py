@@ -73,7 +73,7 @@ def _impossible_change(draws: Draws) -> None:
         ("Cluster/MemberPromote", {"ID": session.id_of(voter)}),
     ]
     if draws.chance(0.15):
-        session.call(session.cluster.leader(), "Maintenance/MoveLeader", {"targetID": no_voter})
+        session.call(session.leader(), "Maintenance/MoveLeader", {"targetID": no_voter})
     else:
         draws.send(*draws.pick(choices), others=0.1)
 

@@ -46,6 +46,8 @@ def _election(draws: Draws) -> None:
     name, fields = draws.pick(choices)
     draws.send(ELECTION + name, fields)
     if _holder(draws, _ELECTION_NAME) and draws.chance(0.5):
+        # etcd would end the stream without an error for a stale token, so replace that first.
+        draws.send(ELECTION + "Leader", {"name": _ELECTION_NAME}, others=0)
         draws.send(ELECTION + "Observe", {"name": _ELECTION_NAME}, others=0)
 
 

@@ -71,6 +71,9 @@ class Admin:
                 )
         return self._metadata
 
+    def forget_token(self) -> None:
+        self._metadata = ()
+
     def add_users(self, number: int, timeout_s: float) -> None:
         """Add the cluster's users, if any, and enable authentication. Raises NotInTime."""
         if self.users:

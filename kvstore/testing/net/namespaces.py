@@ -127,7 +127,7 @@ class Namespaces:
         self._lock = threading.Lock()
         Path("/proc/sys/net/ipv4/tcp_retries2").write_text(str(CLIENT_RETRIES))
         # Set the bridge's MAC address, because otherwise it changes as members are added.
-        _ip("link set lo up", f"link add {_BRIDGE} address 02:00:00:00:00:fe type bridge")
+        _ip(f"link add {_BRIDGE} address 02:00:00:00:00:fe type bridge")
         try:
             _ip(f"address add {_BRIDGE_HOST}/24 dev {_BRIDGE}", f"link set {_BRIDGE} up")
             self._apply_rules()

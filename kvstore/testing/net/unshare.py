@@ -9,8 +9,11 @@ disappear. The trade-off: one more process, which waits outside and forwards sig
 from __future__ import annotations
 
 import ctypes
+import fcntl
 import os
 import signal
+import socket
+import struct
 import sys
 from concurrent.futures import ThreadPoolExecutor
 from types import FrameType
@@ -27,6 +30,8 @@ _CLONE_NEWNET: Final = 0x40000000
 _MS_REC_PRIVATE: Final = 0x4000 | 1 << 18
 _MS_NOSUID_NODEV_NOEXEC: Final = 2 | 4 | 8
 _PR_SET_PDEATHSIG: Final = 1
+_SIOCSIFFLAGS: Final = 0x8914
+_IFF_UP: Final = 1
 
 
 def enter() -> None:
@@ -50,6 +55,8 @@ def enter() -> None:
     for name in PROXIES:  # nothing outside can be reached from here
         os.environ.pop(name, None)
         os.environ.pop(name.upper(), None)
+    with socket.socket() as any_socket:  # a new namespace begins with its loopback down
+        fcntl.ioctl(any_socket, _SIOCSIFFLAGS, struct.pack("16sH22x", b"lo", _IFF_UP))
 
 
 def _wait_for_child(child: int) -> NoReturn:

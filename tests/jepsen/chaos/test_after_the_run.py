@@ -1,6 +1,7 @@
 """The command that a test of the server suggests, and the files that it leaves."""
 
 import re
+import shlex
 import subprocess
 import tempfile
 from pathlib import Path
@@ -19,11 +20,19 @@ pytestmark = pytest.mark.medium
 SMALL = ["--size=1", "--workloads=set", "--fault-seconds=0.1"]
 
 
-def test_members_that_differ_are_reported_with_the_first_key(tmp_path):
-    words = ["--workloads=requests", "--faults=compact", "--seconds=4"]
-    _, output = chaos(tmp_path, f"--binary={distro_binary('etcd')}", *words)
-    assert re.search("Invalid: members differ: .*, key .* at revision ", output), output
-    assert "narrow:" not in output  # it would be this run again
+def test_etcd_diverges_only_after_the_other_checks_and_the_narrower_command_shows_it_too(tmp_path):
+    words = ["--workloads=set,requests", "--faults=defragment", "--seconds=4"]
+    _, output = chaos(tmp_path / "first", f"--binary={distro_binary('etcd')}", *words)
+    assert "Invalid: members differ: after transactions" in output
+    assert re.search("^durability +valid", output, re.MULTILINE)
+    narrower = shlex.split(re.search("narrow: .*kvstore chaos (.*)", output)[1])
+    assert "--workloads=requests" in narrower
+    report = (tmp_path / "first" / "report.html").read_text()
+    assert "--workloads=requests" in report
+    assert re.search("members differ: after transactions .*, key .* at revision ", output)
+    _, output = chaos(tmp_path / "second", *narrower)
+    assert "Invalid: members differ" in output
+    assert "narrow:" not in output
 
 
 def test_the_narrower_command_has_the_password_on_the_terminal_but_not_in_the_report(

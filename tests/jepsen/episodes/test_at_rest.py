@@ -75,4 +75,4 @@ def test_a_survey_finds_a_bug_that_the_next_write_would_mend(bug, story, symptom
 @pytest.mark.parametrize("story", [delete_compact_and_restart, revoke_a_permission_during_a_lag])
 def test_a_survey_passes_the_same_server_without_the_bug(story, tmp_path):
     tally = story(tmp_path, PROGRAM).tally
-    assert tally.right["KV/Range"] and tally.right == tally.sent
+    assert tally.served["KV/Range"] and not tally.unanswered

@@ -12,6 +12,8 @@ from tests.jepsen.refusing import UNAVAILABLE, UNEXPLAINED, Refusal
 pytestmark = pytest.mark.medium
 
 MOST_EPISODES = 30
+REFUSED = {"Maintenance/Downgrade", "Maintenance/MoveLeader", "Cluster/MemberPromote"}
+"""Without a fault, episodes send only such requests of these RPCs as must be refused."""
 
 
 @pytest.fixture(autouse=True)
@@ -26,9 +28,12 @@ def run_episodes(session, until=lambda: False):
 
 
 def test_a_few_episodes_get_a_right_answer_to_every_rpc(tmp_path):
+    def untested():
+        return {*ALL_RPCS} - session.tally.served.keys() - (session.tally.refused.keys() & REFUSED)
+
     with new_session(tmp_path) as session:
-        run_episodes(session, until=lambda: session.tally.right.keys() >= {*ALL_RPCS})
-    assert {*ALL_RPCS} - session.tally.right.keys() == set()
+        run_episodes(session, until=lambda: not untested())
+    assert untested() == set()
 
 
 @pytest.mark.parametrize("rpc", ONLY_IN_EPISODES)
@@ -48,5 +53,4 @@ def test_a_call_that_always_times_out_never_counts_as_tested(rpc, tmp_path):
         refusal.begin(rpc, UNAVAILABLE)
         with pytest.raises(Unanswered) as raised:
             run_episodes(session)
-    assert raised.value.rpc == rpc
-    assert session.tally.sent[rpc] > session.tally.right[rpc]
+    assert (raised.value.rpc, session.tally.served[rpc]) == (rpc, 0)

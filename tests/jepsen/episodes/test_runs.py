@@ -9,10 +9,12 @@ from pathlib import Path
 import pytest
 
 from jepsen.episodes import faults, outcomes, runner
+from jepsen.episodes.draws.base import Kind
 from jepsen.episodes.episode import Episode, fault_of
 from jepsen.episodes.outcomes import Unanswered, Violation
 from jepsen.report import harm
 from kvstore.testing import wait_until
+from kvstore.testing.net import namespaces
 from kvstore.testing.recording.records import Validity
 from tests.harness.etcdctl import distro_binary
 from tests.jepsen.commands import chaos, chaos_here, start
@@ -53,6 +55,8 @@ def test_every_kind_of_finding_of_an_episode_is_ranked():
     [
         (("--auto-compaction-retention=1h",), "compacts by itself"),
         (("--quota-backend-bytes", "1000000"), "--quota-backend-bytes"),
+        (("--max-learners=0",), "--max-learners"),
+        (("--max-txn-keys=1000",), "--max-txn-keys"),
         (("--max-txn-ops=4",), "--max-txn-ops"),
         (("--auto-compaction-retention=0", "--max-txn-ops=200"), ""),
     ],
@@ -114,6 +118,32 @@ def test_a_run_with_chosen_faults_or_workloads_has_no_episodes(chosen, tmp_path)
 
 
 @pytest.mark.medium
+def test_a_run_that_must_leave_out_the_episodes_says_so_beside_its_verdict(tmp_path):
+    flag = "--flags=--auto-compaction-retention=1h"
+    _, output = chaos_here(tmp_path, *SHORT_ROUNDS, "--seconds=2", "--clients=1", flag)
+    assert "injecting faults | 2 s left" in output
+    assert "\nNo episodes ran: a cluster that compacts by itself" in output
+
+
+@pytest.mark.medium
+def test_episodes_run_in_a_network_namespace_too(tmp_path):
+    if why := namespaces.missing():
+        pytest.skip(why)
+    code, output = chaos(tmp_path, "--network=namespaces", "--size=1", "--episode=1", "--seed=1")
+    assert (code, "1 episode passed" in output) == (0, True), output
+
+
+@pytest.mark.medium
+def test_a_crash_is_a_finding_even_if_the_fault_would_start_the_member_again(tmp_path, monkeypatch):
+    def crash_before_a_kill(episode):
+        crash = Kind("crash", lambda draws: draws.session.cluster.members[0].kill(), 0)
+        episode._inject(faults.kill_all, 0, [crash])
+
+    verdict, _ = run_instead_of_an_episode(tmp_path, monkeypatch, crash_before_a_kill, only=1)
+    assert [finding.kind for finding in verdict.findings] == [outcomes.MEMBER_ENDED]
+
+
+@pytest.mark.medium
 @pytest.mark.parametrize(
     ("is_steady", "validity"), [(True, Validity.INVALID), (False, Validity.UNKNOWN)]
 )
@@ -142,7 +172,8 @@ def test_a_single_timeout_is_no_finding(tmp_path, monkeypatch):
 @pytest.mark.medium
 def test_a_run_in_which_a_call_never_succeeded_is_unknown(tmp_path, monkeypatch):
     def send_in_vain(episode):
-        episode._session.tally.sent["KV/Put"] += 1
+        episode._session.tally.unanswered["KV/Put"] += 1
+        episode._session.tally.refused["KV/Put"] += 1
 
     verdict, _ = run_instead_of_an_episode(tmp_path, monkeypatch, send_in_vain, only=1)
     assert (verdict.validity, "KV/Put" in verdict.note) == (Validity.UNKNOWN, True)
