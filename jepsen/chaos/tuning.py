@@ -21,12 +21,13 @@ _GROUPS: Final[tuple[dict[str, object], ...]] = (
 _AT_REST: Final[tuple[dict[str, object], ...]] = (
     _GROUPS[0],
     # So few entries that a member needs a snapshot as soon as the leader stops waiting for it.
-    {"snapshot-count": 50},
     {"snapshot-catchup-entries": 10},
     *_GROUPS[3:],
     {"bcrypt-cost": 4},
 )
 """The groups for the clusters of episodes."""
+_SNAPSHOT_COUNTS: Final = (50, 50, 600)
+"""The setting for each cluster of episodes. The last replays a longer log at a start."""
 _PREFIXES: Final = ("", "experimental-")
 
 
@@ -39,6 +40,12 @@ def flags(help_text: str, given: Sequence[str], *, at_rest: bool = False) -> tup
             for name, value in group.items():
                 chosen += [f"--{p}{name}={value}" for p in _PREFIXES if p + name in supported][:1]
     return tuple(chosen)
+
+
+def snapshot_flags(given: Sequence[str]) -> list[tuple[str, ...]]:
+    """Return the flag on snapshots for each cluster of episodes, unless the user has set it."""
+    is_set = setting("snapshot-count", given) is not None
+    return [() if is_set else (f"--snapshot-count={count}",) for count in _SNAPSHOT_COUNTS]
 
 
 def is_off(name: str, given: Sequence[str]) -> bool:

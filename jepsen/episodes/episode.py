@@ -13,13 +13,17 @@ from jepsen.episodes.draws.base import Draws, Kind
 from jepsen.episodes.model.state import EVERYTHING
 from jepsen.episodes.outcomes import Violation
 from jepsen.episodes.session import Session
-from jepsen.episodes.survey import await_expiries, survey
+from jepsen.episodes.survey import await_expiries, read_back, survey
 
 _SET_UP: Final = (15, 70)
 """The fewest and the most requests of a set-up."""
 _WITHOUT_FAULT: Final = 4
 """How many times longer the set-up is if no fault takes time."""
 _AFTERWARDS: Final = 8
+_READ_BACK: Final = 0.25
+"""The share of the changes of a set-up whose effect is read at once."""
+_MISSES_ALL: Final = 0.4
+"""The share of the lags that begin before the set-up, so that a snapshot brings the whole state."""
 _ALARM_LASTS: Final = 0.85
 """The chance that an alarm of the set-up outlasts the next request."""
 _MAX_HISTORY_BYTES: Final = 100_000
@@ -62,9 +66,14 @@ class Episode:
         session.state.store.forget_compacted()
         try:
             victim = self._draw_victim()
-            self._set_up(victim)
+            if self.fault.script is faults.lag and self._random.random() < _MISSES_ALL:
+                missed = [Kind("set-up", lambda _: self._set_up(), 1)]
+            else:
+                missed = []
+                self._set_up()
+                self._prime(victim)
             self.focus = len(session.steps)
-            self._inject(self.fault.script, victim, self._few_requests())
+            self._inject(self.fault.script, victim, [*missed, *self._few_requests()])
             if self.fault.script is not faults.no_fault:
                 [sequel] = self._random.choices([*faults.SEQUELS], [*faults.SEQUELS.values()])
                 if sequel is not faults.no_fault:
@@ -85,7 +94,7 @@ class Episode:
         follower = self._random.choice(followers or [leader])
         return leader if self._random.random() < self.fault.on_leader else follower
 
-    def _set_up(self, victim: int) -> None:
+    def _set_up(self) -> None:
         random = self._random
         if random.random() < 0.5 or self._draws.has_users:
             users.populate(self._next_draws())
@@ -94,14 +103,19 @@ class Episode:
         self._send_any(length * (_WITHOUT_FAULT if self.fault.script is faults.no_fault else 1))
         if random.random() < 0.7:
             operations.disarm(self._next_draws())
+
+    def _prime(self, victim: int) -> None:
+        """Give the victim watches, and often fill its caches, so that they can go stale."""
         watches.watch(self._next_draws(), victim)
-        if random.random() < 0.7:  # so that the victim's caches have something to go stale
+        if self._random.random() < 0.7:
             survey(self._session, [victim], self._draws.keys)
 
     def _send_any(self, count: int) -> None:
         weights = [kind.weight for kind in self._kinds]
         for kind in self._random.choices(self._kinds, weights, k=count):
             kind.send(self._next_draws())
+            if self._random.random() < _READ_BACK and kind.is_change:
+                read_back(self._session)
             if self._random.random() > _ALARM_LASTS:
                 operations.disarm(self._next_draws())
 
@@ -172,3 +186,4 @@ class Episode:
             session.call(member, "Auth/UserDelete", {"name": name})
         for name in sorted(auth.roles):
             session.call(member, "Auth/RoleDelete", {"role": name})
+        read_back(session)

@@ -20,11 +20,18 @@ from jepsen.episodes import outcomes, transport
 from jepsen.episodes.outcomes import Violation
 from jepsen.episodes.session import Session
 from kvstore.pb import rpc_pb2
-from kvstore.testing.members import membership
+from kvstore.testing.members import membership, probes
 
 Script: TypeAlias = Callable[[Session, int, Random], Iterator[None]]
 _BATCH: Final = 500
 _POLL_S: Final = 0.1
+_FILE_POLL_S: Final = 0.001
+_RECEIPT_S: Final = 3.0
+"""How long to wait for a snapshot. The leader may still have the entries, and send none."""
+_INSTALL_S: Final = 0.01
+"""Mean time from the creation of a small snapshot's file to the kill."""
+_START_S: Final = 1.0
+"""About how long a member takes to start."""
 
 
 class Unavailable(Exception):
@@ -76,6 +83,26 @@ def terminate(session: Session, victim: int, random: Random) -> Iterator[None]:
     _start(session)
 
 
+def interrupt_start(session: Session, victim: int, random: Random) -> Iterator[None]:
+    """Stop a member while it starts, or while it waits for the others."""
+    yield
+    cluster, is_kill = session.cluster, random.random() < 0.3
+    name, signal = cluster.members[victim].name, "SIGKILL" if is_kill else "SIGTERM"
+    session.steps.append(f"SIGKILL of all members; {name} starts alone, and gets {signal}")
+    cluster.kill()
+    session.absent.update(number for number in cluster.numbers if number != victim)
+    cluster.start(victim, wait=False)
+    if is_kill:
+        session.stop.wait(random.uniform(0, _START_S))
+        cluster.kill(victim)
+    else:
+        probes.wait_for_ports([cluster.members[victim]], RECOVERY_S)
+        session.stop.wait(random.uniform(0, _START_S / 2))
+        _stop(session, victim)
+    session.steps.append("all members start")
+    _start(session)
+
+
 def _stop(session: Session, member: int) -> None:
     session.expect_running()
     if (code := session.cluster.stop(member, EXIT_S)) not in GRACEFUL:
@@ -106,13 +133,17 @@ def _cut_off(session: Session, victim: int) -> None:
     session.after_fault()
 
 
-def _reconnect(session: Session, victim: int) -> None:
+def _heal(session: Session, victim: int) -> None:
     cluster = session.cluster
     assert cluster.links is not None
     for other in session.present:  # or the entries in the proxies' buffers would still arrive
         cluster.links.reset(victim, other)
         cluster.links.reset(other, victim)
     cluster.heal()
+
+
+def _reconnect(session: Session, victim: int) -> None:
+    _heal(session, victim)
     session.absent.clear()
     session.after_fault()
 
@@ -135,13 +166,30 @@ def lag(session: Session, victim: int, random: Random) -> Iterator[None]:
     _fill_log(session, lagging.kept_entries(cluster))
     session.stop.wait(returns_at - time.monotonic())
     _fill_log(session, lagging.setting(cluster, "snapshot-count") + 1)  # until its next snapshot
+    session.stop.wait(lagging.COMMIT_S)  # only a commit compacts the log
     session.steps.append(f"{cluster.members[victim].name} returns")
     if is_down:
         _start(session)
+    elif random.random() < 0.35:
+        _kill_at_snapshot(session, victim, random)
+        return
     else:
         _reconnect(session, victim)
     if lagging.snapshots_received(cluster, victim) > (0 if is_down else received):
         session.steps[-1] += ", and gets a snapshot"
+
+
+def _kill_at_snapshot(session: Session, victim: int, random: Random) -> None:
+    """Let a member return, and kill it while it receives or installs its snapshot."""
+    directory = session.cluster.members[victim].data_dir / "member" / "snap"
+    files, deadline = set(directory.glob("*")), time.monotonic() + _RECEIPT_S
+    _heal(session, victim)
+    while files.issuperset(directory.glob("*")) and time.monotonic() < deadline:
+        time.sleep(_FILE_POLL_S)
+    time.sleep(random.expovariate(1 / _INSTALL_S))
+    session.cluster.kill(victim)
+    session.steps.append("it gets SIGKILL when its snapshot arrives, and starts")
+    _start(session)
 
 
 def _fill_log(session: Session, entries: int) -> None:
@@ -164,6 +212,9 @@ def new_member(session: Session, victim: int, random: Random) -> Iterator[None]:
     cluster.members[victim].kill()
     changes.unlist(cluster, victim)
     membership.wipe(cluster, victim)
+    if random.random() < 0.5:  # as if its directories were on volumes of their own
+        for directory in ("", "member/wal"):
+            (cluster.members[victim].data_dir / directory / "lost+found").mkdir(parents=True)
     changes.add(cluster, victim, learner=as_learner)
     changes.start_new(cluster, victim, Done([]))
     session.expect_member(victim, membership.id_of(cluster, victim) or 0)
@@ -244,8 +295,9 @@ class Kind(NamedTuple):
 NO_FAULT: Final = Kind(no_fault, 4)
 KINDS: Final = (
     NO_FAULT,
-    Kind(kill, 2),
-    Kind(kill_all, 3),
+    Kind(kill, 1),
+    Kind(kill_all, 2),
+    Kind(interrupt_start, 2),
     Kind(terminate, 1),
     Kind(move_leader, 1, on_leader=0.0),
     Kind(isolate, 1, on_leader=1.0, needs_three=True),

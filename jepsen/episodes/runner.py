@@ -12,8 +12,8 @@ import shutil
 import threading
 import time
 from collections import Counter
-from collections.abc import Callable, Iterable, Iterator, Mapping
-from concurrent.futures import ThreadPoolExecutor, wait
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from concurrent.futures import ThreadPoolExecutor, as_completed, wait
 from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any, Final
@@ -49,6 +49,7 @@ class Settings:
     Attributes:
         only: the number of the one episode to run, whatever `seconds` says.
         cluster_options: arguments of `Cluster`, such as the program and TLS.
+        variants: further flags for each of the `CLUSTERS` that run side by side.
         has_users: whether episodes enable authentication.
     """
 
@@ -58,6 +59,7 @@ class Settings:
     size: int = 3
     flags: tuple[str, ...] = ()
     cluster_options: Mapping[str, Any] = field(default_factory=dict)
+    variants: Sequence[tuple[str, ...]] = ((),) * CLUSTERS
     has_users: bool = False
     only: int | None = None
 
@@ -137,7 +139,7 @@ class _Run:
         with ThreadPoolExecutor(CLUSTERS, "episodes") as threads:
             jobs = [threads.submit(self._run_all, each) for each in ([[only]] if only else numbers)]
             try:
-                for job in jobs:
+                for job in as_completed(jobs):
                     job.result()
             finally:
                 self._stop.set()
@@ -180,7 +182,8 @@ class _Run:
         settings = self._settings
         directory = settings.directory / f"from-{number}"
         shutil.rmtree(directory, ignore_errors=True)  # of this episode's first attempt
-        options = {**settings.cluster_options, "flags": settings.flags}
+        flags = settings.flags + settings.variants[(number - 1) % CLUSTERS]
+        options = {**settings.cluster_options, "flags": flags}
         with start_cluster(settings.size, directory, (), **options) as cluster:
             cluster.root_password = ROOT
             self._tallies.append(tally := Tally())

@@ -33,7 +33,9 @@ from kvstore.testing.members import probes
 
 ATTEMPTS: Final = 3
 """How often a call is sent if its token is stale, or if it is a read that gets no answer."""
-DENIALS: Final = (
+UNKNOWN_TOKEN: Final = "invalid.1"
+"""A token that no member has issued."""
+_DENIALS: Final = (
     *STALE_TOKEN,
     "permission denied",
     "user name is empty",
@@ -56,6 +58,12 @@ _SHOW_THE_REVISION: Final = ("KV/", "Lease/LeaseGrant", "Lease/LeaseRevoke", "Ma
 
 def _is_read(rpc: str) -> bool:
     return rpc.partition("/")[2] in _READS
+
+
+def denials(route: Route, rpc: str) -> tuple[str, ...]:
+    """Return the endings that a denial may have. Only some make a client log in again (AUT-20)."""
+    is_on_keys = rpc in ("KV/Range", "KV/Put", "Watch/Watch")
+    return STALE_TOKEN if is_on_keys and route.token == UNKNOWN_TOKEN else _DENIALS
 
 
 def _may_precede_denial(status: Status) -> bool:
@@ -85,6 +93,7 @@ class Session:
         absent: the members that a fault has taken away.
         steps: what has been done, as lines for a finding: all requests but reads, and the faults.
         ended_tokens: tokens whose user was deleted or has a new password.
+        last_writer: the member that got the last request other than a read.
     """
 
     def __init__(
@@ -97,6 +106,7 @@ class Session:
         self.absent: set[int] = set()
         self.steps: list[str] = []
         self.ended_tokens: list[str] = []
+        self.last_writer = 0
         self.has_range_stream = True
         self._tokens: dict[str, tuple[User, str]] = {}
         self._current: set[int] = set()
@@ -199,7 +209,7 @@ class Session:
             else:
                 break
         if not is_read:
-            self._current = {member}
+            self._current, self.last_writer = {member}, member
             refusal = f', refused with "{answer.message}"' if isinstance(answer, Status) else ""
             self.steps.append(self.describe(route, rpc, request, caller) + refusal)
         if isinstance(answer, Status) and (
@@ -210,7 +220,7 @@ class Session:
             failure = f'failed with {answer.code.name} "{answer.message}"'
             self.give_up(rpc, f"{self.describe(route, rpc, request, caller)} {failure}")
         try:
-            return self._check(member, rpc, request, caller, answer)
+            return self._check(route, rpc, request, caller, answer)
         except Violation as violation:
             text = f"{self.describe(route, rpc, request, caller)} {violation}"
             raise Violation(violation.kind, text, rpc) from None
@@ -246,6 +256,9 @@ class Session:
             self._tokens[caller] = users[caller], response.token
         return self._tokens[caller][1] if caller in self._tokens else ""
 
+    def log_out(self, caller: str) -> None:
+        self._tokens.pop(caller, None)
+
     def _send(self, route: Route, rpc: str, request: Any) -> Any:
         """Return the response, or the `Status` of the error."""
         self.state.sent_at = time.monotonic()
@@ -256,18 +269,20 @@ class Session:
         finally:
             self.state.answered_at = time.monotonic()
 
-    def _check(self, member: int, rpc: str, request: Any, caller: str, answer: Any) -> Any:
+    def _check(self, route: Route, rpc: str, request: Any, caller: str, answer: Any) -> Any:
         is_allowed = access.is_allowed(self.state, caller, rpc, request)
         if isinstance(answer, Status):
-            is_due_denial = not is_allowed and answer.message.endswith(DENIALS)
+            is_due_denial = not is_allowed and answer.message.endswith(denials(route, rpc))
             if not (is_due_denial or self._is_excused(rpc, answer)):
-                self._check_refusal(rpc, request, answer, is_denied=is_allowed is False)
+                is_unknown = route.token == UNKNOWN_TOKEN
+                denial = errors.INVALID_AUTH_TOKEN if is_unknown else errors.PERMISSION_DENIED
+                self._check_refusal(rpc, request, answer, denial if is_allowed is False else None)
             self.tally.refused[rpc] += 1
             return None
         if is_allowed is False:
             raise Violation(outcomes.WRONGLY_ACCEPTED, "was served although it lacks permission")
         self._check_response(rpc, request, answer)
-        self.check_header(member, rpc, getattr(answer, "header", rpc_pb2.ResponseHeader()))
+        self.check_header(route.member, rpc, getattr(answer, "header", rpc_pb2.ResponseHeader()))
         self.tally.served[rpc] += 1
         return answer
 
@@ -306,10 +321,10 @@ class Session:
             return refused.statuses
         return ()
 
-    def _check_refusal(self, rpc: str, request: Any, status: Status, *, is_denied: bool) -> None:
+    def _check_refusal(self, rpc: str, request: Any, status: Status, denial: Status | None) -> None:
         due = self._due_refusals(rpc, request)
-        if is_denied:  # any other error would tell the caller about the state
-            due = (errors.PERMISSION_DENIED, *filter(_may_precede_denial, due))
+        if denial:  # any other error would tell the caller about the state
+            due = (denial, *filter(_may_precede_denial, due))
         # These services pass errors on without their codes (CON-08).
         has_own_code = rpc not in queues.RULES
         for each in due:

@@ -45,10 +45,20 @@ def survey(session: Session, members: Sequence[int], keys: Sequence[bytes]) -> N
     for member in members:
         _try_reads(session, member, keys)
     for member in members:
-        _read_users(session, member)
         _try_writes(session, member, keys)
+        session.log_out(ROOT)  # so that this member must issue the next token
+        _read_users(session, member)
         session.call(member, "Maintenance/Alarm")
         _read_health(session, member)
+
+
+def read_back(session: Session) -> None:
+    """Read the lists from the member of the last change at once, before it writes its files."""
+    member = session.last_writer
+    if member in session.present:
+        for rpc in ("Auth/UserList", "Auth/RoleList", "Lease/LeaseLeases", "Cluster/MemberList"):
+            session.call(member, rpc)
+        session.call(member, "KV/Range", {**EVERYTHING, "keys_only": True})
 
 
 def await_expiries(session: Session) -> None:
@@ -91,8 +101,10 @@ def _read_keys(session: Session, member: int) -> None:
     edges = {oldest - 1, oldest, (oldest + store.revision) // 2, store.revision - 1}
     for revision in sorted({*edges, store.revision + 1} - {0}):
         read({**EVERYTHING, "revision": revision, "keys_only": revision != oldest})
-    if store.revision > store.compact_revision:  # hashes at that revision may differ (MNT-23)
+    if store.revision > store.compact_revision:
         session.call(member, "Maintenance/HashKV")
+    if store.compact_revision > 0:
+        session.call(member, "Maintenance/HashKV", {"revision": store.compact_revision})
 
 
 def _watch_history(session: Session, member: int, stack: contextlib.ExitStack) -> Watches:

@@ -14,7 +14,7 @@ from jepsen.checkers.requests import difference, to_json
 from jepsen.episodes import outcomes
 from jepsen.episodes.model import access
 from jepsen.episodes.outcomes import Stopped, Violation
-from jepsen.episodes.session import DENIALS, Session
+from jepsen.episodes.session import Session, denials
 from jepsen.episodes.transport import CALL_S, Route, WatchStream
 from kvstore.api import errors
 from kvstore.api.errors import Status
@@ -61,11 +61,18 @@ class Watches:
     """The watches of one stream. Its methods raise `Violation` or `Unanswered`."""
 
     def __init__(
-        self, session: Session, member: int, caller: str = ROOT, *, as_json: bool = False
+        self,
+        session: Session,
+        member: int,
+        caller: str = ROOT,
+        *,
+        token: str = "",
+        as_json: bool = False,
     ) -> None:
+        """See `Session.call` for the arguments."""
         if caller:  # a stream keeps its token, so this call replaces a stale one first
             session.call(member, "KV/Range", {"key": b"a", "count_only": True}, caller=caller)
-        token = session.token(member, caller) if caller else ""
+            token = session.token(member, caller)
         self._route = Route(session.cluster, member, token, as_json)
         self._session = session
         self._caller = caller
@@ -175,7 +182,7 @@ class Watches:
             if is_allowed and self._session.has_stale_token(self._caller, response.cancel_reason):
                 text = f'was refused with "{response.cancel_reason}"'
                 self._session.give_up(RPC, f"{self._describe(request)} {text}")
-            possible = due + DENIALS * (not is_allowed)
+            possible = due + denials(self._route, RPC) * (not is_allowed)
             if request.watch_id in self._used_ids:  # a compacted watch may keep its ID (WCH-16)
                 possible += (errors.WATCH_DUPLICATE_ID,)
             if not response.cancel_reason.endswith(possible):

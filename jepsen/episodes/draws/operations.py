@@ -79,8 +79,8 @@ def _impossible_change(draws: Draws) -> None:
 
 
 def _ask(draws: Draws) -> None:
-    store = draws.state.store
-    revision = max(draws.revision(), store.compact_revision + 1)  # see MNT-23 for the others
+    # A member may remember the hash of an older compaction (MNT-23).
+    revision = max(draws.revision(), draws.state.store.compact_revision)
     health_rpc = draws.pick(("Check", "Watch"))
     choices: list[tuple[str, Fields]] = [
         ("Maintenance/Status", {}),

@@ -8,6 +8,7 @@ from jepsen.episodes.draws import leases
 from jepsen.episodes.draws.base import Draws, Fields, Kind
 from jepsen.episodes.model import RULES, access, queues
 from jepsen.episodes.model.leases import LONG_TTL_S
+from jepsen.episodes.session import UNKNOWN_TOKEN
 from kvstore.api.rpcs import find_rpc
 from kvstore.testing.access.security import ROOT
 
@@ -135,7 +136,7 @@ def _ask(draws: Draws) -> None:
 def _log_in(draws: Draws) -> None:
     """Log in with a right or a wrong password, or call with a token that is not valid."""
     session, member = draws.session, draws.member()
-    token = draws.pick(["", "invalid", "invalid.1", *session.ended_tokens[-1:]])
+    token = draws.pick(["", "invalid", UNKNOWN_TOKEN, *session.ended_tokens[-1:]])
     if draws.chance(0.6):
         login = {"name": _user(draws), "password": draws.pick((_password(draws), ""))}
         session.call(member, "Auth/Authenticate", login, caller="", token=token)

@@ -5,6 +5,7 @@ from __future__ import annotations
 from typing import Final
 
 from jepsen.episodes.draws.base import Draws, Fields, Kind
+from jepsen.episodes.session import UNKNOWN_TOKEN
 from jepsen.episodes.watches import Watches
 
 
@@ -26,7 +27,8 @@ def watch(draws: Draws, member: int | None = None) -> None:
     """Open a stream with one to three watches."""
     member = draws.member() if member is None else member
     as_json = draws.as_json()
-    watches = Watches(draws.session, member, draws.caller(0.5), as_json=as_json)
+    caller, token = ("", UNKNOWN_TOKEN) if draws.chance(0.1) else (draws.caller(0.5), "")
+    watches = Watches(draws.session, member, caller, token=token, as_json=as_json)
     draws.watches.append(watches)
     for _ in range(1 if as_json else draws.pick((1, 2, 3))):
         draws.session.steps.append(watches.create(**_fields(draws)))

@@ -48,6 +48,8 @@ def _hash_kv(state: State, request: Any, response: Any) -> Any:
     store = state.store
     refuse_with(keys.unreadable(state, request.revision))
     revision = request.revision or store.revision
+    if revision == store.compact_revision:
+        return response  # only some members remember the hash of that compaction (MNT-23)
     first_hash = state.hashes.setdefault((revision, store.compact_revision), response.hash)
     return rpc_pb2.HashKVResponse(
         hash=first_hash,

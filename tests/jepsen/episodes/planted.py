@@ -5,7 +5,7 @@ import sys
 from jepsen.mutants.registry import Patches
 from kvstore.cli.main import main
 from kvstore.server.auth.store import AuthStore
-from kvstore.server.mvcc.store import DELETE, Store
+from kvstore.server.mvcc.store import Store
 
 
 def program(bug):
@@ -27,18 +27,13 @@ def revision_goes_back(patches):
 
 def deletion_is_lost(patches):
     """19179: after a start, the history lacks a deletion at the compact revision."""
-    compacted_at_start = []
 
     @patches.around(Store, "restore")
     def restore(original, store, *arguments):
         original(store, *arguments)
-        compacted_at_start[:] = [store.compact_revision]
-
-    @patches.around(Store, "history")
-    def history(original, store, *arguments):
-        for revision, event in original(store, *arguments):
-            if not (event[0] == DELETE and revision in compacted_at_start):
-                yield revision, event
+        for key, record in list(store.index.records.items()):
+            if record.revisions[-1] == store.compact_revision << 1 | 1:
+                store.index.drop_oldest(key, record, len(record.revisions))
 
 
 def permissions_stay_cached(patches):

@@ -14,7 +14,7 @@ from kvstore.testing.launch.processes import PROGRAM
 
 @functools.cache
 def flags():
-    return tuning.flags(ask(PROGRAM, "--help"), (), at_rest=True)
+    return tuning.flags(ask(PROGRAM, "--help"), (), at_rest=True) + tuning.snapshot_flags(())[0]
 
 
 @contextlib.contextmanager

@@ -76,7 +76,7 @@ def test_kvstore_passes_an_episode_of_each_fault(kind, secure, tmp_path):
     assert (code, f"1 episode passed (1 {kind.name})" in output) == (0, True), output
 
 
-@pytest.mark.medium
+@pytest.mark.long
 def test_a_finding_is_printed_at_once_and_its_command_repeats_only_its_episode(tmp_path):
     refusal, server = Refusal(tmp_path / "refusal"), tmp_path / "server"
     refusal.begin("Lease/LeaseLeases", UNEXPLAINED)
@@ -109,7 +109,9 @@ def test_episodes_show_that_etcd_applies_a_refused_transaction(tmp_path):
 
 
 @pytest.mark.medium
-@pytest.mark.parametrize("chosen", ["--faults=pause", "--workloads=set"])
+@pytest.mark.parametrize(
+    "chosen", ["--workloads=set", pytest.param("--faults=pause", marks=pytest.mark.long)]
+)
 def test_a_run_with_chosen_faults_or_workloads_has_no_episodes(chosen, tmp_path):
     assert chaos_here(tmp_path, "--episode=1", chosen)[0] == 2
     _, output = chaos_here(tmp_path, *SHORT_ROUNDS, "--seconds=1", "--clients=1", chosen)
@@ -117,7 +119,7 @@ def test_a_run_with_chosen_faults_or_workloads_has_no_episodes(chosen, tmp_path)
     assert "episode" not in output.replace(str(tmp_path), "")
 
 
-@pytest.mark.medium
+@pytest.mark.long
 def test_a_run_that_must_leave_out_the_episodes_says_so_beside_its_verdict(tmp_path):
     flag = "--flags=--auto-compaction-retention=1h"
     _, output = chaos_here(tmp_path, *SHORT_ROUNDS, "--seconds=2", "--clients=1", flag)

@@ -139,6 +139,8 @@ def main(arguments: Sequence[str]) -> None:
     options.ledger = options.ledger or options.out / "results.tsv"
     describe = ["git", "rev-parse", "--short=8", "HEAD"]
     options.commit = subprocess.check_output(describe, cwd=ROOT, text=True).strip()
+    # In the background of a shell SIGINT is ignored, and the runs would inherit that.
+    signal.signal(signal.SIGINT, signal.default_int_handler)
     pool, cancelled = ThreadPoolExecutor(options.jobs), Event()
     try:
         names = options.only or of_draw
