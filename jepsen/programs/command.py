@@ -87,6 +87,7 @@ def plan_of(invocation: Invocation) -> Plan:
         updates=options.update or (),
         strict=options.strict,
         allowed=options.allow or (),
+        denied=options.denied,
         patience_s=options.patience or patience.default_s(kubernetes=options.kubernetes),
         seed=options.seed,
         faults=options.faults,
@@ -204,10 +205,16 @@ def _report(
     steps = [step for step, _ in outcome.steps]
     lists_steps = 0 < len(steps) <= MAX_SPELLED and not plan.sweeps
     overrides = {"steps": spell(steps)} if lists_steps else {}
+    sentence, stricter = printable(sentence, 2000), ""
+    if verdict.validity is Validity.VALID and (doubt := verdict.doubt):
+        sentence += f" {printable(doubt.text)} To fail on that:"
+        denied = ",".join(dict.fromkeys([*(invocation.options.deny or ()), *doubt.checks]))
+        stricter = invocation.repeat(deny=denied, shrink=None, **overrides)
     return ProgramRun(
         recording=outcome.recording,
         validity=verdict.validity,
-        sentence=printable(sentence, 2000),
+        sentence=sentence,
+        stricter=stricter,
         program=shlex.join(invocation.command),
         repeat=invocation.repeat(shrink=None, **overrides),
         found=verdict.found,
@@ -234,6 +241,7 @@ def _write(invocation: Invocation, run: ProgramRun) -> None:
         hide = invocation.without_password
         shrunk = run.shrunk and replace(run.shrunk, command=hide(run.shrunk.command))
         run = replace(run, program=hide(run.program), repeat=hide(run.repeat), shrunk=shrunk)
+        run = replace(run, stricter=hide(run.stricter))
     html.write(invocation.directory / REPORT, program.render(run))
 
 
@@ -253,7 +261,7 @@ def _summary(run: ProgramRun, outcome: Outcome, report: Path) -> str:
         ]
     lines += [
         *[""] * bool(run.found),
-        run.sentence,
+        printable(run.verdict_line),
         *map(printable, run.notes),
         f"report: {report}",
         f"repeat: {run.repeat}",

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import argparse
 from collections.abc import Sequence
+from functools import partial
 from typing import Final
 
 from jepsen.chaos.faults import (
@@ -50,6 +51,15 @@ def add(group: argparse._ActionsContainer) -> None:
         type=_checks,
         metavar="NAME",
         help=f"turn off the named check; repeatable. The checks are: {', '.join(rules.CHECKS)}",
+    )
+    group.add_argument(
+        "--deny",
+        action="extend",
+        type=partial(_checks, also=[rules.WARNINGS]),
+        metavar="NAME",
+        help=f"fail at the warnings of the named check too, or with '{rules.WARNINGS}' at those of"
+        " all checks; repeatable, and implies --strict. For watch-abandoned and key-not-restored,"
+        " the program must keep what it keeps without faults",
     )
     group.add_argument(
         "--setup",
@@ -187,6 +197,7 @@ def check(parser: argparse.ArgumentParser, options: argparse.Namespace) -> None:
         setattr(options, name, first)
     options.size = options.size or _default_size(options)
     _choose_ports(parser, options)
+    _choose_denied(parser, options)
     faults = [*options.faults, *(step.name for step in options.steps or ())]
     _check_kubernetes(parser, options, faults)
     _check_compare(parser, options, faults)
@@ -210,6 +221,14 @@ def _default_size(options: argparse.Namespace) -> int:
     sweeps = options.kubernetes and options.compare and not options.load
     may_use_members = options.faults or options.steps or options.seconds or options.check
     return 1 if sweeps and not may_use_members else SIZE
+
+
+def _choose_denied(parser: argparse.ArgumentParser, options: argparse.Namespace) -> None:
+    try:
+        options.denied = rules.denied(options.deny or (), options.allow or ())
+    except ValueError as error:
+        parser.error(f"--deny: {error}")
+    options.strict |= bool(options.deny)
 
 
 def _choose_ports(parser: argparse.ArgumentParser, options: argparse.Namespace) -> None:
@@ -278,9 +297,9 @@ def _steps(text: str) -> tuple[steps.Step, ...]:
     return chosen
 
 
-def _checks(text: str) -> list[str]:
+def _checks(text: str, also: Sequence[str] = ()) -> list[str]:
     try:
-        return sorted(rules.known(text.replace(",", " ").split() or [text]))
+        return sorted(rules.known(text.replace(",", " ").split() or [text], also=also))
     except ValueError as error:
         raise argparse.ArgumentTypeError(str(error)) from None
 

@@ -59,6 +59,7 @@ class Plan:
     updates: Sequence[Manifest] = ()
     strict: bool = False
     allowed: Collection[str] = ()
+    denied: Collection[str] = ()
     patience_s: float
     seed: int
     faults: Sequence[str]
@@ -83,6 +84,7 @@ class Plan:
             recording,
             strict=self.strict,
             allowed=self.allowed,
+            denied=self.denied,
             patience_s=self.patience_s,
             control=self.control,
         )

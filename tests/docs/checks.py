@@ -15,9 +15,11 @@ Each section gives the check's highest severity, the mistake that it reports, an
 - *In time* means within the [time allowed for recovery](chaos.md#limits-of-the-checks). Set it with
   `--patience` in chaos, or `patience_s` in `simulate`.
 - A *strict run* uses `--strict` or `strict=True`. Errors fail a strict run, but warnings do not.
+- A check is *denied* if you name it in `--deny` or `deny=`. Its warnings then count as errors.
 - The [*control run*](chaos.md#the-control-run) repeats a strict run without faults, for comparison.
-- Leased keys or watches are *similar* if they have the same parent prefix. If the control run
-  never used that prefix, all leased keys or all watches count as similar.
+- Leased keys or watches are *similar* if their names differ in one segment between slashes, other
+  than the first, or if both have a single segment. If the control run has no similar one, all
+  leased keys or all watches count as similar.
 - A *copy* is one process of the program under test.
 
 {sections}

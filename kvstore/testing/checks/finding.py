@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from dataclasses import dataclass
 from enum import StrEnum, auto
+from typing import NamedTuple
 
 from kvstore.testing.checks.run import Holding
 from kvstore.testing.recording.calls import Call
@@ -13,7 +14,7 @@ from kvstore.text.words import count
 
 
 class Level(StrEnum):
-    """A finding's severity. An error fails a strict run; a warning never does."""
+    """A finding's severity. An error fails a strict run. A denied check has only errors."""
 
     ERROR = auto()
     WARNING = auto()
@@ -30,6 +31,7 @@ class Finding:
         is_good_example: reports prefer this finding to others of the same check and level.
         suspect: the watch or key that a control run must judge. Until then, `level` is a guess.
         is_count: only the count at the end of a strict run has raised the suspicion.
+        doubt: the lost watch or key, if only the user can tell whether its process needed it.
     """
 
     level: Level
@@ -43,6 +45,14 @@ class Finding:
     is_good_example: bool = False
     suspect: Holding | None = None
     is_count: bool = False
+    doubt: Holding | None = None
+
+
+class Doubt(NamedTuple):
+    """What a process has lost for good in a run that passes, and the checks to deny for that."""
+
+    text: str
+    checks: tuple[str, ...]
 
 
 @dataclass(frozen=True, slots=True)

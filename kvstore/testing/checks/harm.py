@@ -1,7 +1,8 @@
 """Looks for evidence that a process still needed a watch or a leased key that it lost.
 
 A process may drop a job after an error, and a job may outlast any control run. So the time for
-which a process holds something is not evidence.
+which a process holds something is not evidence, and neither is the spelling of a key. Without
+evidence, only the user knows whether the loss is a bug, and says so by denying the check.
 """
 
 from __future__ import annotations
@@ -9,15 +10,15 @@ from __future__ import annotations
 import re
 from typing import Final
 
+from kvstore.testing.checks import siblings
 from kvstore.testing.checks.patience import REACTION_NS
 from kvstore.testing.checks.run import WATCHES, Holding, Run
-from kvstore.testing.recording.calls import READS, Action, Watch
-from kvstore.testing.recording.key_history import key_shape
+from kvstore.testing.checks.spans import NEVER
+from kvstore.testing.recording.calls import READS, Action, Operation, Span, Watch
 
-_ID: Final = re.compile(
-    rb"(?:^|[/:_.-])(?=[a-zA-Z]*\d)(?:\d+|[\da-fA-F]{6,}|[\da-zA-Z]{16,})(?![^/:_.-])"
-)
-"""A number, a hash or a random token as a word of its own. "v1" and "k8s" are names."""
+_WORD: Final = re.compile(rb"[0-9A-Za-z\x80-\xff]+")
+_LAG_NS: Final = REACTION_NS
+"""How much later than a process the recording may get an event."""
 
 
 def is_evident(run: Run, lost: Holding, due: int) -> bool:
@@ -25,7 +26,7 @@ def is_evident(run: Run, lost: Holding, due: int) -> bool:
     if is_informer(run, lost):
         is_missed = True
     elif lost.kind == WATCHES:
-        is_missed = not _ID.search(lost.span.key) and has_events(run, lost, lost.end, due)
+        is_missed = has_events(run, lost, lost.end, due) and not _is_learned(run, lost)
     elif _renews_without_key(run, lost, due):
         return True
     else:
@@ -92,14 +93,46 @@ def _is_looked_up(run: Run, lost: Holding, due: int) -> bool:
     return False
 
 
+def _is_learned(run: Run, lost: Holding) -> bool:
+    """Return whether a process got a word of a range's name from the store, before it used it."""
+    words = set(_WORD.findall(lost.span.key))
+    first_uses: dict[bytes, int] = {}
+    first_reads: dict[Span, int] = {}
+    for call in lost.copy.calls_between(0, lost.start + 1):
+        uses = [(watch.start, watch.span, True) for watch in call.watches]
+        uses += [(call.start, op.span, op.action is Action.GET) for op in call.operations()]
+        for time, span, is_read in uses:
+            for word in words.intersection(_WORD.findall(span.key)):
+                first_uses[word] = min(time, first_uses.get(word, NEVER))
+            if is_read:
+                first_reads[span] = min(time, first_reads.get(span, NEVER))
+    for change in (each for each in run.recording.changes if each.time < lost.start + _LAG_NS):
+        data = change.key + b" " + (change.value or "").encode(errors="replace")
+        for word in first_uses.keys() & _WORD.findall(data):
+            used_at = first_uses[word]
+            reads = (span for span, time in first_reads.items() if time < used_at)
+            if change.time < used_at + _LAG_NS and any(span.covers(change.key) for span in reads):
+                return True
+    return False
+
+
 def _starts_other_work(run: Run, lost: Holding, due: int) -> bool:
-    """Return whether a process first read, wrote or deleted in some folder after a loss."""
-    first_uses: dict[tuple[Action, bytes], int] = {}
+    """Return whether a process used a key after a loss as it had never used a similar one."""
+    habits: set[tuple[Action, siblings.Pattern]] = set()
     for call in lost.copy.calls_between(0, due):
         for each in call.operations():
             # To learn the revision or to test a member, clients count or get a made-up key.
             has_no_value = each.action is Action.COUNT or each.key not in run.history.versions
-            if not (each.action in READS and not each.end and has_no_value):
-                folder = key_shape(each.key.rpartition(b"/")[0] or each.key)
-                first_uses.setdefault((each.action, folder), call.start)
-    return any(time >= lost.end for time in first_uses.values())
+            if each.action in READS and not each.end and has_no_value:
+                continue
+            uses = {(each.action, pattern) for pattern in _patterns_of(each)}
+            if call.start >= lost.end and habits.isdisjoint(uses):
+                return True
+            habits |= uses
+    return False
+
+
+def _patterns_of(operation: Operation) -> frozenset[siblings.Pattern]:
+    """Return the patterns of an operation's key. A folder counts as one of the keys in it."""
+    is_folder = operation.key.endswith(b"/")
+    return siblings.patterns(operation.key + b"*" * is_folder)

@@ -13,7 +13,6 @@ from itertools import accumulate
 from typing import Final, NamedTuple
 
 from kvstore.testing.recording.calls import STREAMS, WAITING, Call
-from kvstore.testing.recording.key_history import key_shape
 from kvstore.testing.recording.records import NS_PER_S
 from kvstore.testing.recording.run import Reach, Recording
 
@@ -77,21 +76,19 @@ def outages(recording: Recording, grace: int) -> Iterator[Setback]:
 def bad_calls(calls: Sequence[Call], patience: int) -> Iterator[Setback]:
     """Yield a setback for each slow call, and for the backoff after each failed call."""
     failures = set(_failures(calls, patience))
-    methods = {call.method for call in failures}
     next_success: dict[tuple[str, bytes], int] = {}
     for call in reversed(calls):
-        # A method and a key without its numbers identify one call site in the program.
-        call_site = (call.method, key_shape(call.key) if call.method in methods else b"")
+        request = (call.method, call.key)
         if call in failures:
             # Once the same call has worked, the process has stopped backing off.
             backoff = call.end + patience
-            retried = next_success.get(call_site, backoff) + REACTION_NS
+            retried = next_success.get(request, backoff) + REACTION_NS
             began = call.end if call.method in WAITING else call.start
             yield Setback(began, min(backoff, max(retried, call.end + REACTION_NS)))
         elif _is_slow(call):
             yield Setback(call.start, call.end + REACTION_NS)
         if call.heard if call.method in STREAMS else call.answered:
-            next_success[call_site] = call.start
+            next_success[request] = call.start
 
 
 def _failures(calls: Sequence[Call], patience: int) -> Iterator[Call]:

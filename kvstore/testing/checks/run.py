@@ -10,14 +10,15 @@ from functools import cached_property
 from itertools import chain, pairwise
 from typing import Final, NamedTuple
 
-from kvstore.testing.checks import leased_keys, patience, selectors
+from kvstore.testing.checks import leased_keys, patience, selectors, siblings
 from kvstore.testing.checks.leased_keys import LeasedKey
 from kvstore.testing.checks.spans import NEVER, Use
 from kvstore.testing.recording import causes
 from kvstore.testing.recording.calls import READS, Action, Call, Renewal, Span, Watch
-from kvstore.testing.recording.key_history import KeyHistory, key_shape
+from kvstore.testing.recording.key_history import KeyHistory
 from kvstore.testing.recording.records import NS_PER_S, Fault
 from kvstore.testing.recording.run import Change, Process, Reach, Recording, Role
+from kvstore.text.words import keys_words
 
 WATCHES: Final = "watches"
 KEYS: Final = "leased keys"
@@ -56,8 +57,18 @@ class Holding(NamedTuple):
     call: Call | None
 
     @property
-    def folder(self) -> bytes:
-        return key_shape(self.span.key.rstrip(b"/").rpartition(b"/")[0])
+    def patterns(self) -> frozenset[siblings.Pattern]:
+        """What it shares with the watches or keys that may stand for it."""
+        is_top_level = siblings.is_top_level(self.span.key)
+        return frozenset([siblings.TOP_LEVEL]) if is_top_level else siblings.patterns(self.span.key)
+
+    @property
+    def words(self) -> str:
+        """Its name for use in a sentence, without an article."""
+        return f"{'watch on' if self.kind == WATCHES else 'key'} {keys_words(*self.span)}"
+
+    def resembles(self, other: Holding) -> bool:
+        return not self.patterns.isdisjoint(other.patterns)
 
 
 @dataclass(eq=False)
@@ -225,11 +236,11 @@ class Run:
         copy, reaction = lost.copy, patience.REACTION_NS
         locks = [each for each in self.leased_keys[copy] if each.may_be_lock]
         terms = (each for each in locks if each.start < lost.start < each.end)
-        ended = {each.shape for each in terms if copy.key_holding(each).end > lost.end - reaction}
+        ended = {t.binding.lock for t in terms if copy.key_holding(t).end > lost.end - reaction}
         for each in (each for each in locks if each.held_from + reaction <= due < each.end):
             # A leader may also step down by letting its lease run out.
             if max(each.start, copy.key_holding(each).last_used) > lost.end:
-                ended.discard(each.shape)
+                ended.discard(each.binding.lock)
         return bool(ended)
 
     def events(self, watch: Watch, after: int, before: int = NEVER) -> Iterator[Change]:

@@ -3,14 +3,14 @@
 from __future__ import annotations
 
 from collections.abc import Collection, Sequence
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from typing import Final, NamedTuple
 
-from kvstore.testing.checks.control import confirm, permanent_ns, soften
-from kvstore.testing.checks.finding import Finding, Found, Level
+from kvstore.testing.checks.control import DOUBT, confirm, permanent_ns, soften
+from kvstore.testing.checks.finding import Doubt, Finding, Found, Level
 from kvstore.testing.checks.futile import never_wrote
 from kvstore.testing.checks.rules import CHECKS, Check
-from kvstore.testing.checks.run import RecordedCopy, Run
+from kvstore.testing.checks.run import Holding, RecordedCopy, Run
 from kvstore.testing.checks.spans import NEVER
 from kvstore.testing.recording import causes
 from kvstore.testing.recording.key_history import KeyHistory
@@ -37,6 +37,7 @@ class Verdict:
         wait_ns: if the run went on for this long, an open incident would be resolved or certain.
         awaits_recovery: an open incident will be an error unless its process recovers.
         suspicions: the findings that only a control run, or a longer one, can decide.
+        doubt: in a strict run, what was lost for good without making the run invalid.
     """
 
     validity: Validity
@@ -50,6 +51,7 @@ class Verdict:
     wait_ns: int = 0
     awaits_recovery: bool = False
     suspicions: Sequence[Finding] = ()
+    doubt: Doubt | None = None
 
     @property
     def needs_control(self) -> bool:
@@ -84,6 +86,7 @@ class _Result(NamedTuple):
     found: Found | None
     open: Sequence[Finding]
     suspicions: Sequence[Finding] = ()
+    doubts: Sequence[Holding] = ()
 
 
 def judge(
@@ -91,6 +94,7 @@ def judge(
     *,
     strict: bool = False,
     allowed: Collection[str] = (),
+    denied: Collection[str] = (),
     patience_s: float | None = None,
     control: Recording | None = None,
 ) -> Verdict:
@@ -99,7 +103,7 @@ def judge(
     results, crashes, control_run = [], [], Run(control, patience_s) if control else None
     for check in (check for name, check in CHECKS.items() if name not in allowed):
         try:
-            results.append(_apply(check, run, control_run, strict=strict))
+            results.append(_apply(check, run, control_run, strict=strict, denied=denied))
         except Exception as error:  # keep the other checks' results if one crashes
             crashes.append(f"the check {check.name} has crashed with {error!r}")
     found = sorted((each.found for each in results if each.found), key=lambda f: f.first.level)
@@ -127,16 +131,47 @@ def judge(
         wait_ns=max((each.certain_at - recording.end for each in still_open), default=0),
         awaits_recovery=any(each.level is Level.ERROR or each.suspect for each in still_open),
         suspicions=[finding for each in results for finding in each.suspicions],
+        doubt=_doubt(run, results) if strict else None,
     )
 
 
-def _apply(check: Check, run: Run, control: Run | None, *, strict: bool) -> _Result:
+def _doubt(run: Run, results: Sequence[_Result]) -> Doubt | None:
+    checks = {
+        lost: each.found.check
+        for each in results
+        for lost in each.doubts
+        if each.found and not _came_back(run, lost)
+    }
+    if not checks:
+        return None
+    first = min(checks, key=lambda lost: lost.end)
+    others = len({(lost.copy, lost.span) for lost in checks}) - 1
+    more = f", and {count(others, 'other watch or key', 'other watches or keys')}" * bool(others)
+    text = f"But {first.copy.who} lost its {first.words} for good{more}. {DOUBT}"
+    return Doubt(text, tuple(sorted({*checks.values()})))
+
+
+def _came_back(run: Run, lost: Holding) -> bool:
+    same = (each for each in run.holdings[lost.kind] if each.span == lost.span)
+    return any(each.copy.process is lost.copy.process and each.start > lost.end for each in same)
+
+
+def _apply(
+    check: Check, run: Run, control: Run | None, *, strict: bool, denied: Collection[str]
+) -> _Result:
     certain, still_open, findings = [], [], list(check.find(run))
+    if is_denied := check.name in denied:  # a mere count waits for its control run
+        findings = [f if f.is_count else replace(f, level=Level.ERROR) for f in findings]
     if not strict or any(each.level is Level.ERROR and not each.suspect for each in findings):
         findings = [each for each in findings if not each.is_count]
     reported = {each.suspect for each in findings if not each.is_count}
-    findings = [soften(run, f) for f in findings if not (f.is_count and f.suspect in reported)]
-    for finding in filter(None, (confirm(run, control, f) if control else f for f in findings)):
+    findings = [each for each in findings if not (each.is_count and each.suspect in reported)]
+    if not is_denied:
+        findings = [soften(run, each) for each in findings]
+    if control:
+        confirmed = (confirm(run, control, each, is_denied=is_denied) for each in findings)
+        findings = list(filter(None, confirmed))
+    for finding in findings:
         copy = run.copy_at(finding.who, finding.time)
         if finding.time < run.since:
             continue
@@ -151,7 +186,9 @@ def _apply(check: Check, run: Run, control: Run | None, *, strict: bool) -> _Res
         key=lambda each: (each.level, bool(each.suspect), not each.is_good_example, each.time),
     )
     suspicions = [each for each in certain if each.suspect]
-    return _Result(Found(check.name, check.advice, first, len(certain)), still_open, suspicions)
+    doubts = [each.doubt for each in certain if each.doubt]
+    found = Found(check.name, check.advice, first, len(certain))
+    return _Result(found, still_open, suspicions, doubts)
 
 
 def _may_become_certain(run: Run, copy: RecordedCopy, finding: Finding) -> bool:

@@ -37,7 +37,7 @@ def document(
         f'<meta http-equiv=Content-Security-Policy content="{_POLICY}">',
         f"<title>{verdict}: {text(title, 200)}</title><style>{style}</style>",
         f"<h1>{text(title, 200)}</h1>",
-        f'<p class="verdict {colour}">{text(sentence)}{below}</p>',
+        f'<p class="verdict {colour}">{text(sentence, None)}{below}</p>',
     ]
     return "\n".join([*head, *filter(None, markup), "</html>"])
 

@@ -71,7 +71,7 @@ def render(run: ProgramRun) -> str:
     notes = [f"<p>{text(note)}</p>" for note in run.notes]
     parts = [*notes, f'<p class="dim">{_totals(recording)}</p>', *page.sections(sections)]
     title = f"Chaos: {run.program}"
-    return page.document(title, run.validity, run.sentence, parts, caveat=_caveat(run))
+    return page.document(title, run.validity, run.verdict_line, parts, caveat=_caveat(run))
 
 
 def _caveat(run: ProgramRun) -> str:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 import os
 import shlex
 import tempfile
@@ -12,7 +13,7 @@ from pathlib import Path
 from typing import Final
 
 from kvstore.api.version import own_version
-from kvstore.testing.checks.finding import Found
+from kvstore.testing.checks.finding import Doubt, Found
 from kvstore.testing.kinds.catalogue import KINDS
 from kvstore.testing.recording import causes, file
 from kvstore.testing.recording.records import NS_PER_S, Validity
@@ -60,11 +61,18 @@ def explain(outcome: Outcome, name: str, notes: Sequence[str], *, shrunk_from: i
 
 def finding(outcome: Outcome, name: str, check: str, seeds: int) -> list[str]:
     """Write the report of a passing seed, and return terminal lines for the finding of `check`."""
-    sentence = f"Seed {outcome.plan.seed} passes."
+    sentence = f"Seed {outcome.plan.seed} passes.{doubt(outcome.verdict.doubt)}"
     report = _write(outcome, name, Validity.VALID, sentence, ())
     found = (each for each in outcome.verdict.found if each.check == check)
     where = f"  in {count(seeds, 'seed')}, such as: {replay_command(outcome)}"
     return [*(line for each in found for line in _finding(each, report)), where]
+
+
+def doubt(lost: Doubt | None) -> str:
+    """Return the sentences that a verdict's line gains if something was lost for good."""
+    if lost is None:
+        return ""
+    return f" {printable(lost.text)} To fail on that, add deny={json.dumps(lost.checks)}."
 
 
 def hits(outcome: Outcome) -> str:

@@ -43,6 +43,7 @@ def simulate(
     users: Mapping[str, str | User] | None = None,
     strict: bool = False,
     allow: Iterable[str] = (),
+    deny: Iterable[str] = (),
     patience_s: float = PATIENCE_S,
 ) -> Callable[[Callable[Concatenate[Any, P], Awaitable[object]]], Callable[..., None]]:
     """Decorate an async test, so that it runs on a simulated cluster once for each seed.
@@ -53,6 +54,8 @@ def simulate(
         users: enable authentication with these users, as on `Cluster`.
         strict: fail a seed if a built-in check finds an error in the recorded calls.
         allow: the names of checks to turn off.
+        deny: the names of checks whose warnings fail a seed too, or "warnings" for all. The program
+            must then keep every watch or key that it keeps without faults. It implies `strict`.
         patience_s: how many virtual seconds the checks allow a process for recovering, for example
             from a lost watch.
 
@@ -74,6 +77,10 @@ def simulate(
         allowed = rules.known(allow)
     except ValueError as error:
         raise ValueError(f"allow: {error}") from None
+    try:
+        denied = rules.denied(deny, allowed)
+    except ValueError as error:
+        raise ValueError(f"deny: {error}") from None
 
     def decorate(function: Callable[Concatenate[Any, P], Awaitable[object]]) -> Callable[..., None]:
         signature = inspect.signature(function)
@@ -92,8 +99,9 @@ def simulate(
                     body=functools.partial(_call, call, fixtures),
                     timeout_s=timeout_s,
                     users=parsed_users,
-                    strict=strict,
+                    strict=strict or bool(denied),
                     allowed=allowed,
+                    denied=denied,
                     patience_s=patience_s,
                     sandbox=sandbox,
                     watchdog=watchdog,
@@ -154,7 +162,7 @@ class _Search:
             if self._shown_at > self._began:
                 self._settings.progress("")
         self._require_proof()
-        self._print_summary([*notes, self._tally.heading()])
+        self._print_summary([*notes, self._tally.heading() + explain.doubt(self._tally.doubt)])
 
     def _try_saved(self) -> list[str]:
         try:
@@ -265,7 +273,7 @@ class _Search:
         passed = f"This was only a replay of seed {plan.seed}, and it has passed."
         self._print_summary(
             [
-                f"{passed} {explain.hits(outcome)}",
+                f"{passed} {explain.hits(outcome)}{explain.doubt(outcome.verdict.doubt)}",
                 *notes,
                 f"To run all seeds, unset {explain.REPLAY}.",
             ]

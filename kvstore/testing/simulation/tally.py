@@ -8,7 +8,7 @@ from collections.abc import Iterator
 from dataclasses import dataclass, field
 from typing import Final
 
-from kvstore.testing.checks.finding import Level
+from kvstore.testing.checks.finding import Doubt, Level
 from kvstore.testing.recording.calls import OK, OPEN, Action, Call
 from kvstore.testing.recording.key_history import KeyHistory, lock_of
 from kvstore.testing.recording.records import Validity
@@ -137,6 +137,7 @@ class Result:
     faults: Counter[str] = field(default_factory=Counter)
     work: Work = field(default_factory=Work)
     found: dict[str, Level] = field(default_factory=dict)
+    doubt: Doubt | None = None
     reached: dict[str, bool] = field(default_factory=dict)
     unfelt: frozenset[str] = frozenset()
     outcome: Outcome | None = None
@@ -155,6 +156,7 @@ class Result:
             faults=Counter(fault.name for fault in recording.faults if fault.effect),
             work=Work.of(recording, verdict.history),
             found={found.check: found.first.level for found in verdict.found},
+            doubt=verdict.doubt,
             reached=outcome.reached,
             unfelt=outcome.unfelt,
             outcome=outcome,
@@ -178,6 +180,7 @@ class Tally:
         passed: the number of seeds in which a fault touched the program.
         examples: for each check, the first seed with its gravest finding.
         found: for each check, the number of seeds with a finding.
+        doubt: that of the first seed with one, and the checks to deny for all seeds.
         reached: for each name of `sometimes`, the number of seeds in which it was true.
     """
 
@@ -189,6 +192,7 @@ class Tally:
         self.work = Work()
         self.examples: dict[str, Result] = {}
         self.found: Counter[str] = Counter()
+        self.doubt: Doubt | None = None
         self.reached: Counter[str] = Counter()
         self.unfelt: frozenset[str] | None = None
 
@@ -199,6 +203,9 @@ class Tally:
         self.faults.update(result.faults)
         self.work.add(result.work)
         self.found.update(result.found.keys())
+        if result.doubt:
+            first = self.doubt or result.doubt
+            self.doubt = Doubt(first.text, tuple(sorted({*first.checks, *result.doubt.checks})))
         self.reached.update({name: int(true) for name, true in result.reached.items()})
         self.unfelt = result.unfelt & (result.unfelt if self.unfelt is None else self.unfelt)
         for check, level in result.found.items():

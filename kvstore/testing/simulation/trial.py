@@ -127,6 +127,7 @@ class Test:
     users: Mapping[str, User]
     strict: bool
     allowed: Collection[str]
+    denied: Collection[str] = ()
     patience_s: float
     sandbox: Sandbox
     watchdog: Watchdog
@@ -151,6 +152,7 @@ class Test:
             recording,
             strict=self.strict,
             allowed=self.allowed,
+            denied=self.denied,
             patience_s=self.patience_s,
             control=control,
         )

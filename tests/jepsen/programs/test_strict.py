@@ -135,7 +135,7 @@ def test_a_failing_recovery_finds_a_registration_that_gives_up(tmp_path, tries, 
 @pytest.mark.parametrize(
     ("watch", "code", "message"),
     [
-        ("etcdctl watch a", 1, "The count of such watches was 0, but 1 without faults."),
+        ("etcdctl watch a", 1, 'Without faults, the program keeps its watch on "a".'),
         ("timeout 8 etcdctl watch a", 0, "The control run has cleared the program"),
         ('mkdir "$0" || exit 1; etcdctl watch a', 3, "must be able to start again"),
     ],
@@ -146,6 +146,46 @@ def test_a_control_run_decides_whether_a_lost_watch_is_an_error(tmp_path, watch,
     program = ["sh", "-c", script, str(tmp_path / "state")]
     ended, output = chaos_here(tmp_path / "out", *options, "--", *program)
     assert (ended, message in output) == (code, True), output
+
+
+@pytest.mark.medium
+def test_a_pass_with_a_loss_ends_its_verdict_with_a_command_that_fails(tmp_path):
+    script = "while :; do etcdctl put b 1; sleep 1; done & etcdctl watch a; wait"
+    options = [*QUICK, "--strict", "--patience=3", "--steps=compact-watch@1", "--user=app:s3cret"]
+    code, output = chaos_here(tmp_path / "first", *options, "--", "sh", "-c", script)
+    [(doubt, command)] = re.findall(
+        r"(?m)^Valid: the program passed, with \d+ calls under 1 fault of 1 kind\. (But .*)"
+        r" To fail on that: kvstore chaos (.*)",
+        output,
+    )
+    assert code == 0
+    assert doubt.startswith('But the program lost its watch on "a" for good. That is a bug unless')
+    report = (tmp_path / "first" / "report.html").read_text()
+    assert re.search(r'class="verdict caveat">Valid: .* for good.*--deny=watch-abandoned', report)
+    assert "s3cret" not in report
+    code, output = chaos_here(tmp_path / "second", *shlex.split(command))
+    assert (code, "Invalid: the checks found watch-abandoned" in output) == (1, True), output
+    assert "do not deny watch-abandoned" in output
+
+
+def test_denying_a_check_makes_a_run_strict():
+    _, options, _ = arguments.parse(["--deny=warnings", "--allow=lock-kept", "--", "true"])
+    assert options.strict
+    assert ("watch-gap" in options.denied, "lock-kept" in options.denied) == (True, False)
+
+
+@pytest.mark.parametrize(
+    ("words", "message"),
+    [
+        ("--deny watch-gaps -- true", "there is no check 'watch-gaps'; try watch-gap"),
+        ("--deny lock-kept --allow lock-kept -- true", "lock-kept is both allowed and denied"),
+        ("--deny warnings", "--deny works only with -- COMMAND"),
+    ],
+)
+def test_a_wrong_use_of_deny_is_a_usage_error(words, message, capsys):
+    with pytest.raises(SystemExit, match="2"):
+        arguments.parse(words.split())
+    assert message in capsys.readouterr().err
 
 
 @pytest.mark.long

@@ -87,7 +87,7 @@ def test_a_mistake_is_named_with_its_facts_and_does_not_fail_the_test(name):
     assert targets
     assert all(f'id="{target}"' in report.read_text() for target in targets)
     again = judge(load(report.with_name("recording.jsonl")))
-    facts, counted, _ = sentence.partition(" The count of such")
+    facts, counted, _ = sentence.partition(" Without faults, the program")
     assert f"{CHECKS[name].level} {name}: {facts}" in map(str, again.found)
     assert bool(counted) == (f"No control run without faults has confirmed {name}." in again.notes)
 

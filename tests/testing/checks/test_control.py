@@ -52,11 +52,11 @@ async def register(etcd, number):
     ("hold", "stops", "starts", "check", "counts"),
     [
         (watch, True, True, "", ""),
-        (watch, True, False, "watch-abandoned", "watches was 0, but 1"),
-        (watch, False, True, "watch-leaked", "watches was 2, but 1"),
+        (watch, True, False, "watch-abandoned", 'keeps its watch on prefix "jobs/".'),
+        (watch, False, True, "watch-leaked", "has at most 1 watch like its watch on"),
         (register, True, True, "", ""),
         (register, True, False, "", ""),  # it has revoked the lease, as a dropped job would
-        (register, False, True, "lock-kept", "leased keys was 2, but 1"),
+        (register, False, True, "lock-kept", "but here it ended up with 2."),
     ],
 )
 def test_a_recovery_must_end_with_as_much_as_a_run_without_faults(

@@ -50,7 +50,7 @@ async def wait_that_misses_its_answer(etcd):
 
 
 async def log_of_one_build(etcd):
-    await until_lost(etcd, "builds/17/", prefix=True)
+    await until_lost(etcd, f"builds/{await etcd.value('next-build')}/", prefix=True)
 
 
 async def wait_before_other_work(etcd):
@@ -72,6 +72,7 @@ async def load(etcd, _):
         await etcd.put("answer" if number == 8 else "builds/17/log", "")
         await etcd.get("shown/", prefix=True)
 
+    await etcd.put("next-build", "17")
     await forever(step, 1)
 
 
@@ -82,6 +83,7 @@ def test_a_dropped_job_of_a_drawn_length_is_not_an_error(job, draw):
     length_s = (4 if draw else 45) * 1000 ** Random(f"{job.__name__}/{draw}").random()
 
     async def service(etcd, _):
+        await asyncio.sleep(0.5)
         await etcd.get("settings")
         with contextlib.suppress(TimeoutError, ClientError):
             await asyncio.wait_for(job(etcd), length_s)

@@ -7,7 +7,7 @@ its section of the manual: what it reports, and in a last paragraph the usual fi
 from __future__ import annotations
 
 import pkgutil
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Collection, Iterable
 from difflib import get_close_matches
 from importlib import import_module
 from typing import Final, NamedTuple
@@ -40,14 +40,25 @@ CHECKS: Final = {
     )
 }
 """All checks by name. The checks that can report errors come first."""
+WARNINGS: Final = "warnings"
+"""The name that denies all checks."""
 
 
-def known(names: Iterable[str]) -> frozenset[str]:
+def known(names: Iterable[str], *, also: Collection[str] = ()) -> frozenset[str]:
     """Validate and return check names, from a list or comma-separated text. Raises ValueError."""
     listed = names.replace(",", " ").split() if isinstance(names, str) else list(names)
     listed = [str(name).replace("_", "-") for name in listed]
+    valid = [*CHECKS, *also]
     for name in listed:
-        if name not in CHECKS:
-            hint = " or ".join(get_close_matches(name, CHECKS, n=2)) or ", ".join(CHECKS)
+        if name not in valid:
+            hint = " or ".join(get_close_matches(name, valid, n=2)) or ", ".join(valid)
             raise ValueError(f"there is no check {name!r}; try {hint}")
     return frozenset(listed)
+
+
+def denied(names: Iterable[str], allowed: Collection[str]) -> frozenset[str]:
+    """Return the checks that names deny. `WARNINGS` spares the allowed ones. Raises ValueError."""
+    listed = known(names, also=[WARNINGS])
+    if both := sorted(listed.intersection(allowed)):
+        raise ValueError(f"the check {both[0]} is both allowed and denied; choose one")
+    return frozenset(CHECKS).difference(allowed) if WARNINGS in listed else listed

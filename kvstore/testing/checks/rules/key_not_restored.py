@@ -1,11 +1,11 @@
 """A process lost a key because a lease that it had been renewing expired. Nobody wrote the key
-again in time, and the process did not replace it with another leased key under the same parent
-prefix. A strict run also counts the leased keys at the end, to find keys that a process abandoned
-after an error.
+again in time, and the process did not replace it with another leased key whose name differs in
+one segment. A strict run also counts the leased keys at the end, to find keys that a process
+abandoned after an error.
 
-Not every key must be restored: a process may have held it for a single job, of any length. So the
-finding is an error only if the control run keeps more similar keys and releases none, and one of
-these is true:
+Not every key must be restored: a process may have held it for a single job, of any length. If the
+check is denied, the finding is an error whenever the control run keeps more similar keys. Otherwise
+the control run must also release none of them, and one of these must be true:
 
 - The process renews a new lease, but has left the key off it.
 - The key is a registration that some process, such as the load, reads or watches while it is
@@ -94,12 +94,12 @@ def _is_placeholder(run: Run, lost: Holding) -> bool:
 
 
 def _has_replacement(run: Run, leased: LeasedKey, lost: Holding, due: int) -> bool:
-    """Return whether the process went on to another key in the folder, perhaps before the loss."""
+    """Return whether the process went on to a similar key, perhaps before the loss."""
     own, stopped = run.leased_keys[lost.copy], max(lost.start, min(lost.last_used, leased.end))
     low, high = (bisect_right(own, at, key=lambda each: each.start) for at in (stopped, due))
     for new in (each for each in own[low:high] if each.binding.lease != leased.binding.lease):
         # Restoring one key of a lease does not restore the others.
         leases = (each.change.lease for each in run.history.versions[new.binding.key])
-        if lost.copy.key_holding(new).folder == lost.folder and leased.binding.lease not in leases:
+        if lost.copy.key_holding(new).resembles(lost) and leased.binding.lease not in leases:
             return True
     return False
