@@ -1,0 +1,45 @@
+"""The labelled recordings of real programs; see recorded/README.md."""
+
+import gzip
+import re
+import tempfile
+from pathlib import Path
+from typing import NamedTuple
+
+from kvstore.testing.checks.verdict import judge
+from kvstore.testing.recording.records import Validity
+from tests.harness.recordings import load
+
+FOLDER = Path(__file__).with_name("recorded")
+ON_LOSSES = ("watch-abandoned", "key-not-restored")
+
+
+class Row(NamedTuple):
+    name: str
+    label: str
+    released: str
+    strict: str
+    denied: str
+    description: str
+
+    def recordings(self):
+        """Return the run, and its control run or None."""
+        paths = (FOLDER / f"{self.name}{suffix}.jsonl.gz" for suffix in ("", ".control"))
+        return [_unpack(path) if path.exists() else None for path in paths]
+
+    def verdict(self, run, control, denied=()):
+        """Return the word for a strict run's verdict, as labels.tsv has it."""
+        patience = re.search(r"patience of (\d+) s", self.label)
+        patience_s = patience and int(patience[1])
+        verdict = judge(run, strict=True, denied=denied, patience_s=patience_s, control=control)
+        return "doubt" if verdict.validity is Validity.VALID and verdict.doubt else verdict.validity
+
+
+def _unpack(path):
+    with tempfile.NamedTemporaryFile() as file:
+        file.write(gzip.decompress(path.read_bytes()))
+        file.flush()
+        return load(file.name)
+
+
+ROWS = [Row(*line.split("\t")) for line in (FOLDER / "labels.tsv").read_text().splitlines()[1:]]
