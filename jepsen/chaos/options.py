@@ -160,6 +160,8 @@ def complete(parser: argparse.ArgumentParser, options: argparse.Namespace) -> No
     is_chosen = bool(options.faults or options.workloads)
     if is_chosen and options.episode:
         parser.error("an episode draws its own fault and requests: omit --faults and --workloads")
+    if options.episode and options.seed is None:
+        parser.error("--episode needs the --seed of the run whose episode it repeats")
     options.faults = options.faults or tuple(FAULTS)
     kinds = [ALL_FAULTS[name] for name in options.faults]
     for kind in kinds:

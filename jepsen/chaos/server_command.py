@@ -22,7 +22,7 @@ from jepsen.report import circumstances, glossary, html, terminal
 from jepsen.verdict import Finding, Verdict
 from kvstore.testing.net import unshare
 from kvstore.testing.recording.records import Fault, Validity
-from kvstore.text.words import count
+from kvstore.text.words import count, printable
 
 NARROW_S: Final = 30
 """Length of a run that looks for one finding."""
@@ -97,6 +97,9 @@ def _run_once(invocation: Invocation, seed: int, directory: Path) -> Validity:
     try:
         with Progress(sys.stdout) as progress:
             progress.say(f"seed {plan.seed}, in {directory}")
+            if options.binary:
+                version = ask(invocation.server, "--version").partition("\n")[0]
+                progress.say(printable(f"server: {shlex.join(invocation.server)} ({version})", 300))
             result = run(
                 plan, progress=progress, narrow=partial(_episode_command, invocation, plan)
             )

@@ -16,7 +16,7 @@ NO_ANSWER: Final = "no answer"
 MEMBER_ENDED: Final = "member ended"
 CRASH: Final = "crash in the log"
 NO_RECOVERY: Final = "no recovery"
-_MAX_REQUEST: Final = 400
+_MAX_REQUEST: Final = 1000
 _MAX_TEXT: Final = 30
 _QUOTED: Final = re.compile(r'"(?:[^"\\]++|\\.)*+"')
 

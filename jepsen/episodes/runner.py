@@ -38,6 +38,8 @@ CHECKER: Final = "episodes"
 CLUSTERS: Final = 3
 EXTRA_S: Final = 60.0
 """Longest extension while an RPC has only failed, or no episode with a fault has ended."""
+STEPS: Final = "steps.txt"
+"""The file that lists all changes and faults of a failed episode."""
 _SHOWN_STEPS: Final = 12
 _SHOWN_OF_SET_UP: Final = 4
 
@@ -238,7 +240,9 @@ class _Run:
         elapsed_s, set_up = time.monotonic() - self._began, count(max(first, 0), "request")
         intro = f"at {elapsed_s:.1f} s, in episode {number}, after {set_up} of its set-up"
         lines = [str(violation), intro + (" and:" if shown else ""), *(f"  {s}" for s in shown)]
-        lines.append(f"logs and data: {session.cluster.directory}")
+        with contextlib.suppress(OSError):  # a full disk must not cost the finding
+            (session.cluster.directory / STEPS).write_text("\n".join([*steps, ""]), "utf-8")
+        lines.append(f"logs, data and {STEPS}: {session.cluster.directory}")
         finding = Finding(violation.kind, "\n".join(lines), episode=number)
         self._findings.append(finding)
         if command := self._narrow(finding):

@@ -84,8 +84,9 @@ def _advice(plan: Plan, outcome: Outcome, verdict: Verdict) -> Iterator[str]:
             " longer on purpose, raise --patience."
         )
     elif replace(verdict, errors=checks).needs_patience:
-        is_denied = checks[0] in plan.denied
-        remedy = f"do not deny {checks[0]}" if is_denied else f"pass --allow {checks[0]}"
+        remedy = f"pass --allow {checks[0]}"
+        if checks[0] in plan.denied:
+            remedy += ", and do not name it in --deny"
         yield (
             f"A process has {plan.patience_s:g} s to answer an incident. If yours waits longer on"
             f" purpose, raise --patience; if it need not answer, {remedy}."

@@ -96,7 +96,8 @@ def _expect_no_effect(draws: Draws) -> None:
         for member in draws.session.present:
             draws.session.call(member, "KV/Range", {**EVERYTHING, "count_only": True})
     except Violation as violation:
-        raise Violation(outcomes.APPLIED, str(violation), "KV/Txn") from None
+        text = f"after the refusal of a transaction, {violation}"
+        raise Violation(outcomes.APPLIED, text, "KV/Txn") from None
 
 
 def _read(draws: Draws) -> None:

@@ -37,6 +37,11 @@ def run_instead_of_an_episode(directory, monkeypatch, run, **settings):
     return runner.run(runner.Settings(SEED, directory=directory, **chosen), said.append), said
 
 
+def test_an_episode_without_its_seed_is_a_usage_error(tmp_path):
+    code, output = chaos_here(tmp_path, "--episode=1")
+    assert (code, "--episode needs the --seed" in output) == (2, True)
+
+
 @pytest.mark.parametrize("seed", range(5))
 def test_the_episodes_of_one_pass_have_every_fault(seed):
     episodes = sum(kind.weight for kind in faults.KINDS)
@@ -113,7 +118,7 @@ def test_episodes_show_that_etcd_applies_a_refused_transaction(tmp_path):
     "chosen", ["--workloads=set", pytest.param("--faults=pause", marks=pytest.mark.long)]
 )
 def test_a_run_with_chosen_faults_or_workloads_has_no_episodes(chosen, tmp_path):
-    assert chaos_here(tmp_path, "--episode=1", chosen)[0] == 2
+    assert chaos_here(tmp_path, "--episode=1", "--seed=1", chosen)[0] == 2
     _, output = chaos_here(tmp_path, *SHORT_ROUNDS, "--seconds=1", "--clients=1", chosen)
     assert "injecting faults" in output
     assert "episode" not in output.replace(str(tmp_path), "")
@@ -190,7 +195,8 @@ def test_one_bug_is_printed_once_and_keeps_the_data_of_one_cluster(tmp_path, mon
     verdict, said = run_instead_of_an_episode(tmp_path, monkeypatch, fail)
     assert len(verdict.findings) == sum("FOUND" in text for text in said) == 1
     assert "failed, with 1 distinct finding" in said[-1]
-    assert len([*tmp_path.iterdir()]) == 1
+    [kept] = tmp_path.iterdir()
+    assert (kept / runner.STEPS).exists()
 
 
 @pytest.mark.medium

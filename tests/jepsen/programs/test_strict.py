@@ -165,7 +165,7 @@ def test_a_pass_with_a_loss_ends_its_verdict_with_a_command_that_fails(tmp_path)
     assert "s3cret" not in report
     code, output = chaos_here(tmp_path / "second", *shlex.split(command))
     assert (code, "Invalid: the checks found watch-abandoned" in output) == (1, True), output
-    assert "do not deny watch-abandoned" in output
+    assert "--allow watch-abandoned, and do not name it in --deny" in output
 
 
 def test_denying_a_check_makes_a_run_strict():

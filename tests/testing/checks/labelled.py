@@ -22,24 +22,18 @@ class Row(NamedTuple):
     denied: str
     description: str
 
-    def recordings(self):
-        """Return the run, and its control run or None."""
-        paths = (FOLDER / f"{self.name}{suffix}.jsonl.gz" for suffix in ("", ".control"))
-        return [_unpack(path) if path.exists() else None for path in paths]
+    def recording(self):
+        with tempfile.NamedTemporaryFile() as file:
+            file.write(gzip.decompress((FOLDER / f"{self.name}.jsonl.gz").read_bytes()))
+            file.flush()
+            return load(file.name)
 
-    def verdict(self, run, control, denied=()):
+    def verdict(self, run, denied=()):
         """Return the word for a strict run's verdict, as labels.tsv has it."""
         patience = re.search(r"patience of (\d+) s", self.label)
         patience_s = patience and int(patience[1])
-        verdict = judge(run, strict=True, denied=denied, patience_s=patience_s, control=control)
+        verdict = judge(run, strict=True, denied=denied, patience_s=patience_s)
         return "doubt" if verdict.validity is Validity.VALID and verdict.doubt else verdict.validity
-
-
-def _unpack(path):
-    with tempfile.NamedTemporaryFile() as file:
-        file.write(gzip.decompress(path.read_bytes()))
-        file.flush()
-        return load(file.name)
 
 
 ROWS = [Row(*line.split("\t")) for line in (FOLDER / "labels.tsv").read_text().splitlines()[1:]]

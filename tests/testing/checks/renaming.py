@@ -22,9 +22,8 @@ class Renaming:
     A lease's ID stays, since clients name the key of a lock after it.
     """
 
-    def __init__(self, random, alphabet, recordings):
-        changes = [change for each in recordings for change in each.changes]
-        leases = {form % change.lease for change in changes for form in (b"%x", b"%d")}
+    def __init__(self, random, alphabet, recording):
+        leases = {form % change.lease for change in recording.changes for form in (b"%x", b"%d")}
         self._random, self._alphabet, self._leases = random, alphabet, leases
         self._names = {}
 

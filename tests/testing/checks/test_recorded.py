@@ -20,20 +20,19 @@ def test_the_pinned_verdicts_blame_no_correct_program_and_keep_what_was_found(ro
 @pytest.mark.medium
 @EVERY_ROW
 def test_a_recording_gets_its_pinned_verdicts(row):
-    run, control = row.recordings()
-    assert row.verdict(run, control) == row.strict
-    assert row.verdict(run, control, ON_LOSSES) == row.denied
+    run = row.recording()
+    assert row.verdict(run) == row.strict
+    assert row.verdict(run, ON_LOSSES) == row.denied
 
 
 @pytest.mark.medium
-@pytest.mark.parametrize("alphabet", rest_long(ALPHABETS, after=2))
+@pytest.mark.parametrize("alphabet", rest_long(ALPHABETS, after=1))
 @EVERY_ROW
 def test_renaming_the_keys_changes_no_verdict(row, alphabet):
-    recordings = row.recordings()
-    rename = Renaming(Random(row.name), ALPHABETS[alphabet], filter(None, recordings))
-    run, control = rename(recordings)
-    keys = [{change.key for change in each.changes} for each in (run, recordings[0])]
+    original = row.recording()
+    run = Renaming(Random(row.name), ALPHABETS[alphabet], original)(original)
+    keys = [{change.key for change in each.changes} for each in (run, original)]
     assert len(keys[0]) == len(keys[1])
     assert keys[0].isdisjoint(keys[1])
-    assert row.verdict(run, control) == row.strict
-    assert row.verdict(run, control, ON_LOSSES) == row.denied
+    assert row.verdict(run) == row.strict
+    assert row.verdict(run, ON_LOSSES) == row.denied
