@@ -2,10 +2,11 @@
 
 from __future__ import annotations
 
-import os
 import re
 from collections.abc import Sequence
 from typing import Final
+
+from kvstore.testing.launch.environment import child_environment
 
 _GROUPS: Final[tuple[dict[str, object], ...]] = (
     {"heartbeat-interval": 50, "election-timeout": 500},
@@ -57,7 +58,7 @@ def setting(name: str, given: Sequence[str]) -> str | None:
     """Return the value that flags or the environment give to a setting of the members."""
     spellings = [prefix + name for prefix in _PREFIXES]
     variables = ["ETCD_" + spelling.upper().replace("-", "_") for spelling in spellings]
-    found = next(filter(None, map(os.environ.get, variables)), None)
+    found = next(filter(None, map(child_environment().get, variables)), None)
     for word, following in zip(given, [*given[1:], ""], strict=False):
         flag, equals, value = word.partition("=")
         if flag.startswith("-") and flag.lstrip("-") in spellings:

@@ -14,6 +14,7 @@ from jepsen.chaos.faults import FAULTS
 from jepsen.chaos.faults.base import Done, Fault
 from jepsen.chaos.faults.processes import GRACEFUL
 from jepsen.chaos.runner import Plan, run
+from jepsen.checkers import explanations
 from jepsen.verdict import Finding
 from kvstore.testing import Cluster
 from kvstore.testing.recording.records import Validity
@@ -73,6 +74,9 @@ def roll(
     """
     rolling = type("Roll", (Roll,), {"first": first, "steps": list(steps)})
     monkeypatch.setitem(FAULTS, Roll.name, rolling)
+    # While versions are mixed, a new member rightly refuses what the old ones cannot apply.
+    explained = (*explanations._FAULT_TEXTS, "this request needs cluster level")
+    monkeypatch.setattr(explanations, "_FAULT_TEXTS", explained)
     plan = Plan(
         seed=1,
         workloads=workloads,

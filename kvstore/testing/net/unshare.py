@@ -9,7 +9,6 @@ disappear. The trade-off: one more process, which waits outside and forwards sig
 from __future__ import annotations
 
 import ctypes
-import fcntl
 import os
 import signal
 import socket
@@ -56,7 +55,8 @@ def enter() -> None:
         os.environ.pop(name, None)
         os.environ.pop(name.upper(), None)
     with socket.socket() as any_socket:  # a new namespace begins with its loopback down
-        fcntl.ioctl(any_socket, _SIOCSIFFLAGS, struct.pack("16sH22x", b"lo", _IFF_UP))
+        request = struct.pack("16sH22x", b"lo", _IFF_UP)
+        _check(LIBC.ioctl(any_socket.fileno(), _SIOCSIFFLAGS, request))
 
 
 def _wait_for_child(child: int) -> NoReturn:

@@ -37,6 +37,13 @@ def run_instead_of_an_episode(directory, monkeypatch, run, **settings):
     return runner.run(runner.Settings(SEED, directory=directory, **chosen), said.append), said
 
 
+def test_only_a_variable_that_members_inherit_leaves_the_episodes_out(monkeypatch):
+    monkeypatch.setenv("ETCD_CONFIG_FILE", "of-another-cluster.yml")
+    assert runner.obstacle(()) == ""
+    monkeypatch.setenv("ETCD_MAX_LEARNERS", "2")
+    assert "--max-learners" in runner.obstacle(())
+
+
 def test_an_episode_without_its_seed_is_a_usage_error(tmp_path):
     code, output = chaos_here(tmp_path, "--episode=1")
     assert (code, "--episode needs the --seed" in output) == (2, True)
