@@ -51,6 +51,10 @@ def test_the_service_runs_as_shown(terminal):
     terminal.run(shown.edited(" -- ", " --steps expire-lease@1 -- "))
 
 
+def test_a_pass_with_a_lost_watch_ends_as_shown(terminal):
+    terminal.run(command("docs/chaos.md", "etcdctl watch result"))
+
+
 def test_the_simulated_example_fails_and_is_fixed(terminal):
     terminal.use_default_timeouts()
     terminal.follow(blocks("docs/simulation.md"))

@@ -86,7 +86,7 @@ def _transaction(draws: Draws) -> None:
         fields, others = {draws.pick(("success", "success", "failure")): [operation]}, 0.7
     else:
         fields = requests._txn(free, depth=2, historical=historical)
-    if draws.send("KV/Txn", fields, others=others) is None and free:
+    if draws.send("KV/Txn", fields, others=others) is None:
         _expect_no_effect(draws)
 
 
