@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from enum import StrEnum
-from typing import Final
+from typing import Final, NamedTuple
 
 from kvstore.server.identity import advice
 from kvstore.server.identity.decisions import Decision
@@ -43,6 +43,12 @@ _OTHER_DATA: Final = {
 }
 
 
+class _Diagnosis(NamedTuple):
+    reason: Reason | None
+    advice: str
+    is_refused: bool = False
+
+
 class Waiting:
     """Diagnoses a missing leader from the recent decisions on all peers.
 
@@ -50,11 +56,12 @@ class Waiting:
         reason: why this member waits; None if it has a leader or merely lacks a quorum.
         others_serve: whether other members have a quorum while this member waits.
         advice: what the operator should do now; empty while there is a leader.
+        is_refused: it has no quorum among the members with its data, and others have other data.
     """
 
     def __init__(self, directories: str, election_s: float, now: float) -> None:
         self.reason: Reason | None = None
-        self.others_serve = False
+        self.others_serve = self.is_refused = False
         self.advice, self._log_at = "", 0.0
         self._directories = directories
         self._advice_delay_s = max(ADVICE_DELAY_S, ADVICE_DELAY_ELECTIONS * election_s)
@@ -99,9 +106,10 @@ class Waiting:
         }
         if view.raft.leader:
             self._had_leader_at, self.reason, self.others_serve, self.advice = now, None, False, ""
+            self.is_refused = False
             return False
         others_serve = any(theirs.has_quorum for theirs, _, _ in self._decisions.values())
-        reason, text = self._diagnose(view, others_serve, cluster_exists)
+        reason, text, is_refused = self._diagnose(view, others_serve, cluster_exists)
         if now < self._had_leader_at + self._advice_delay_s and reason is not Reason.FORKED:
             return False
         if text != self.advice:
@@ -109,37 +117,38 @@ class Waiting:
             is_urgent = not self.advice or reason is Reason.FORKED
             self._log_at = now + (0 if is_urgent else self._advice_delay_s / 2)
         self.reason, self.others_serve, self.advice = reason, others_serve, text
+        self.is_refused = is_refused
         if due := now >= self._log_at:
             self._log_at = now + REPEAT_S
         return due
 
-    def _diagnose(
-        self, view: View, others_serve: bool, cluster_exists: bool
-    ) -> tuple[Reason | None, str]:
+    def _diagnose(self, view: View, others_serve: bool, cluster_exists: bool) -> _Diagnosis:
         own, raft, recent = view.own, view.raft, self._decisions.values()
         if raft.id in view.cluster.removed:
-            return None, advice.retiring(raft.id)
+            return _Diagnosis(None, advice.retiring(raft.id))
         forked = [each for each, decision, _ in recent if decision is Decision.REFUSE_FORKED]
         if serving := [each.identity for each in forked if each.has_quorum]:
             urls = sorted(url for each in serving for url in each.urls)
-            return Reason.FORKED, advice.forked_from_quorum(self._directories, urls)
+            text = advice.forked_from_quorum(self._directories, urls)
+            return _Diagnosis(Reason.FORKED, text, is_refused=True)
         other_data = [each for each, decision, _ in recent if decision in _OTHER_DATA]
         own_data_served = any(each.has_quorum for each, _, _ in recent if each not in other_data)
         # An admitted member that sees no quorum anywhere gets `advice.no_quorum` instead.
         if other_data and not own_data_served and (others_serve or own.cluster_incarnation is None):
-            return None if own.cluster_incarnation else Reason.NEW, advice.OTHER_DATA
+            reason = None if own.cluster_incarnation else Reason.NEW
+            return _Diagnosis(reason, advice.OTHER_DATA, is_refused=True)
         if own.cluster_incarnation is None:
-            return Reason.NEW, advice.not_admitted(own, cluster_exists, others_serve)
+            return _Diagnosis(Reason.NEW, advice.not_admitted(own, cluster_exists, others_serve))
         if view.has_moved(raft.id, own):
-            return Reason.MOVED, advice.moved(view, others_serve)
+            return _Diagnosis(Reason.MOVED, advice.moved(view, others_serve))
         if others_serve:
-            return None, advice.OTHERS_SERVE
+            return _Diagnosis(None, advice.OTHERS_SERVE)
         waits = self.members(raft.id).items()
         if moved := [i for i, reason in waits if reason is Reason.MOVED and i != raft.id]:
-            return None, advice.others_have_moved(moved)
+            return _Diagnosis(None, advice.others_have_moved(moved))
         new = {i for i, reason in waits if reason is Reason.NEW} - {raft.id}
         new = (new | self._provisional) & set(raft.conf_state.voters)
         term, diverged = untagged(raft.log.last_term), bool(forked or other_data)
         missing = [i for i in view.cluster.voters() if i.id not in (raft.id, *self._decisions)]
         text = advice.no_quorum(term, raft.last_index, diverged=diverged, new=new, missing=missing)
-        return None, text
+        return _Diagnosis(None, text, is_refused=diverged)

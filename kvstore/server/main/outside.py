@@ -15,8 +15,11 @@ from concurrent.futures import Executor, ThreadPoolExecutor
 from pathlib import Path
 from typing import Final, Protocol
 
+from kvstore.server.bootstrap.damage import is_damage
 from kvstore.server.bootstrap.datadir import State
 from kvstore.server.config.config import Config
+from kvstore.server.main import reports
+from kvstore.server.main.reports import Status
 from kvstore.server.members.urls import is_tls, is_unix, split_host_port
 from kvstore.server.node.ports import LogWriter
 from kvstore.server.observability.log import end_logging
@@ -120,6 +123,8 @@ class Machine:
         return ThreadPoolExecutor(1, thread_name_prefix="backend")
 
     def fatal(self, error: BaseException) -> None:
+        status = Status.DAMAGED if is_damage(error) else Status.FAILED
+        reports.send(status, str(error) or repr(error))
         log.critical("fatal: %s", error, exc_info=error)
         end_logging()
         os._exit(FATAL_EXIT)

@@ -14,7 +14,7 @@ from kvstore.server.snapshot.progress import Progress, unreported
 from kvstore.server.storage.backend.contract import META, Readable, load_format
 from kvstore.server.storage.backend.pages import check_pages, is_lmdb
 from kvstore.server.storage.backend.readonly import LmdbFile
-from kvstore.server.storage.errors import StorageError
+from kvstore.server.storage.errors import StorageError, WrongFormat
 from kvstore.system.posix import fcntl
 
 
@@ -70,7 +70,7 @@ def opened(path: str, *, is_paused: bool = False) -> Iterator[Readable]:
             # Format 1 stored no version, and can be exported like the current one.
             version = load_format(tables) or 0
             if version > DATABASE.newest:
-                raise SnapshotError(f"{path} {DATABASE.problem(version)}")
+                raise WrongFormat(f"it {DATABASE.problem(version)}")
             for _ in tables.scan(META, b"", None):  # a scan detects lost writes
                 pass
             yield tables
@@ -84,7 +84,7 @@ def _refuse_in_use(path: str) -> None:
         try:
             # A shared lock conflicts with LMDB's per-reader locks, and works on a read-only mount.
             fcntl.lockf(lock, fcntl.LOCK_SH | fcntl.LOCK_NB)
-        except (BlockingIOError, PermissionError):
+        except (BlockingIOError, PermissionError) as error:
             raise SnapshotError(
                 f"{path} is in use by a running member: stop it, or use `snapshot save`"
-            ) from None
+            ) from error

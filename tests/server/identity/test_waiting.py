@@ -84,6 +84,12 @@ def test_every_wait_has_advice_that_works_whatever_was_decided_on_the_peers(own)
             else refuses and not member.own.cluster_incarnation
         )
         assert ("never accept" in waiting.advice) == is_hopeless, waiting.advice
+        sees_other_data = refuses or any(
+            each[0] is Decision.REFUSE_FORKED for each in peers if each
+        )
+        lacks_quorum = "is in no quorum" in waiting.advice and "have moved" not in waiting.advice
+        is_refused = left_behind or is_hopeless or (lacks_quorum and sees_other_data)
+        assert waiting.is_refused == is_refused, waiting.advice
         # Terms and indexes of different cluster incarnations cannot be compared.
         assert not (refuses and "newest data" in waiting.advice)
         is_move = own == "moved" and not (left_behind or is_hopeless)
