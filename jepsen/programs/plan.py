@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-import os
-import re
 from collections.abc import Collection, Mapping, Sequence
 from dataclasses import dataclass
 from pathlib import Path
@@ -16,7 +14,7 @@ from kvstore.testing.calls.proxy import PROGRAM
 from kvstore.testing.checks import verdict
 from kvstore.testing.kinds.steps import Step
 from kvstore.testing.kube.manifests import Manifest
-from kvstore.testing.launch.environment import child_environment
+from kvstore.testing.launch import program
 from kvstore.testing.recording.run import Recording
 
 LOAD: Final = "load"
@@ -132,19 +130,10 @@ class Plan:
         more: Mapping[str, str],
     ) -> tuple[Sequence[str], dict[str, str]]:
         """Return a command with its placeholders filled in, and its environment plus `more`."""
-        urls = [f"{self.scheme}://{endpoint}" for endpoint in endpoints]
-        values = {"endpoints": ",".join(endpoints), "urls": ",".join(urls), "copy": str(number)}
-        for placeholder, value in values.items():
-            command = [word.replace(f"{{{placeholder}}}", value) for word in command]
-        listed = values["urls" if self.scheme == "https" else "endpoints"]
-        variables = {"ENDPOINTS": listed, "USER": self.user}
-        if cluster.tls is not None:
-            files = {"CACERT": cluster.tls.cacert, "CERT": cluster.tls.cert, "KEY": cluster.tls.key}
-            variables |= {key: os.path.abspath(path) for key, path in files.items() if path}
-        given = {f"ETCDCTL_{key}": value for key, value in variables.items() if value}
-        given |= {"KVSTORE_COPY": values["copy"], **more}
-        environment = child_environment(given, under_test=True)
+        tls = cluster.tls
+        files = {"cacert": tls.cacert, "cert": tls.cert, "key": tls.key} if tls else {}
+        addresses = program.Addresses(endpoints, self.scheme, files)
+        login = {"ETCDCTL_USER": self.user} if self.user else {}
+        command, environment = program.connect(command, addresses, {**login, **more}, number)
         environment.setdefault("PYTHONUNBUFFERED", "1")  # or output would reach the timeline late
-        if re.search(r"\betcdctl\b.*--endpoints", " ".join(command)):
-            del environment["ETCDCTL_ENDPOINTS"]  # etcdctl refuses the flag and variable together
         return command, environment

@@ -94,15 +94,20 @@ class Launcher:
         self.enabled = sys.platform == "linux"
 
     def __call__(
-        self, command: Sequence[str], log_path: Path, env: Mapping[str, str]
+        self,
+        command: Sequence[str],
+        log_path: Path,
+        env: Mapping[str, str],
+        pass_fds: Sequence[int] = (),
     ) -> ProcessGroup:
         if (
             self.enabled
+            and not pass_fds
             and tuple(command[: len(PROGRAM)]) == PROGRAM
             and _inherited(env) == _inherited(os.environ) == self._inherited
         ):
             return ForkedGroup(self, command, log_path, env)
-        return ProcessGroup(command, log_path, env)
+        return ProcessGroup(command, log_path, env, pass_fds)
 
     def fork(self, request: dict[str, Any], descriptors: Sequence[int]) -> int:
         """Start a member, from the fork servers in rotation, and return its pid."""

@@ -68,11 +68,16 @@ def child_environment(
     """
     given = given or {}
     if under_test:
-        withheld = {other for name in given for other in _CONFLICTING.get(name, ())}
+        withheld = conflicting(given)
     else:
         withheld = {name for name in os.environ if not _is_harmless(name)}
     inherited = {name: text for name, text in os.environ.items() if name not in withheld}
     return inherited | exemptions(inherited) | dict(given)
+
+
+def conflicting(given: Mapping[str, str]) -> set[str]:
+    """Return the variables that would send a program to another cluster than `given` does."""
+    return {other for name in given for other in _CONFLICTING.get(name, ())}
 
 
 def _is_harmless(name: str) -> bool:

@@ -32,7 +32,13 @@ _POLL_S: Final = 0.005
 class ProcessGroup(subprocess.Popen[bytes]):
     """A `Popen` whose signals and waits cover the command's children."""
 
-    def __init__(self, command: Sequence[str], log_path: Path, env: Mapping[str, str]) -> None:
+    def __init__(
+        self,
+        command: Sequence[str],
+        log_path: Path,
+        env: Mapping[str, str],
+        pass_fds: Sequence[int] = (),
+    ) -> None:
         """Start the command with its output appended to a log. Raises OSError."""
         self._log_path = log_path.absolute()
         self._ended = False
@@ -53,6 +59,7 @@ class ProcessGroup(subprocess.Popen[bytes]):
                     stdout=log,
                     stderr=subprocess.STDOUT,
                     env=env,
+                    pass_fds=pass_fds,
                     process_group=self._group,
                 )
             except Exception:

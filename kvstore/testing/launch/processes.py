@@ -190,6 +190,7 @@ class Member:
     removed: bool = False
     process: subprocess.Popen[bytes] | None = field(default=None, repr=False)
     _paused: bool = field(default=False, init=False, repr=False)
+    _pass_fds: Sequence[int] = field(default=(), init=False, repr=False)
 
     @property
     def endpoint(self) -> str:
@@ -227,7 +228,8 @@ class Member:
         """Start the process and return its pid at once. Raises RuntimeError if one is running."""
         if self.running:
             raise RuntimeError(f"{self.name} is running already")
-        self.process = ProcessGroup(command, self.log_path, child_environment(self.environment))
+        environment = child_environment(self.environment)
+        self.process = ProcessGroup(command, self.log_path, environment, self._pass_fds)
         self._paused = False
         return self.process.pid
 
