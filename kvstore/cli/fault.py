@@ -6,23 +6,17 @@ import argparse
 import getpass
 import os
 import sys
-from collections.abc import Iterator, Sequence
+from collections.abc import Sequence
 from dataclasses import asdict
 from functools import partial
 from pathlib import Path
 from typing import Final
 
 from kvstore.cli import fault_options
-from kvstore.cli.local_cluster import questions, repair_options
-from kvstore.cli.local_cluster.fault_socket import (
-    DEFAULT_DATA_DIR,
-    DEFAULT_TLS_DIR,
-    GREETING_S,
-    Request,
-    Response,
-    connect,
-    send_request,
-)
+from kvstore.cli.local_cluster import lookup, questions, repair_options
+from kvstore.cli.local_cluster.description import DIRECTORY_VARIABLE
+from kvstore.cli.local_cluster.errors import LocalError, NoCluster
+from kvstore.cli.local_cluster.fault_socket import Request, Response, connect, send_request
 from kvstore.cli.local_cluster.options_file import stored_flags
 from kvstore.cli.parser import Parser
 from kvstore.testing.access.security import ROOT
@@ -37,14 +31,6 @@ _OWN_COMMANDS: Final = {
 }
 
 
-class FaultError(Exception):
-    """The request cannot be sent; the text says why."""
-
-
-class NoCluster(FaultError):
-    """No cluster runs in the data directory."""
-
-
 def parser() -> Parser:
     parser = Parser(
         prog="kvstore fault",
@@ -52,7 +38,8 @@ def parser() -> Parser:
         epilog="Example: kvstore fault pause leader --for 10s. NAME --help shows its options.",
     )
     data_dir_help = (
-        f"the cluster's data directory ({DEFAULT_DATA_DIR} or {DEFAULT_TLS_DIR}, here or above)"
+        f"the cluster's data directory (default: {DIRECTORY_VARIABLE}, or else the one in"
+        f" {lookup.DEFAULT_ROOT}, here or above)"
     )
     parser.add_argument("--data-dir", type=Path, metavar="DIR", help=data_dir_help)
     parser.set_defaults(for_s=None, user="", password="")
@@ -89,61 +76,22 @@ def parser() -> Parser:
     return parser
 
 
-def _runs_in(data_dir: Path) -> bool:
-    try:
-        connect(data_dir).close()
-    except (FileNotFoundError, NotADirectoryError, ConnectionError):
-        return False
-    except PermissionError:
-        raise FaultError(f"{data_dir}: only the user who started the cluster has access") from None
-    except TimeoutError:
-        raise FaultError(
-            f"the cluster in {data_dir} has not answered for {GREETING_S:g} s. Is it suspended?"
-        ) from None
-    return True
-
-
-def _find_cluster(given: Path | None) -> Path:
-    """Return the data directory of the running cluster. Raises FaultError."""
-    for candidates in [[given]] if given else _default_directories():
-        running = list(filter(_runs_in, candidates))
-        if len(running) > 1:
-            both = " and ".join(map(str, running))
-            raise FaultError(f"clusters run in {both}: choose with --data-dir")
-        if running:
-            return running[0]
-    searched = given or f"{DEFAULT_DATA_DIR} or {DEFAULT_TLS_DIR} of {Path.cwd()} or its parents"
-    raise NoCluster(
-        f"no cluster runs in {searched}. Start one with kvstore local, or pass the --data-dir that"
-        " it printed"
-    )
-
-
-def _default_directories() -> Iterator[list[Path]]:
-    """Yield the default data directories of this folder, and then those of each parent."""
-    defaults = [DEFAULT_DATA_DIR, DEFAULT_TLS_DIR]
-    yield defaults
-    for parent in Path.cwd().parents:
-        # In a shared parent such as /tmp, another user's socket must not get root's password.
-        yield [parent / default for default in defaults if _is_own(parent / default)]
-
-
-def _is_own(path: Path) -> bool:
-    try:
-        return path.stat().st_uid == os.geteuid()
-    except OSError:
-        return False
+def _running_cluster(options: argparse.Namespace) -> Path:
+    data_dir = lookup.find_cluster(options.data_dir)
+    if lookup.request(data_dir, None) is None:
+        raise NoCluster(f"the cluster in {data_dir} has just been stopped")
+    return data_dir
 
 
 def _confirm_rollback(data_dir: Path, snapshot: Path) -> None:
     if not sys.stdin.isatty():
-        raise FaultError("rollback discards data, and there is no terminal to ask on: pass --yes")
+        raise LocalError("rollback discards data, and there is no terminal to ask on: pass --yes")
     question = (
         f"The cluster in {data_dir} will lose all writes since {snapshot.name} was saved.\n"
         "Its present data is kept in a backup directory. Roll back?"
     )
     if not questions.confirm(question):
-        raise FaultError("not confirmed, so nothing has changed")
+        raise LocalError("not confirmed, so nothing has changed")
 
 
 def _root_password(options: argparse.Namespace) -> str:
@@ -162,9 +110,10 @@ def _catalogue() -> str:
 
 def _repair(options: argparse.Namespace) -> Response:
     try:
-        data_dir = _find_cluster(options.data_dir)
+        data_dir = _running_cluster(options)
     except NoCluster as error:
-        groups = [[options.data_dir]] if options.data_dir else _default_directories()
+        named = lookup.named_directory(options.data_dir)
+        groups = [[named]] if named else lookup.default_directories()
         stopped = (flags for group in groups for flags in map(stored_flags, group) if flags)
         commands = "".join(f"\n  kvstore local {flags} --repair" for flags in stopped)
         advice = commands or " kvstore local --repair"
@@ -183,7 +132,7 @@ def _send(options: argparse.Namespace) -> Response:
     if options.name == "list":
         sys.stdout.write(_catalogue())
         sys.stdout.flush()
-    data_dir = _find_cluster(options.data_dir)
+    data_dir = _running_cluster(options)
     if options.name == "rollback" and not options.yes:
         _confirm_rollback(data_dir, options.snapshot)
     fault = CATALOGUE.get(options.name)
@@ -198,9 +147,9 @@ def main(arguments: Sequence[str]) -> int:
     try:
         response = _send(options)
     except NoCluster as error:
-        only_browsing = options.name == "list" and options.data_dir is None
+        only_browsing = options.name == "list" and not lookup.named_directory(options.data_dir)
         response = Response(f"Note: {error}.\n") if only_browsing else Response(error=str(error))
-    except (FaultError, OSError) as error:
+    except (LocalError, OSError) as error:
         response = Response(error=str(error))
     except EOFError:
         response = Response(error="there is no password: pass --user root:PASSWORD")

@@ -1,4 +1,4 @@
-"""``kvstore local``: runs a cluster of real server processes on this machine until Ctrl-C.
+"""``kvstore local``: runs a cluster of real server processes on this machine.
 
 This module has the options. `kvstore.cli.local_cluster` does the work.
 """
@@ -6,59 +6,20 @@ This module has the options. `kvstore.cli.local_cluster` does the work.
 from __future__ import annotations
 
 import argparse
-import contextlib
-import os
 import sys
 from collections.abc import Sequence
-from datetime import UTC, datetime
 from pathlib import Path
-from typing import Final
+from typing import Any, Final
 
-from kvstore.cli.local_cluster import repair_options
-from kvstore.cli.local_cluster.cluster import LocalCluster, check_log_is_inside
-from kvstore.cli.local_cluster.dashboard import LocalDashboard
-from kvstore.cli.local_cluster.directory import (
-    CERTS_DIR,
-    locked,
-    prepare_data_dir,
-    require_cluster,
-    require_same_layout,
-)
-from kvstore.cli.local_cluster.errors import Damaged, LocalError
-from kvstore.cli.local_cluster.fault_socket import (
-    DEFAULT_DATA_DIR,
-    DEFAULT_TLS_DIR,
-    FaultServer,
-    connect,
-)
-from kvstore.cli.local_cluster.kubernetes import LocalControlPlane
-from kvstore.cli.local_cluster.layout import HOST, client_hosts, member_name
+from kvstore.cli.local_cluster import repair_options, scripting
+from kvstore.cli.local_cluster.errors import LocalError
+from kvstore.cli.local_cluster.launcher import Launcher
+from kvstore.cli.local_cluster.lookup import DEFAULT_DATA_DIR, DEFAULT_TLS_DIR
 from kvstore.cli.local_cluster.member_flags import advice_for, attach_value, parse_flags
-from kvstore.cli.local_cluster.options_file import OPTIONS_FILE
-from kvstore.cli.local_cluster.output import Printer, fault_command, repair_command
-from kvstore.cli.local_cluster.ports import (
-    DEFAULT_BASE_PORT,
-    MAX_PORT,
-    check_ports,
-    client_ports,
-    parse_client_address,
-)
-from kvstore.cli.local_cluster.repair_options import RepairOptions
-from kvstore.cli.local_cluster.supervisor import Supervisor
+from kvstore.cli.local_cluster.ports import DEFAULT_BASE_PORT, HOST, MAX_PORT, parse_client_address
 from kvstore.cli.parser import Parser
 from kvstore.server.flags.sources import parse_command_line
-from kvstore.server.flags.table import BY_ENV
-from kvstore.testing.access.certs import (
-    MAX_YEARS,
-    CertsError,
-    Folder,
-    make_certificates,
-)
-from kvstore.testing.access.security import ROOT
 from kvstore.testing.kube.nodes import MAX_NODES
-from kvstore.testing.kube.programs import APISERVER, ControlPlaneError, require
-from kvstore.testing.launch.environment import child_environment
-from kvstore.testing.launch.scratch import scratch_directory
 
 DEFAULT_SIZE: Final = 3
 MAX_SIZE: Final = 9
@@ -68,11 +29,16 @@ MAX_SIZE: Final = 9
 def parser() -> Parser:
     parser = Parser(
         prog="kvstore local",
-        description="Run a cluster of real server processes on 127.0.0.1 until Ctrl-C.",
+        usage="%(prog)s [OPTIONS] [-- COMMAND ...]",
+        description="Run a cluster of real server processes on 127.0.0.1 until Ctrl-C. With a"
+        " COMMAND, run that once the cluster serves, then stop the cluster and exit with the"
+        " command's code. The command gets the addresses in ETCDCTL_ENDPOINTS, and in place of"
+        " {endpoints} and {urls} in its arguments.",
         epilog="Up to three members listen for clients on ports 2379, 22379 and 32379, as in "
         "etcd's own example. With another size or --base-port, they use base, base+10, base+20 ... "
         "Each peer port is the client port plus 1. SIGUSR1 to this process restarts ended members.",
     )
+    parser.synonyms = {"--port": "--base-port"}
     parser.add_argument(
         "--size",
         type=int,
@@ -83,7 +49,8 @@ def parser() -> Parser:
         "--base-port",
         type=int,
         default=DEFAULT_BASE_PORT,
-        help="client port of the first member (default: %(default)s)",
+        help="client port of the first member; 0 takes free ports, which the data directory"
+        " then keeps (default: %(default)s)",
     )
     storage = parser.add_mutually_exclusive_group()
     storage.add_argument(
@@ -97,6 +64,12 @@ def parser() -> Parser:
         action="store_true",
         help="use a temporary directory, removed at the end, and do not sync writes",
     )
+    _add_script_options(parser)
+    # Keep accepting the abbreviations that --stop, --detach and --env have made ambiguous.
+    hidden: dict[str, Any] = {"default": argparse.SUPPRESS, "help": argparse.SUPPRESS}
+    parser.add_argument("--s", dest="size", type=int, **hidden)
+    storage.add_argument("--d", dest="data_dir", type=Path, **hidden)
+    storage.add_argument("--e", dest="ephemeral", action="store_true", **hidden)
     parser.add_argument(
         "--tls",
         action="store_true",
@@ -153,12 +126,44 @@ def parser() -> Parser:
     return parser
 
 
+def _add_script_options(parser: Parser) -> None:
+    lifetime = parser.add_mutually_exclusive_group()
+    lifetime.add_argument(
+        "--detach",
+        action="store_true",
+        help="return once the cluster serves, and leave it running; succeeds if it serves already",
+    )
+    lifetime.add_argument(
+        "--stop",
+        action="store_true",
+        help="stop the running cluster, and return once it has ended; succeeds if none runs",
+    )
+    output = parser.add_mutually_exclusive_group()
+    output.add_argument(
+        "--env",
+        action="store_true",
+        help="print the running cluster's addresses and TLS files as shell commands, for eval;"
+        " add --detach to start it first",
+    )
+    output.add_argument("--json", action="store_true", help="like --env, but print JSON")
+
+
 def _arguments(arguments: Sequence[str]) -> argparse.Namespace:
     local_parser = parser()
     options: argparse.Namespace
-    options, unknown = local_parser.parse_known_args(attach_value(arguments))
+    own, command = _split_command(arguments)
+    options, unknown = local_parser.parse_known_args(attach_value(own))
+    options.command = command
     if unknown:
-        local_parser.error(f"unrecognized arguments: {' '.join(unknown)}{advice_for(unknown)}")
+        is_word = not unknown[0].startswith("-")
+        advice = ". To run a command, put -- before it" if is_word else advice_for(unknown)
+        local_parser.error(f"unrecognized arguments: {' '.join(unknown)}{advice}")
+    if "--" in arguments and not command:
+        local_parser.error("a command must follow --")
+    if command and (options.detach or options.stop or options.env or options.json):
+        local_parser.error("a command cannot go with --detach, --stop, --env or --json")
+    if options.stop and (options.env or options.json):
+        local_parser.error("--stop cannot go with --env or --json")
     if (options.user or options.password or options.gone) and not options.repair:
         local_parser.error("--user, --password and --gone work only with --repair")
     if not 0 <= options.ui_port <= MAX_PORT:
@@ -170,11 +175,10 @@ def _arguments(arguments: Sequence[str]) -> argparse.Namespace:
     if not 0 <= options.nodes <= MAX_NODES:
         local_parser.error(f"--nodes must be 0 to {MAX_NODES} (set to {options.nodes})")
     options.tls |= options.kubernetes
-    options.data_dir = options.data_dir or (DEFAULT_TLS_DIR if options.tls else DEFAULT_DATA_DIR)
     if not 1 <= options.size <= MAX_SIZE:
         local_parser.error(f"--size must be 1 to {MAX_SIZE} (set to {options.size})")
-    if not 1 <= options.base_port <= MAX_PORT - 1:
-        local_parser.error(f"--base-port must be 1 to {MAX_PORT - 1} (set to {options.base_port})")
+    if not 0 <= options.base_port <= MAX_PORT - 1:
+        local_parser.error(f"--base-port must be 0 to {MAX_PORT - 1} (set to {options.base_port})")
     if options.size > 1 and parse_command_line(options.flags).values.get("listen-metrics-urls"):
         local_parser.error(
             "--flags: members cannot share --listen-metrics-urls; use their client ports"
@@ -182,101 +186,36 @@ def _arguments(arguments: Sequence[str]) -> argparse.Namespace:
     return options
 
 
-def _make_certificates(folder: Folder, client_address: str) -> None:
-    """Make the missing certificates. If they lack a host, the same authority issues them again."""
-    old_hosts = folder.hosts()
-    hosts = list(dict.fromkeys([*old_hosts, *client_hosts(client_address)]))
-    lacks_host = 0 < len(old_hosts) < len(hosts)
-    make_certificates(folder, hosts, [ROOT], datetime.now(UTC), years=MAX_YEARS, force=lacks_host)
+def _split_command(arguments: Sequence[str]) -> tuple[Sequence[str], Sequence[str]]:
+    """Return the words before and after the first ``--``."""
+    at = arguments.index("--") if "--" in arguments else len(arguments)
+    return arguments[:at], arguments[at + 1 :]
 
 
-def _repair_options(options: argparse.Namespace, printer: Printer) -> RepairOptions | None:
-    """Check that there is something to repair, before anything is created."""
-    if options.ephemeral:
-        printer.write("An ephemeral cluster begins empty, so there is nothing to repair.\n")
-        return None
-    with contextlib.suppress(OSError), connect(options.data_dir):
-        raise LocalError(
-            f"the cluster in {options.data_dir} is running. To repair it:\n"
-            f"  {fault_command(options.data_dir)} repair"
-        )
-    require_cluster(options.data_dir)
-    require_same_layout(
-        options.data_dir, client_ports(options.size, options.base_port), options.tls
-    )
-    try:
-        return repair_options.from_arguments(options)
-    except EOFError:
-        raise LocalError("there is no password: pass --user NAME:PASSWORD") from None
+def _dispatch(options: argparse.Namespace, arguments: Sequence[str]) -> int:
+    launcher = Launcher.inherited()
+    if launcher is None:
+        if options.stop:
+            return scripting.stop(options)
+        if options.detach or options.command:
+            return scripting.launch(options, arguments)
+        if options.env or options.json:
+            return scripting.show(options)
+    # Imported late: the forms above start much sooner without it, and Windows cannot import it.
+    from kvstore.cli.local_cluster.run import run
 
-
-def _run(options: argparse.Namespace, printer: Printer, to_repair: str) -> None:
-    repairs = _repair_options(options, printer) if options.repair else None
-    if options.kubernetes:
-        require(APISERVER)
-    ports = client_ports(options.size, options.base_port)
-    has_data = not options.ephemeral and (options.data_dir / OPTIONS_FILE).exists()
-    if has_data:  # report mismatched options first: freeing the ports would not help
-        prepare_data_dir(options.data_dir, options.size, options.base_port, tls=options.tls)
-    check_ports(ports, has_data=has_data, client_address=options.client_address)
-    withheld = os.environ.keys() - child_environment().keys()
-    if ignored := ", ".join(sorted(name for name in withheld if name in BY_ENV)):
-        printer.write(f"The members ignore {ignored}: they inherit only settings that tune.\n")
-    with contextlib.ExitStack() as stack:
-        data_dir = options.data_dir
-        if options.ephemeral:
-            data_dir = stack.enter_context(scratch_directory("kvstore-"))
-        prepare_data_dir(data_dir, options.size, options.base_port, tls=options.tls)
-        stack.enter_context(locked(data_dir))
-        folder = Folder(data_dir / CERTS_DIR) if options.tls else None
-        if folder is not None:
-            _make_certificates(folder, options.client_address)
-        server = None
-        try:
-            server = stack.enter_context(FaultServer(data_dir))
-        except OSError as error:
-            printer.write(f"kvstore fault will not reach this cluster: {error}\n")
-        cluster = LocalCluster(
-            ports,
-            data_dir,
-            folder,
-            faults=options.faults,
-            client_address=options.client_address,
-            user_flags=options.flags,
-            say=printer.write,
-        )
-        stack.callback(cluster.close)
-        cluster._disposable = options.ephemeral
-        check_log_is_inside(cluster.members[0])  # several members could never share one log
-        dashboard = None
-        if not options.no_ui:
-            dashboard = LocalDashboard(cluster, options.ui_port, faults=server is not None)
-            stack.callback(dashboard.close)
-        plane = None
-        if options.kubernetes:
-            plane = stack.enter_context(LocalControlPlane(cluster, options.nodes))
-        supervisor = Supervisor(
-            cluster,
-            printer,
-            show_logs=options.logs,
-            repair_command=to_repair,
-            dashboard=dashboard,
-            plane=plane,
-        )
-        supervisor.run(server, repairs)
+    options.env = False  # only the launcher may write to the shell that evaluates it
+    return run(options, arguments, launcher)
 
 
 def main(arguments: Sequence[str]) -> int:
     options = _arguments(arguments)
-    printer = Printer(sys.stdout, len(member_name(options.size - 1)), os.environ)
-    to_repair = repair_command(arguments)
     try:
-        _run(options, printer, to_repair)
-    except (CertsError, ControlPlaneError, LocalError, OSError) as error:
-        can_repair = isinstance(error, Damaged) and not options.ephemeral
-        advice = f". To go on with the newest data:\n  {to_repair}" if can_repair else ""
-        sys.stderr.write(f"kvstore local: {error}{advice}\n")
-        return 1
-    kept = "nothing is kept" if options.ephemeral else f"data and logs are in {options.data_dir}"
-    printer.write(f"\nStopped; {kept}. The same command starts the cluster again.\n")
-    return 0
+        code = _dispatch(options, arguments)
+    except (LocalError, OSError) as error:
+        sys.stderr.write(f"kvstore local: {error}\n")
+        code = 1
+    if code and options.env:
+        # eval "$(kvstore local --env)" would succeed, and the script would use another cluster.
+        sys.stdout.write("false\n")
+    return code

@@ -8,8 +8,9 @@ from __future__ import annotations
 
 import argparse
 import sys
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from itertools import takewhile
+from types import MappingProxyType
 from typing import Any, NoReturn
 
 from kvstore.text.spelling import did_you_mean, meant
@@ -18,6 +19,8 @@ from kvstore.text.spelling import did_you_mean, meant
 class Parser(argparse.ArgumentParser):
     """`argparse.ArgumentParser` with "did you mean". Its subparsers are of this class, too."""
 
+    synonyms: Mapping[str, str] = MappingProxyType({})
+    """Flags that users guess -> the flag that they mean, where another one is spelt more alike."""
     _words: Sequence[str] = ()
 
     def parse_known_args(self, args: Iterable[str] | None = None, namespace: Any = None) -> Any:
@@ -51,7 +54,7 @@ class Parser(argparse.ArgumentParser):
         command, *rest = words[len(own_words) :] or [""]
         subparser = commands.get(command)
         for flag in filter(self._is_unknown_flag, (word.partition("=")[0] for word in own_words)):
-            if similar := meant(flag, self._documented_flags()):
+            if similar := self.synonyms.get(flag) or meant(flag, self._documented_flags()):
                 yield similar
             elif subparser and (similar := meant(flag, subparser._documented_flags())):
                 yield f"{similar} after {command}"

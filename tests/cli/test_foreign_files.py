@@ -8,8 +8,6 @@ from pathlib import Path
 
 import pytest
 
-from kvstore.cli.local_cluster.directory import prepare_data_dir
-from kvstore.cli.local_cluster.errors import LocalError
 from kvstore.cli.local_cluster.options_file import OPTIONS_FILE
 from kvstore.cli.main import main
 from kvstore.testing.launch.processes import PROGRAM
@@ -47,10 +45,10 @@ def test_forced_certificates_keep_those_of_others(tmp_path: Path) -> None:
     assert sorted((path.name, path.read_text()) for path in kept) == [(n, "mine") for n in names]
 
 
-def test_local_refuses_a_description_that_it_did_not_write(tmp_path: Path) -> None:
+def test_local_refuses_a_description_that_it_did_not_write(tmp_path: Path, capsys) -> None:
     (tmp_path / OPTIONS_FILE).write_text("[1]")
-    with pytest.raises(LocalError, match="was not written by kvstore local"):
-        prepare_data_dir(tmp_path, 3, 2379)
+    assert main(["local", f"--data-dir={tmp_path}"]) == 1
+    assert "was not written by kvstore local" in capsys.readouterr().err
     assert (tmp_path / OPTIONS_FILE).read_text() == "[1]"
 
 

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import errno
 import io
 import os
 import shutil
@@ -20,16 +19,12 @@ import pytest
 
 from kvstore.cli.local import MAX_SIZE, main
 from kvstore.cli.local_cluster.cluster import LocalCluster
-from kvstore.cli.local_cluster.directory import prepare_data_dir
 from kvstore.cli.local_cluster.errors import LocalError
-from kvstore.cli.local_cluster.member_data import blames_data
+from kvstore.cli.local_cluster.options_file import require_same_options, write_options
 from kvstore.cli.local_cluster.output import Printer
 from kvstore.cli.local_cluster.ports import check_ports, client_ports
-from kvstore.cli.local_cluster.survey import is_refused
 from kvstore.client import Client
 from kvstore.pb import rpc_pb2
-from kvstore.server import formats
-from kvstore.server.identity import advice
 from kvstore.testing.launch.processes import wait_until
 from tests.cli.local_process import ROOT, local
 from tests.harness.http_client import ask
@@ -74,32 +69,6 @@ def test_members_know_each_other(tmp_path: Path) -> None:
     assert "--listen-client-urls=http://127.0.0.1:4010" in commands[1]
 
 
-def test_a_member_counts_as_refused_from_the_servers_advice_until_it_has_a_leader(tmp_path) -> None:
-    forked = advice.no_quorum(1, 1, diverged=True)
-    with LocalCluster([4000], tmp_path, None, faults=False) as cluster:
-        [member] = cluster.members
-        for log, expected in {
-            advice.OTHER_DATA: True,
-            advice.forked_from_quorum("a", ["b"]): True,
-            forked: True,
-            f"{forked}\nraft.node: 1 elected leader 2 at term 3": False,
-            advice.no_quorum(1, 1, diverged=False): False,
-        }.items():
-            member.log_path.write_text(log)
-            assert is_refused(cluster, member) == expected, log
-
-
-def test_no_repair_is_advised_for_sound_data_that_a_member_cannot_use() -> None:
-    for reason, is_damage in {
-        "is damaged": True,
-        os.strerror(errno.ENOSPC): False,
-        os.strerror(errno.EACCES): False,
-        formats.DATABASE.problem(1000): False,
-        formats.too_old_for(2, 1): False,
-    }.items():
-        assert blames_data(f"now\tfatal\ta.etcd: {reason}", Path("a.etcd")) == is_damage, reason
-
-
 def test_every_taken_port_is_named() -> None:
     port = free_base_port() + 1
     with socket.create_server(("127.0.0.1", port)), pytest.raises(LocalError) as raised:
@@ -139,29 +108,22 @@ def test_the_advice_for_a_taken_port_suits_the_data(
 ) -> None:
     port = free_base_port()
     if made_with is not None:
-        prepare_data_dir(tmp_path, 1, port + made_with)
+        write_options(tmp_path, {"size": 1, "base_port": port + made_with})
     with socket.create_server(("127.0.0.1", port)):
         assert main(["--size=1", f"--base-port={port}", f"--data-dir={tmp_path}"]) == 1
     assert advice.format(port=port + 10) in capsys.readouterr().err
 
 
-def test_claiming_a_directory_again_leaves_its_files(tmp_path: Path) -> None:
-    prepare_data_dir(tmp_path / "data", 3, 2379)
-    (tmp_path / "data/member").write_text("kept")
-    prepare_data_dir(tmp_path / "data", 3, 2379)
-    assert (tmp_path / "data/member").read_text() == "kept"
+def test_data_of_a_cluster_of_another_shape_are_refused(tmp_path: Path, capsys) -> None:
+    write_options(tmp_path, {"size": 3, "base_port": 2379})
+    assert main(["--size=5", f"--data-dir={tmp_path}"]) == 1
+    assert "made with --size 3 --base-port 2379 without" in capsys.readouterr().err
 
 
-def test_data_of_a_cluster_of_another_shape_are_refused(tmp_path: Path) -> None:
-    prepare_data_dir(tmp_path, 3, 2379)
-    with pytest.raises(LocalError, match=r"made with --size 3 --base-port 2379 without"):
-        prepare_data_dir(tmp_path, 5, 2379)
-
-
-def test_a_data_directory_that_is_a_file_is_refused(tmp_path: Path) -> None:
+def test_a_data_directory_that_is_a_file_is_refused(tmp_path: Path, capsys) -> None:
     (tmp_path / "file").write_text("")
-    with pytest.raises(LocalError, match=r"--data-dir .*file"):
-        prepare_data_dir(tmp_path / "file", 3, 2379)
+    assert main([f"--data-dir={tmp_path / 'file'}"]) == 1
+    assert f"--data-dir {tmp_path / 'file'} is not a directory" in capsys.readouterr().err
 
 
 @pytest.mark.parametrize(
@@ -169,7 +131,7 @@ def test_a_data_directory_that_is_a_file_is_refused(tmp_path: Path) -> None:
     [
         (["--size=0"], "--size must be 1 to 9 (set to 0)"),
         (["--size=10"], "--size must be 1 to 9 (set to 10)"),
-        (["--base-port=65535"], "--base-port must be 1 to 65534 (set to 65535)"),
+        (["--base-port=65535"], "--base-port must be 0 to 65534 (set to 65535)"),
         (["--ephemeral", "--data-dir=x"], "not allowed with argument"),
     ],
 )
@@ -221,14 +183,14 @@ def test_the_lines_shown_work_when_pasted_and_no_log_stands_between_them(tmp_pat
     with pytest.raises(ProcessLookupError):
         os.kill(int(row[3]), 0)
     lines = [line for line in cluster.printed.splitlines() if line]
-    assert lines[0].startswith("NAME")
+    assert lines[0] == f"New cluster in {tmp_path / 'data'}."
     assert lines[-3:] == [
         "Logs: data/*.log",
         "Ctrl-C stops the cluster.",
         "Stopped; data and logs are in data. The same command starts the cluster again.",
     ]
     assert lines[-4].startswith("Dashboard: http://127.0.0.1:")
-    assert len([line for line in lines if "no_proxy" not in line.lower()]) == 11
+    assert len([line for line in lines if "no_proxy" not in line.lower()]) == 12
     assert "\tinfo\t" in (tmp_path / "data" / "infra1.log").read_text()
 
 
@@ -287,7 +249,7 @@ def test_with_tls_the_lines_shown_work_and_nobody_gets_in_without_a_certificate(
         cluster.process.send_signal(signal.SIGINT)
         assert cluster.end() == 0
     with pytest.raises(LocalError, match=r"made with --size 1 --base-port \d+ --tls: use the same"):
-        prepare_data_dir(tmp_path / "data", 1, cluster.port)
+        require_same_options(tmp_path / "data", {"size": 1, "base_port": cluster.port})
 
 
 @pytest.mark.long
@@ -297,7 +259,7 @@ def test_a_cluster_that_is_stopped_while_it_starts_says_only_that(tmp_path: Path
         wait_until(lambda: log.exists() and log.stat().st_size > 0, 30, "the members start")
         cluster.process.send_signal(signal.SIGINT)
         assert cluster.end() == 0
-    assert cluster.printed.startswith(("\nStopped; ", "NAME"))
+    assert cluster.printed.startswith(("\nStopped; ", "New cluster"))
     assert "Traceback" not in cluster.printed
 
 

@@ -12,6 +12,7 @@ import sys
 import types
 import urllib.error
 import urllib.request
+from contextlib import closing
 from pathlib import Path
 
 import pytest
@@ -20,6 +21,7 @@ from kvstore.system import procfs
 from kvstore.testing import Cluster, ControlPlane
 from kvstore.testing.kube.programs import KUBECTL, require
 from kvstore.testing.launch.processes import free_ports
+from tests.cli.local.project import Project
 from tests.cli.local_process import local
 from tests.clients.install import KUBERNETES
 from tests.docs.pages import blocks, command, commands, shows
@@ -39,6 +41,21 @@ def shell(running, directory, script):
     variables = {"PATH": path, "HOME": str(directory / "home"), "ETCDCTL_DIAL_TIMEOUT": "60s"}
     words = ["bash", "-ec", f"{exports}\n{script}"]
     return subprocess.check_output(words, cwd="/", env=variables, encoding="utf-8")
+
+
+@pytest.mark.long
+def test_a_command_and_a_detached_cluster_give_kubectl_a_control_plane(tmp_path):
+    with closing(Project(tmp_path)) as project:
+        project.environment["PATH"] += f":{Path(require(KUBECTL)).parent}"
+        local = "kvstore local --kubernetes --faults --size=1 --base-port=0"
+        done = project.shell(f"""
+            {local} -- kubectl create configmap kept
+            eval "$({local} --detach --env)"
+            kubectl get configmap kept -o name
+            kvstore local --stop
+        """)
+    assert done.stdout.splitlines()[:2] == ["configmap/kept created", "configmap/kept"]
+    assert done.returncode == 0
 
 
 def test_the_last_port_is_kept_unless_a_member_is_going_to_listen_on_it(tmp_path):

@@ -14,8 +14,8 @@ from typing import Final
 
 import grpc
 
-from kvstore.cli.local_cluster.layout import HOST
 from kvstore.cli.local_cluster.planning.facts import Answer, Log, entry_of, label
+from kvstore.cli.local_cluster.ports import HOST
 from kvstore.client import InvalidSetting, Rpcs, open_channel
 from kvstore.pb import rpc_pb2
 from kvstore.server.bootstrap import peer_pages

@@ -9,7 +9,6 @@ import signal
 import sys
 import threading
 import time
-from collections import deque
 from collections.abc import Callable, Collection, Iterable, Sequence
 from functools import partial
 from pathlib import Path
@@ -18,7 +17,9 @@ from typing import Final
 from kvstore.cli.local_cluster import swap
 from kvstore.cli.local_cluster.answers import ask
 from kvstore.cli.local_cluster.errors import Damaged, LocalError
-from kvstore.cli.local_cluster.layout import HOST, LocalLayout, client_hosts
+from kvstore.cli.local_cluster.git import ignore_directory
+from kvstore.cli.local_cluster.layout import LocalLayout, client_hosts
+from kvstore.cli.local_cluster.logs import last_lines, log_size
 from kvstore.cli.local_cluster.member_data import (
     IDENTITY,
     OVERWRITTEN,
@@ -27,13 +28,17 @@ from kvstore.cli.local_cluster.member_data import (
     segments,
 )
 from kvstore.cli.local_cluster.member_flags import extended_list
+from kvstore.cli.local_cluster.member_reports import ReportPipe
 from kvstore.cli.local_cluster.planning.diagnosis import Diagnosis
-from kvstore.cli.local_cluster.planning.facts import Answer, LastSeen, MemberList
+from kvstore.cli.local_cluster.planning.facts import Answer, LastSeen, MemberList, is_quorum
 from kvstore.cli.local_cluster.planning.losses import may_go_back
+from kvstore.cli.local_cluster.ports import HOST
 from kvstore.cli.local_cluster.record import Record
 from kvstore.cli.local_cluster.rescue import OpenFiles, rescued
 from kvstore.cli.local_cluster.startup import start_members
 from kvstore.cli.local_cluster.survey import Attempts, is_refused, quick_survey, signal_all
+from kvstore.server.main.reports import Status
+from kvstore.server.storage.free_space import SPARE_BYTES, free_bytes
 from kvstore.system.ports import has_listener
 from kvstore.testing.access.certs import Folder
 from kvstore.testing.clusters.cluster import Cluster
@@ -48,7 +53,8 @@ LOG_TAIL_LINES: Final = 3
 OBSERVE_TIMEOUT_S: Final = 0.5
 REMOVAL_S: Final = 1.0
 """How long a rescue waits for a running ``rm -r``, which could delete the rescued files too."""
-_TAIL_BYTES: Final = 64 << 10
+_STOPPED_FROM_OUTSIDE: Final = (0, -signal.SIGTERM, -signal.SIGKILL)
+"""The exit codes of a member that has not failed."""
 
 
 def check_log_is_inside(member: Member) -> None:
@@ -72,6 +78,7 @@ class LocalCluster(Cluster):
         busy: held while members are being stopped or started on purpose.
         client_address: where clients reach the members, besides on 127.0.0.1.
         folder: the certificates, with TLS.
+        reports: by its name, what each member says about itself.
         say: prints for the user, also on the terminal of a ``kvstore fault`` that is under way.
         stopping: once it is set, no member starts.
         user_flags: the words of ``--flags``.
@@ -103,6 +110,8 @@ class LocalCluster(Cluster):
         self.busy = threading.Lock()
         self.stopping, self.say = False, say
         self.record = Record(directory)
+        self.reports = {member.name: ReportPipe(member) for member in self.members}
+        self._working_dir = Path.cwd() if not directory.is_absolute() else None
         self._log_start_offsets: dict[str, int] = {}
         self._open_files = {member.name: OpenFiles(member.data_dir) for member in self.members}
         self._watched: set[str] = set()
@@ -180,11 +189,11 @@ class LocalCluster(Cluster):
             for url in info.peer_urls
         )
         member.removed = False
-        log = member.log_path
-        self._log_start_offsets[member.name] = log.stat().st_size if log.exists() else 0
+        self._log_start_offsets[member.name] = log_size(member)
         self._extra_flags = flags
         try:
-            super().start(member.name, wait=False)
+            with self.reports[member.name].passed_on():
+                super().start(member.name, wait=False)
         finally:
             self._extra_flags = ()
 
@@ -206,8 +215,21 @@ class LocalCluster(Cluster):
 
     def diagnose(self) -> Diagnosis:
         """Return what is wrong with the members, given how their last processes ended."""
-        exited = {m.name for m in self.members if m.process and (m.process.poll() or 0) >= 0}
+        # Any other exit says nothing about the directory, which may be fit for the next start.
+        blaming = (Status.DAMAGED, Status.REMOVED)
+        exited = {name for name, pipe in self.reports.items() if pipe.status in blaming}
         return Diagnosis(quick_survey(self, Attempts(started=exited)))
+
+    def majority_may_run(self, removed: Collection[str] = ()) -> bool:
+        """Return False if the local members that are down leave no quorum.
+
+        Args:
+            removed: the names of members that have left the cluster since it was last seen.
+        """
+        gone = {member.peer_url for member in self.named(removed)}
+        down = {member.peer_url for member in self.members if not member.running}
+        members = tuple(i for i in self.record.last_seen.members if gone.isdisjoint(i.peer_urls))
+        return is_quorum((info.id for info in members if down.isdisjoint(info.peer_urls)), members)
 
     def observe(self, members: Iterable[Member]) -> list[Answer]:
         """Record how far members have come. Their files may say less once they are replaced."""
@@ -285,7 +307,9 @@ class LocalCluster(Cluster):
         for member in lost:
             files = self._open_files[member.name]
             if member.name in self._unsaved or files.has_lost_entries or files.are_deleted():
+                self._restore_working_dir()
                 saved = files.save()
+                ignore_directory(self.directory)
                 for path in (saved, member.data_dir) if files.are_overwritten() else ():
                     with contextlib.suppress(FileNotFoundError):
                         (path / OVERWRITTEN).touch()
@@ -296,10 +320,24 @@ class LocalCluster(Cluster):
         if lost:  # the same `rm -r` may have reached other members' directories meanwhile
             self.rescue()
 
+    def _restore_working_dir(self) -> None:
+        """Make the working directory again if it was removed, or no relative path would work."""
+        try:
+            os.getcwd()
+        except FileNotFoundError:
+            if self._working_dir is not None:
+                self._working_dir.mkdir(parents=True, exist_ok=True)
+                os.chdir(self._working_dir)
+                self.say(
+                    f"{self._working_dir} was removed. It is made again, to save the members' files"
+                    f" in {self.directory.absolute()}. If you have moved the project, copy"
+                    " *.rescued-* from there to the new place, which lacks the latest writes.\n"
+                )
+
     def _has_lost_entries(self, member: Member) -> bool | None:
         """Return whether a member's log lacks what it has committed; None if unknown."""
         exit_code = member.process.poll() if member.process else None
-        if exit_code not in (None, 0, -signal.SIGTERM, -signal.SIGKILL):
+        if exit_code not in (None, *_STOPPED_FROM_OUTSIDE):
             return True  # it cannot be asked, but a change of attributes would not have crashed it
         answer = ask(member, self.folder) if member.active else None
         if answer is None or answer.log is None:
@@ -323,19 +361,35 @@ class LocalCluster(Cluster):
         super().close()
         for files in self._open_files.values():
             files.close()
+        for pipe in self.reports.values():
+            pipe.close()
 
-    # Logs.
+    # Causes.
 
-    def last_lines(self, member: Member, count: int | None) -> list[str]:
-        """Return the end of what a member's latest process has logged."""
-        with contextlib.suppress(FileNotFoundError), member.log_path.open("rb") as log:
-            size = log.seek(0, os.SEEK_END)
-            log.seek(max(self._log_start_offsets.get(member.name, 0), size - _TAIL_BYTES))
-            return [line.decode(errors="replace").rstrip() for line in deque(log, count)]
-        return []
-
-    def log_tail(self, member: Member) -> str:
-        return "".join(f"\n  {line}" for line in self.last_lines(member, LOG_TAIL_LINES))
+    def cause(self, member: Member) -> str:
+        """Return why a member has ended or waits, as indented lines; "" if somebody stopped it."""
+        exit_code = member.process.poll() if member.process else 0
+        report = self.reports[member.name].latest
+        if report and report.status is Status.OTHER_CLUSTER:
+            lines = [
+                f"The members of another cluster expect one of theirs at {member.peer_url}."
+                " Stop that cluster, or choose another --base-port and --data-dir."
+            ]
+        elif report and report.text and (member.running or report.status.is_final):
+            lines = report.text.splitlines()
+        elif exit_code in _STOPPED_FROM_OUTSIDE:
+            return ""
+        else:  # it was too early to report, as after a wrong flag, or it has crashed
+            offset = self._log_start_offsets.get(member.name, 0)
+            lines = last_lines(member, LOG_TAIL_LINES, offset)
+        with contextlib.suppress(OSError):
+            # A full disk can also end a member by SIGBUS, or look like an input/output error.
+            if (free := free_bytes(self.directory)) < SPARE_BYTES:
+                lines.append(
+                    f"The disk is full, or nearly: {self.directory} has {free >> 20} MiB of free"
+                    f" space, and a member may need {SPARE_BYTES >> 20} MiB more."
+                )
+        return "".join(f"\n  {line}" for line in lines)
 
 
 def _lacks_log(member: Member) -> bool:

@@ -15,7 +15,7 @@ import sys
 from typing import Final
 
 from kvstore.cli.local_cluster.cluster import LocalCluster
-from kvstore.cli.local_cluster.layout import HOST
+from kvstore.cli.local_cluster.ports import HOST
 from kvstore.server.observability.welcome import DASHBOARD_VARIABLE
 from kvstore.system.ports import require_free
 from kvstore.testing.access.security import ROOT

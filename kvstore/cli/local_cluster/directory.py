@@ -3,77 +3,39 @@
 from __future__ import annotations
 
 import contextlib
-import json
-from collections.abc import Iterator, Sequence
+import os
+import shlex
+import shutil
+from collections.abc import Sequence
 from pathlib import Path
 from typing import Final
 
 from kvstore.cli.local_cluster import record, swap
 from kvstore.cli.local_cluster.errors import LocalError
-from kvstore.cli.local_cluster.layout import HOST, member_name
+from kvstore.cli.local_cluster.git import IGNORE_FILE
+from kvstore.cli.local_cluster.launcher import DETACHED_LOG
+from kvstore.cli.local_cluster.lookup import DEFAULT_ROOT, default_directories
 from kvstore.cli.local_cluster.member_data import SNAP, has_data
-from kvstore.cli.local_cluster.options_file import OPTIONS_FILE, as_flags
+from kvstore.cli.local_cluster.options_file import OPTIONS_FILE, read_options
+from kvstore.cli.local_cluster.ports import HOST, member_name
 from kvstore.cli.local_cluster.rescue import rescued
 from kvstore.server.bootstrap import identity_file
 from kvstore.server.bootstrap.errors import DataDirError
-from kvstore.system.posix import fcntl
 
 CERTS_DIR: Final = "certs"
+_OUTLASTING: Final = (OPTIONS_FILE, IGNORE_FILE, DETACHED_LOG)
+"""The files that a detached ephemeral cluster leaves. The log may say why it has ended."""
 
 
-def prepare_data_dir(data_dir: Path, size: int, base_port: int, *, tls: bool = False) -> None:
-    """Create the directory, or check that it holds a cluster made with the same options.
-
-    The data contains the members' peer URLs, so with other ones the members would wait for each
-    other forever.
-
-    Raises:
-        LocalError: the directory cannot be written, or holds a different cluster.
-    """
-    path, settings = data_dir / OPTIONS_FILE, {"size": size, "base_port": base_port}
-    if tls:
-        settings["tls"] = True
-    try:
-        data_dir.mkdir(parents=True, exist_ok=True)
-        if not path.exists() or not path.stat().st_size:  # a kill can leave it empty
-            path.write_text(json.dumps(settings) + "\n")
-            return
-        stored = json.loads(path.read_text())
-    except OSError as error:
-        raise LocalError(f"--data-dir {data_dir}: {error}") from error
-    except ValueError as error:
-        raise LocalError(
-            f"--data-dir {data_dir}: {path} is damaged ({error}). If kvstore local wrote it, remove"
-            " it, and start with the same --size, --base-port and --tls as before"
-        ) from error
-    if not isinstance(stored, dict) or "size" not in stored:
-        raise LocalError(f"{path} was not written by kvstore local: use another --data-dir")
-    if stored != settings:
-        options = as_flags(stored) + ("" if "tls" in stored else " without --tls")
-        raise LocalError(
-            f"--data-dir {data_dir} holds a cluster made with {options}: use the same options, "
-            f"use another --data-dir, or move the directory aside"
-        )
-
-
-@contextlib.contextmanager
-def locked(data_dir: Path) -> Iterator[None]:
-    """Lock a directory against other runs. Checking ports would miss one whose members are down."""
-    with (data_dir / OPTIONS_FILE).open("r+") as settings:
-        try:
-            fcntl.flock(settings, fcntl.LOCK_EX | fcntl.LOCK_NB)
-        except BlockingIOError:
-            raise LocalError(
-                f"another kvstore local is using {data_dir}: stop it, or use another --data-dir"
-            ) from None
-        yield
+def has_member_data(data_dir: Path) -> bool:
+    if rescued(data_dir) or swap.unfinished(data_dir):
+        return True
+    return any(map(has_data, data_dir.glob("infra?.etcd")))
 
 
 def require_cluster(data_dir: Path) -> None:
     """Raise LocalError unless a cluster has run in a directory."""
-    if (data_dir / record.FILE).exists() or rescued(data_dir) or swap.unfinished(data_dir):
-        return
-    if not any(map(has_data, data_dir.glob("infra?.etcd"))):
+    if not (data_dir / record.FILE).exists() and not has_member_data(data_dir):
         raise LocalError(
             f"there is nothing to repair, because no cluster has run in {data_dir.absolute()}."
             " Use the same folder, --data-dir and --tls as before, or omit --repair for a new"
@@ -82,9 +44,7 @@ def require_cluster(data_dir: Path) -> None:
 
 
 def require_same_layout(data_dir: Path, ports: Sequence[int], tls: bool) -> None:
-    """If `OPTIONS_FILE` is lost, raise LocalError unless the members' files fit the options."""
-    if (data_dir / OPTIONS_FILE).exists():
-        return
+    """Raise LocalError unless the members' files fit the options. `OPTIONS_FILE` is lost."""
     paths = [*data_dir.glob("infra[1-9].etcd"), *rescued(data_dir)]
     stored: set[str] = set()
     for path in paths:
@@ -97,3 +57,41 @@ def require_same_layout(data_dir: Path, ports: Sequence[int], tls: bool) -> None
             f"{data_dir} has members up to {last}, with the peer URLs {', '.join(sorted(stored))}:"
             " use the same --size, --base-port and --tls as before"
         )
+
+
+def clear_ephemeral(data_dir: Path) -> None:
+    """Delete the data of a detached ephemeral cluster. Raises LocalError if other data is there."""
+    entries = [path for path in data_dir.iterdir() if path.name not in _OUTLASTING]
+    if entries and "ephemeral" not in read_options(data_dir):
+        raise LocalError(f"--detach --ephemeral would delete what is in {data_dir}: move it aside")
+    for path in entries:
+        if path.is_dir() and not path.is_symlink():
+            shutil.rmtree(path)
+        else:
+            path.unlink(missing_ok=True)
+    (data_dir / OPTIONS_FILE).write_text("")
+
+
+def clusters_above() -> list[Path]:
+    """Return the default directories of the parent folders that hold data, the nearest first."""
+    _, *parents = default_directories()
+    return [path for folder in parents for path in folder if has_member_data(path)]
+
+
+def advice_if_denied(error: OSError, data_dir: Path) -> str:
+    """Return advice to append to an error, if the user may not use the cluster's files."""
+    if not isinstance(error, PermissionError) or not error.filename:
+        return ""
+    denied = Path(os.fsdecode(error.filename)).absolute()
+    own = (DEFAULT_ROOT if data_dir.parent == DEFAULT_ROOT else data_dir).absolute()
+    if not denied.is_relative_to(own):
+        return ""
+    obstacle = next(path for path in (denied, *denied.parents) if os.path.exists(path))
+    if not obstacle.is_relative_to(own):
+        return f". You may not write to {obstacle}: choose another --data-dir, or use --ephemeral"
+    if obstacle.stat().st_uid == os.geteuid():
+        return f". To regain access:\n  chmod -R u+rwX {shlex.quote(str(own))}"
+    return (
+        f". {obstacle} belongs to another user, as after a run with sudo. If the cluster is yours:"
+        f"\n  sudo chown -R {os.geteuid()} {shlex.quote(str(own))}"
+    )

@@ -1,4 +1,4 @@
-"""The Unix socket in a data directory through which ``kvstore fault`` reaches ``kvstore local``.
+"""The Unix socket in a data directory through which other commands reach ``kvstore local``.
 
 The server greets with an empty line. Then the client sends a `Request` and gets a `Response`, each
 as one line of JSON. Before the response, a repair sends its progress and its questions (`Caller`).
@@ -25,9 +25,6 @@ from dataclasses import asdict, dataclass, field
 from pathlib import Path
 from typing import Any, Final
 
-DEFAULT_DATA_DIR: Final = Path(".kvstore", "local")
-DEFAULT_TLS_DIR: Final = Path(".kvstore", "tls")
-"""The default directory with ``--tls``, separate because a cluster cannot switch to or from TLS."""
 SOCKET_FILE: Final = "fault.sock"
 FALLBACK_ROOT: Final = Path("/tmp")
 """Parent of the fallback sockets. It is not TMPDIR, which may differ between two shells."""
@@ -38,7 +35,7 @@ _POLL_S: Final = 0.1
 
 @dataclass(frozen=True, slots=True)
 class Request:
-    """A request to the cluster. `name` is a fault's, or "heal", "repair", "list" or "state"."""
+    """A request to the cluster. `name` is a fault's, or one that `faults` or `control` handles."""
 
     name: str
     arguments: list[Any] = field(default_factory=list)
@@ -53,6 +50,9 @@ class Response:
 
     output: str = ""
     error: str = ""
+
+
+NO_RESPONSE: Final = Response(error="the cluster stopped before it answered")
 
 
 class Caller:
@@ -154,7 +154,7 @@ def send_request(
                     connection.sendall(b"y" if confirm(question) else b"n")
                 case fields:
                     return Response(**fields)
-    return Response(error="the cluster stopped before it answered")
+    return NO_RESPONSE
 
 
 class FaultServer(socketserver.ThreadingTCPServer):  # Windows lacks the subclass for AF_UNIX

@@ -19,7 +19,7 @@ from kvstore.api import errors
 from kvstore.cli.local_cluster.cluster import LocalCluster
 from kvstore.cli.local_cluster.errors import LocalError
 from kvstore.cli.local_cluster.fault_socket import Caller, Request, Response
-from kvstore.cli.local_cluster.output import fault_command
+from kvstore.cli.local_cluster.hints import fault_command
 from kvstore.cli.local_cluster.planning.facts import is_quorum, label
 from kvstore.cli.local_cluster.planning.steps import dropping
 from kvstore.cli.local_cluster.repair import repair
@@ -29,19 +29,11 @@ from kvstore.testing.access.rpc_errors import needs_login
 from kvstore.testing.clusters.member_faults import start_again
 from kvstore.testing.faults.injection import HIT_S, FaultMissed, FaultUnavailable, Injection
 from kvstore.testing.kinds.catalogue import CATALOGUE
+from kvstore.testing.launch.processes import MemberEnded
 from kvstore.text.table import table
 
 MAX_ENDED: Final = 20
 """How many ended faults are kept for ``list`` and ``heal`` to report."""
-_FAILURES: Final = (
-    AssertionError,
-    LocalError,
-    RuntimeError,
-    ValueError,
-    TypeError,
-    OSError,
-    grpc.RpcError,
-)
 
 
 class LocalFaults:
@@ -72,9 +64,19 @@ class LocalFaults:
                 if request.name == "repair":
                     return self._repair(request, caller)
                 return self._heal() if request.name == "heal" else self._inject(request)
-            except _FAILURES as error:
+            except Exception as error:  # the caller must learn of an unexpected one too
                 cluster.root_password = previous_password
-                return Response(error=_explain(request.name, error))
+                return Response(error=self._explain(request.name, error))
+
+    def _explain(self, action: str, error: Exception) -> str:
+        if not isinstance(error, MemberEnded):
+            return _explain(action, error)
+        cluster = self._cluster
+        causes = {m.name: cluster.cause(m) for m in cluster.members if not m.running}
+        failed = [
+            f"{name} ended before it served{cause}" for name, cause in causes.items() if cause
+        ]
+        return f"{action}: " + "\n".join(failed or ["a member ended before it served"])
 
     @contextlib.contextmanager
     def _exclusively_for(self, caller: Caller) -> Iterator[None]:
@@ -85,11 +87,11 @@ class LocalFaults:
             caller.say(text)
 
         with self._cluster.busy:
-            self._cluster.say = say
+            own_say, self._cluster.say = self._cluster.say, say
             try:
                 yield
             finally:
-                self._cluster.say = self._write
+                self._cluster.say = own_say
 
     def report(self) -> None:
         """Print the faults that have ended. The caller holds ``cluster.busy``."""
@@ -107,7 +109,7 @@ class LocalFaults:
 
     def heal_at_exit(self) -> None:
         """Heal all faults except those that need a member to start."""
-        with contextlib.suppress(*_FAILURES):
+        with contextlib.suppress(Exception):
             self._cluster.heal()
 
     def _inject(self, request: Request) -> Response:
@@ -156,9 +158,9 @@ class LocalFaults:
             with self._cluster.busy if injection.name == "kill" else contextlib.nullcontext():
                 try:
                     injection.heal()
-                except _FAILURES as error:
+                except Exception as error:
                     if not self._cluster.stopping:
-                        self._write(f"{_explain(f'healing {injection}', error)}\n")
+                        self._cluster.say(f"{self._explain(f'healing {injection}', error)}\n")
 
         timer = threading.Timer(min(when - time.monotonic(), threading.TIMEOUT_MAX), heal)
         timer.daemon = True

@@ -7,7 +7,7 @@ import shlex
 import shutil
 
 from kvstore.cli.local_cluster.cluster import LocalCluster
-from kvstore.testing.kube.control_plane import NODES, ControlPlane
+from kvstore.testing.kube.control_plane import DIRECT_VARIABLE, NODES, ControlPlane
 from kvstore.testing.kube.programs import KUBECTL, find
 from kvstore.text.words import count
 
@@ -19,6 +19,11 @@ class LocalControlPlane(ControlPlane):
         super().__init__(cluster, nodes=nodes)
         self._cluster = cluster
         self._expected: list[str] = []
+
+    @property
+    def variables(self) -> dict[str, str]:
+        """The variables for a user's command, which are the same as under ``kvstore chaos``."""
+        return self.environment | {DIRECT_VARIABLE: str(self.direct_kubeconfig)}
 
     def start_and_greet(self) -> str:
         """Start Kubernetes; return usage hints. Raises ControlPlaneError, InterruptedError."""
@@ -40,6 +45,10 @@ class LocalControlPlane(ControlPlane):
         word = KUBECTL if kubectl is None or shutil.which(KUBECTL) else shlex.quote(kubectl)
         lines += ["", f"  export {exports}", f"  {word} create deployment web --image=nginx"]
         return "\n".join(lines) + "\n\n"
+
+    def ended(self) -> list[str]:
+        """Return the names of the programs that do not run."""
+        return [name for name, component in self._components.items() if not component.running]
 
     def report_ends(self) -> str:
         """Return a line for each program that has ended since the last call."""

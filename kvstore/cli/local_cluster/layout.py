@@ -11,13 +11,13 @@ from collections.abc import Sequence
 from pathlib import Path
 from typing import Any, Final
 
+from kvstore.cli.local_cluster.ports import HOST, member_name
 from kvstore.testing.access.certs import AUTHORITY, SERVER, Folder
 from kvstore.testing.access.security import ROOT, Certificates
 from kvstore.testing.launch.processes import Member, free_ports
 from kvstore.testing.members.layout import Layout
 from kvstore.tls.certificates import Authority, Pair
 
-HOST: Final = "127.0.0.1"
 TOKEN: Final = "kvstore-local"
 CONTAINER_HOSTS: Final = ("host.docker.internal", "host.containers.internal")
 """Docker's and Podman's names for this machine. No public DNS zone can serve ``.internal``, so a
@@ -27,11 +27,6 @@ web page cannot use them for DNS rebinding."""
 def client_hosts(client_address: str) -> list[str]:
     """Return the names and addresses by which clients may call a member."""
     return list(dict.fromkeys(["localhost", HOST, *CONTAINER_HOSTS, client_address]))
-
-
-def member_name(number: int) -> str:
-    """Return the name of a member, as in etcd's own example."""
-    return f"infra{number + 1}"
 
 
 class _FolderCertificates(Certificates):
@@ -66,7 +61,7 @@ class LocalLayout(Layout):
         ]
 
     def _require_unused(self, directory: Path) -> None:
-        """Accept earlier data: `prepare_data_dir` has checked that its addresses are the same."""
+        """Accept earlier data: `options_file` has checked that its addresses are the same."""
 
     def _name(self, number: int) -> str:
         return member_name(number)

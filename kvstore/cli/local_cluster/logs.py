@@ -1,42 +1,33 @@
-"""Follows the log files of the members of ``kvstore local``.
-
-The logs name each new leader. Polling the members instead would miss short terms, need a password
-once authentication is enabled, and show up in the metrics that the user is watching.
-"""
+"""Reads the members' log files to show them. No decision depends on what they say."""
 
 from __future__ import annotations
 
-import re
+import os
+from collections import deque
 from collections.abc import Callable, Iterator, Sequence
+from contextlib import suppress
 from typing import Final
 
 from kvstore.testing.launch.processes import Member
 
-_ELECTED: Final = re.compile(r"(\S+)\tinfo\t\S+\t[0-9a-f]+ became leader at term \d+")
+_TAIL_BYTES: Final = 64 << 10
 
 
 class Logs:
     """Tails the members' logs. `show` is called with the member's name and each new line."""
 
-    def __init__(
-        self, members: Sequence[Member], show: Callable[[str, str], None] | None = None
-    ) -> None:
+    def __init__(self, members: Sequence[Member], show: Callable[[str, str], None]) -> None:
         self._members, self._show = members, show
-        self._offsets = {member.name: _size(member) for member in members}
+        self._offsets = {member.name: log_size(member) for member in members}
 
-    def read(self) -> list[Member]:
-        """Read the new lines; return the winners of the elections in them, oldest first."""
-        elections = []
+    def show_new_lines(self) -> None:
         for member in self._members:
-            for line in self._new_lines(member):
-                if self._show is not None:
+            with suppress(OSError):
+                for line in self._new_lines(member):
                     self._show(member.name, line)
-                if match := _ELECTED.fullmatch(line):
-                    elections.append((match[1], member))
-        return [member for _, member in sorted(elections, key=lambda election: election[0])]
 
     def _new_lines(self, member: Member) -> Iterator[str]:
-        size, offset = _size(member), self._offsets[member.name]
+        size, offset = log_size(member), self._offsets[member.name]
         if size < offset:  # the user has emptied or deleted the file
             offset = 0
         if size > offset:
@@ -48,8 +39,17 @@ class Logs:
         self._offsets[member.name] = offset
 
 
-def _size(member: Member) -> int:
+def log_size(member: Member) -> int:
     try:
         return member.log_path.stat().st_size
-    except FileNotFoundError:
+    except OSError:
         return 0
+
+
+def last_lines(member: Member, count: int, offset: int) -> list[str]:
+    """Return the end of a member's log, but nothing from before `offset`."""
+    with suppress(OSError), member.log_path.open("rb") as log:
+        size = log.seek(0, os.SEEK_END)
+        log.seek(max(offset, size - _TAIL_BYTES))
+        return [line.decode(errors="replace").rstrip() for line in deque(log, count)]
+    return []

@@ -2,17 +2,20 @@
 
 from __future__ import annotations
 
-import re
 import sys
 from collections.abc import Iterator
 from contextlib import closing, suppress
 from dataclasses import replace
 from pathlib import Path
-from typing import TYPE_CHECKING, Final, NamedTuple
+from typing import Final, NamedTuple
 
 from kvstore.cli.local_cluster.planning.facts import Directory, Log, MemberList
 from kvstore.server.bootstrap import identity_file
+from kvstore.server.bootstrap.damage import is_damage
+from kvstore.server.bootstrap.datadir import log_mismatch, received_snapshot
 from kvstore.server.bootstrap.errors import DataDirError
+from kvstore.server.bootstrap.migration import STAGING
+from kvstore.server.bootstrap.state import PLAN, Header, read_header
 from kvstore.server.identity.values import Identity
 from kvstore.server.members import changes
 from kvstore.server.members.cluster import load_members, load_removed
@@ -30,9 +33,6 @@ from kvstore.server.storage.wal.replay import SUFFIX, Recovered, Retention, repl
 from kvstore.server.storage.wal.segment_file import segment_files
 from raft import CONF_CHANGE, Entry, EntryTerm, SnapshotMeta, untagged
 
-if TYPE_CHECKING:
-    from kvstore.server.bootstrap.state import Header
-
 WAL: Final = Path("member", "wal")
 SNAP: Final = Path("member", "snap")
 DATABASE: Final = SNAP / "db"
@@ -40,11 +40,6 @@ IDENTITY: Final = SNAP / identity_file.NAME
 OVERWRITTEN: Final = "overwritten"
 """Marks a directory that was overwritten in place. Its member may have committed new writes into
 the old database, which then looks current but lacks the writes in between."""
-_NOT_DAMAGE: Final = re.compile(
-    r"No space left|quota exceeded|Permission denied|Read-only|is in use|Too many open|Cannot alloc"
-    r"|by an? \w+ kvstore|by etcd|levels"
-)
-"""Errors that mention a data directory although its files are intact."""
 
 
 class _Obstacle(Exception):
@@ -75,21 +70,8 @@ def has_data(data_dir: Path) -> bool:
         return True
 
 
-def blames_data(log: str, data_dir: Path) -> bool:
-    """Return whether a member's log gives the files in its directory as the reason for an exit."""
-    fatal = log.partition("\tfatal\t")[2]
-    return data_dir.name in fatal and is_damage(fatal, data_dir)
-
-
-def is_damage(error: str, path: Path) -> bool:
-    """Return whether an error about a path means that its content is damaged."""
-    return not _NOT_DAMAGE.search(error.replace(str(path), ""))
-
-
 def read_wal_header(data_dir: Path) -> Header:
     """Return the header of a log that is known to be intact."""
-    from kvstore.server.bootstrap.state import read_header  # Windows cannot import it
-
     log = _read_log(data_dir, sys.maxsize)
     return read_header(data_dir / WAL, log.metadata if log else b"")
 
@@ -128,11 +110,6 @@ def read_directory(
 def _read(
     data_dir: Path, identity: Identity | None, verify: bool, is_paused: bool, skips_log: bool
 ) -> Directory | None:
-    # Imported late, because Windows cannot import them.
-    from kvstore.server.bootstrap.datadir import log_mismatch, received_snapshot
-    from kvstore.server.bootstrap.migration import STAGING
-    from kvstore.server.bootstrap.state import PLAN, read_header
-
     if (data_dir / SNAP / PLAN).exists() or (data_dir / WAL / STAGING).exists():
         raise _Obstacle("its member has yet to finish a conversion")
     database = _read_database(data_dir / DATABASE, verify, is_paused)
@@ -224,7 +201,7 @@ def _read_database(path: Path, verify: bool, is_paused: bool) -> _Database | Non
             members, removed = tuple(load_members(tables)), load_removed(tables)
             return _Database(applied, members, removed, [*load_terms(tables)], is_empty)
     except SnapshotError as error:
-        if not is_damage(str(error), path):
+        if not is_damage(error):
             raise _Obstacle(error) from error
     return None
 
@@ -235,7 +212,7 @@ def _read_log(data_dir: Path, applied_index: int) -> Recovered | None:
             with closing(segment_files(map(str, paths))) as files:
                 return replay(files, Retention(applied_index)).recovered()
         except StorageError as error:
-            if not is_damage(str(error), data_dir):
+            if not is_damage(error):
                 raise _Obstacle(error) from error
     return None
 

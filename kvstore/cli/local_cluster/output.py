@@ -6,17 +6,14 @@ import contextlib
 import os
 import shlex
 import signal
-import sys
 from collections.abc import Mapping, Sequence
 from ipaddress import IPv4Address
-from pathlib import Path
 from typing import Final, TextIO
 
 from kvstore.cli.local_cluster.cluster import LocalCluster
-from kvstore.cli.local_cluster.fault_socket import DEFAULT_DATA_DIR, DEFAULT_TLS_DIR
-from kvstore.cli.local_cluster.layout import HOST
-from kvstore.testing.access.certs import Folder
-from kvstore.testing.access.security import ROOT
+from kvstore.cli.local_cluster.description import Description
+from kvstore.cli.local_cluster.hints import fault_command, kvstore_command
+from kvstore.cli.local_cluster.ports import HOST
 from kvstore.testing.launch.no_proxy import exemptions
 from kvstore.testing.launch.processes import Member
 from kvstore.text.table import table
@@ -47,8 +44,8 @@ class Printer:
         self.write(f"{prefix} {text}\n")
 
     def write(self, text: str) -> None:
-        """Write `text` unchanged, ignoring a broken pipe."""
-        with contextlib.suppress(BrokenPipeError):
+        """Write `text` unchanged. A broken pipe, a closed terminal or a full disk only loses it."""
+        with contextlib.suppress(OSError):
             self._out.write(text)
             self._out.flush()
 
@@ -58,35 +55,25 @@ def pid(member: Member) -> int:
     return member.process.pid if member.process else 0
 
 
-def greeting(cluster: LocalCluster, roles: Sequence[str]) -> str:
-    command, scheme = _command(), "https" if cluster.folder else "http"
-    urls = [f"{scheme}://{member.endpoint}" for member in cluster.members]
+def member_table(cluster: LocalCluster, roles: Sequence[str]) -> str:
     rows = [("NAME", "CLIENT URL", "PEER URL", "PID", "ROLE")]
     rows += [
         (member.name, cluster.client_url(member), member.peer_url, str(pid(member) or "-"), role)
         for member, role in zip(cluster.members, roles, strict=True)
     ]
-    if cluster.folder is None:
-        endpoints = ",".join(member.endpoint for member in cluster.members)
-        exports = ""
-    else:
-        folder = Folder(cluster.folder.path.absolute())  # the user may paste this in any directory
-        endpoints, variables = ",".join(urls), folder.client_variables(ROOT)
-        exports = "".join(f"  export ETCDCTL_{shlex.quote(variable)}\n" for variable in variables)
+    return f"{table(rows)}\n{_exposure(cluster)}"
+
+
+def first_steps(cluster: LocalCluster, description: Description, *, is_detached: bool) -> str:
+    """Return commands that the user can paste."""
+    variables = description.addresses.variables
+    lines = [f"export {name}={shlex.quote(value)}" for name, value in variables.items()]
     if lists := exemptions(os.environ):
-        exports += (
-            f"  export {' '.join(f'{k}={shlex.quote(hosts)}' for k, hosts in lists.items())}\n"
-        )
-    return f"""{table(rows)}
-{_exposure(cluster)}
-Try it in another terminal:
-
-  export ETCDCTL_ENDPOINTS={endpoints}
-{exports}  {command} put greeting hello
-  {command} get greeting
-  {fault_command(cluster.directory)} list
-
-"""
+        lines += [f"export {' '.join(f'{k}={shlex.quote(hosts)}' for k, hosts in lists.items())}"]
+    lines += [f"{kvstore_command()} put greeting hello", f"{kvstore_command()} get greeting"]
+    lines += [f"{fault_command(cluster.directory)} list"]
+    heading = "Try it:" if is_detached else "Try it in another terminal:"
+    return "".join([f"\n{heading}\n\n", *(f"  {line}\n" for line in lines), "\n"])
 
 
 def _exposure(cluster: LocalCluster) -> str:
@@ -102,34 +89,10 @@ def _exposure(cluster: LocalCluster) -> str:
     return f"\n{who} can read and change all data, unless you enable authentication or use --tls.\n"
 
 
-def fault_command(directory: Path) -> str:
-    """Return the ``kvstore fault`` that reaches this cluster, even if both default clusters run."""
-    others = {DEFAULT_DATA_DIR, DEFAULT_TLS_DIR} - {directory}
-    is_only_default = len(others) == 1 and not others.pop().exists()
-    data_dir = "" if is_only_default else f" --data-dir={shlex.quote(str(directory))}"
-    return f"{_command()} fault{data_dir}"
-
-
-def repair_command(arguments: Sequence[str]) -> str:
-    """Return the command that repairs and starts a stopped cluster."""
-    words = arguments if "--repair" in arguments else [*arguments, "--repair"]
-    return f"{_command()} local {shlex.join(words)}"
-
-
-def how_it_ended(member: Member) -> str:
-    """Say how a member with intact data has exited, and how to start it again."""
+def how_it_ended(cluster: LocalCluster, member: Member) -> str:
+    """Say how and why a member with intact data has exited, and how to start it again."""
     code = member.process.returncode if member.process else 0
     how = f"was killed by {signal.Signals(-code).name}" if code < 0 else f"ended with {code}"
-    return f"{member.name} (pid {pid(member)}) {how}. Start it again: kill -USR1 {os.getpid()}\n"
-
-
-def _command() -> str:
-    """Return the command that runs this program in another terminal, in the same directory."""
-    script = Path(sys.executable).with_name("kvstore")
-    if not script.exists():
-        return shlex.join([sys.executable, "-m", "kvstore"])
-    if str(script.parent) in ("/usr/bin", "/usr/local/bin"):
-        return "kvstore"
-    # Use a path, since our virtual or conda environment may not be active in the other terminal.
-    here = Path.cwd()
-    return shlex.quote(str(script.relative_to(here) if here in script.parent.parents else script))
+    ended, cause = f"{member.name} (pid {pid(member)}) {how}", cluster.cause(member)
+    advice = f"Start it again: kill -USR1 {os.getpid()}\n"
+    return f"{ended}:{cause}\n{advice}" if cause else f"{ended}. {advice}"

@@ -10,20 +10,33 @@ from __future__ import annotations
 
 import contextlib
 import errno
+import random
+import socket
 from argparse import ArgumentTypeError
 from collections.abc import Sequence
 from ipaddress import IPv4Address
 from typing import Final
 
 from kvstore.cli.local_cluster.errors import LocalError
-from kvstore.cli.local_cluster.layout import HOST, member_name
 from kvstore.system.ports import has_listener, require_free
 
+HOST: Final = "127.0.0.1"
 DEFAULT_BASE_PORT: Final = 2379
 EXAMPLE_PORT_STEP: Final = 10_000
 EXAMPLE_MAX_SIZE: Final = 3
 PORT_STEP: Final = 10
 MAX_PORT: Final = 65_535
+_DRAWN_PORTS: Final = range(20_005, 29_900, PORT_STEP)
+"""The base ports of ``--base-port 0``. They lie below those of outgoing connections and Kubernetes'
+node ports, and above those that test fixtures take first."""
+_RESERVATION_OFFSET: Final = 2
+"""No member uses the port that is this far above its client port."""
+_MAX_DRAWS: Final = 200
+
+
+def member_name(number: int) -> str:
+    """Return the name of a member, as in etcd's own example."""
+    return f"infra{number + 1}"
 
 
 def client_ports(size: int, base_port: int) -> list[int]:
@@ -37,6 +50,24 @@ def client_ports(size: int, base_port: int) -> list[int]:
             f"above {MAX_PORT}"
         )
     return ports
+
+
+def reserve_free_ports(size: int, client_address: str, stack: contextlib.ExitStack) -> int:
+    """Return a base port whose ports are free, and keep other runs off them until `stack` closes.
+
+    A member's own ports are open only while it runs, so a third port stands for them. The choice is
+    random because a data directory keeps its ports: clusters that were made one after the other
+    should be able to run side by side.
+    """
+    for base_port in random.sample(_DRAWN_PORTS, _MAX_DRAWS):
+        ports = client_ports(size, base_port)
+        with contextlib.ExitStack() as reservations, contextlib.suppress(LocalError, OSError):
+            for port in ports:
+                reservations.enter_context(socket.socket()).bind((HOST, port + _RESERVATION_OFFSET))
+            check_ports(ports, client_address=client_address)
+            stack.enter_context(reservations.pop_all())
+            return base_port
+    raise LocalError(f"--base-port 0: no ports are free from {_DRAWN_PORTS[0]} on")
 
 
 def parse_client_address(text: str) -> str:
@@ -69,7 +100,7 @@ def check_ports(
                 reason = _why_in_use(host, port) if in_use else error.strerror
                 problems.append(f"port {port} ({use} port of {member_name(number)}): {reason}")
     if problems:
-        advice = "Stop it, try again, or choose another --base-port."
+        advice = "Stop it, try again, or choose another --base-port. With 0, it takes free ports."
         if has_data:
             advice = (
                 "Stop it and try again: your data needs these ports.\n"

@@ -11,22 +11,22 @@ from kvstore.cli.local_cluster import swap
 from kvstore.cli.local_cluster.answers import serves
 from kvstore.cli.local_cluster.cluster import LocalCluster
 from kvstore.cli.local_cluster.errors import LocalError
-from kvstore.cli.local_cluster.layout import HOST, TOKEN
-from kvstore.cli.local_cluster.member_data import (
-    DATABASE,
-    IDENTITY,
-    blames_data,
-    is_damage,
-    read_directory,
-)
+from kvstore.cli.local_cluster.layout import TOKEN
+from kvstore.cli.local_cluster.member_data import DATABASE, IDENTITY, read_directory
+from kvstore.cli.local_cluster.member_reports import ReportPipe
 from kvstore.cli.local_cluster.planning.facts import Answer, Directory, LastSeen, Replica
 from kvstore.cli.local_cluster.planning.refusals import unreadable_member
+from kvstore.cli.local_cluster.ports import HOST
 from kvstore.cli.local_cluster.rejoin import temporary_certificates
 from kvstore.client import Client, ClientError
+from kvstore.server.bootstrap.damage import is_damage
 from kvstore.server.bootstrap.errors import DataDirError
+from kvstore.server.bootstrap.restore import Restore, restore_member
 from kvstore.server.config.config import Config
+from kvstore.server.main.reports import Status
 from kvstore.server.snapshot.errors import SnapshotError
 from kvstore.server.storage.backend.contract import store_format
+from kvstore.server.storage.backend.lmdb import LmdbBackend
 from kvstore.server.storage.errors import StorageError
 from kvstore.testing.clusters.cluster import Cluster
 from kvstore.testing.launch.processes import wait_until
@@ -60,7 +60,7 @@ def rebuild(cluster: LocalCluster, source: Replica | None, seen: LastSeen, backu
         except (SnapshotError, DataDirError, StorageError, OSError) as error:
             cluster.raise_if_stopping()
             is_of_source = isinstance(source, Directory) and isinstance(error, SnapshotError)
-            if is_of_source and is_damage(str(error), cluster.directory):
+            if is_of_source and is_damage(error):
                 raise UnusableDatabase(error) from error
             raise LocalError(
                 f"cannot create new directories, so nothing changed: {error}"
@@ -89,8 +89,6 @@ def _database(cluster: LocalCluster, source: Replica | None, scratch: Path) -> P
         except ClientError as error:
             raise LocalError(f"{unreadable_member(source.name)} ({error.details()})") from error
     else:
-        from kvstore.server.storage.backend.lmdb import LmdbBackend  # Windows cannot import it
-
         with closing(LmdbBackend(str(path))) as backend:
             store_format(backend)
             backend.commit()
@@ -102,11 +100,13 @@ def _apply_log(cluster: LocalCluster, data_dir: Path, scratch: Path) -> Path:
     folder = temporary_certificates(scratch)  # they keep all other clients and peers away
     flags = [*cluster.user_flags, *folder.server_flags(), "--listen-metrics-urls="]
     flags += ["--force-new-cluster", "--log-format=console"]
-    with closing(Cluster(1, scratch, flags=flags, links=False, tls="mutual")) as alone:
-        [clone] = alone.members
+    alone = Cluster(1, scratch, flags=flags, links=False, tls="mutual")
+    [clone] = alone.members
+    with closing(ReportPipe(clone)) as reports, closing(alone):
         shutil.copytree(data_dir / "member", clone.data_dir / "member")
         (clone.data_dir / IDENTITY).unlink(missing_ok=True)  # it may be another directory's
-        alone.start(wait=False)
+        with reports.passed_on():
+            alone.start(wait=False)
 
         def has_served_or_ended() -> bool:
             cluster.raise_if_stopping()
@@ -116,15 +116,14 @@ def _apply_log(cluster: LocalCluster, data_dir: Path, scratch: Path) -> Path:
         wait_until(has_served_or_ended, APPLY_S, f"the log of {data_dir} is applied")
         if clone.running and alone.stop(0, APPLY_S) == 0:
             return clone.data_dir / DATABASE
-        log = clone.log_tail()
-        if blames_data(log, clone.data_dir) or "permanently removed" in log:
-            raise UnusableLog(log.rpartition("\n")[2])
-        raise LocalError(f"cannot apply the log of {data_dir}, so nothing changed:\n{log}")
+        report = reports.latest
+        if report and report.status in (Status.DAMAGED, Status.REMOVED):
+            raise UnusableLog(report.text)
+        cause = report.text if report and report.status.is_final else clone.log_tail()
+        raise LocalError(f"cannot apply the log of {data_dir}, so nothing changed:\n{cause}")
 
 
 def _restore(cluster: LocalCluster, database: Path, restored: Path) -> None:
-    from kvstore.server.bootstrap.restore import Restore, restore_member  # not on Windows
-
     restore = Restore(
         str(database), check_digest=False, progress=lambda *_: cluster.raise_if_stopping()
     )

@@ -15,9 +15,9 @@ from kvstore.api import errors
 from kvstore.cli.local_cluster import swap
 from kvstore.cli.local_cluster.cluster import LocalCluster
 from kvstore.cli.local_cluster.errors import LocalError
-from kvstore.cli.local_cluster.layout import HOST
 from kvstore.cli.local_cluster.planning.facts import Answer, MemberList, label
 from kvstore.cli.local_cluster.planning.steps import Replace
+from kvstore.cli.local_cluster.ports import HOST
 from kvstore.cli.local_cluster.repair_options import RepairOptions
 from kvstore.cli.local_cluster.startup import wait_serving
 from kvstore.client import AuthenticationFailed, Client, ClientError, Tls
@@ -153,7 +153,7 @@ def _restart(cluster: LocalCluster, member: Member, flags: Sequence[str]) -> Non
 def _require_serving(cluster: LocalCluster, member: Member) -> None:
     if not wait_serving(cluster, [member], STEP_S).serving:
         how = f"does not serve after {STEP_S:.0f} s" if member.running else "ended before it served"
-        raise LocalError(f"{member.name} {how}{cluster.log_tail(member)}")
+        raise LocalError(f"{member.name} {how}{cluster.cause(member)}")
 
 
 def _remove(cluster: LocalCluster, client: Client, info: MemberInfo) -> None:

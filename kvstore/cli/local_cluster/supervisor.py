@@ -7,31 +7,27 @@ can try out failures.
 from __future__ import annotations
 
 import contextlib
+import os
 import signal
 import threading
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Iterator, Sequence
 from functools import partial
 from typing import Final
 
 from kvstore.cli.local_cluster import questions, swap
 from kvstore.cli.local_cluster.cluster import LocalCluster
+from kvstore.cli.local_cluster.control import Control
 from kvstore.cli.local_cluster.dashboard import LocalDashboard
 from kvstore.cli.local_cluster.errors import Damaged, LocalError
-from kvstore.cli.local_cluster.fault_socket import FaultServer
+from kvstore.cli.local_cluster.fault_socket import Caller, FaultServer, Request, Response
 from kvstore.cli.local_cluster.faults import LocalFaults
+from kvstore.cli.local_cluster.hints import fault_command, repair_command
 from kvstore.cli.local_cluster.kubernetes import LocalControlPlane
 from kvstore.cli.local_cluster.logs import Logs
 from kvstore.cli.local_cluster.member_data import DATABASE, has_data
-from kvstore.cli.local_cluster.output import (
-    Printer,
-    fault_command,
-    greeting,
-    how_it_ended,
-    pid,
-)
+from kvstore.cli.local_cluster.output import Printer, how_it_ended, pid
 from kvstore.cli.local_cluster.planning.diagnosis import REMOVED
-from kvstore.cli.local_cluster.planning.facts import is_quorum
 from kvstore.cli.local_cluster.repair import repair
 from kvstore.cli.local_cluster.repair_options import RepairOptions
 from kvstore.cli.local_cluster.rescue import rescued
@@ -56,50 +52,45 @@ class Supervisor:
         self,
         cluster: LocalCluster,
         printer: Printer,
+        control: Control,
         *,
         show_logs: bool,
-        repair_command: str,
+        shows_faults: bool,
+        arguments: Sequence[str],
         dashboard: LocalDashboard | None = None,
         plane: LocalControlPlane | None = None,
     ) -> None:
         self._dashboard, self._plane = dashboard, plane
-        self._cluster, self._printer = cluster, printer
+        self._cluster, self._printer, self._control = cluster, printer, control
         self._members = cluster.members
-        self._show_logs, self._repair_command = show_logs, repair_command
+        self._arguments = arguments
         self._problems: dict[str, str] = {}
         self._symptoms: object = None
         """The members' state at the last diagnosis."""
         self._reported_damage: set[str] = set()
+        self._reported_error = ""
         self._observe_at = 0.0
         self._observed_mtimes: dict[str, int] = {}
         self._rescue_failed = False
         self._server: FaultServer | None = None
-        self._logs = Logs(cluster.members, printer.line if show_logs else None)
-        self._faults = LocalFaults(cluster, printer.write)
+        self._logs = Logs(cluster.members if show_logs else (), printer.line)
+        self._faults = LocalFaults(cluster, printer.write if shows_faults else lambda _: None)
         self._skip_graceful_stop = self._restart_requested = False
         self._leader_pid = 0
         self._pids: dict[str, int] = {}
         """Member name -> its last reported pid, or 0 once its exit has been reported."""
 
-    def run(self, server: FaultServer | None, repairs: RepairOptions | None = None) -> None:
-        """Run until one of `stop_signals` comes, then give the members time to stop.
+    @contextlib.contextmanager
+    def running(self, server: FaultServer | None) -> Iterator[None]:
+        """Handle signals and requests. At the end, give the members time to stop.
 
         After a second signal it returns at once. The caller closes the cluster, which kills them.
-
-        Raises:
-            LocalError: the cluster did not start, or no member is left.
         """
         self._server = server
         for number in (*stop_signals(), signal.SIGUSR1):
             signal.signal(number, self._on_signal)
         try:
-            with self._cluster.busy:
-                if server is not None:
-                    server.serve(self._faults.handle)
-                self._greet(self._start(repairs))
-            while not self._cluster.stopping:
-                self._report()
-                time.sleep(POLL_S)
+            yield
         except InterruptedError:
             pass  # stopped while members were starting
         finally:
@@ -114,18 +105,26 @@ class Supervisor:
         else:
             self._skip_graceful_stop, self._cluster.stopping = self._cluster.stopping, True
 
-    def _start(self, repairs: RepairOptions | None) -> set[str]:
-        cluster = self._cluster
-        if repairs is None:
-            return start_members(cluster, self._logs.read)
-        confirm = partial(questions.confirm, is_cancelled=lambda: cluster.stopping)
-        repair(cluster, repairs, confirm if questions.has_terminal() else None)
-        return {member.name for member in self._members}
+    def _handle(self, request: Request, caller: Caller) -> Response:
+        return self._control.handle(request) or self._faults.handle(request, caller)
 
-    def _greet(self, serving: set[str]) -> None:
+    def start(self, repairs: RepairOptions | None) -> list[str]:
+        """Start the members, and return their roles. The caller holds ``cluster.busy``.
+
+        Raises LocalError, and InterruptedError if the cluster is stopped meanwhile.
+        """
         cluster = self._cluster
+        if self._server is not None:
+            self._server.serve(self._handle)
+        if repairs is None:
+            serving = start_members(cluster, self._logs.show_new_lines)
+        else:
+            confirm = partial(questions.confirm, is_cancelled=lambda: cluster.stopping)
+            repair(cluster, repairs, confirm if questions.has_terminal() else None)
+            serving = {member.name for member in self._members}
         cluster.refresh_proxies()
-        self._logs.read()  # skip earlier elections: the table shows the current leader
+        self._logs.show_new_lines()
+        self._new_leaders()  # skip earlier elections: the roles show the current leader
         roles = []
         for number, member in enumerate(self._members):
             self._pids[member.name] = pid(member)
@@ -136,23 +135,51 @@ class Supervisor:
                 self._leader_pid = pid(member)
             else:
                 roles.append("follower")
-        logs = "" if self._show_logs else f"Logs: {cluster.directory}/*.log\n"
-        ui = f"Dashboard: {self._dashboard.start()}\n" if self._dashboard else ""
-        self._printer.write(greeting(cluster, roles))
-        if self._plane:
-            self._printer.write("Starting Kubernetes...\n")
-            self._printer.write(self._plane.start_and_greet())
-        self._printer.write(f"{ui}{logs}Ctrl-C stops the cluster.\n")
+        return roles
+
+    def report_until_stopped(self) -> None:
+        while not self._cluster.stopping:
+            self.report()
+            time.sleep(POLL_S)
+
+    def report(self) -> None:
+        """Print what has happened. Raises LocalError only if no member is left.
+
+        Leaving this process kills the members, so no error of its own is a reason to leave.
+        """
+        try:
+            self._report()
+        except InterruptedError:
+            raise
+        except Exception as error:
+            has_members = any(member.running for member in self._members)
+            if not has_members and isinstance(error, LocalError):
+                raise
+            text = f"{type(error).__name__}: {error}"
+            if not has_members and not self._faults.killed():
+                raise LocalError(
+                    f"no member is left, and looking after them fails: {text}"
+                ) from error
+            if text != self._reported_error:
+                self._reported_error = text
+                self._printer.write(f"The members run on, but looking after them fails: {text}\n")
+
+    def _new_leaders(self) -> list[Member]:
+        """Return the winners of the elections since the last call, oldest first."""
+        pipes = self._cluster.reports
+        won = {term: m for m in self._members for term in pipes[m.name].take_terms_won()}
+        return [won[term] for term in sorted(won)]
 
     def _report(self) -> None:
-        elected = self._logs.read()
+        self._logs.show_new_lines()
+        elected = self._new_leaders()
         if self._dashboard and (ended := self._dashboard.report_end()):
             self._printer.write(ended)
         if self._plane and (ended := self._plane.report_ends()):
             self._printer.write(ended)
         if is_due := time.monotonic() > self._observe_at:
-            self._observe()
             self._observe_at = time.monotonic() + OBSERVE_S
+            self._observe()
         if self._cluster.busy.acquire(blocking=False):
             try:
                 self._faults.report()
@@ -237,30 +264,26 @@ class Supervisor:
             if pids[member.name]:
                 self._printer.write(f"{member.name} runs again (pid {pid(member)})\n")
             elif member.name not in killed and member.name not in self._problems:
-                self._printer.write(how_it_ended(member))
+                self._printer.write(how_it_ended(self._cluster, member))
         has_ended = any(not pids[member.name] for member in changed)
+        removed = [name for name, problem in self._problems.items() if problem == REMOVED]
         if not any(pids.values()):
             if self._problems and not self._takes_requests():
                 raise Damaged("no member is left, because their directories were changed")
             if not self._problems and not killed:
                 raise LocalError("no member is left")
-        elif has_ended and not self._majority_may_run():
+        elif has_ended and not self._cluster.majority_may_run(removed):
             self._printer.write(
                 "Without a majority, nothing can be written, and read only with --consistency=s.\n"
             )
         hint = f"To replace it:\n  {fault_command(self._cluster.directory)} repair"
         if not self._takes_requests():
-            hint = f"To replace it, stop the cluster with Ctrl-C and run:\n  {self._repair_command}"
+            stop = "Ctrl-C" if os.getsid(0) != os.getpid() else f"`kill {os.getpid()}`"
+            command = repair_command(self._arguments)
+            hint = f"To replace it, stop the cluster with {stop} and run:\n  {command}"
         for name in sorted(self._problems.keys() - self._reported_damage):
             self._printer.write(f"{name} {self._problems[name]}. {hint}\n")
         self._reported_damage = set(self._problems)
-
-    def _majority_may_run(self) -> bool:
-        removed = {m.peer_url for m in self._members if self._problems.get(m.name) == REMOVED}
-        down = {member.peer_url for member in self._members if not member.running}
-        listed = self._cluster.record.last_seen.members
-        members = tuple(info for info in listed if removed.isdisjoint(info.peer_urls))
-        return is_quorum((info.id for info in members if down.isdisjoint(info.peer_urls)), members)
 
     def _restart_ended(self) -> None:
         self._reported_damage.clear()
@@ -280,7 +303,7 @@ class Supervisor:
         cluster.stopping = True
         if self._plane:
             self._plane.close()
-        if self._skip_graceful_stop:
+        if self._skip_graceful_stop or cluster._disposable:
             return
         signal_all(self._members, signal.SIGCONT)
         if self._dashboard:  # stop it before the members, so that it can delete its probe keys
@@ -299,12 +322,12 @@ class Supervisor:
             lambda: cluster.busy.locked() or any(member.running for member in self._members),
             STOP_TIMEOUT_S,
         )
-        self._logs.read()
+        self._logs.show_new_lines()
 
     def _wait(self, pending: Callable[[], bool], timeout_s: float) -> None:
         give_up_at = time.monotonic() + timeout_s
         while pending() and not self._skip_graceful_stop and time.monotonic() < give_up_at:
-            self._logs.read()
+            self._logs.show_new_lines()
             time.sleep(POLL_S)
 
 

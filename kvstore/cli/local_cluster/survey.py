@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import re
 import signal
 import time
 from collections.abc import Collection, Iterable, Iterator, Sequence
@@ -14,7 +13,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
 from kvstore.cli.local_cluster.answers import ask, dialing_peers, serves
-from kvstore.cli.local_cluster.member_data import blames_data, read_directory
+from kvstore.cli.local_cluster.member_data import read_directory
 from kvstore.cli.local_cluster.planning.facts import (
     Answer,
     Directory,
@@ -26,6 +25,7 @@ from kvstore.cli.local_cluster.planning.facts import (
 )
 from kvstore.cli.local_cluster.rescue import rescued
 from kvstore.server.config.urls import same_address
+from kvstore.server.main.reports import Status
 from kvstore.testing.launch.processes import Member
 
 if TYPE_CHECKING:
@@ -34,14 +34,12 @@ if TYPE_CHECKING:
 ELECTION_S: Final = 15.0
 """How long a member that reaches a quorum gets to serve, and one that runs gets to answer."""
 POLL_S: Final = 0.05
-LAST_LINES: Final = 20
-"""How many lines at the end of a member's log are searched for the cause of its exit."""
 MAX_HOPS: Final = 4
 """How often the list of one added member may lead to further ones."""
-_REFUSED: Final = re.compile(
-    "will never accept this directory|than the members that serve at|each side may have writes"
-)
-"""Log phrases from `server.identity.advice` which mean that a member's peers refuse it."""
+_STATES_AFTER_EXIT: Final[dict[Status | None, State]] = {
+    Status.REMOVED: State.REMOVED,
+    Status.DAMAGED: State.DAMAGED,
+}
 
 
 @dataclass(slots=True)
@@ -97,16 +95,15 @@ def signal_all(members: Iterable[Member], number: signal.Signals) -> None:
 
 
 def is_refused(cluster: LocalCluster, member: Member) -> bool:
-    """Return whether a member has logged, since it last had a leader, that peers refuse it."""
-    log = "\n".join(cluster.last_lines(member, None))
-    return bool(_REFUSED.search(log.rpartition(" elected leader ")[2]))
+    """Return whether a member has reported, since it last had a leader, that peers refuse it."""
+    return cluster.reports[member.name].status is Status.REFUSED
 
 
 def _gather(cluster: LocalCluster, attempts: Attempts, patience_s: float, *, verify: bool) -> Facts:
     last_seen = cluster.record.last_seen  # first, or later writes would seem to be missing
     answers = _ask_all(cluster, [m for m in cluster.members if m.active], patience_s)
     members = tuple(
-        LocalMember(m.name, m.peer_url, _state(cluster, m, attempts), cluster.log_tail(m))
+        LocalMember(m.name, m.peer_url, _state(cluster, m, attempts), cluster.cause(m))
         for m in cluster.members
     )
     states = zip(cluster.members, members, strict=True)
@@ -124,10 +121,7 @@ def _state(cluster: LocalCluster, member: Member, attempts: Attempts) -> State:
         return State.REFUSED if is_refused(cluster, member) else State.RUNNING
     if member.name not in attempts.started:
         return State.STOPPED
-    log = "\n".join(cluster.last_lines(member, LAST_LINES))
-    if "permanently removed" in log:
-        return State.REMOVED
-    return State.DAMAGED if blames_data(log, member.data_dir) else State.FAILED
+    return _STATES_AFTER_EXIT.get(cluster.reports[member.name].status, State.FAILED)
 
 
 def _read(

@@ -255,7 +255,7 @@ def test_no_start_makes_a_quorum_of_local_members_beside_one_of_added_members(ca
 def test_members_that_are_slow_or_fail_for_other_reasons_than_their_data_are_not_rebuilt(cases):
     for world, _ in chosen(cases, lambda world, _: world.having("stopped") == set(world.own)):
         for state in (State.FAILED, State.STALLED):
-            members = tuple(replace(m, state=state, log_tail=" why") for m in world.facts.members)
+            members = tuple(replace(m, state=state, cause=" why") for m in world.facts.members)
             step = plan_repair(replace(world.facts, members=members, answers=())).step
             assert step.reason.endswith(" why"), world.seed
 

@@ -145,7 +145,7 @@ class State(Enum):
     STOPPED = auto()
     RUNNING = auto()
     STALLED = auto()  # it runs, but did not serve within the time for a start
-    REFUSED = auto()  # it runs, and has logged that its peers have other data
+    REFUSED = auto()  # it runs, and has reported that its peers have other data
     REMOVED = auto()  # it has exited on learning of its removal
     DAMAGED = auto()  # it has exited because of its directory
     FAILED = auto()  # it has exited for another reason
@@ -157,12 +157,16 @@ class State(Enum):
 
 @dataclass(frozen=True, slots=True)
 class LocalMember:
-    """A member that ``kvstore local`` starts and stops. All others were *added* by the user."""
+    """A member that ``kvstore local`` starts and stops. All others were *added* by the user.
+
+    Attributes:
+        cause: why it has ended or waits, as indented lines that continue a message.
+    """
 
     name: str
     peer_url: str
     state: State = State.STOPPED
-    log_tail: str = ""
+    cause: str = ""
 
 
 @dataclass(frozen=True, slots=True)

@@ -47,10 +47,10 @@ def failure(found: Diagnosis) -> Refuse | None:
         directory = found.directory(member)
         is_replaceable = bool(found.serving and directory and directory.obstacle)
         if member.state in (State.FAILED, State.DAMAGED) and not is_replaceable:
-            return Refuse(f"{member.name} ended before it served{member.log_tail}")
+            return Refuse(f"{member.name} ended before it served{member.cause}")
         is_slow = member.name not in answering or any(a.reaches_quorum for a in found.answers)
         if member.state is State.STALLED and is_slow and not found.serving:
-            return Refuse(f"a quorum runs, but {member.name} is not ready{member.log_tail}")
+            return Refuse(f"a quorum runs, but {member.name} is not ready{member.cause}")
     return None
 
 

@@ -1,0 +1,101 @@
+"""Runs the user's command for ``kvstore local -- COMMAND``.
+
+The command stays in the launcher's process group, so it has the terminal as if the shell had
+started it. Each signal must reach it once, because a second Ctrl-C makes pytest and others skip
+their cleanup. Ctrl-C goes to the whole group, whereas ``kill PID`` goes to the launcher alone, and
+a signal handler cannot tell the two apart. So an idle process in the group serves as a *witness*:
+if it has died of the same signal, the command has got that too.
+"""
+
+from __future__ import annotations
+
+import errno
+import os
+import shutil
+import signal
+import subprocess
+import sys
+from collections.abc import Callable, Sequence
+from contextlib import suppress
+from pathlib import Path
+from typing import Final
+
+from kvstore.cli.child import on_signals
+from kvstore.cli.local_cluster.description import LOGIN_VARIABLES, Description
+from kvstore.testing.launch.program import connect
+
+EXIT_CANNOT_RUN: Final = 126
+EXIT_NOT_FOUND: Final = 127
+"""The exit codes of shells for the same mistakes."""
+_WITNESS: Final = ("/bin/sh", "-c", "ulimit -c 0; exec /bin/cat")
+
+
+def handled_signals() -> list[int]:
+    """Return the signals to pass on. Ignored ones stay ignored, and the command inherits that."""
+    names = ("SIGINT", "SIGTERM", "SIGHUP", "SIGQUIT", "SIGUSR1", "SIGUSR2")
+    numbers = [signal.Signals[name] for name in names]
+    return [number for number in numbers if signal.getsignal(number) is not signal.SIG_IGN]
+
+
+def _search_path() -> str:
+    """Return PATH, extended so that it has ``kvstore`` even if our environment is not active."""
+    path, scripts = os.environ.get("PATH", os.defpath), Path(sys.executable).parent
+    is_needed = not shutil.which("kvstore", path=path) and (scripts / "kvstore").exists()
+    return f"{path}{os.pathsep}{scripts}" if is_needed else path
+
+
+def require_runnable(program: str) -> None:
+    """Raise the OSError that starting a program would, before a cluster is started for nothing."""
+    if not shutil.which(program, path=_search_path()):
+        number = errno.EACCES if os.sep in program and os.path.exists(program) else errno.ENOENT
+        raise OSError(number, os.strerror(number))
+
+
+def run_command(words: Sequence[str], cluster: Description, note_pid: Callable[[int], None]) -> int:
+    """Run a command on a cluster, and return its code as `subprocess` does. Raises OSError."""
+    login = {name: os.environ[name] for name in LOGIN_VARIABLES if name in os.environ}
+    more = cluster.variables | login | {"PATH": _search_path()}
+    command, environment = connect(words, cluster.addresses, more)
+    relay = _SignalRelay()
+    try:
+        with on_signals(relay.pass_on, handled_signals()):
+            # Other descriptors are the caller's gift to the command, such as make's job server.
+            process = subprocess.Popen(command, env=environment, close_fds=False)
+            note_pid(process.pid)
+            relay.attach(process)
+            code = process.wait()
+            note_pid(0)
+            return code
+    finally:
+        relay.close()
+
+
+class _SignalRelay:
+    def __init__(self) -> None:
+        self._witness = _start_witness()
+        self._process: subprocess.Popen[bytes] | None = None
+        self._early_signals: list[int] = []
+
+    def attach(self, process: subprocess.Popen[bytes]) -> None:
+        self._process = process
+        for number in self._early_signals:
+            process.send_signal(number)
+
+    def pass_on(self, number: int) -> None:
+        witness, self._witness = self._witness, _start_witness()
+        witness.communicate()  # without a signal, it exits with 0 at the end of its input
+        if self._process is None:
+            self._early_signals.append(number)
+            return
+        with suppress(ProcessLookupError):
+            is_in_group = os.getpgid(self._process.pid) == os.getpgrp()
+            if witness.returncode != -number or not is_in_group:
+                self._process.send_signal(number)
+
+    def close(self) -> None:
+        self._witness.communicate()
+
+
+def _start_witness() -> subprocess.Popen[bytes]:
+    null = subprocess.DEVNULL
+    return subprocess.Popen(_WITNESS, stdin=subprocess.PIPE, stdout=null, stderr=null)

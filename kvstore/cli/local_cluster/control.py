@@ -1,0 +1,88 @@
+"""Answers the requests of a second ``kvstore local``. `lookup` sends them."""
+
+from __future__ import annotations
+
+import os
+import time
+from collections.abc import Mapping
+from contextlib import suppress
+from typing import Final
+
+from kvstore.cli.local_cluster.answers import serves
+from kvstore.cli.local_cluster.cluster import LocalCluster
+from kvstore.cli.local_cluster.description import Description, Phase
+from kvstore.cli.local_cluster.fault_socket import Request, Response
+from kvstore.cli.local_cluster.hints import fault_command
+from kvstore.cli.local_cluster.kubernetes import LocalControlPlane
+from kvstore.cli.local_cluster.survey import ELECTION_S
+from kvstore.testing.launch.processes import NotInTime, wait_until
+from kvstore.testing.members.probes import PROBE_TIMEOUT_S
+
+EXIT_S: Final = 120.0
+"""How long ``--stop`` waits. A stop takes seconds, unless a repair or a disk holds it up."""
+
+
+class Control:
+    """Describes, checks and stops a cluster.
+
+    Attributes:
+        is_started: the start has ended, so the description is complete.
+        dashboard_url: the address of the dashboard, if it has started.
+    """
+
+    def __init__(
+        self, cluster: LocalCluster, plane: LocalControlPlane | None, options: Mapping[str, object]
+    ) -> None:
+        self._cluster, self._plane, self._options = cluster, plane, options
+        self._data_dir = cluster.directory.absolute()
+        self._tls_files: dict[str, str] = {}
+        if tls := cluster.tls:
+            files = {"cacert": tls.cacert, "cert": tls.cert, "key": tls.key}
+            self._tls_files = {name: os.path.abspath(path) for name, path in files.items()}
+        self.is_started = False
+        self.dashboard_url: str | None = None
+
+    def handle(self, request: Request) -> Response | None:
+        """Answer a request, or return None if it concerns faults."""
+        match request.name:
+            case "describe":
+                return Response(self.describe().encode())
+            case "check":
+                return self._check()
+            case "stop":
+                self._cluster.stopping = True
+                time.sleep(EXIT_S)  # the exit of this process closes the connection instead
+                return Response(error=f"process {os.getpid()} has not ended after {EXIT_S:g} s")
+        return None
+
+    def describe(self) -> Description:
+        phase = Phase.RUNNING if self.is_started else Phase.STARTING
+        return Description(
+            phase=Phase.STOPPING if self._cluster.stopping else phase,
+            pid=os.getpid(),
+            data_dir=str(self._data_dir),
+            endpoints=[member.endpoint for member in self._cluster.members],
+            tls_files=self._tls_files,
+            kubernetes=self._plane.variables if self._plane else {},
+            dashboard=self.dashboard_url,
+            options=dict(self._options),
+        )
+
+    def _check(self) -> Response:
+        """List what is amiss, as an error if the cluster does not serve."""
+        cluster, error = self._cluster, ""
+        with suppress(NotInTime):
+            wait_until(lambda: self._serves() or not cluster.majority_may_run(), ELECTION_S, "")
+        lines = [f"The fault '{fault}' is active.\n" for fault in cluster.faults]
+        lines += [f"{m.name} is down{cluster.cause(m)}\n" for m in cluster.members if not m.running]
+        if not self._serves():
+            heal = f"{fault_command(cluster.directory)} heal"
+            error = f"the cluster runs, but has no quorum. To bring back its members:\n  {heal}"
+        elif self._plane and (ended := self._plane.ended()):
+            error = f"{', '.join(ended)} has ended. Start it again: kill -USR1 {os.getpid()}"
+        return Response("".join(lines), error)
+
+    def _serves(self) -> bool:
+        cluster = self._cluster
+        urls = (cluster.listen_urls(member)[0] for member in cluster.members if member.active)
+        return any(serves(url, cluster.folder, PROBE_TIMEOUT_S) for url in urls)

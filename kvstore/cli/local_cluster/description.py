@@ -1,0 +1,91 @@
+"""A running cluster as it describes itself, and the forms in which scripts get that."""
+
+from __future__ import annotations
+
+import json
+import os
+import shlex
+from dataclasses import asdict, dataclass
+from enum import StrEnum
+from typing import Any, Final
+
+from kvstore.cli.local_cluster.errors import LocalError
+from kvstore.testing.launch.environment import conflicting
+from kvstore.testing.launch.no_proxy import exemptions
+from kvstore.testing.launch.program import Addresses
+
+DIRECTORY_VARIABLE: Final = "KVSTORE_LOCAL_DIR"
+"""Names the cluster for ``kvstore fault``, and for ``--stop``, ``--env`` and ``--json``."""
+LOGIN_VARIABLES: Final = ("ETCDCTL_USER", "ETCDCTL_PASSWORD")
+"""The user's own values stay, because only the user knows the passwords of a local cluster."""
+
+
+class Phase(StrEnum):
+    STARTING = "starting"
+    RUNNING = "running"
+    STOPPING = "stopping"
+
+
+@dataclass(frozen=True, slots=True)
+class Description:
+    """All that another process needs to know to use or stop a cluster. Paths are absolute.
+
+    Attributes:
+        pid: the supervisor's process.
+        tls_files: "cacert", "cert" and "key" of the user root; empty without TLS.
+        kubernetes: the variables for Kubernetes' clients; empty without Kubernetes.
+        options: the options that decide what the cluster can do, by their names.
+    """
+
+    phase: Phase
+    pid: int
+    data_dir: str
+    endpoints: list[str]
+    tls_files: dict[str, str]
+    kubernetes: dict[str, str]
+    dashboard: str | None
+    options: dict[str, Any]
+
+    def encode(self) -> str:
+        return json.dumps(asdict(self))
+
+    @classmethod
+    def decode(cls, text: str | bytes) -> Description:
+        try:
+            return cls(**json.loads(text))
+        except (TypeError, ValueError):
+            raise LocalError("the cluster runs another version of kvstore") from None
+
+    @property
+    def ports(self) -> list[int]:
+        return [int(endpoint.rpartition(":")[2]) for endpoint in self.endpoints]
+
+    @property
+    def addresses(self) -> Addresses:
+        return Addresses(self.endpoints, "https" if self.tls_files else "http", self.tls_files)
+
+    @property
+    def variables(self) -> dict[str, str]:
+        """The variables that point clients and ``kvstore fault`` to the cluster."""
+        return self.addresses.variables | self.kubernetes | {DIRECTORY_VARIABLE: self.data_dir}
+
+    def as_shell(self) -> str:
+        """Return the lines of ``--env``, for the shell that has started this process."""
+        exported = self.variables | exemptions(os.environ)
+        stale = (conflicting(exported) & os.environ.keys()) - {*exported, *LOGIN_VARIABLES}
+        lines = [f"unset {name}\n" for name in sorted(stale)]
+        lines += [f"export {name}={shlex.quote(value)}\n" for name, value in exported.items()]
+        return "".join(lines)
+
+    def as_json(self) -> str:
+        """Return the object of ``--json``. Its keys are offered for good."""
+        offered = {
+            "endpoints": self.endpoints,
+            "urls": self.addresses.urls,
+            **{name: self.tls_files.get(name) for name in ("cacert", "cert", "key")},
+            "kubeconfig": self.kubernetes.get("KUBECONFIG"),
+            "dashboard": self.dashboard,
+            "data_dir": self.data_dir,
+            "pid": self.pid,
+        }
+        return json.dumps(offered, indent=2) + "\n"

@@ -1,0 +1,156 @@
+"""Finds the running cluster that a command means, and asks or stops it.
+
+The order is ``--data-dir``, then `DIRECTORY_VARIABLE`, then the default directories of the working
+directory and of its parents. The first two have no fallback: once a job's own cluster has ended,
+its commands must not reach another one.
+"""
+
+from __future__ import annotations
+
+import os
+import time
+from collections.abc import Iterator, Sequence
+from contextlib import suppress
+from pathlib import Path
+from typing import Final
+
+from kvstore.cli.local_cluster.description import DIRECTORY_VARIABLE, Description, Phase
+from kvstore.cli.local_cluster.errors import LocalError, NoCluster
+from kvstore.cli.local_cluster.fault_socket import (
+    GREETING_S,
+    NO_RESPONSE,
+    Request,
+    Response,
+    connect,
+    send_request,
+)
+from kvstore.cli.local_cluster.options_file import is_locked
+
+DEFAULT_ROOT: Final = Path(".kvstore")
+DEFAULT_DATA_DIR: Final = DEFAULT_ROOT / "local"
+DEFAULT_TLS_DIR: Final = DEFAULT_ROOT / "tls"
+"""The default directory with ``--tls``, separate because a cluster cannot switch to or from TLS."""
+DEFAULT_EPHEMERAL_DIR: Final = DEFAULT_ROOT / "ephemeral"
+"""The directory of ``--detach --ephemeral``. A later ``--stop`` could not find a temporary one."""
+DEFAULTS: Final = (DEFAULT_DATA_DIR, DEFAULT_TLS_DIR, DEFAULT_EPHEMERAL_DIR)
+SILENCE_S: Final = 30.0
+"""How long a run may hold its directory without a socket, as it does at its start and its end."""
+POLL_S: Final = 0.05
+
+
+def default_directories(defaults: Sequence[Path] = DEFAULTS) -> Iterator[list[Path]]:
+    """Yield the default data directories of this folder, and then those of each parent."""
+    yield list(defaults)
+    for parent in Path.cwd().parents:
+        # In a shared parent such as /tmp, another user's socket must not get root's password.
+        yield [parent / default for default in defaults if _is_own(parent / default)]
+
+
+def _is_own(path: Path) -> bool:
+    try:
+        return path.stat().st_uid == os.geteuid()
+    except OSError:
+        return False
+
+
+def named_directory(given: Path | None) -> Path | None:
+    """Return the directory that ``--data-dir`` or the environment names, if any."""
+    variable = os.environ.get(DIRECTORY_VARIABLE)
+    return given or (Path(variable) if variable else None)
+
+
+def find_cluster(
+    given: Path | None, defaults: Sequence[Path] = DEFAULTS, *, is_nearest_only: bool = False
+) -> Path:
+    """Return the data directory of the running cluster. Raises NoCluster, LocalError.
+
+    Args:
+        is_nearest_only: end the search at the first folder in which a cluster has ever run.
+    """
+    named = named_directory(given)
+    for candidates in [[named]] if named else default_directories(defaults):
+        running = [path for path in candidates if is_locked(path) or _ask(path, None)]
+        if len(running) > 1:
+            all_of_them = " and ".join(map(str, running))
+            raise LocalError(f"clusters run in {all_of_them}: choose with --data-dir")
+        if running:
+            return running[0]
+        if is_nearest_only and not named and any(path.parent.exists() for path in candidates):
+            raise NoCluster(f"no cluster runs in {' or '.join(map(str, candidates))}")
+    if named and not given:
+        raise NoCluster(
+            f"no cluster runs in {named}, which {DIRECTORY_VARIABLE} names. To reach another one,"
+            " unset that variable"
+        )
+    searched = given or f"{DEFAULT_ROOT} of {Path.cwd()} or its parents"
+    raise NoCluster(
+        f"no cluster runs in {searched}. Start one with kvstore local, or pass the --data-dir that"
+        " it printed"
+    )
+
+
+def _ask(data_dir: Path, name: str | None) -> Response | None:
+    """Send a request, or only connect. Return None if no cluster listens. Raises LocalError."""
+    try:
+        with connect(data_dir) as connection:
+            return send_request(connection, Request(name)) if name else Response()
+    except (FileNotFoundError, NotADirectoryError, ConnectionError):
+        return None
+    except PermissionError:
+        raise LocalError(f"{data_dir}: only the user who started the cluster has access") from None
+    except TimeoutError:
+        raise LocalError(
+            f"the cluster in {data_dir} has not answered for {GREETING_S:g} s. Is it suspended?"
+        ) from None
+
+
+def request(data_dir: Path, name: str | None) -> Response | None:
+    """Like `_ask`, but wait for a run that has the directory and is not listening yet."""
+    give_up_at = time.monotonic() + SILENCE_S
+    while (response := _ask(data_dir, name)) is None and is_locked(data_dir):
+        if time.monotonic() > give_up_at:
+            raise LocalError(
+                f"another kvstore local is using {data_dir}, but its socket is gone: stop it with"
+                " Ctrl-C or kill"
+            )
+        time.sleep(POLL_S)
+    return response
+
+
+def describe(data_dir: Path, *, awaits_start: bool) -> Description | None:
+    """Return the cluster that runs in a directory, or None once none does. Raises LocalError."""
+    while (response := request(data_dir, "describe")) is not None:
+        if response is not NO_RESPONSE:
+            _require_understood(data_dir, response)
+            found = Description.decode(response.output)
+            if found.phase == Phase.RUNNING or (found.phase == Phase.STARTING and not awaits_start):
+                return found
+        time.sleep(POLL_S)  # the cluster bounds its own start and stop
+    return None
+
+
+def cluster_on(ports: Sequence[int], *, but: Path) -> Description | None:
+    """Return the cluster in a default directory that has one of these client ports, if any."""
+    for path in (path for folder in default_directories() for path in folder):
+        with suppress(LocalError):
+            is_other = path.resolve() != but.resolve()  # we may hold the lock of `but` ourselves
+            found = describe(path, awaits_start=False) if is_other else None
+            if found and not set(found.ports).isdisjoint(ports):
+                return found
+    return None
+
+
+def stop(data_dir: Path) -> None:
+    """Stop the cluster in a directory, and wait until its process has ended. Raises LocalError."""
+    if describe(data_dir, awaits_start=False) is None:
+        return
+    response = request(data_dir, "stop")
+    if response is not None and response is not NO_RESPONSE:
+        raise LocalError(response.error)
+
+
+def _require_understood(data_dir: Path, response: Response) -> None:
+    if response.error:
+        raise LocalError(
+            f"another version of kvstore local is using {data_dir}: stop it with Ctrl-C or kill"
+        )

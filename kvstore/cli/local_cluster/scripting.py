@@ -1,0 +1,101 @@
+"""The forms of ``kvstore local`` for scripts: a command, ``--detach``, ``--stop`` and ``--env``.
+
+They run in the user's process. The cluster has its own (`launcher`).
+"""
+
+from __future__ import annotations
+
+import argparse
+import errno
+import signal
+import sys
+from collections.abc import Sequence
+from pathlib import Path
+
+from kvstore.cli.child import EXIT_BY_SIGNAL, on_signals
+from kvstore.cli.local_cluster import command, lookup
+from kvstore.cli.local_cluster.description import Description
+from kvstore.cli.local_cluster.errors import LocalError, NoCluster
+from kvstore.cli.local_cluster.launcher import SupervisorProcess
+
+
+def stop(options: argparse.Namespace) -> int:
+    """Stop a cluster. That none runs is no error, so the command may be repeated."""
+    try:
+        # A repeated --stop must not go on to the cluster of a parent folder.
+        data_dir = lookup.find_cluster(options.data_dir, _defaults(options), is_nearest_only=True)
+    except NoCluster as error:
+        sys.stdout.write(f"Nothing to stop: {error}.\n")
+        return 0
+    lookup.stop(data_dir)
+    sys.stdout.write(f"Stopped the cluster in {data_dir}.\n")
+    return 0
+
+
+def show(options: argparse.Namespace) -> int:
+    """Print the addresses of a cluster, once its start has ended."""
+    data_dir = lookup.find_cluster(options.data_dir, _defaults(options), is_nearest_only=True)
+    if (cluster := lookup.describe(data_dir, awaits_start=True)) is None:
+        raise NoCluster(f"the cluster in {data_dir} has ended")
+    _print_addresses(options, cluster)
+    return 0
+
+
+def _defaults(options: argparse.Namespace) -> Sequence[Path]:
+    """Return the default directories that the options of a start leave possible."""
+    if options.ephemeral:
+        return [lookup.DEFAULT_EPHEMERAL_DIR]
+    return [lookup.DEFAULT_TLS_DIR] if options.tls else lookup.DEFAULTS
+
+
+def _print_addresses(options: argparse.Namespace, cluster: Description) -> None:
+    if options.env or options.json:
+        sys.stdout.write(cluster.as_json() if options.json else cluster.as_shell())
+
+
+def launch(options: argparse.Namespace, arguments: Sequence[str]) -> int:
+    """Start a cluster. Then detach from it, or run the command and stop the cluster again."""
+    try:
+        if options.command:
+            command.require_runnable(options.command[0])
+    except OSError as error:
+        return _cannot_run(options.command[0], error)
+    needs_stdout = bool(options.command or options.env or options.json)
+    supervisor = SupervisorProcess(arguments, prints_on_stderr=needs_stdout)
+    received: list[int] = []
+
+    def stop_cluster(number: int) -> None:
+        received.append(number)
+        supervisor.stop()
+
+    code = None
+    with on_signals(stop_cluster, command.handled_signals()), supervisor:
+        cluster = supervisor.wait_until_serving()
+        if received:
+            cluster = None  # the supervisor is stopping it
+        if cluster and options.detach:
+            supervisor.detach()
+            _print_addresses(options, cluster)
+            code = 0
+        elif cluster:
+            try:
+                code = command.run_command(options.command, cluster, supervisor.note_command)
+            except OSError as error:
+                code = _cannot_run(options.command[0], error)
+    if code is None:
+        code = -received[0] if received else _failed_start(supervisor.exit_code or 0)
+    if code == -signal.SIGINT:
+        raise KeyboardInterrupt  # a shell ends its script only if we die of Ctrl-C too
+    return code if code >= 0 else EXIT_BY_SIGNAL - code
+
+
+def _cannot_run(program: str, error: OSError) -> int:
+    sys.stderr.write(f"kvstore local: cannot run {program}: {error.strerror}\n")
+    return command.EXIT_NOT_FOUND if error.errno == errno.ENOENT else command.EXIT_CANNOT_RUN
+
+
+def _failed_start(exit_code: int) -> int:
+    """Return the exit code of a supervisor that has printed why it failed, or raise LocalError."""
+    if exit_code <= 0:
+        raise LocalError("the cluster was stopped before it served")
+    return exit_code

@@ -1,0 +1,161 @@
+"""``--detach``, ``--stop``, ``--env``, ``--json`` and ``--base-port 0``."""
+
+import contextlib
+import json
+import os
+import signal
+import socket
+
+import pytest
+
+from kvstore.cli.local import main
+from kvstore.cli.local_cluster.directory import clear_ephemeral
+from kvstore.cli.local_cluster.errors import LocalError
+from kvstore.cli.local_cluster.options_file import write_options
+from kvstore.cli.local_cluster.ports import HOST, client_ports, reserve_free_ports
+from kvstore.system.ports import has_listener
+from kvstore.testing import wait_until
+from tests.cli.local.project import SMALL, WAIT_S, client_of, runs
+
+
+def port_of(cluster):
+    return int(cluster["endpoints"][0].rpartition(":")[2])
+
+
+@pytest.mark.medium
+def test_a_cluster_serves_from_detach_until_stop_and_both_may_be_repeated(project):
+    cluster = project.detach()
+    assert has_listener(HOST, port_of(cluster))
+    assert project.detach() == cluster
+    second = project.run("local", *SMALL)
+    assert second.returncode == 1
+    assert f"{cluster['data_dir']} is running already, as process {cluster['pid']}" in second.stderr
+    assert project.shell(second.stderr.splitlines()[-1]).returncode == 0
+    assert not has_listener(HOST, port_of(cluster))
+    again = project.run("local", "--stop")
+    assert (again.returncode, again.stdout.startswith("Nothing to stop")) == (0, True)
+    assert not runs(cluster["pid"])
+
+
+@pytest.mark.long
+def test_the_data_keeps_the_free_ports_that_it_was_made_with(project):
+    first = project.detach()
+    with client_of(first) as client:
+        client.put("a", "b")
+    project.run("local", "--stop")
+    with socket.create_server((HOST, port_of(first))):
+        refused = project.run("local", *SMALL, "--detach")
+    assert (refused.returncode, "your data needs these ports" in refused.stderr) == (1, True)
+    second = project.detach()
+    assert second["urls"] == first["urls"]
+    with client_of(second) as client:
+        assert client.value("a") == "b"
+
+
+def test_runs_that_have_not_opened_their_ports_yet_never_draw_the_same_ones():
+    """So many would collide at once if the ports were only drawn at random."""
+    with contextlib.ExitStack() as stack:
+        ports = [p for _ in range(40) for p in client_ports(3, reserve_free_ports(3, HOST, stack))]
+    assert len(set(ports)) == 120
+
+
+@pytest.mark.long
+def test_starts_at_the_same_moment_share_a_directory_but_not_their_ports(project):
+    words = ["local", *SMALL, "--detach", "--json"]
+    starts = [project.start(*words, f"--data-dir={name}") for name in "aab"]
+    first, same, other = (json.loads(project.finish(start).stdout) for start in starts)
+    assert first == same
+    assert first["urls"] != other["urls"]
+
+
+@pytest.mark.long
+def test_eval_points_a_script_to_a_tls_cluster_and_its_faults_from_any_folder(project):
+    script = f"""
+        export ETCDCTL_DISCOVERY_SRV=another.test
+        eval "$(kvstore local {" ".join(SMALL)} --tls --faults --detach --env)"
+        cd /
+        kvstore fault lose-answer --count 1
+        ! kvstore put a b
+        kvstore get a
+        kvstore local --stop
+        echo "${{ETCDCTL_DISCOVERY_SRV-unset}}"
+    """
+    done = project.shell(script)
+    assert done.returncode == 0
+    assert done.stdout.splitlines()[1:] == [
+        "a",
+        "b",
+        f"Stopped the cluster in {project.path / '.kvstore/tls'}.",
+        "unset",
+    ]
+
+
+@pytest.mark.medium
+def test_eval_fails_if_there_is_no_cluster(project):
+    done = project.shell('eval "$(kvstore local --env)"; echo goes on')
+    assert (done.returncode, done.stdout) == (1, "")
+    assert "no cluster runs" in done.stderr
+
+
+@pytest.mark.long
+def test_a_repeated_detach_fails_unless_the_cluster_serves_as_it_was_asked_to(project):
+    project.detach()
+    lacking = project.run("local", *SMALL, "--detach", "--faults")
+    assert (lacking.returncode, "differs in --faults" in lacking.stderr) == (1, True)
+    project.run("fault", "kill", "infra1")
+    down = project.run("local", *SMALL, "--detach")
+    assert (down.returncode, "'kill infra1' is active" in down.stdout) == (1, True)
+    assert project.shell(down.stderr.splitlines()[-1]).returncode == 0
+    assert project.run("local", *SMALL, "--detach").returncode == 0
+
+
+@pytest.mark.long
+def test_a_repeated_stop_never_goes_on_to_another_cluster(project):
+    outer = project.detach()
+    (inner := project.path / "src").mkdir()
+    own = project.detach(cwd=inner)
+    by_variable = project.environment | {"KVSTORE_LOCAL_DIR": own["data_dir"]}
+    for options in ({"cwd": inner}, {"cwd": inner}, {"env": by_variable}):
+        assert project.run("local", "--stop", **options).returncode == 0
+    assert project.run("fault", "kill", "infra1", env=by_variable).returncode == 1
+    assert not has_listener(HOST, port_of(own))
+    assert has_listener(HOST, port_of(outer))
+
+
+@pytest.mark.long
+def test_a_detached_ephemeral_cluster_begins_empty_even_after_a_kill(project):
+    cluster = project.detach("--ephemeral")
+    with client_of(cluster) as client:
+        client.put("a", "b")
+    os.kill(cluster["pid"], signal.SIGKILL)
+    wait_until(lambda: not has_listener(HOST, port_of(cluster)), WAIT_S, "the member has ended")
+    with client_of(project.detach("--ephemeral")) as client:
+        assert client.value("a") is None
+    assert project.run("local", "--stop").returncode == 0
+    assert sorted(os.listdir(cluster["data_dir"])) == [".gitignore", "local.json", "local.log"]
+
+
+@pytest.mark.parametrize("has_options", [False, True])
+def test_an_ephemeral_cluster_never_deletes_other_data_in_its_directory(tmp_path, has_options):
+    (tmp_path / "infra1.etcd").mkdir()
+    if has_options:
+        write_options(tmp_path, {"size": 1, "base_port": 4000})
+    with pytest.raises(LocalError, match="would delete"):
+        clear_ephemeral(tmp_path)
+    assert (tmp_path / "infra1.etcd").exists()
+
+
+@pytest.mark.long
+def test_a_detach_that_is_killed_during_the_start_leaves_no_cluster(project):
+    launcher = project.start("local", "--base-port=0", "--detach")
+    wait_until((project.path / ".kvstore/local/infra1.log").exists, WAIT_S, "the members start")
+    launcher.kill()
+    assert "Stopped;" in project.finish(launcher).stdout
+    assert project.run("local", "--json").returncode == 1
+
+
+def test_stopping_where_no_cluster_has_run_creates_nothing(tmp_path, monkeypatch, capsys):
+    monkeypatch.chdir(tmp_path)
+    assert main(["--stop", "--size=5", "--tls"]) == 0
+    assert capsys.readouterr().out.startswith("Nothing to stop")
+    assert os.listdir() == []
