@@ -309,5 +309,5 @@ KINDS: Final = (
 SEND_REQUESTS: Final = (move_leader, new_member, restore)
 """The faults that send checked requests, and so cannot overlap the expiry of a lease."""
 SEQUELS: Final[dict[Script, float]] = {no_fault: 0.3, move_leader: 0.45, kill: 0.25}
-"""What may happen to the victim after the survey, and how often. Only as the leader does it answer
-for leases, and only a restart shows what it has written to its files."""
+"""The faults that may hit the victim after the survey, with their probabilities. A member answers
+for leases only as the leader, and only a restart shows the contents of its files."""

@@ -46,7 +46,7 @@ _SHOWN_OF_SET_UP: Final = 4
 
 @dataclass(frozen=True, slots=True)
 class Settings:
-    """What episodes run on.
+    """The clusters and limits of a run of episodes.
 
     Attributes:
         only: the number of the one episode to run, whatever `seconds` says.

@@ -91,7 +91,7 @@ class Session:
 
     Attributes:
         absent: the members that a fault has taken away.
-        steps: what has been done, as lines for a finding: all requests but reads, and the faults.
+        steps: one line for each fault and each request other than a read, to show in a finding.
         ended_tokens: tokens whose user was deleted or has a new password.
         last_writer: the member that got the last request other than a read.
     """

@@ -124,7 +124,7 @@ class WatchStream:
     """An open watch stream. As JSON, it takes only its first request.
 
     Attributes:
-        responses: what has arrived, and at last the `Status` with which the stream ended.
+        responses: the messages received, followed by the `Status` that ended the stream.
     """
 
     def __init__(self, route: Route, first: Any) -> None:

@@ -1,7 +1,22 @@
 """Name constraints (RFC 5280, section 4.2.1.10).
 
-Go and OpenSSL read some of them differently. A name must pass by both readings: an excluded subtree
-is as wide as either makes it, and a permitted one as narrow. Malformed data raises ValueError.
+A CA's certificate can list *subtrees* of names that the certificates below it may have (permitted)
+or must not have (excluded). A name passes if no excluded subtree covers it, and some permitted one
+does. Each form of name is judged apart, so a CA that permits only DNS names allows any IP address.
+
+A member must refuse whatever etcd refuses, but its handshakes run in OpenSSL. Go and OpenSSL read
+some subtrees differently, so a name must pass by both readings. An excluded subtree is as wide as
+either makes it, and a permitted one as narrow: that is the argument `widely` of `_covers`.
+
+Example: for Go, the email subtree ``example.com`` includes subdomains. For OpenSSL, it does not.
+
+    name               if the subtree is permitted   if it is excluded
+    a@example.com      passes                        fails
+    a@eu.example.com   fails, by OpenSSL's reading   fails, by Go's reading
+    a@other.org        fails                         passes
+
+To test a name, `_covers` lists the subtrees that would cover it, and looks them up in the CA's set.
+Malformed data raises ValueError.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""What all draws share: the episode's keys, and the choice of member, caller and protocol."""
+"""The base of all draws: the episode's keys, and the choice of member, caller and protocol."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Who may send which request while authentication is enabled (AUT-22 to AUT-29)."""
+"""The permissions that each request needs while authentication is enabled (AUT-22 to AUT-29)."""
 
 from __future__ import annotations
 

@@ -1,4 +1,26 @@
-"""Learns the state on which the reference runs agree, and finds how another state differs."""
+"""Learns the state on which the reference runs agree, and finds how another state differs.
+
+Two correct runs of a program rarely end in the same state, because names and values contain random
+parts. The user does not declare those. `Expected` learns them from the runs without faults, the
+*references*: whatever differs between these is random, and everything else must match.
+
+Example:
+
+    reference 1         reference 2         run with faults
+    balance = 100       balance = 100       balance = 104
+    token = a1          token = b2          token = c3
+    jobs/8f3k2 = done   jobs/x91mq = done   jobs/77abc = done, jobs/p0p0z = done
+
+1. A long word in a name is random unless every reference has it. So all jobs get the `Name`
+   ``jobs/*``, of which each reference has one entry.
+2. Within a name, a field is random if the references differ in it, as in the value of ``token``.
+3. `differences` compares the number of entries of each name, and then the fields that are not
+   random. It reports ``balance`` as different, and ``jobs/*`` as left over.
+
+If the references have different numbers of entries for a name, no number is right. That is one of
+their `disagreements`, not a finding. A random value on which all references agree by chance passes
+for a fixed one, so a sweep makes more references before it reports a difference.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,33 @@
-"""Waits until the instances match their references, or the program has had enough time."""
+"""Waits until a sweep's instances match their references, or the program has had enough time.
+
+An *instance* is one copy of a sample resource. A `Cohort` holds the instances that got a fault, and
+*references* that got none. A controller never reports that it has finished, so `Patience.wait`
+must infer it from the time without changes. An early verdict would blame a controller that is
+backing off, or miss damage that a late retry does. These times decide, with their defaults:
+
+    SETTLE_S        1.5 s   without a change, before a comparison is worth its cost
+    long_settle_s    12 s   without a change, before an instance counts as final
+    patience_s       65 s   from the last action or fault on an instance, to repair it
+    timeout_s        30 s   on top of patience_s, for instances that never stop changing
+
+Example: `fail-write` hits an instance at 0 s, and the controller leaves a ClusterRole behind.
+
+    1.5 s   The first comparison finds the difference. The loop goes on comparing.
+     12 s   The references are final. Three can agree on a random value by chance, so the sweep
+            creates `MORE_REFERENCES`. They count only in the last comparison.
+     65 s   The time is up, and everything is final. `wait` returns the difference.
+
+If the controller deletes the ClusterRole at 20 s instead, the instance matches from then on. It
+must stay unchanged for the `settle_s` that the caller passes, here 12 s, so it passes at 32 s.
+
+Two cases depart from this course:
+
+- A program that writes for `long_settle_s` without a pause or any progress is *overloaded*, and
+  may never get to the instances that differ. Once in each wait, `_shed_load` deletes those that
+  have passed, and `patience_s` begins again. If the program is still overloaded at the end, the
+  instances that it has not handled since a crash are left unjudged.
+- If the references themselves never stop changing, nothing can be compared: the run is `Untested`.
+"""
 
 from __future__ import annotations
 

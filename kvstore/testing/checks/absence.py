@@ -1,6 +1,24 @@
 """Finds a program that was gone or silent for most of the faults, which then tested nothing.
 
-A job that has finished is gone too, but unlike a service that has quit, it has no open incident.
+Such a run would pass every check, so its verdict must be unknown. `find` takes the longest period
+in which no copy had a call open, not counting the `PROBES` of client libraries. The program was
+absent if that period covers more than half of the time of the faults.
+
+A job that has finished is gone too, and must pass. Its exit code cannot tell it from a service that
+has quit, since both may exit with 0. But the service leaves a *setback* open: a failed call, a
+broken watch or an ended lease, after which it never succeeded again.
+
+Example: faults run from 1 to 61 s, and a program puts a key once a second.
+
+    last put       then the program   result
+    40 s           keeps running      present: it missed only about a third of the time
+    10 s           keeps running      absent: "it fell silent at 10.0 s"
+    10 s           exits with 0       a finished job
+    10 s, failed   exits with 0       absent: "it quit at 11.0 s"
+
+A job that ignores errors may happen to end on one. So an open setback does not count if the process
+has recovered from the same kind before. The exception is a service that retried at least
+`_MIN_RETRIES` times, and more often than ever before: it has given up.
 """
 
 from __future__ import annotations

@@ -49,7 +49,7 @@ class Finding:
 
 
 class Doubt(NamedTuple):
-    """What a process has lost for good in a run that passes, and the checks to deny for that."""
+    """A watch or key that a passing run has lost, and the checks that would fail it if denied."""
 
     text: str
     checks: tuple[str, ...]

@@ -58,7 +58,7 @@ class Holding(NamedTuple):
 
     @property
     def patterns(self) -> frozenset[siblings.Pattern]:
-        """What it shares with the watches or keys that may stand for it."""
+        """The name patterns that it shares with the watches or keys that may replace it."""
         is_top_level = siblings.is_top_level(self.span.key)
         return frozenset([siblings.TOP_LEVEL]) if is_top_level else siblings.patterns(self.span.key)
 

@@ -1,4 +1,28 @@
-"""The verdict on a run of a program, which is a function of its recording."""
+"""The verdict on a run of a program, which is a function of its recording.
+
+Chaos and `simulate` call `judge` repeatedly as the recording grows. Besides the verdict so far, it
+tells them whether to go on running (`wait_ns`), and whether to make a control run without faults
+(`needs_control`). A run is invalid if a process has failed, or if it is strict and a check has
+found an error. Otherwise it is unknown if it proves nothing, as when no fault touched the program.
+
+A check's `Finding` passes through up to three stages in `_apply`:
+
+    open      the process still has time to recover, until `Finding.certain_at`
+    suspect   the time is up, but the program may drop this watch or key even without faults
+    final     an error or a warning
+
+Example: in a strict run, a fault cuts a program's watch at 2 s. The watched key changes at 3 s, and
+the program never watches it again. It has 10 s to recover.
+
+    recording                        verdict
+    up to 5 s                        valid so far; `wait_ns` asks for about 7 s more
+    up to 15 s                       invalid for watch-abandoned, but `needs_control`
+    with a control run that keeps    invalid, and final
+      the watch
+
+If the key never changes, the loss did no evident harm. The finding is then only a warning, and the
+run is valid with a `doubt` that names the watch. Denying the check makes it an error again.
+"""
 
 from __future__ import annotations
 

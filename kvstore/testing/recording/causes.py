@@ -1,4 +1,22 @@
-"""Finds the faults that affected a process. Only shrinking can tell which one made it fail."""
+"""Finds the faults that affected a process. Only shrinking can tell which one made it fail.
+
+A run proves something only if a fault has *touched* the program, and a finding should name its
+likely cause. There are two kinds of evidence. A fault in the proxy leaves a `Hit` on each call that
+it changes, which is certain. Any other fault must be inferred from the process's *symptoms*, such
+as a call that fails or is slow at that time. The fault's `Reach` says which symptoms count.
+
+Example: a program calls the member m0 three times.
+
+    fault                    call                           touched
+    lose-answer, 1 to 2 s    fails at 1.5 s, with a hit     yes: the hit names the fault
+    kill m0, 4 to 6 s        fails at 6.5 s, without a hit  yes: within `AFTERMATH_NS` of the end
+    pause m2, 10 to 12 s     succeeds at 11 s, in 10 ms     no: that is faster than `SLOW_NS`
+
+`touching` returns the first two faults, and `of_call` returns the fault for one call. A failure
+that has a hit is never a symptom of another fault. Neither is a prompt error that the server would
+return without faults, such as NOT_FOUND. The inference can be wrong: on a busy machine, a call can
+be slow during a fault by chance.
+"""
 
 from __future__ import annotations
 

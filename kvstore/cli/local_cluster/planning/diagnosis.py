@@ -1,4 +1,54 @@
-"""Concludes which data belongs to the cluster, and what is wrong with each member."""
+"""Concludes which data belongs to the cluster, and what is wrong with each member.
+
+Directories may be missing, damaged, old copies, or from another cluster, so no single one can be
+trusted. `Diagnosis` answers three questions in order, from the `Facts` alone:
+
+1. Which cluster incarnation is ours? `_incarnation` chooses it, and `_directories_of` drops the
+   directories of all others.
+2. Which replica has our newest data? A member that serves has it. Otherwise `newest_of` prefers
+   the log that contains the commits of the most members, and then the newest log by Raft's rule.
+3. Why must a local member not start? `_problem` compares each member with that replica.
+
+Example: three members are stopped, and the file ``served`` records incarnation 7.
+
+    directory     incarnation   last index   problem
+    infra1.etcd   7             40           none; it is `newest`
+    infra2.etcd   7             38           none
+    infra3.etcd   8             99           has the data of another cluster
+
+The longest log does not count, because its incarnation is not the one that served last. infra2 is
+only behind, which Raft repairs. `plan` continues this example.
+
+The first row that applies chooses the incarnation:
+
+    case                                                  incarnation
+    a local member serves, or an added one serves in      that one; the recorded one if several do
+      the recorded incarnation
+    the user has restored a snapshot for every member     none yet
+    a replica has the recorded incarnation, or a used     the recorded one
+      directory has lost its identity file
+    otherwise                                             one that serves, else the most frequent
+
+A member that serves has no problem, and neither has one that was started in a new cluster. For any
+other member, the first row that applies names the problem:
+
+    process   case                                        problem
+    runs      it reports another incarnation              OTHER_CLUSTER
+    runs      no quorum serves                            FORKED if its log has forked, else none
+    runs      the member list lacks it                    REMOVED
+    runs      its peers refuse it                         FORKED
+    down      no directory; listed, but never started     none: it can join
+    down      no directory                                has no data
+    down      its directory is not one of ours            OTHER_CLUSTER
+    down      its files are damaged                       `Directory.damage`
+    down      its id is that of another local member      has another member's directory
+    down      it has committed other entries than newest  FORKED
+    down      it is known to have run on since            has an old copy of its directory
+    down      the cluster has removed its id              REMOVED
+    down      it has exited because of its directory      cannot use its directory
+
+If `rescue` has saved a member's files, any of these is reported as the loss of its directory.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,20 @@
-"""The reasons why a step may lose acknowledged writes."""
+"""The reasons why a step may lose acknowledged writes.
+
+A repair must warn of every possible loss, but should not warn without cause. It has two kinds of
+reason. A *known* loss has evidence: the file ``served`` or some directory shows a later commit than
+the data that is kept. A *possible* loss follows from counting. Every acknowledged write is on a
+quorum, so none is lost unless the voters without an intact replica are a quorum themselves.
+
+Example: a cluster of three stopped after committing index 40, and some directories are then lost.
+
+    directories left          known loss   possible loss
+    infra1 (40), infra2 (38)  no           no: infra3 alone cannot have committed anything
+    infra1 (40)               no           yes: infra2 and infra3 may have committed 41
+    infra2 (38)               yes          yes
+
+The second row warns although ``served`` says 40, because that file is only a lower bound. During a
+membership change, the count is made for each member list that may be in force.
+"""
 
 from __future__ import annotations
 

@@ -2,6 +2,36 @@
 
 The mildest step that can work wins: start members, replace members, and last rebuild the cluster.
 The caller looks again after each step, so a run that was killed needs no memory of its progress.
+A member is *sound* if `Diagnosis` finds no problem with it. The first row that applies decides:
+
+    a quorum   case                                           repair    plain start
+    serves     a sound member has not had its chance yet      Start     Start
+    serves     all local members serve                        Done      Done
+    serves     a member failed although its data is sound,    Refuse    Done
+                 or the cluster cannot take a new member
+    serves     otherwise                                      Replace   Done
+    none       no member has any data                         Rebuild   Start
+    none       sound members form a quorum that has every     Start     Start
+                 entry known to be committed
+    none       they would, with added voters that are down    as below  Start, and wait for those
+    none       a member failed although its data is sound,    Refuse    Refuse
+                 or a directory cannot be read
+    none       otherwise                                      Rebuild   Refuse
+
+Two rules override the table. No step goes on without added members that could form a quorum of
+their own (`refusals.split`). And a plain start refuses if no local member is left to serve, or if
+a directory that it cannot use has later entries than those that it can.
+
+Example: infra1 has entries up to 40 and infra2 up to 38, and infra3 has another cluster's
+directory. All are stopped. A repair takes three plans:
+
+1. No quorum serves, but infra1 and infra2 are sound and hold every commit: Start both.
+2. A quorum serves, and infra3 is not sound: Replace it.
+3. All serve: Done.
+
+The order of starts matters. Suppose that infra2 and infra3 are both copies from index 30. Together
+they could elect a leader, which would overwrite the entries 31 to 40 on infra1. So `_safe_to_start`
+starts only infra1 and infra2, where infra1 must win. infra3 follows once they serve.
 """
 
 from __future__ import annotations
