@@ -6,6 +6,7 @@ import shutil
 import pytest
 
 from tests.docs.pages import Block, Command, blocks, command, shows
+from tests.docs.terminal import READY
 
 pytestmark = pytest.mark.long
 needs_curl = pytest.mark.skipif(not shutil.which("curl"), reason="curl is not installed")
@@ -16,10 +17,11 @@ DRAWN = r"^ +[\d.]+ s  .*\n|(?<=touched it: ).*|(?<=repeat: kvstore chaos ).*|\d
 
 
 def test_the_readme_starts_a_cluster_that_survives_its_leader(terminal):
-    start, output, install, use, *_ = blocks("README.md")
+    start, output, install, use, python, *_ = blocks("README.md")
     terminal.run(Command(start.text.partition("#")[0], f"…{output.text}"))
     # During the election, etcdctl may log a retry.
     terminal.follow([install, use._replace(text=use.text.replace("\ngreeting", "\n…greeting"))])
+    terminal.follow([python])
 
 
 def test_the_readmes_test_fails_as_shown(terminal):
@@ -73,6 +75,32 @@ def test_the_commands_for_a_local_cluster_work(terminal):
 def test_the_examples_work_on_a_local_cluster(terminal, page):
     terminal.run(CLUSTER)
     terminal.follow(blocks(f"docs/{page}.md"))
+
+
+def test_the_answers_on_disk_space_and_on_keeping_keys_hold(terminal):
+    page = "docs/faq.md"
+    save, *restore = blocks(page, "How do I keep my keys when I change the size or the ports?")
+    with terminal.running(CLUSTER):
+        du = command(page, "du -sm")
+        # File systems differ in what directories and small files take.
+        assert abs(int(terminal.shell(du.text).split()[0]) - int(du.shown.split()[0])) <= 4
+        terminal.shell("kvstore put greeting kept")
+        terminal.follow([save])
+    terminal.follow(restore)
+    assert terminal.shell("kvstore get greeting --print-value-only") == "kept\n"
+
+
+def test_the_link_for_envtest_serves_with_envtests_flags(terminal):
+    """envtest itself needs Go modules, which the tests do not install."""
+    link, _ = blocks("docs/kubernetes.md", "Use it with envtest")
+    terminal.follow([link])
+    server = (
+        '"$TEST_ASSET_ETCD" --data-dir=data --listen-peer-urls=http://localhost:0'
+        " --listen-client-urls=http://127.0.0.1:2379 --advertise-client-urls=http://127.0.0.1:2379"
+        " --unsafe-no-fsync=true"
+    )
+    with terminal.running(server, READY):
+        assert terminal.shell("kvstore put a b") == "OK\n"
 
 
 @pytest.mark.parametrize("page", ["configuration", "testing"])
