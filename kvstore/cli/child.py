@@ -2,32 +2,16 @@
 
 from __future__ import annotations
 
-import contextlib
 import os
 import signal
 import subprocess
-from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Mapping, Sequence
 from typing import Final
 
 from kvstore.system.console import decode_word
 
-SIGNALS: Final = (signal.SIGINT, signal.SIGTERM)
 CHECK_S: Final = 0.2
 """Time between two checks for signals while a command runs."""
-EXIT_BY_SIGNAL: Final = 128
-"""Shells report death by a signal as this number plus the signal's."""
-
-
-@contextlib.contextmanager
-def on_signals(handler: Callable[[int], None], numbers: Iterable[int] = SIGNALS) -> Iterator[None]:
-    old_handlers = {
-        each: signal.signal(each, lambda number, _: handler(number)) for each in numbers
-    }
-    try:
-        yield
-    finally:
-        for number, old in old_handlers.items():
-            signal.signal(number, old)
 
 
 def start(command: Sequence[str], variables: Mapping[str, bytes]) -> subprocess.Popen[bytes]:

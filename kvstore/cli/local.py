@@ -29,7 +29,7 @@ MAX_SIZE: Final = 9
 def parser() -> Parser:
     parser = Parser(
         prog="kvstore local",
-        usage="%(prog)s [OPTIONS] [-- COMMAND ...]",
+        usage="%(prog)s [options] [-- COMMAND ...]",
         description="Run a cluster of real server processes on 127.0.0.1 until Ctrl-C. With a"
         " COMMAND, run that once the cluster serves, then stop the cluster and exit with the"
         " command's code. The command gets the addresses in ETCDCTL_ENDPOINTS, and in place of"

@@ -18,6 +18,7 @@ from kvstore.cli.key_output import as_text
 from kvstore.cli.output import ignore_unstarted_calls
 from kvstore.client import Lock
 from kvstore.system.console import encode_word
+from kvstore.system.stop_signals import EXIT_BY_SIGNAL, on_signals
 from kvstore.text import quantities
 
 
@@ -33,7 +34,7 @@ def _name(call: Invocation) -> bytes:
 
 
 def _acquire(call: Invocation, wait: Callable[[], Lock]) -> Lock:
-    call.enter_context(child.on_signals(_interrupt))
+    call.enter_context(on_signals(_interrupt))
     try:
         return call.enter_context(wait())
     except KeyboardInterrupt:
@@ -55,7 +56,7 @@ def _lock(call: Invocation) -> None:
         return _hold(call, lock)
     variables = {"ETCD_LOCK_KEY": encode_word(lock.key), "ETCD_LOCK_REV": b"%d" % lock.revision}
     if code := _run(command, variables, lock):
-        raise Failed(child.failure(code), code if code > 0 else child.EXIT_BY_SIGNAL - code)
+        raise Failed(child.failure(code), code if code > 0 else EXIT_BY_SIGNAL - code)
     if lock.lost:
         raise Failed(f"the lock was lost while the command ran: {lock.lost.reason}")
     return None
@@ -66,7 +67,7 @@ def _run(command: list[str], variables: dict[str, bytes], lock: Lock) -> int:
     signals: list[int] = []
     warned = False
     # Install the handlers first, so that a signal during the start cannot release the lock.
-    with child.on_signals(signals.append):
+    with on_signals(signals.append):
         process = child.start(command, variables)
         while True:
             while signals:
@@ -89,7 +90,7 @@ def _elect(call: Invocation) -> None:
     if proposal:
         return _hold(call, _acquire(call, lambda: election.campaign(encode_word(proposal[0]))))
     shown = None
-    with child.on_signals(_interrupt), contextlib.suppress(KeyboardInterrupt):
+    with on_signals(_interrupt), contextlib.suppress(KeyboardInterrupt):
         for _ in election.observe():
             first = call.client.get(
                 name + b"/", prefix=True, sort_target="CREATE", sort_order="ASCEND", limit=1

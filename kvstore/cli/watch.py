@@ -25,6 +25,7 @@ from kvstore.cli.key_output import DECODE_FLAGS, as_text, check_decoding, watch_
 from kvstore.cli.keys import PREV_KV, RANGE_FLAGS, RANGE_NEEDS, key_range
 from kvstore.cli.output import quoted
 from kvstore.pb import rpc_pb2
+from kvstore.system.stop_signals import EXIT_BY_SIGNAL, SIGNALS, on_signals
 
 GRACE_S: Final = 5.0
 """Time that a command has between SIGTERM and SIGKILL."""
@@ -100,8 +101,8 @@ def _run_for_each_event(command: Sequence[str], response: rpc_pb2.WatchResponse)
 def _run(command: Sequence[str], variables: Mapping[str, bytes]) -> int:
     """Return a command's exit code. A signal ends the command first, and then this process."""
     signals: list[int] = []
-    not_ignored = [each for each in child.SIGNALS if signal.getsignal(each) != signal.SIG_IGN]
-    with child.on_signals(signals.append, not_ignored):
+    not_ignored = [each for each in SIGNALS if signal.getsignal(each) != signal.SIG_IGN]
+    with on_signals(signals.append, not_ignored):
         process = child.start(command, variables)
         while not signals and not _ends_within(process, child.CHECK_S):
             pass
@@ -113,7 +114,7 @@ def _run(command: Sequence[str], variables: Mapping[str, bytes]) -> int:
         code = process.wait()
     if signals:
         signal.raise_signal(signals[0])
-        raise Failed("", child.EXIT_BY_SIGNAL + signals[0])
+        raise Failed("", EXIT_BY_SIGNAL + signals[0])
     return code
 
 

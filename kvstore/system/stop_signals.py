@@ -1,8 +1,27 @@
-"""The signals on which a long-running command stops gracefully."""
+"""The signals on which a long-running command stops gracefully, and handlers for them."""
 
 from __future__ import annotations
 
+import contextlib
 import signal
+from collections.abc import Callable, Iterable, Iterator
+from typing import Final
+
+SIGNALS: Final = (signal.SIGINT, signal.SIGTERM)
+EXIT_BY_SIGNAL: Final = 128
+"""Shells report death by a signal as this number plus the signal's."""
+
+
+@contextlib.contextmanager
+def on_signals(handler: Callable[[int], None], numbers: Iterable[int] = SIGNALS) -> Iterator[None]:
+    old_handlers = {
+        each: signal.signal(each, lambda number, _: handler(number)) for each in numbers
+    }
+    try:
+        yield
+    finally:
+        for number, old in old_handlers.items():
+            signal.signal(number, old)
 
 
 def stop_signals() -> list[signal.Signals]:

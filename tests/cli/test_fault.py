@@ -108,7 +108,7 @@ def test_bad_arguments_are_named(words: str, complaint: str) -> None:
 
 
 def test_without_a_cluster_the_places_that_were_tried_are_named() -> None:
-    assert "no cluster runs in .kvstore/local or .kvstore/tls" in fault("heal", code=1)
+    assert f"no cluster runs in .kvstore of {Path.cwd()} or its parents" in fault("heal", code=1)
     assert f"of {Path.cwd()} or its parents" in fault("list")
     with socket.socket(socket.AF_UNIX) as stale:
         stale.bind(SOCKET_FILE)
@@ -149,7 +149,7 @@ def test_a_cluster_outlives_the_kill_of_all_members_and_keeps_its_directory() ->
         assert "kill infra1 hit no member" in fault("kill", "infra1", options[1], code=1)
         with local(Path.cwd(), *options, port=cluster.port) as second:
             assert second.end() == 1
-        assert "another kvstore local is using" in second.printed
+        assert "is running already, as process" in second.printed
         assert "Started: infra1" in fault(options[1], "heal")
         cluster.read_until("^infra1 runs again")
         fault("pause", "infra1", options[1])

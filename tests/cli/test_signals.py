@@ -303,7 +303,7 @@ class Call:
         signal.raise_signal(signal.SIGINT)
 
 def command():
-    with child.on_signals(lock._interrupt):
+    with on_signals(lock._interrupt):
         try:
             Call()
             threading.Event().wait(60)

@@ -20,8 +20,8 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Final
 
-from kvstore.cli.child import on_signals
 from kvstore.cli.local_cluster.description import LOGIN_VARIABLES, Description
+from kvstore.system.stop_signals import on_signals
 from kvstore.testing.launch.program import connect
 
 EXIT_CANNOT_RUN: Final = 126

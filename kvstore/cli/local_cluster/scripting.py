@@ -12,11 +12,11 @@ import sys
 from collections.abc import Sequence
 from pathlib import Path
 
-from kvstore.cli.child import EXIT_BY_SIGNAL, on_signals
 from kvstore.cli.local_cluster import command, lookup
 from kvstore.cli.local_cluster.description import Description
 from kvstore.cli.local_cluster.errors import LocalError, NoCluster
 from kvstore.cli.local_cluster.launcher import SupervisorProcess
+from kvstore.system.stop_signals import EXIT_BY_SIGNAL, on_signals
 
 
 def stop(options: argparse.Namespace) -> int:

@@ -35,7 +35,8 @@ def reports_after(tmp_path, *sent):
         [
             "import runpy",
             f"module = runpy.run_path({str(ROOT / 'kvstore/server/main/reports.py')!r})",
-            *(f"module['send']({status.value!r}, 'why\\n', {n})" for n, status in enumerate(sent)),
+            f"for term, status in enumerate({[status.value for status in sent]}):",
+            "    module['send'](status, 'why\\n', term)",
         ]
     )
     pipe = ReportPipe(member)
