@@ -56,7 +56,8 @@ def section(parser, summary):
     text = parser.description or f"{summary.capitalize()}."
     has_own_login = parser.prog in ("kvstore local", "kvstore fault repair")
     flags = flags_of(parser._actions, {"-h"} if has_own_login else SHARED)
-    return [f"### `{usage.replace(' [options]', '')}`", cell(text), *flags]
+    heading = usage.replace(" [options]", "").removesuffix(" [-- COMMAND ...]")
+    return [f"### `{heading}`", cell(text), *flags]
 
 
 def render_chaos():

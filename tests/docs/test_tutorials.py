@@ -71,6 +71,27 @@ def test_the_commands_for_a_local_cluster_work(terminal):
     terminal.follow(blocks(page, "Break links and calls"))
 
 
+def test_the_commands_for_scripts_work(terminal):
+    page = "docs/local-cluster.md"
+    one_command, makefile, _ = blocks(page, "Run one command on it")
+    terminal.callback(terminal.shell, "kvstore local --stop")
+    terminal.follow([one_command, *blocks(page, "Run it in the background")])
+    project = terminal.directory / "project"
+    (project / "tests/integration").mkdir(parents=True)
+    (project / "Makefile").write_text(makefile.text)
+    (project / "tests/integration/test_put.py").write_text(
+        "from kvstore.client import Client\ndef test_put():\n    Client().put('a', 'b')\n"
+    )
+    assert "1 passed" in terminal.shell("make -C project integration")
+
+
+@pytest.mark.skipif(not shutil.which("actionlint"), reason="actionlint is not installed")
+def test_the_job_for_github_actions_is_valid(terminal):
+    *_, job = blocks("docs/local-cluster.md", "Run one command on it")
+    (terminal.directory / "job.yml").write_text(job.text)
+    assert terminal.shell("actionlint job.yml") == ""
+
+
 @pytest.mark.parametrize("page", ["commands", "dashboard", "python"])
 def test_the_examples_work_on_a_local_cluster(terminal, page):
     terminal.run(CLUSTER)
