@@ -28,6 +28,8 @@ from kvstore.testing.net.owners import Address
 
 PROGRAM: Final = "program"
 """The caller name under which calls to the advertised ports are recorded."""
+OBSERVER: Final = b"kvstore-observer"
+"""The start of the User-Agent with which a client asks to be exempt from faults on calls."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -59,6 +61,8 @@ class CallProxy(Control):
         self._connections = Connections(self._refresh)  # so a redial to a dead member is refused
         self._gates: defaultdict[str, Gate] = defaultdict(Gate)
         self._spared: dict[str, Shared] = {}
+        self._unaffected = Shared()
+        """The state for the calls of observers, to which no fault is ever added."""
         self.thread = LoopThread("calls")
 
     def listen(self, port: int, name: str, address: Address, accepts: Callable[[], bool]) -> int:
@@ -147,9 +151,9 @@ class CallProxy(Control):
         connection = Connection(caller, member.name, partial(connections.reset, writer))
 
         def start(head: Head, downstream: Stream, upstream: Stream) -> Coroutine[Any, Any, None]:
-            return Call(
-                self._spared.get(caller, self._shared), connection, head, downstream, upstream
-            ).run()
+            is_observer = head.get(b"user-agent").startswith(OBSERVER)
+            shared = self._unaffected if is_observer else self._spared.get(caller, self._shared)
+            return Call(shared, connection, head, downstream, upstream).run()
 
         session = writer.get_extra_info("ssl_object")
         context = self._tls.for_dialing(session) if self._tls and session else None

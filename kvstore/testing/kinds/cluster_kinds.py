@@ -160,6 +160,7 @@ def silence_watch(scene: Scene) -> Script:
     method=calls.compact_watch,
     instant=True,
     as_root=True,
+    discards="the earlier revisions of all keys, whatever the prefix",
     mixes=_EVERY_MIX,
     needs=Need.WATCH,
     weight=2,
@@ -194,6 +195,7 @@ def cut_watch(scene: Scene) -> Script:
     method=store.expire_lease,
     instant=True,
     as_root=True,
+    discards="the chosen leases with all their keys, or every lease if you choose none",
     misleads=("lease", "lock", "expiry", "keepalive", "metadata", "requests"),
     needs=Need.LEASE,
     length=0,
@@ -230,7 +232,14 @@ def nospace(scene: Scene) -> Script:
     yield store.nospace(scene.cluster)
 
 
-@kind(Reach.DATA, method=rollback_method, instant=True, ends_members=True, mixes=Mix.NONE)
+@kind(
+    Reach.DATA,
+    method=rollback_method,
+    instant=True,
+    discards="all writes since the snapshot was saved",
+    ends_members=True,
+    mixes=Mix.NONE,
+)
 def rollback(scene: Scene) -> Script:
     """Take a snapshot, and restore it at the end of the fault. Writes in between are lost."""
     return roll_back(scene, scene.cluster.rollback)

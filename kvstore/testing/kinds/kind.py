@@ -115,6 +115,7 @@ class Kind:
         method: the `Cluster` method that injects the fault with explicit arguments, if any.
         instant: that method leaves nothing to heal.
         as_root: that method calls the cluster as root.
+        discards: the data that the method discards and no healing brings back, as a noun phrase.
         needs: the program activity without which the fault has nothing to hit.
         felt_with: the activity without which the program cannot notice the fault.
         idle_without: the activity that must continue during the fault, or it affects nothing.
@@ -137,6 +138,7 @@ class Kind:
     method: Callable[..., Injection] | None = None
     instant: bool = False
     as_root: bool = False
+    discards: str = ""
     ends_members: bool = False
     misleads: tuple[str, ...] = ()
     """The workloads whose checkers would mistake this fault for a server bug."""
