@@ -1,7 +1,8 @@
-"""Derives the subcommands of ``kvstore fault`` from the signatures and docstrings of the faults.
+"""Derives the arguments of each fault from its signature and docstring.
 
-A parameter with a default becomes an option, and the others become positional arguments. A name
-that ends in ``_s`` takes a duration, and loses that ending.
+``kvstore fault`` makes its subcommands from them, and the dashboard its forms. A parameter with a
+default becomes a flag, and the others become positional arguments. A name that ends in ``_s`` takes
+a duration, and loses that ending.
 """
 
 from __future__ import annotations
@@ -11,6 +12,7 @@ import inspect
 import re
 import sys
 from collections.abc import Callable, Mapping
+from dataclasses import dataclass
 from inspect import Parameter
 from pathlib import Path
 from typing import Any, Final
@@ -27,6 +29,29 @@ _SYNTAX: Final = {
     "Iterable[Target]": "Commas separate the members of a group: infra1,infra2 or leader,follower.",
 }
 """Parameter annotation -> a syntax hint to append to the parameter's help."""
+
+
+@dataclass(frozen=True, slots=True)
+class Option:
+    """One parameter of a fault, as a user gives it.
+
+    Attributes:
+        name: the parameter's name in Python.
+        flag: such as ``--count``; "" for a positional argument.
+        parse: converts one word. Raises ValueError or ArgumentTypeError.
+        repeats: whether it takes several words.
+    """
+
+    name: str
+    flag: str
+    metavar: str
+    help: str
+    parse: Callable[[str], object]
+    default: object
+    required: bool
+    repeats: bool
+    takes_members: bool
+    takes_file: bool
 
 
 def _duration(text: str) -> float:
@@ -67,30 +92,50 @@ def description(fault: Fault) -> str:
     return re.split(r"\nArgs:\n|\nRaises\b", inspect.getdoc(fault) or "")[0]
 
 
-def add_parameters(parser: argparse.ArgumentParser, fault: Fault) -> None:
+def options_of(fault: Fault) -> list[Option]:
     texts = _parameter_texts(fault)
-    for parameter in _parameters(fault):
-        name, annotation = parameter.name, parameter.annotation.partition(" | ")[0]
-        word, text = name.removesuffix("_s").rstrip("_"), texts.get(name, "")
-        kind, syntax = _TYPES[annotation], _SYNTAX.get(annotation, "")
-        if name.endswith("_s"):
-            kind, syntax = _duration, "A duration such as 200ms; a bare number is in seconds."
-        elif name == "leases":
-            kind, syntax = _lease, "Ids are hex."
-        options: dict[str, Any] = {
-            "type": kind,
-            "metavar": _METAVARS.get(name, word.upper()),
-            "help": f"{text} {syntax}".replace("%", "%%"),
+    return [_option(parameter, texts.get(parameter.name, "")) for parameter in _parameters(fault)]
+
+
+def _option(parameter: Parameter, text: str) -> Option:
+    name, annotation = parameter.name, parameter.annotation.partition(" | ")[0]
+    word = name.removesuffix("_s").rstrip("_")
+    parse, syntax = _TYPES[annotation], _SYNTAX.get(annotation, "")
+    if name.endswith("_s"):
+        parse, syntax = _duration, "A duration such as 200ms; a bare number is in seconds."
+    elif name == "leases":
+        parse, syntax = _lease, "Ids are hex."
+    has_default = parameter.default is not Parameter.empty
+    repeats, takes_members = parameter.kind is Parameter.VAR_POSITIONAL, "Target" in annotation
+    return Option(
+        name=name,
+        flag=f"--{word.replace('_', '-')}" if has_default else "",
+        metavar=_METAVARS.get(name, word.upper()),
+        help=f"{text} {syntax}",
+        parse=parse,
+        default=parameter.default if has_default else None,
+        # Require at least one target, so that forgetting it does not hit all members.
+        required=takes_members if repeats else not has_default,
+        repeats=repeats,
+        takes_members=takes_members,
+        takes_file=annotation == "Path",
+    )
+
+
+def add_parameters(parser: argparse.ArgumentParser, fault: Fault) -> None:
+    for option in options_of(fault):
+        settings: dict[str, Any] = {
+            "type": option.parse,
+            "metavar": option.metavar,
+            "help": option.help.replace("%", "%%"),
         }
-        if parameter.kind is Parameter.VAR_POSITIONAL:
-            # Require at least one target, so that forgetting it does not hit all members.
-            options |= {"nargs": "+"} if "Target" in annotation else {"nargs": "*", "default": []}
-        if parameter.default is Parameter.empty:
-            parser.add_argument(name, **options)
+        if option.repeats:
+            settings |= {"nargs": "+"} if option.required else {"nargs": "*", "default": []}
+        if option.flag:
+            settings["help"] += " Default: %(default)s." if option.default else ""
+            parser.add_argument(option.flag, dest=option.name, default=option.default, **settings)
         else:
-            options["help"] += " Default: %(default)s." if parameter.default else ""
-            flag = f"--{word.replace('_', '-')}"
-            parser.add_argument(flag, dest=name, default=parameter.default, **options)
+            parser.add_argument(option.name, **settings)
 
 
 def bind(fault: Fault, options: argparse.Namespace) -> tuple[list[Any], dict[str, Any]]:

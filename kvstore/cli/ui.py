@@ -21,8 +21,7 @@ from kvstore.cli.local_cluster import fault_socket
 from kvstore.client import InvalidSetting, Tls
 from kvstore.client.settings import Settings
 from kvstore.dashboard.app import serving
-from kvstore.dashboard.faults import Faults
-from kvstore.dashboard.monitor.commands import shell_word
+from kvstore.dashboard.catalogue import Faults
 from kvstore.system import WINDOWS, needs_posix
 from kvstore.system.ports import require_free
 from kvstore.system.stop_signals import stop_signals
@@ -71,23 +70,17 @@ def _arguments(arguments: Sequence[str], environment: Mapping[str, str]) -> argp
     return options
 
 
-def _send_fault(name: str, arguments: list[object]) -> tuple[str, str]:
-    try:
-        with fault_socket.connect(Path()) as connection:
-            response = fault_socket.send_request(connection, fault_socket.Request(name, arguments))
-    except OSError as error:
-        return "", f"kvstore local does not answer: {error.strerror or error}"
-    return response.output, response.error
-
-
 def _enter_data_dir(data_dir: Path, settings: Settings) -> tuple[Faults, Settings]:
     """Change into the data directory, whose path may be too long for a Unix socket's address."""
-    command = f"kvstore fault --data-dir={shell_word(str(data_dir.absolute()))}"
+    # The catalogue imports the testing tools, which a dashboard without faults does not need.
+    from kvstore.cli.local_cluster.dashboard_faults import faults_of
+
+    faults = faults_of(data_dir.absolute())
     if tls := settings.tls:
         files = (path and os.path.abspath(path) for path in (tls.cacert, tls.cert, tls.key))
         settings = replace(settings, tls=Tls(*files))
     os.chdir(data_dir)
-    return Faults(_send_fault, command), settings
+    return faults, settings
 
 
 def _listen(port: int) -> socket.socket:

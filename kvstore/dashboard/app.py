@@ -18,8 +18,9 @@ from kvstore import client
 from kvstore.client.settings import Settings
 from kvstore.dashboard import authorization, edits, events, history, keys, objects
 from kvstore.dashboard.arguments import Arguments, Json, Refused, text
+from kvstore.dashboard.catalogue import Faults
 from kvstore.dashboard.diff import diff
-from kvstore.dashboard.faults import Experiments, Faults
+from kvstore.dashboard.faults import Experiments
 from kvstore.dashboard.leases import Leases
 from kvstore.dashboard.monitor.cluster import ClusterMonitor
 from kvstore.dashboard.monitor.commands import exports, on_key
@@ -53,8 +54,10 @@ class Dashboard:
 
     def __init__(self, token: str, settings: Settings, write: bool, faults: Faults | None) -> None:
         self._token, self._settings, self._write = token, settings, write
-        self._store = store = Store(settings, self._has_quorum)
-        self._monitor = ClusterMonitor(settings)
+        # Polling would use up a fault such as "fail --count 1" before the user's program met it.
+        observer = faults.exempt(settings) if faults else settings
+        self._store = store = Store(observer, self._has_quorum)
+        self._monitor = ClusterMonitor(observer)
         self._experiments = Experiments(faults, settings, self._monitor) if faults else None
         leases = Leases(store)
         self._reads: dict[str, Call] = {
@@ -80,7 +83,7 @@ class Dashboard:
             "revoke": leases.revoke,
         }
         if experiments := self._experiments:
-            self._reads["faults"] = experiments.state
+            self._reads |= {"faults": experiments.state, "catalogue": experiments.catalogue}
             self._writes |= {"fault": experiments.inject, "probe": experiments.switch_probe}
 
     def application(self) -> web.Application:

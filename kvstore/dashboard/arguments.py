@@ -50,6 +50,14 @@ class Arguments:
             raise Refused(400, f"The field {name} must be a whole number, 0 or more.")
         return value
 
+    def texts(self, name: str) -> dict[str, str]:
+        """Return a field that maps names to strings, such as the inputs of a form."""
+        value = self._body.get(name, {})
+        if not isinstance(value, dict):
+            raise Refused(400, f"The field {name} must be a JSON object.")
+        inner = Arguments(value)
+        return {key: text(inner.data(key)) for key in value}
+
     def flag(self, name: str) -> bool:
         return self._body.get(name) is True
 

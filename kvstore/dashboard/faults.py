@@ -6,30 +6,20 @@ import asyncio
 import json
 import time
 from collections import deque
-from collections.abc import Callable
-from dataclasses import dataclass
+from dataclasses import asdict
 from typing import Final
 
 from kvstore.client.settings import Settings
 from kvstore.dashboard.arguments import Arguments, Json, Refused, text
+from kvstore.dashboard.catalogue import Command, Faults, Form
 from kvstore.dashboard.monitor.cluster import ClusterMonitor
 from kvstore.dashboard.monitor.commands import on_key, shell_word
 from kvstore.dashboard.monitor.state import Problem
 from kvstore.dashboard.probe import INTERVAL_S, PREFIX, Probe
 
-OFFERED: Final = ("kill", "pause", "partition", "heal")
 TIMELINE: Final = 50
+_ROOT: Final = "root"
 _HEALABLE: Final = ("quorum", "unknown", "down", "not-serving", "link")
-
-
-@dataclass(frozen=True, slots=True)
-class Faults:
-    """The interface for injecting faults into a running ``kvstore local``."""
-
-    send: Callable[[str, list[object]], tuple[str, str]]
-    """Blocks until a fault is injected. Returns the output and the error."""
-    command: str
-    """``kvstore fault`` with the flags that reach the same cluster."""
 
 
 class Experiments:
@@ -43,6 +33,10 @@ class Experiments:
         """The timeline entry (a fault or heal) that gets the probe's longest gap between writes."""
         self._term = 0
 
+    async def catalogue(self, _: Arguments) -> Json:
+        """Return the form of each fault."""
+        return {"forms": [asdict(form) for form in self._faults.forms.values()]}
+
     async def state(self, _: Arguments) -> Json:
         """Return the active faults, the probe's counts and the timeline."""
         cluster = await self._monitor.state()
@@ -51,33 +45,66 @@ class Experiments:
             if self._term:
                 self._record("election", f"{name} was elected in term {cluster.term}")
             self._term = cluster.term
-        state: Json = json.loads(await self._send("state", []))
+        output, error = await asyncio.to_thread(self._faults.send, Command("state"), "")
+        if error:
+            raise Refused(409, error)
+        state: Json = json.loads(output)
         self._measure()
         now = time.time()
+        refuses_login = any(member.login_error for member in cluster.members)
         return state | {
             "prefix": PREFIX,
+            "start_command": f"kvstore local --faults {state.get('start_flags', '')}".strip(),
+            # With TLS, the cluster has root's certificate, so the password may be unnecessary.
+            "needs_password": refuses_login and not self._settings.user,
+            "takes_password": refuses_login or self._settings.user not in ("", _ROOT),
             "probe": self._probe.json() if self._probe else None,
             "timeline": [entry | {"age_s": now - entry["at"]} for entry in self._timeline],
         }
 
     async def inject(self, arguments: Arguments) -> Json:
-        """Inject a fault at one member, or heal all."""
+        """Inject a fault, or heal all."""
         name = text(arguments.data("name"))
-        if name not in OFFERED:
-            raise Refused(400, f"The field name must be one of {', '.join(OFFERED)}.")
-        targets = [] if name == "heal" else [text(arguments.key("member"))]
-        await self.state(arguments)  # records the leader's term before the fault
+        form = self._faults.forms.get(name)
+        if form is None and name != "heal":
+            names = ", ".join([*self._faults.forms, "heal"])
+            raise Refused(400, f"The field name must be one of {names}.")
+        command = self._read_form(form, arguments) if form else Command(name)
+        state = await self.state(arguments)  # records the leader's term before the fault
+        password = self._root_password(arguments) if form is None or form.as_root else ""
+        if form:
+            _require_possible(form, state, password)
         self._measure(reset=True)
-        kind, what = ("fault", f"{name} {targets[0]}") if targets else ("heal", "all faults")
-        entry = self._record(kind, what)
+        words = " ".join(map(shell_word, [name, *command.words]))
+        entry = self._record("fault", words) if form else self._record("heal", "all faults")
         self._measuring = entry
+        output, error = await asyncio.to_thread(self._faults.send, command, password)
+        if error:
+            # A heal also reports the faults that hit nothing as an error, but has ended them.
+            entry["text"] += "" if output else " (failed)"
+            raise Refused(409, error)
+        if password:  # the command then asks for the password
+            words = words.replace(name, f"{name} --user={_ROOT}", 1)
+        return {"output": output.strip(), "command": f"{self._faults.command} {words}"}
+
+    def _read_form(self, form: Form, arguments: Arguments) -> Command:
+        values = arguments.texts("values")
+        if member := text(arguments.data("member")):  # the short body of the one-click buttons
+            if not form.fields or not form.fields[0].takes_members:
+                raise Refused(400, f"The fault {form.name} takes no member.")
+            values[form.fields[0].name] = member
         try:
-            output = await self._send(name, [targets] if name == "partition" else list(targets))
-        except Refused:
-            entry["text"] += " (failed)"
-            raise
-        words = map(shell_word, [name, *targets])
-        return {"output": output.strip(), "command": " ".join([self._faults.command, *words])}
+            command = self._faults.parse(form.name, values, text(arguments.data("duration")))
+        except ValueError as error:
+            raise Refused(400, str(error)) from None
+        if form.discards and not arguments.flag("confirmed"):
+            loss = f"{form.name} discards {form.discards}"
+            raise Refused(428, f"{loss}. Nothing has changed: confirm the loss first.")
+        return command
+
+    def _root_password(self, arguments: Arguments) -> str:
+        own = self._settings.password if self._settings.user == _ROOT else ""
+        return text(arguments.data("password")) or own
 
     async def switch_probe(self, arguments: Arguments) -> Json:
         if not arguments.flag("on"):
@@ -86,7 +113,8 @@ class Experiments:
                 "command": on_key("del", self._probe.prefix if self._probe else PREFIX, "--prefix")
             }
         if self._probe is None or not self._probe.running:
-            self._probe, self._measuring = Probe(self._settings), None
+            self._probe = Probe(self._settings, self._faults.exempt(self._settings))
+            self._measuring = None
         put = f"kvstore put {self._probe.prefix}$((n++)) probe"
         return {"command": f"n=0; while sleep {INTERVAL_S}; do {put}; done"}
 
@@ -115,8 +143,15 @@ class Experiments:
             if self._measuring is not None:
                 self._measuring["gap_s"] = gap_s
 
-    async def _send(self, name: str, arguments: list[object]) -> str:
-        output, error = await asyncio.to_thread(self._faults.send, name, arguments)
-        if error:
-            raise Refused(409, error)
-        return output
+
+def _require_possible(form: Form, state: Json, password: str) -> None:
+    """Refuse a fault here if the cluster's own refusal would give advice for a terminal."""
+    if form.needs_proxies and not state["links"]:
+        loss = ", which deletes its keys because it is ephemeral," * state.get("ephemeral", False)
+        raise Refused(
+            409,
+            f"{form.name} needs proxies, and this cluster has none. Stop the cluster{loss} and run:"
+            f" {state['start_command']}",
+        )
+    if form.as_root and state["needs_password"] and not password:
+        raise Refused(403, f"Authentication is enabled, so {form.name} needs root's password.")

@@ -1,7 +1,8 @@
 """Writes one key after the other while faults happen, and checks that none is lost.
 
 A write is repeated until it is acknowledged. So the acknowledged keys are exactly the first n, and
-counting that range shows how many are missing.
+counting that range shows how many are missing. A key's version shows how many of its failed writes
+were applied all the same.
 """
 
 from __future__ import annotations
@@ -9,7 +10,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import secrets
-from collections import deque
+from collections import Counter, deque
 from time import monotonic
 from typing import Final
 
@@ -35,24 +36,22 @@ class Probe:
 
     Attributes:
         lost: number of acknowledged keys that are missing; None before the first check.
+        failed: number of writes that got an error or no answer.
     """
 
-    def __init__(self, settings: Settings) -> None:
-        self._client = AsyncClient(
-            settings.endpoints,
-            tls=settings.tls,
-            user=settings.user,
-            password=settings.password,
-            timeout_s=TIMEOUT_S,
-            dial_timeout_s=TIMEOUT_S,
-        )
+    def __init__(self, writer: Settings, reader: Settings) -> None:
+        """Write with the first settings. Check and clean up with the second."""
+        self._writer, self._reader = _connect(writer), _connect(reader)
         self.prefix = f"{PREFIX}{secrets.token_hex(4)}/"
-        self.acknowledged = self.checked = 0
+        self.acknowledged = self.checked = self.failed = 0
         self.lost: int | None = None
         self.error = ""
         self.left_keys = False
         self._last_at = self._began = monotonic()
         self._times: deque[float] = deque(maxlen=int(WINDOW_S / INTERVAL_S))
+        self._failure_times: deque[float] = deque(maxlen=self._times.maxlen)
+        self._applied_failures: Counter[int] = Counter()
+        """For each key's number, the failed writes that are known to have been applied."""
         self._longest_s = 0.0
         self._stopping = asyncio.Event()
         self._task = asyncio.create_task(self._run())
@@ -81,18 +80,21 @@ class Probe:
             "acknowledged": self.acknowledged,
             "checked": self.checked,
             "lost": self.lost,
+            "failed": self.failed,
+            "applied_failures": self._applied_failures.total(),
             "error": self.error,
             "left_keys": self.left_keys,
             "gap_s": now - self._last_at if self.running else 0,
             "age_s": now - self._began,
-            "ages_s": [round(now - at, 2) for at in self._times if now - at < WINDOW_S],
+            "ages_s": _ages(self._times, now),
+            "failure_ages_s": _ages(self._failure_times, now),
         }
 
     def _key(self, number: int) -> str:
         return f"{self.prefix}{number:08}"
 
     async def _run(self) -> None:
-        async with self._client:
+        async with self._writer, self._reader:
             checking = asyncio.create_task(self._keep_checking())
             try:
                 await self._write()
@@ -102,16 +104,21 @@ class Probe:
             with contextlib.suppress(ClientError, TimeoutError):
                 async with asyncio.timeout(CLEAN_UP_S):
                     await self._check()
-                    await self._client.delete(self.prefix, prefix=True)
+                    await self._reader.delete(self.prefix, prefix=True)
                     self.left_keys = False
 
     async def _write(self) -> None:
         while not self._stopping.is_set() and monotonic() < self._began + MAX_S:
+            key = self._key(self.acknowledged)
             try:
-                await self._client.put(self._key(self.acknowledged), "probe")
+                response = await self._writer.put(key, "probe", prev_kv=True)
             except ClientError as error:
                 self.error = reason_of(error)
+                self.failed += 1
+                self._failure_times.append(monotonic())
             else:
+                if earlier_writes := response.prev_kv.version:
+                    self._applied_failures[self.acknowledged] = earlier_writes
                 now = monotonic()
                 self._longest_s = max(self._longest_s, now - self._last_at)
                 self._times.append(now)
@@ -127,5 +134,27 @@ class Probe:
 
     async def _check(self) -> None:
         count = self.acknowledged
-        response = await self._client.get(self.prefix, range_end=self._key(count), count_only=True)
+        response = await self._reader.get(self.prefix, range_end=self._key(count), count_only=True)
         self.checked, self.lost = count, count - response.count
+        if self.error:  # under a lasting fault, no acknowledgement reports the key's version
+            pending = await self._reader.get(self._key(count))
+            if pending.kvs and self.acknowledged == count:
+                # The version may include a write that is still in flight.
+                others = self._applied_failures.total() - self._applied_failures[count]
+                self._applied_failures[count] = min(pending.kvs[0].version, self.failed - others)
+
+
+def _connect(settings: Settings) -> AsyncClient:
+    return AsyncClient(
+        settings.endpoints,
+        tls=settings.tls,
+        user=settings.user,
+        password=settings.password,
+        timeout_s=TIMEOUT_S,
+        dial_timeout_s=TIMEOUT_S,
+        options=settings.options,
+    )
+
+
+def _ages(times: deque[float], now: float) -> list[float]:
+    return [round(now - at, 2) for at in times if now - at < WINDOW_S]

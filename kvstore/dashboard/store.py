@@ -47,7 +47,7 @@ class Store(AsyncClient):
             password=settings.password,
             timeout_s=settings.timeout_s,
             dial_timeout_s=settings.dial_timeout_s,
-            options=REPLAY_OPTIONS,
+            options=(*settings.options, *REPLAY_OPTIONS),
         )
         self.has_quorum = has_quorum
         self._oldest = 1

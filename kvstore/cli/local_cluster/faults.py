@@ -20,6 +20,7 @@ from kvstore.cli.local_cluster.cluster import LocalCluster
 from kvstore.cli.local_cluster.errors import LocalError
 from kvstore.cli.local_cluster.fault_socket import Caller, Request, Response
 from kvstore.cli.local_cluster.hints import fault_command
+from kvstore.cli.local_cluster.options_file import as_flags, stored_flags
 from kvstore.cli.local_cluster.planning.facts import is_quorum, label
 from kvstore.cli.local_cluster.planning.steps import dropping
 from kvstore.cli.local_cluster.repair import repair
@@ -210,14 +211,39 @@ class LocalFaults:
         return Response(output, missed and f"all faults are healed, but {missed}")
 
     def _state(self) -> dict[str, object]:
+        """Return what the dashboard's page "Break it" shows."""
         cluster = self._cluster
+
+        def describe(fault: Injection) -> dict[str, object]:
+            heals_at = self._heals_at.get(fault) if fault.active else None
+            return {
+                "name": fault.name,
+                "targets": fault.targets,
+                "text": str(fault),
+                "hits": fault.proof,
+                "left_s": heals_at and max(0, heals_at - time.monotonic()),
+            }
+
+        if cluster._disposable:
+            layout = {
+                "size": len(cluster.members),
+                "base_port": cluster.members[0].place.dialed_port,
+            }
+            flags = f"--ephemeral {as_flags(layout)}{' --tls' if cluster.folder else ''}"
+        else:
+            flags = stored_flags(cluster.directory.absolute())
+        names, active = [member.name for member in cluster.members], cluster.faults
+        injected = dict.fromkeys([*self._ended.copy(), *self._active.copy()])
         return {
             "links": cluster.links is not None,
+            "cuts": [(names[a], names[b]) for a, b in cluster.links.cuts()]
+            if cluster.links
+            else [],
             "running": [member.name for member in cluster.members if member.running],
-            "faults": [
-                {"name": fault.name, "targets": fault.targets, "text": str(fault)}
-                for fault in cluster.faults
-            ],
+            "faults": [describe(fault) for fault in active],
+            "ended": [describe(fault) for fault in injected if fault not in active],
+            "ephemeral": cluster._disposable,
+            "start_flags": flags,
         }
 
     def _list(self) -> str:

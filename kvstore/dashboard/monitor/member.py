@@ -66,6 +66,7 @@ class MemberMonitor:
             tls=settings.tls,
             timeout_s=timeout_s,
             dial_timeout_s=0,  # report a refused connection at once
+            options=settings.options,
         )
         self._client = connect(user=settings.user, password=settings.password)
         self._anonymous = connect(user="", password="") if settings.user else None

@@ -21,8 +21,8 @@ function shortName(text, texts, room) {
   return `${start ? "…" : ""}${name.slice(start + Boolean(start && shared), end).join("")}${shared ? "…" : ""}`;
 }
 
-// `faults` names injected faults by member. A partition is drawn before the members notice it.
-export function picture(cluster, faults = new Map()) {
+// `cuts` lists the pairs of names whose link a fault has cut. They are drawn before the members notice.
+export function picture(cluster, cuts = []) {
   const {members} = cluster;
   const count = members.length;
   const radius = count > 7 ? 29 : count > 4 ? 36 : 44;
@@ -36,7 +36,7 @@ export function picture(cluster, faults = new Map()) {
   const link = ({ends, up}) => {
     const [a, b] = ends.map((end) => places.get(end));
     if (!a || !b) return null;
-    const cut = up === false || [a, b].some(({member}) => faults.get(member.name) === "partition");
+    const cut = up === false || cuts.some((pair) => pair.includes(a.member.name) && pair.includes(b.member.name));
     const state = cut ? "down" : up && a.member.answers && b.member.answers ? "up" : "unknown";
     return h("line.link", {class: state, x1: a.x, y1: a.y, x2: b.x, y2: b.y},
       h("title", `${a.member.name} – ${b.member.name}: ${state}`));

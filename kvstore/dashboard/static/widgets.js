@@ -40,7 +40,7 @@ export function tile(label, value, ...more) {
 // A command for a shell. It is copied together with the line that selects the cluster.
 export function command(text) {
   const ownEndpoint = text.startsWith("ETCDCTL_ENDPOINTS=") && app.session.exports.split("ETCDCTL_").length === 2;
-  const exports = ownEndpoint || text.startsWith("kvstore fault") ? "" : app.session.exports;
+  const exports = ownEndpoint || /^kvstore (fault|local) /.test(text) ? "" : app.session.exports;
   const copy = () => navigator.clipboard.writeText([exports, text].filter(Boolean).join("\n")).then(
     () => notify("Copied."),
     () => notify("The browser refused to copy. Select the command instead.", "bad"),
@@ -89,6 +89,7 @@ export function dialogView() {
     event.preventDefault();
     if (shown.busy) return;
     shown.busy = true;
+    draw();
     try {
       await shown.confirm();
       close(event);
@@ -107,5 +108,5 @@ export function dialogView() {
       h("h2", {id: "question"}, latest(shown.title)), h("div.stack", shown.body()), alert(shown.error),
       h("div.row.end",
         button(shown.action ? "Cancel" : "Close", close, {autofocus: shown.danger}),
-        shown.action && h("button", {type: "submit", class: shown.danger ? "danger solid" : "solid"}, latest(shown.action)))));
+        shown.action && h("button", {type: "submit", class: shown.danger ? "danger solid" : "solid", "aria-disabled": shown.busy && "true"}, latest(shown.action)))));
 }

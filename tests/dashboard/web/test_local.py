@@ -75,7 +75,7 @@ def test_the_only_member_is_killed_and_healed_and_links_to_the_dashboard(visit, 
         assert ui.call("cluster")["problems"][0]["command"].endswith(" heal")
         page.get_by_text("Heal everything").click()
         expect(page.locator("header .health")).to_contain_text("1 of 1 member serves")
-        assert "one of" in ui.call("fault", 400, name="rollback", member="x")["error"]
+        assert "takes no member" in ui.call("fault", 400, name="rollback", member="x")["error"]
         assert "no member" in ui.call("fault", 409, name="kill", member="x")["error"]
 
         page.goto(f"http://127.0.0.1:{base}/")

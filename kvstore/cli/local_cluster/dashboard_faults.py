@@ -1,0 +1,128 @@
+"""Offers the catalogue of ``kvstore fault`` to the dashboard, and sends its requests."""
+
+from __future__ import annotations
+
+import argparse
+from collections.abc import Callable, Mapping
+from pathlib import Path
+from typing import TypeVar
+
+from kvstore.cli import fault_options
+from kvstore.cli.fault_options import Option
+from kvstore.cli.local_cluster import fault_socket
+from kvstore.dashboard.catalogue import Command, Faults, Field, Form
+from kvstore.dashboard.monitor.commands import shell_word
+from kvstore.testing.calls.proxy import OBSERVER
+from kvstore.testing.kinds.catalogue import CATALOGUE, KINDS
+from kvstore.testing.kinds.kind import Requires
+from kvstore.text import quantities
+
+T = TypeVar("T")
+
+
+def faults_of(data_dir: Path) -> Faults:
+    """Return the faults of a directory's cluster. The process must change into that directory."""
+    return Faults(
+        forms={name: _form(name) for name in CATALOGUE},
+        parse=_parse,
+        send=_send,
+        command=f"kvstore fault --data-dir={shell_word(str(data_dir))}",
+        exempt_agent=OBSERVER.decode(),
+    )
+
+
+def _form(name: str) -> Form:
+    kind, fault = KINDS[name], CATALOGUE[name]
+    return Form(
+        name=name,
+        summary=fault_options.summary(fault),
+        description=" ".join(fault_options.description(fault).split()),
+        fields=[_field(option) for option in fault_options.options_of(fault)],
+        instant=kind.instant,
+        needs_proxies=kind.requires is not Requires.NOTHING,
+        on_calls=kind.requires is Requires.PROXY,
+        as_root=kind.as_root,
+        discards=kind.discards,
+    )
+
+
+def _field(option: Option) -> Field:
+    text = option.help.strip()
+    text += " Separate several with spaces." if option.repeats else ""
+    text += " Give its absolute path." if option.takes_file else ""
+    return Field(
+        name=option.name,
+        label=_label(option),
+        help=text,
+        default="" if option.default is None else str(option.default),
+        required=option.required,
+        takes_members=option.takes_members,
+    )
+
+
+def _label(option: Option) -> str:
+    return option.metavar.replace("_", " ").capitalize() + ("s" if option.repeats else "")
+
+
+def _parse(name: str, texts: Mapping[str, str], duration: str) -> Command:
+    """Convert a form's texts as ``kvstore fault`` converts its arguments. Raises ValueError."""
+    options = fault_options.options_of(CATALOGUE[name])
+    # An ignored field could widen the fault: without its prefix, expire-lease hits all leases.
+    if unknown := texts.keys() - {option.name for option in options}:
+        known = ", ".join(option.name for option in options) or "none"
+        raise ValueError(f"{name} has no parameter {min(unknown)!r}. It has {known}.")
+    values = argparse.Namespace()
+    positionals: list[str] = []
+    flags: list[str] = []
+    for option in options:
+        words = _words(option, texts.get(option.name, ""))
+        parsed = [_convert(_label(option), option.parse, word) for word in words]
+        single = parsed[0] if parsed else option.default
+        setattr(values, option.name, parsed if option.repeats else single)
+        if option.flag:
+            flags += [f"{option.flag}={word}" for word in words]
+        else:
+            positionals += words
+    for_s = None
+    if duration:
+        if KINDS[name].instant:
+            raise ValueError(f"{name} is over at once, so it takes no duration.")
+        for_s = _convert("Duration", quantities.seconds, duration)
+        flags.append(f"--for={duration}")
+    looks_like_flag = any(word.startswith("-") for word in positionals)  # a negative lease id
+    words = [*flags, "--", *positionals] if looks_like_flag else [*positionals, *flags]
+    arguments, keywords = fault_options.bind(CATALOGUE[name], values)
+    return Command(name, words, arguments, keywords, for_s)
+
+
+def _words(option: Option, text: str) -> list[str]:
+    label, words = _label(option), text.split() if option.repeats else [text] * bool(text)
+    if option.required and not words:
+        raise ValueError(f"{label}: this cannot be empty.")
+    if "\0" in text:
+        raise ValueError(f"{label}: a command cannot contain a null byte.")
+    if option.takes_file and not all(Path(word).is_absolute() for word in words):
+        raise ValueError(f"{label}: give an absolute path, as the page has no working directory.")
+    return words
+
+
+def _convert(label: str, parse: Callable[[str], T], word: str) -> T:
+    try:
+        return parse(word)
+    except (argparse.ArgumentTypeError, OSError) as error:
+        raise ValueError(f"{label}: {error}.") from None
+    except ValueError:  # only `int` and `float` raise this
+        number = "a whole number" if parse is int else "a number"
+        raise ValueError(f"{label}: {word!r} is not {number}.") from None
+
+
+def _send(command: Command, root_password: str) -> tuple[str, str]:
+    request = fault_socket.Request(
+        command.name, command.arguments, command.keywords, command.for_s, root_password
+    )
+    try:
+        with fault_socket.connect(Path()) as connection:
+            response = fault_socket.send_request(connection, request)
+    except OSError as error:
+        return "", f"kvstore local does not answer: {error.strerror or error}"
+    return response.output, response.error
