@@ -19,7 +19,7 @@ from kvstore.testing.fixtures.lifetimes import Pool
 from kvstore.testing.launch import processes
 from tests.harness.launcher import Launcher
 
-pytest_plugins = [f"tests.harness.{name}" for name in ("cpu_times", "rotation", "shards", "skips")]
+pytest_plugins = [f"tests.harness.{name}" for name in ("cpu_times", "skips", "rotation", "shards")]
 
 TESTS = Path(__file__).parent
 SIZES = {
