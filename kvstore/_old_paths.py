@@ -1,4 +1,6 @@
-"""Lets every module be imported under the path that it had in an earlier release.
+"""Lets a moved module be imported under the path that it had in an earlier release.
+
+Released entries stay. Only a module that `tests/upgrade/surface.txt` offers gets a new one.
 
 An old path gives the very module of the new one, so classes, constants and patches are shared. The
 trade-off: type checkers do not run this, and know only the new paths.

@@ -2,8 +2,8 @@
 
 It runs with that version on the path, so it imports nothing from the tests.
 
-A type that an offered name returns or holds is offered too. Its own name may change, so it goes by
-a trail such as ``jepsen.chaos.runner.Result>verdicts``. Further arguments are trails to describe.
+The type that a name returns or holds may be renamed, so it goes by a trail such as
+``jepsen.chaos.runner.Result>verdicts``. Further arguments are the trails to describe.
 """
 
 from __future__ import annotations
@@ -18,7 +18,6 @@ import io
 import json
 import re
 import sys
-from collections import deque
 from collections.abc import Iterator
 from pathlib import Path
 from typing import Any, get_args, get_origin
@@ -36,12 +35,6 @@ PROTOCOLS = (
     *("__iter__", "__next__", "__aiter__", "__anext__"),
 )
 """Special methods whose results a program gets."""
-INTERNAL = (
-    "jepsen.sim.node.Node>",
-    "kvstore.testing.Simulation>spawn>dial",
-    "kvstore.testing.Simulation>spawn>loop",
-)
-"""Trails that are not followed. They lead into all of the server's and the simulator's parts."""
 COMMANDS = {
     "kvstore.cli.main": (
         *("server", "local", "fault", "certs", "put", "get", "del", "watch", "version"),
@@ -178,26 +171,13 @@ def attributes(cls: type) -> list[str]:
 
 
 def reached(roots: dict[str, set[type]], wanted: list[str]) -> Iterator[tuple[str, list[str]]]:
-    """Yield what the wanted trails offer, and a shortest trail to each type that they miss."""
-    seen = {cls for root, types in roots.items() if not root.endswith(">") for cls in types}
+    """Yield what each of the wanted trails offers."""
     for trail in wanted:
         root, *steps = trail.split(">")
         types = roots.get(root) or roots.get(f"{root}>", set())
         for step in filter(None, steps):
             types = {each for cls in types for each in members(cls).get(step, ())}
-        seen |= types
         yield trail, [item for cls in types for item in attributes(cls)]
-    queue, visited = deque(sorted(roots.items())), set[type]()
-    while queue:
-        trail, types = queue.popleft()
-        if trail.startswith(INTERNAL):
-            continue
-        if types - seen - visited:
-            yield trail, [item for cls in types for item in attributes(cls)]
-        for name in sorted({name for cls in types - visited for name in members(cls)}):
-            following = {each for cls in types for each in members(cls).get(name, ())}
-            queue.append((f"{trail.removesuffix('>')}>{name}", following))
-        visited |= types
 
 
 def module_name(path: Path) -> str:

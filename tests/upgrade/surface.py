@@ -2,6 +2,9 @@
 
 ``python -m tests.upgrade.surface`` writes `surface.txt` from the releases in `releases.tsv`.
 Each release's section lists only what earlier sections lack.
+
+A release promises all its flags, targets and routes. It promises a new Python name only if that is
+in the ``__all__`` of one of `PUBLIC_MODULES`, or listed in `offered.txt`.
 """
 
 from __future__ import annotations
@@ -25,9 +28,13 @@ import grpc
 from kvstore.pb import election_pb2, health_pb2, lock_pb2, rpc_pb2
 from kvstore.server.gateway.routes import ROUTES
 from kvstore.testing import Cluster
+from tests.upgrade.exports import PACKAGES
 from tests.upgrade.versions import RELEASES, Version, unpack
 
 RECORD = Path(__file__).with_name("surface.txt")
+OFFERED = Path(__file__).with_name("offered.txt")
+PUBLIC_MODULES = {"raft", "kvstore.client", "kvstore.testing"}
+"""Only these may gain exported names."""
 WAIT_S = 120.0
 PAGES = (
     *("/", "/health", "/version", "/metrics", "/debug/vars", "/members", "/livez", "/readyz"),
@@ -42,7 +49,7 @@ Surface = set[tuple[str, str]]
 
 
 def measure(version: Version, folder: Path, earlier: Iterable[Surface]) -> Surface:
-    """Return what a version offers. Its routes are those that a running member answers."""
+    """Return what a version has. Its routes are those that a running member answers."""
     trails = sorted({owner for surface in earlier for owner, _ in surface if ">" in owner})
     printed = subprocess.check_output(
         [version.python, Path(__file__).with_name("exports.py"), version.tree, *trails],
@@ -119,9 +126,33 @@ def recorded() -> dict[str, Surface]:
     releases: dict[str, Surface] = {}
     for section in RECORD.read_text().replace("\n    ", " ").split("\n## ")[1:]:
         release, *lines = section.splitlines()
-        rows = (line.split(": ") for line in lines)
-        releases[release] = {(owner, item) for owner, items in rows for item in items.split()}
+        releases[release] = _pairs(lines)
     return releases
+
+
+def listed() -> Surface:
+    """Return the names in `offered.txt`."""
+    return _pairs(line for line in OFFERED.read_text().splitlines() if not line.startswith("#"))
+
+
+def _pairs(lines: Iterable[str]) -> Surface:
+    rows = (line.split(": ") for line in lines if line)
+    return {(owner, item) for owner, items in rows for item in items.split()}
+
+
+def without_signatures(surface: Surface) -> Surface:
+    return {(owner, item.partition("(")[0]) for owner, item in surface}
+
+
+def promised(found: Surface, offered: Surface) -> Surface:
+    """Return the part of `found` that a release promises, given the names that are `offered`."""
+    names = without_signatures(offered)
+
+    def is_promised(owner: str, item: str) -> bool:
+        is_python = owner.partition(".")[0] in PACKAGES  # not a command such as "kvstore put"
+        return not is_python or owner in PUBLIC_MODULES or (owner, item.partition("(")[0]) in names
+
+    return {pair for pair in found if is_promised(*pair)}
 
 
 def record() -> None:
@@ -134,10 +165,14 @@ def record() -> None:
     sections = recorded()
     for release in RELEASES:
         if release not in sections:
+            offered = listed().union(*sections.values())
             with tempfile.TemporaryDirectory() as folder:
                 version = unpack(release, Path(folder, "tree"))
-                found = measure(version, Path(folder, "run"), sections.values())
-            sections[release] = found.difference(*sections.values())
+                found = measure(version, Path(folder, "run"), [offered])
+            kept = promised(found, offered)
+            sections[release] = kept.difference(*sections.values())
+            for owner, name in sorted(without_signatures(found - kept)):
+                print(f"Not promised, because {OFFERED.name} lacks it: {owner}: {name}")
         lines += ["", f"## {release}"]
         for owner, pairs in groupby(sorted(sections[release]), key=lambda pair: pair[0]):
             lines += wrapper.wrap(f"{owner}: {' '.join(item for _, item in pairs)}")

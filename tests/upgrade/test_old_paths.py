@@ -1,7 +1,8 @@
-"""Modules still import under the paths that they had before they moved."""
+"""Offered modules, and those with a released alias, still import under their old paths."""
 
 import importlib
 import json
+import os
 import pickle
 import re
 import subprocess
@@ -13,7 +14,8 @@ import pytest
 from kvstore._old_paths import MOVED, new_path
 from kvstore.server.storage.errors import StorageError
 from tests.upgrade.exports import PACKAGES, module_name
-from tests.upgrade.versions import ROOT
+from tests.upgrade.surface import listed, recorded
+from tests.upgrade.versions import LAST_RELEASE, ROOT
 
 IMPORT_ALL = """
 import importlib, sys
@@ -26,10 +28,8 @@ for line in sys.stdin:
     parent, _, name = old.rpartition(".")
     assert not parent or getattr(sys.modules[parent], name) is module, old
 """
-NOT_IMPORTABLE = {"jepsen.fuzz.process", "jepsen.mutants.__main__"}
-"""Programs that start when they are imported. They have not moved."""
-REMOVED = {"kvstore.testing.checks.temporary_watches", "kvstore.client.stream_reader"}
-"""Internal modules whose code is gone."""
+PROGRAMS = {"kvstore.snapshot.convert"}
+"""Modules that a running member of an earlier release starts by name."""
 
 
 def modules(tree):
@@ -42,13 +42,45 @@ def python(*arguments, **options):
     return subprocess.run(command, cwd=ROOT, capture_output=True, text=True, timeout=120, **options)
 
 
-@pytest.mark.parametrize("order", ["old first", "new first"])
-@pytest.mark.parametrize("release", ["0.4.0", "0.6.0", "0.7.0"])
-def test_every_module_of_a_release_imports_as_the_moved_one(unpacked, release, order):
-    old = sorted({*modules(unpacked(release).tree)} - NOT_IMPORTABLE - REMOVED)
-    assert any(map(new_path, old))
-    done = python("-c", IMPORT_ALL, order, input="".join(f"{o} {new_path(o) or o}\n" for o in old))
+@pytest.fixture(scope="module")
+def released_aliases(unpacked):
+    script = "from kvstore._old_paths import MOVED; print(*MOVED)"
+    done = python("-c", script, env=os.environ | unpacked(LAST_RELEASE).environment)
     assert done.returncode == 0, done.stderr
+    return set(done.stdout.split())
+
+
+def without_offer(aliases):
+    """Return the aliases that lead to nothing that is offered."""
+    owners = {owner for owner, _ in listed().union(*recorded().values())} | PROGRAMS
+    offered = [f"{new_path(owner) or owner}." for owner in owners]
+    return {
+        alias
+        for alias in aliases
+        if not any(path.startswith(f"{new_path(alias)}.") for path in offered)
+    }
+
+
+@pytest.mark.parametrize("order", ["old first", "new first"])
+def test_every_old_path_imports_as_the_moved_module(order):
+    present = modules(ROOT)
+    lines = [
+        f"{old}{module.removeprefix(new)} {module}\n"
+        for old, new in zip(MOVED, map(new_path, MOVED), strict=True)
+        for module in present
+        if f"{module}.".startswith(f"{new}.") and new_path(old + module.removeprefix(new)) == module
+    ]
+    done = python("-c", IMPORT_ALL, order, input="".join(lines))
+    assert len(lines) >= len(MOVED)
+    assert done.returncode == 0, done.stderr
+
+
+def test_released_aliases_stay_and_only_offered_modules_get_new_ones(released_aliases):
+    assert released_aliases - MOVED.keys() == set()
+    assert without_offer(MOVED.keys() - released_aliases) == set()
+    assert without_offer({"kvstore.peer", "kvstore.server.lease.wire"}) == {
+        "kvstore.server.lease.wire"
+    }
 
 
 def test_no_present_module_is_hidden_by_an_old_path():

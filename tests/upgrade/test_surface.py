@@ -15,7 +15,15 @@ from packaging.utils import canonicalize_name
 from jepsen.chaos.runner import Result
 from tests.harness.imports import imports_of
 from tests.upgrade.exports import PACKAGES, offered_name, reached
-from tests.upgrade.surface import broken, measure, recorded
+from tests.upgrade.surface import (
+    PUBLIC_MODULES,
+    broken,
+    listed,
+    measure,
+    promised,
+    recorded,
+    without_signatures,
+)
 from tests.upgrade.versions import PRESENT, RELEASES, ROOT
 
 CHANGED_SIGNATURES = {
@@ -33,30 +41,45 @@ CHANGED_SIGNATURES = {
     "0.3.0": {"kvstore.testing.Cluster>calls: observe"},
     "0.4.0": {"kvstore.testing.Cluster>calls: follow"},
 }
-PUBLIC_MODULES = {"raft", "kvstore.client", "kvstore.testing"}
-"""Only these may gain exported names."""
 
 
 def test_everything_that_a_release_offered_is_still_offered(tmp_path: Path) -> None:
     releases = recorded()
-    present = measure(PRESENT, tmp_path, releases.values())
+    present = measure(PRESENT, tmp_path, [*releases.values(), listed()])
+    assert listed() - without_signatures(present) == set(), "offered.txt has unknown names"
     assert list(releases) == list(RELEASES), "run `python -m tests.upgrade.surface`"
     for release, offered in releases.items():
         assert broken(offered, present) == CHANGED_SIGNATURES.get(release, set()), release
 
 
-def test_the_record_follows_the_types_that_offered_names_return_or_hold() -> None:
-    assert ("jepsen.chaos.runner.Result>verdicts", "told") in set().union(*recorded().values())
-    trails = dict(reached({"Result": {Result}}, []))
-    assert "told" in trails["Result>verdicts"]
+def test_only_the_trails_that_are_asked_for_are_followed() -> None:
+    trails = dict(reached({"Result": {Result}}, ["Result>verdicts>findings"]))
+    assert list(trails) == ["Result>verdicts>findings"]
     assert "wrong" in trails["Result>verdicts>findings"]
+
+
+@pytest.mark.parametrize(
+    ("owner", "item", "is_promised"),
+    [
+        ("raft.Raft", "step(message,new=)", True),
+        ("raft.Raft", "new_attribute", False),
+        ("kvstore.testing.Cluster>calls", "new_method()", False),
+        ("kvstore.peer.transport", "NewClass()", False),
+        ("kvstore.client", "NewClass()", True),
+        ("kvstore local", "--new-flag", True),
+        ("make", "new-target", True),
+        ("GET", "/new", True),
+    ],
+)
+def test_a_release_promises_no_python_name_by_accident(
+    owner: str, item: str, is_promised: bool
+) -> None:
+    assert bool(promised({(owner, item)}, {("raft.Raft", "step(message)")})) == is_promised
 
 
 def test_internal_modules_export_only_what_a_release_did() -> None:
     """A name in an `__all__` is offered for good, so none may get there by accident."""
-    released = {
-        (owner, item.partition("(")[0]) for items in recorded().values() for owner, item in items
-    }
+    released = without_signatures(set().union(*recorded().values()))
     exported = {
         (module, name)
         for package in PACKAGES
