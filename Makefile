@@ -43,6 +43,7 @@ help:
 	@echo "  make quick         lint, then run the core's tests"
 	@echo "  make test          run the short tests, in about two minutes (ARGS='tests/raft -k vote')"
 	@echo "  make test-long     run all the others: real processes, mixed faults, more seeds and examples"
+	@echo "                     (ARGS=--changed-since=main runs only those that you added or changed)"
 	@echo "  make test-upgrade  check data, names and rolling upgrades of earlier releases"
 	@echo "  make test-kube     run kube-apiserver on a cluster (it must be on PATH)"
 	@echo "  make test-patroni  run Patroni on a cluster (needs PostgreSQL)"
@@ -56,7 +57,7 @@ help:
 	@echo "  make hunts         look for etcd's known bugs in kvstore (or BINARY=/path/to/etcd)"
 	@echo
 	@echo "Measure, side by side with etcd:"
-	@echo "  make bench         throughput, latency and CPU time (ETCD_BENCHMARK=/path/to/it ARGS='--quick')"
+	@echo "  make bench         throughput and CPU time (ARGS=--quick or --tls; most loads need ETCD_BENCHMARK=/path/to/it)"
 	@echo "  make growth        cost of a call as keys and members grow"
 	@echo "  make floods        a quiet client during floods; elections and stalls during bulk work"
 	@echo "  make leaks         memory after 5,000 and 50,000 calls or connections of each kind"
@@ -227,7 +228,7 @@ scenarios: $(VENV)/installed-test
 	$(BIN)/python -m tests.scenarios.report
 
 bench: $(VENV)/installed-test
-	$(BIN)/python -m tests.bench.bench $(ARGS)
+	$(BIN)/python -m tests.bench.etcd_loads $(ARGS)
 
 floods: $(VENV)/installed-test
 	$(BIN)/python -m tests.bench.floods $(ARGS)

@@ -1,4 +1,4 @@
-"""Speed as real clients see it, beside etcd: ``python -m tests.bench.etcd_loads``.
+"""Speed as real clients see it, beside etcd: ``make bench``.
 
 Most loads come from etcd's own `benchmark` program (``tools/benchmark`` in etcd's source), which
 the environment variable ETCD_BENCHMARK names. Each load runs on fresh members, for one server and
@@ -23,7 +23,7 @@ import subprocess
 import sys
 import threading
 import time
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import asdict, dataclass
 from functools import partial
@@ -38,18 +38,20 @@ from tests.bench import profiles
 from tests.bench.frames import Connection, message, open_connections, run_load
 from tests.bench.options import add_members, add_selection, positive
 from tests.bench.servers import BUILD, alternating, etcd_version, fresh_cluster, machine, programs
-from tests.bench.workloads import KEYS, VALUE, BenchFailed, Meter, fill
+from tests.bench.workloads import KEYS, VALUE, BenchFailed, Meter, fill, put_bodies
 from tests.harness.client import AsyncClient, prefix_end, put_op
 from tests.harness.cluster import Cluster
 
 ROUNDS = 5
+QUICK = ("put-1", "put-256", "get-1", "put-frames", "get-frames", "watch-grpcio", "txn-failing")
+SERVERS = ("kvstore", "etcd")
 PATIENCE_S = 300.0
 """Time allowed for one load on one server, seconds."""
 PREFIX = b"bench/"
 WATCHERS = 200
 WATCH_CHANNELS = 10
 WATCH_OUTSTANDING = 16
-TXN_OUTSTANDING = 64
+FRAMES_OUTSTANDING = 64
 PAST_EVENTS = 8
 LATENCY_WATCHERS = 4
 RESUMED_KEYS = 5_000
@@ -84,6 +86,7 @@ class Load:
     prepare: Callable[[Cluster], object] | None = None
     """Writes the keys that `run` reads. It is not measured."""
     needs_program: bool = True
+    speaks_tls: bool = False
 
 
 def parse_report(report: str, operations: int | None) -> Work:
@@ -262,18 +265,33 @@ def _stale_update(number: int) -> rpc_pb2.TxnRequest:
     )
 
 
-def _failing_compares(cluster: Cluster, requests: int) -> Work:
-    bodies = [message(_stale_update(number).SerializeToString()) for number in range(KEYS)]
-    sent = itertools.islice(itertools.cycle(bodies), requests)
-    revision = cluster.client(0).get(PREFIX).header.revision
-    running = run_load(cluster.endpoints, "/etcdserverpb.KV/Txn", sent, TXN_OUTSTANDING)
+def _unary_calls(method: str, bodies: Iterable[bytes], cluster: Cluster, requests: int) -> Work:
+    """Send framed requests with the client of `frames`, which needs no other program."""
+    sent = itertools.islice(bodies, requests)
+    running = run_load(cluster.endpoints, f"/etcdserverpb.KV/{method}", sent, FRAMES_OUTSTANDING)
     load = asyncio.run(asyncio.wait_for(running, PATIENCE_S))
     if load.answered != requests:
-        raise BenchFailed(f"{load.answered:,} of {requests:,} transactions were answered")
+        raise BenchFailed(f"{load.answered:,} of {requests:,} calls of {method} were answered")
+    return Work(requests, load.seconds)
+
+
+def _puts(cluster: Cluster, requests: int) -> Work:
+    return _unary_calls("Put", put_bodies(seed=0), cluster, requests)
+
+
+def _gets(cluster: Cluster, requests: int) -> Work:
+    body = message(rpc_pb2.RangeRequest(key=b"foo").SerializeToString())
+    return _unary_calls("Range", itertools.repeat(body), cluster, requests)
+
+
+def _failing_compares(cluster: Cluster, requests: int) -> Work:
+    bodies = [message(_stale_update(number).SerializeToString()) for number in range(KEYS)]
+    revision = cluster.client(0).get(PREFIX).header.revision
+    work = _unary_calls("Txn", itertools.cycle(bodies), cluster, requests)
     last = cluster.client(0).call("KV/Txn", _stale_update(0))
     if last.header.revision != revision or last.responses[0].response_range.count != 1:
         raise BenchFailed(f"a transaction did not take its failure branch:\n{last}")
-    return Work(requests, load.seconds)
+    return work
 
 
 def _put_foo(cluster: Cluster) -> None:
@@ -330,6 +348,7 @@ LOADS: dict[str, Load] = {
         partial(_beside_puts, _resumed_watchers),
         prepare=_write_histories,
         needs_program=False,
+        speaks_tls=True,
     ),
     "watch-latency": Load("a put and its events, in turn", 1_000, _watch_latency),
     # etcd merges events only when a stream falls behind, so the number of streams matters.
@@ -351,20 +370,36 @@ LOADS: dict[str, Load] = {
         _failing_compares,
         prepare=partial(fill, prefix=PREFIX, keys=KEYS),
         needs_program=False,
+        speaks_tls=True,
+    ),
+    "put-frames": Load(
+        f"put, {FRAMES_OUTSTANDING} calls in flight",
+        20_000,
+        _puts,
+        needs_program=False,
+        speaks_tls=True,
+    ),
+    "get-frames": Load(
+        f"get, {FRAMES_OUTSTANDING} calls in flight",
+        30_000,
+        _gets,
+        prepare=_put_foo,
+        needs_program=False,
+        speaks_tls=True,
     ),
 }
 
 
 def measure(
-    load: Load, program: Sequence[str], members: int, scale: float, profile: Path | None
+    load: Load, program: Sequence[str], options: argparse.Namespace, profile: Path | None
 ) -> Sample:
     """Run a load on fresh members. With `profile`, record the leader's stacks in that file."""
-    with fresh_cluster(program, members) as cluster:
+    with fresh_cluster(program, options.members, tls=options.tls) as cluster:
         if load.prepare is not None:
             load.prepare(cluster)
         with profiles.recording(cluster, profile) if profile else contextlib.nullcontext():
             meter = Meter(cluster)
-            work = load.run(cluster, max(1, round(load.requests * scale)))
+            work = load.run(cluster, max(1, round(load.requests * options.scale)))
             cost = meter.cost(load.title, work.operations)
     return Sample(work.operations / work.seconds, cost.value)
 
@@ -394,15 +429,38 @@ def _cells(sides: list[list[float]], form: str) -> Iterator[str]:
 
 def parse(arguments: Sequence[str] | None) -> argparse.Namespace:
     """Parse the command line."""
-    parser = argparse.ArgumentParser(prog="etcd_loads", description=__doc__.splitlines()[0])
-    add_selection(parser, list(LOADS))
+    parser = argparse.ArgumentParser(prog="bench", description=__doc__.splitlines()[0])
+    add_selection(parser, [*LOADS, *SERVERS])
+    parser.set_defaults(only=[])
     add_members(parser)
+    parser.add_argument("--quick", action="store_true", help="one round of the main loads")
+    parser.add_argument(
+        "--tls", action="store_true", help="run the loads that can use TLS, with it"
+    )
     parser.add_argument("--unsafe-no-fsync", action="store_true", help="give both that flag")
-    parser.add_argument("--rounds", type=positive(int), default=ROUNDS, help="default %(default)s")
+    parser.add_argument(
+        "--rounds",
+        type=positive(int),
+        default=os.environ.get("ROUNDS") or ROUNDS,
+        help="default %(default)s",
+    )
     parser.add_argument(
         "--json", type=Path, default=BUILD / "bench-clients.json", help="default %(default)s"
     )
-    return parser.parse_args(arguments)
+    parser.add_argument("--keys", type=int, help=argparse.SUPPRESS)  # released
+    options = parser.parse_args(arguments)
+    if options.keys:
+        print("--keys has no effect: make restart-memory measures a start.", file=sys.stderr)
+    # In the releases of `make bench`, --only named a server.
+    if len(servers := set(options.only) & set(SERVERS)) == 1:
+        [options.server] = servers
+    named = [name for name in options.only if name in LOADS]
+    possible = [name for name, load in LOADS.items() if load.speaks_tls or not options.tls]
+    if impossible := [name for name in named if name not in possible]:
+        parser.error(f"{impossible[0]} cannot use --tls; these can: {', '.join(possible)}")
+    options.only = named or [name for name in possible if name in QUICK or not options.quick]
+    options.rounds = 1 if options.quick else options.rounds
+    return options
 
 
 def runnable(names: Sequence[str]) -> list[str]:
@@ -432,7 +490,7 @@ def main(arguments: Sequence[str] | None = None) -> int:
             profile = profiles.path(name) if options.profile and server == "kvstore" else None
             program = (*servers[server], *flags)
             try:
-                sample = measure(LOADS[name], program, members, options.scale, profile)
+                sample = measure(LOADS[name], program, options, profile)
             except (BenchFailed, TimeoutError, subprocess.TimeoutExpired, grpc.RpcError) as error:
                 print(f"{name} failed on {server}: {str(error) or 'timed out'}", file=sys.stderr)
                 return 1
@@ -448,6 +506,7 @@ def main(arguments: Sequence[str] | None = None) -> int:
         "machine": about,
         "members": members,
         "flags": flags,
+        "tls": options.tls,
         "scale": options.scale,
         "samples": samples,
     }

@@ -1,9 +1,9 @@
 """A gRPC load generator on bare HTTP/2 frames: many different requests, little work for each.
 
-h2load sends one body again and again, so it cannot put to 10,000 keys, and grpcio spends more on a
-call than the servers measured here. This client encodes every request as bytes beforehand, keeps a
-fixed number outstanding, and reads only frame headers: a call is good when it ended and carried a
-message (an error is trailers without a message). It takes a few microseconds for each request.
+grpcio spends more on a call than the servers measured here. This client encodes every request as
+bytes beforehand, keeps a fixed number outstanding, and reads only frame headers: a call is good
+when it ended and carried a message (an error is trailers without a message). It takes a few
+microseconds for each request.
 
 Trade-off: it answers no push, no padding, no CONTINUATION after a response's end, and a request
 body must fit one DATA frame (16,384 bytes). That is enough for unary calls and for watch streams.
@@ -18,9 +18,6 @@ import time
 from collections import deque
 from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass, field
-
-from hpack.huffman import HuffmanEncoder
-from hpack.huffman_constants import REQUEST_CODES, REQUEST_CODES_LENGTH
 
 DATA, HEADERS, RST_STREAM, SETTINGS, PING, GOAWAY, WINDOW_UPDATE = 0, 1, 3, 4, 6, 7, 8
 END_STREAM, ACK, END_HEADERS = 0x1, 0x1, 0x4
@@ -53,73 +50,6 @@ def header_block(authority: str, path: str) -> bytes:
     )  # fmt: skip
 
 
-class NewHeaders:
-    """Header blocks as a Go client sends them: each call has a grpc-timeout of its own, which
-    becomes an entry of the table. So no two blocks are alike, and all entries move."""
-
-    _TABLE_BYTES = 4096
-    _ENTRY_BYTES = 32
-    _PREPARED = 20_000
-    """Header blocks that are encoded in advance, so that they cost no CPU time during the load."""
-
-    def __init__(self, authority: str, path: str) -> None:
-        fields = (
-            (":path", path),
-            (":authority", authority),
-            ("content-type", "application/grpc"),
-            ("user-agent", "grpc-go/1.72.1"),
-            ("te", "trailers"),
-            ("client-api-version", "3.5"),  # sent after grpc-timeout
-        )
-        self._fields = [
-            (b"\x40" + _text(name) + _text(value), self._ENTRY_BYTES + len(name) + len(value))
-            for name, value in fields
-        ]
-        self._added = [-(10**9)] * len(fields)
-        """Field -> the total bytes that had been added to the HPACK table when it was inserted."""
-        self._index = [0] * len(fields)
-        self._bytes = self._entries = 0
-        self._named = -1
-        """Number of entries when the last grpc-timeout was added: then it is the newest."""
-        self._calls = 0
-        self._prepared = deque(self._make() for _ in range(self._PREPARED))
-
-    def next(self) -> bytes:
-        """The block of the next call."""
-        return self._prepared.popleft() if self._prepared else self._make()
-
-    def _make(self) -> bytes:
-        block = b"\x83\x86" + b"".join(map(self._field, range(len(self._fields) - 1)))
-        name = b"\x7e" if self._named == self._entries else b"\x40" + _text("grpc-timeout")
-        self._add(self._ENTRY_BYTES + 12 + 8)
-        self._named = self._entries
-        self._calls += 1
-        block += name + _TIMEOUTS[self._calls % len(_TIMEOUTS)]
-        return block + self._field(len(self._fields) - 1)
-
-    def _field(self, number: int) -> bytes:
-        """Encode a field as an index, or as a literal if the table has evicted it."""
-        literal, size = self._fields[number]
-        if self._bytes - self._added[number] <= self._TABLE_BYTES:
-            index = 62 + self._entries - self._index[number] - 1
-            return bytes([0x80 | index] if index < 127 else [0xFF, index - 127])
-        self._add(size)
-        self._added[number], self._index[number] = self._bytes - size, self._entries - 1
-        return literal
-
-    def _add(self, size: int) -> None:
-        self._bytes += size
-        self._entries += 1
-
-
-def _packed(value: str) -> bytes:
-    packed = HuffmanEncoder(REQUEST_CODES, REQUEST_CODES_LENGTH).encode(value.encode())
-    return bytes([0x80 | len(packed)]) + packed
-
-
-_TIMEOUTS = [_packed(f"{4_999_999 - i}u") for i in range(1000)]
-
-
 def _text(value: str) -> bytes:
     assert len(value) < 127
     return bytes([len(value)]) + value.encode()
@@ -137,11 +67,8 @@ class Connection(asyncio.Protocol):
         authority: str,
         path: str,
         on_end: Callable[[Connection, bool, float], None],
-        *,
-        new_headers: bool = False,
     ) -> None:
         self._block = header_block(authority, path)
-        self._new_headers = NewHeaders(authority, path) if new_headers else None
         self._on_end = on_end
         self.on_data: OnData | None = None
         self._next_stream = 1
@@ -183,7 +110,7 @@ class Connection(asyncio.Protocol):
         self._next_stream += 2
         self._window -= len(framed)
         self._started[stream] = time.perf_counter()
-        block = self._block if self._new_headers is None else self._new_headers.next()
+        block = self._block
         self._outbox.append(
             struct.pack(">IBI", len(block) << 8 | HEADERS, END_HEADERS, stream)
             + block
@@ -283,7 +210,7 @@ class Load:
 
 
 def _trusting_context() -> ssl.SSLContext:
-    """Accepts any certificate, as h2load does: the servers are the bench's own."""
+    """Accept any certificate: the servers are the bench's own."""
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
     context.check_hostname, context.verify_mode = False, ssl.CERT_NONE
     context.set_alpn_protocols(["h2"])
@@ -295,8 +222,6 @@ async def open_connections(
     path: str,
     per_endpoint: int,
     on_end: Callable[[Connection, bool, float], None],
-    *,
-    new_headers: bool = False,
 ) -> list[Connection]:
     """Connections in round-robin order of `endpoints` (``host:port``, or ``https://host:port``)."""
     loop = asyncio.get_running_loop()
@@ -307,7 +232,7 @@ async def open_connections(
             host, port = address.rsplit(":", 1)
             _, connection = await loop.create_connection(
                 lambda e=address: Connection(  # type: ignore[misc]
-                    e, path, on_end, new_headers=new_headers
+                    e, path, on_end
                 ),
                 host,
                 int(port),
@@ -326,7 +251,6 @@ async def run_load(
     seconds: float | None = None,
     per_endpoint: int = 4,
     warm_up: float = 0.0,
-    new_headers: bool = False,
 ) -> Load:
     """Keep `outstanding` unary calls of `path` open until `seconds` passed or `bodies` are used up.
 
@@ -368,9 +292,7 @@ async def run_load(
         else:
             connection.request(body)
 
-    connections = await open_connections(
-        endpoints, path, per_endpoint, on_end, new_headers=new_headers
-    )
+    connections = await open_connections(endpoints, path, per_endpoint, on_end)
     begin = time.perf_counter()
     count_from = begin + warm_up
     until = count_from + seconds if seconds is not None else float("inf")

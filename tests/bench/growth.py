@@ -17,16 +17,16 @@ from typing import Final
 
 from kvstore.pb.rpc_pb2 import PutRequest, RangeRequest
 from tests.bench import workloads
-from tests.bench.bench import number
 from tests.bench.frames import message
 from tests.bench.servers import machine, programs
-from tests.bench.workloads import COST, Figure
+from tests.bench.workloads import Figure, number
 from tests.harness.cluster import Cluster
 
 SIZES: Final = ((3, 1_000), (3, 100_000), (3, 1_000_000), (1, 1_000), (5, 1_000))
 """(members, keys)."""
 PREFIX: Final = b"grown/"
 OUTSTANDING: Final = 64
+PAGES_OUTSTANDING: Final = 16
 SECONDS: Final = 3.0
 SAMPLE: Final = 10_000
 PAGE_KEYS: Final = 1_000
@@ -58,12 +58,12 @@ def measure(program: Sequence[str], members: int, keys: int, folder: Path) -> li
         for i in range(members):
             cluster.client(i).get(b"x")  # wait until the member has applied all writes
         for make, path in (("put", "Put"), ("get", "Range"), ("page", "Range")):
-            outstanding = OUTSTANDING if make != "page" else workloads.RANGE_OUTSTANDING
+            outstanding = OUTSTANDING if make != "page" else PAGES_OUTSTANDING
             path = f"/etcdserverpb.KV/{path}"
             asked = bodies(keys, make)
-            found += workloads.calls(cluster, make, path, asked, outstanding, SECONDS)
+            found.append(workloads.calls(cluster, make, path, asked, outstanding, SECONDS))
     shutil.rmtree(folder)
-    return [figure for figure in found if figure.name.endswith(COST)]
+    return found
 
 
 def main(arguments: Sequence[str] | None = None) -> int:

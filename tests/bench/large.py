@@ -25,11 +25,10 @@ from jepsen import document
 from jepsen.power import disk
 from jepsen.power.disk import Disk, DiskError
 from kvstore.pb import rpc_pb2
-from tests.bench.bench import number, table
 from tests.bench.failover import Writer
 from tests.bench.memory import MemoryGroup, private_bytes
 from tests.bench.servers import BUILD, etcd_version, machine, programs
-from tests.bench.workloads import BenchFailed, Figure, fill
+from tests.bench.workloads import BenchFailed, Figure, fill, number
 from tests.harness.client import AsyncClient, Client, prefix_end
 from tests.harness.cluster import Cluster
 
@@ -228,6 +227,21 @@ def parse(arguments: Sequence[str] | None) -> argparse.Namespace:
     parser.add_argument("--only", choices=["kvstore", "etcd"], help="measure one server alone")
     parser.add_argument("--write", action="store_true", help=f"write into {document.DOCUMENT}")
     return parser.parse_args(arguments)
+
+
+def table(ours: dict[str, Figure], etcd: dict[str, Figure]) -> str:
+    """A Markdown table of medians; the ratio is always ours/etcd."""
+    compared = bool(ours and etcd)
+    head = ["kvstore", "etcd", "kvstore/etcd"] if compared else ["kvstore" if ours else "etcd"]
+    lines = [f"| | {' | '.join(head)} |", "|:--" + "|--:" * len(head) + "|"]
+    for name in ours or etcd:
+        cells = [number(side[name]) if name in side else "-" for side in (ours, etcd)]
+        both = name in ours and name in etcd and etcd[name].value
+        ratio = f"{ours[name].value / etcd[name].value:.2f}" if both else "-"
+        note = " (less is better)" if (ours or etcd)[name].better == "lower" else ""
+        shown = [*cells, ratio] if compared else [number((ours or etcd)[name])]
+        lines.append(f"| {name}{note} | {' | '.join(shown)} |")
+    return "\n".join(lines)
 
 
 def main(arguments: Sequence[str] | None = None) -> int:

@@ -13,6 +13,7 @@ from collections.abc import Iterator, Sequence
 from pathlib import Path
 
 from kvstore.testing.launch.processes import PROGRAM
+from tests.bench.tls import TlsCluster
 from tests.harness.cluster import Cluster
 from tests.harness.etcdctl import distro_binary
 
@@ -61,13 +62,14 @@ def alternating(servers: Sequence[str], turn: int) -> Sequence[str]:
 
 @contextlib.contextmanager
 def fresh_cluster(
-    program: Sequence[str], members: int = 3, flags: Sequence[str] = ()
+    program: Sequence[str], members: int = 3, flags: Sequence[str] = (), *, tls: bool = False
 ) -> Iterator[Cluster]:
     """Start empty members, and remove them and their data afterwards."""
     BUILD.mkdir(exist_ok=True)
+    kind = TlsCluster if tls else Cluster
     with (
         tempfile.TemporaryDirectory(dir=BUILD, prefix="cluster-") as folder,
-        Cluster(members, Path(folder), program, flags) as cluster,
+        kind(members, Path(folder), program, flags) as cluster,
     ):
         cluster.start()
         yield cluster

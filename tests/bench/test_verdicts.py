@@ -1,5 +1,6 @@
 """The benchmarks notice what went wrong, so that a good figure can be trusted."""
 
+import json
 import math
 
 import pytest
@@ -52,6 +53,32 @@ def test_a_ratio_is_the_median_of_the_rounds_ratios():
     etcd = [Sample(100, 2), Sample(200, 2), Sample(100, 2)]
     last = etcd_loads.table({"stm": {"kvstore": ours, "etcd": etcd}}).splitlines()[-1]
     assert last.startswith("| STM | 300/s | 100/s | 2.00 (1.00 to 3.00) | 1.0 µs | 2.0 µs | 0.50")
+
+
+@pytest.mark.parametrize("server", ["kvstore", "etcd"])
+def test_the_released_arguments_of_make_bench_choose_loads_and_a_server(server):
+    options = etcd_loads.parse(["--quick", "--tls", f"--only={server}", "--keys=5", "--rounds=2"])
+    assert (options.server, options.rounds) == (server, 1)
+    assert set(options.only) == {"put-frames", "get-frames", "txn-failing"}
+
+
+def test_a_load_that_cannot_use_tls_is_refused_only_with_it(capsys):
+    assert etcd_loads.parse(["--only=stm"]).only == ["stm"]
+    with pytest.raises(SystemExit):
+        etcd_loads.parse(["--only=stm", "--tls"])
+    assert "stm cannot use --tls" in capsys.readouterr().err
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("flags", [[], ["--tls"]])
+def test_a_quick_run_measures_puts_without_another_program(flags, tmp_path, monkeypatch):
+    monkeypatch.delenv("ETCD_BENCHMARK", raising=False)
+    monkeypatch.chdir(tmp_path)
+    assert (
+        etcd_loads.main(["--quick", "--only=kvstore", "--members=1", "--scale=0.01", *flags]) == 0
+    )
+    samples = json.loads((tmp_path / "build" / "bench-clients.json").read_text())["samples"]
+    assert samples["put-frames"]["kvstore"][0]["rate"] > 0
 
 
 def test_a_missing_program_is_reported_in_one_line(monkeypatch, capsys):
