@@ -21,6 +21,7 @@ from tests.harness.client import AsyncClient, Client, prefix_end, write_until
 from tests.harness.cluster import reference_under_test
 from tests.harness.etcdctl import distro_binary, ok
 from tests.harness.growing import UNHEALTHY, GrowingCluster, rejected, until_true
+from tests.harness.load import reached
 from tests.harness.prometheus import scrape
 
 Code = grpc.StatusCode
@@ -55,9 +56,7 @@ class Writers:
     async def more(self, count: int) -> None:
         """Wait until `count` more writes are acknowledged than now."""
         goal = len(self.acknowledged) + count
-        async with asyncio.timeout(60):
-            while len(self.acknowledged) < goal:
-                await asyncio.sleep(0.02)
+        await reached(lambda: len(self.acknowledged) >= goal, "writes go on", 60)
 
 
 @pytest.mark.long

@@ -5,7 +5,6 @@ from __future__ import annotations
 import hashlib
 import json
 import os
-import threading
 from base64 import b64decode
 from collections.abc import Iterator
 from pathlib import Path
@@ -18,6 +17,7 @@ from kvstore.pb.rpc_pb2 import HashRequest
 from kvstore.testing.launch.processes import wait_until
 from tests.harness.client import Client
 from tests.harness.cluster import Cluster, reference_under_test
+from tests.harness.rolling import load
 from tests.harness.snapshots import ETCD, ETCDUTL, fill, restore, run, save, view
 
 if reference_under_test():
@@ -32,44 +32,19 @@ def ours(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
         yield cluster
 
 
-class Load:
-    """One put after the other, on its own connection, until stopped; every one must succeed."""
-
-    def __init__(self, endpoint: str) -> None:
-        self._client = Client(endpoint)
-        self._stop = threading.Event()
-        self._thread = threading.Thread(target=self._run)
-        self.written = 0
-        self.failed: list[grpc.RpcError] = []
-
-    def _run(self) -> None:
-        while not self._stop.is_set():
-            try:
-                self._client.put(b"load/%d" % (self.written % 50), b"%d" % self.written)
-            except grpc.RpcError as error:
-                self.failed.append(error)
-                return
-            self.written += 1
-
-    def __enter__(self) -> Load:
-        self._thread.start()
-        wait_until(lambda: self.written > 20 or bool(self.failed), 30, "the load runs")
-        return self
-
-    def __exit__(self, *_: object) -> None:
-        self._stop.set()
-        self._thread.join()
-        self._client.close()
-
-
 def test_etcd_goes_on_where_our_cluster_was(ours: Cluster, tmp_path: Path) -> None:
     """MNT-25, MNT-27: etcdctl saves it from a follower while writes go on, etcdutl's checks pass,
     and the etcd started from it shows every revision, the history, the leases and the hash."""
-    with Load(ours.members[ours.leader()].endpoint) as load:
+    with load([ours.members[ours.leader()].endpoint]) as seen:
+
+        def wait_for_writes(count: int) -> None:
+            goal = seen.calls["put"] + count
+            wait_until(lambda: seen.calls["put"] >= goal or seen.failures, 30, "writes go on")
+
+        wait_for_writes(20)
         path = save(ours, ours.followers()[0], tmp_path / "snapshot.db")
-        seen = load.written
-        wait_until(lambda: load.written > seen or bool(load.failed), 30, "writes go on")
-    assert load.failed == []
+        wait_for_writes(1)
+    assert seen.failures == []
     status = json.loads(run(*ETCDUTL, "status", path, "--write-out=json").stdout)
     revision = status["revision"]
     expected = view(ours.client(1), revision)
