@@ -227,7 +227,7 @@ def test_a_fault_that_is_added_to_the_catalogue_appears_with_its_form(visit, tmp
         page = visit(ui, "break", viewport={"width": 375, "height": 800})
         expect(page.get_by_label("All faults")).to_contain_text("stopping it deletes its keys")
         form = fill_in(page, "hiccup", Member="leader", Times="7", Duration="1h")
-        expect(form).to_contain_text(re.compile("Make a member hiccup.*How often"))
+        expect(form).to_contain_text(re.compile("Make a member hiccup.*how often"))
         form.get_by_label("Discard its breath").check()
         form.get_by_role("button", name="Inject").click()
         expect(page.get_by_label("Injected faults")).to_contain_text("hiccup infra1hit 7 hiccups")
