@@ -343,7 +343,7 @@ LOADS: dict[str, Load] = {
         "watchers that start in the past, beside puts", 5_000, partial(_beside_puts, _late_watchers)
     ),
     "watch-resume": Load(
-        "the same with a key each",
+        "watchers of a key each that start in the past, beside puts",
         RESUMED_KEYS,
         partial(_beside_puts, _resumed_watchers),
         prepare=_write_histories,

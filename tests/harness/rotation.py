@@ -85,4 +85,4 @@ def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Func
 @pytest.hookimpl(tryfirst=True)
 def pytest_runtest_setup(item: pytest.Item) -> None:
     if time.monotonic() >= item.stash.get(_DEADLINE, math.inf):
-        pytest.skip(f"{OPT_IN} this test has changed, but --changed-seconds have passed")
+        pytest.skip(f"{OPT_IN} {item.nodeid} has changed, but --changed-seconds have passed")
