@@ -7,6 +7,8 @@ command connects, ``main`` also gets the environment. A module is imported only 
 from __future__ import annotations
 
 import importlib
+import os
+import sys
 from collections.abc import Mapping
 from types import ModuleType
 from typing import Final, NamedTuple
@@ -96,6 +98,11 @@ IN_ETCDCTL: Final = (
     *("version", "watch", *ONLY_IN_ETCDCTL),
 )
 """etcdctl's commands, the only ones that may be abbreviated, so that a prefix means the same."""
+
+
+def program_name() -> str:
+    """Return the name by which this program was started. A link may call it etcd or etcdctl."""
+    return os.path.basename(sys.argv[0])
 
 
 def usage() -> str:

@@ -12,7 +12,7 @@ from pathlib import Path
 import shtab
 
 from kvstore.cli import actions
-from kvstore.cli.commands import COMMANDS
+from kvstore.cli.commands import COMMANDS, program_name
 from kvstore.cli.parser import Parser
 from kvstore.server.flags.table import FLAGS, Kind, Status
 
@@ -61,7 +61,8 @@ def _enable_file_completion(parser: Parser) -> None:
 
 
 def main(arguments: Sequence[str]) -> int:
-    shell, root = parser().parse_args(arguments).shell, argparse.ArgumentParser("kvstore")
+    program = "etcdctl" if program_name() == "etcdctl" else "kvstore"
+    shell, root = parser().parse_args(arguments).shell, argparse.ArgumentParser(program)
     commands = root.add_subparsers()
     for name, command in COMMANDS.items():
         commands.add_parser(name, help=command.summary)

@@ -11,6 +11,7 @@ import gc
 import os
 import sys
 from collections.abc import Mapping, Sequence
+from functools import partial
 from typing import Final
 
 from kvstore.api.version import version_lines
@@ -22,6 +23,7 @@ from kvstore.cli.commands import (
     NOT_ON_WINDOWS,
     ONLY_IN_ETCDCTL,
     SYNONYMS,
+    program_name,
     usage,
 )
 from kvstore.system import WINDOWS, needs_posix
@@ -137,8 +139,23 @@ def main(
 
             use_utf8()
     words = list(sys.argv[1:] if arguments is None else arguments)
-    as_etcd = arguments is None and os.path.basename(sys.argv[0]) == "etcd"
-    words = ["server", *words] if as_etcd else _command_first(words)
+    if arguments is not None:
+        return _dispatch(_command_first(words), environment, as_program=False)
+    run = partial(_dispatch, environment=environment, as_program=True)
+    if program_name() == "etcd":
+        from kvstore.system.process_name import rename_process
+
+        rename_process("etcd")  # launchers find their server with pidof or pgrep -f ^etcd
+        return run(["server", *words])
+    if program_name() == "etcdctl":
+        from kvstore.cli import etcdctl
+
+        return etcdctl.main(words, run)
+    return run(_command_first(words))
+
+
+def _dispatch(words: list[str], environment: Mapping[str, str], *, as_program: bool) -> int:
+    """Run the command that is the first word. Only a program handles signals."""
     if words[:1] == ["help"] and words[1:2] not in ([], ["help"]):
         words = _command_first([*words[1:], "--help"])
     command, rest = (words[0], words[1:]) if words else ("", [])
@@ -147,7 +164,7 @@ def main(
     if WINDOWS and command in NOT_ON_WINDOWS:
         return _help_or_refusal(command, rest, environment)
     if command in COMMANDS and COMMANDS[command].module:
-        if arguments is not None:
+        if not as_program:
             return _run(command, rest, environment)
         run_with_signals = signals.run_server if command == "server" else signals.run_command
         return run_with_signals(lambda: _run(command, rest, environment))
