@@ -153,7 +153,7 @@ def instruction(name):
 
 def run_image(host, variables):
     """Start the image's command with its variables. The host's home is the volume."""
-    own = dict(re.findall(r"(?m)^ENV (ETCD\w+)=(.*)", DOCKERFILE))
+    own = dict(re.findall(r"(?m)^ENV ((?:ETCD|KVSTORE)\w+)=(.*)", DOCKERFILE))
     own["ETCD_DATA_DIR"] = own["ETCD_DATA_DIR"].replace("/var/lib/kvstore", str(host.home))
     host.start(" ".join(instruction("ENTRYPOINT") + instruction("CMD")), **own | variables)
 
@@ -215,6 +215,7 @@ def statefulset(hosts):
 
 if __name__ == "__main__":
     unshare.enter()
+    subprocess.run(["mount", "-t", "tmpfs", "tmpfs", "/dev/shm"], check=True)  # for health sockets
     os.chdir(sys.argv[2])
     os.environ["PATH"] = f"{BIN}:{os.environ['PATH']}"
     os.environ |= {"ETCDCTL_DIAL_TIMEOUT": "60s", "ETCDCTL_COMMAND_TIMEOUT": "60s"}

@@ -16,6 +16,7 @@ from pathlib import Path
 from typing import Final
 
 from kvstore.server.storage.errors import BackendFailed
+from kvstore.system.container import in_image
 
 _DENIALS: Final = (errno.EACCES, errno.EROFS)
 
@@ -68,6 +69,13 @@ def _permission_remedy(obstacle: Path, directory: Path | None) -> str:
         f"This member runs as {_name(user)}, and {obstacle} is {stat.filemode(status.st_mode)}"
         f" and belongs to {_name(status.st_uid)}"
     )
+    if in_image() and user != 0:
+        # Print no command with this path: on the host, the same path is another directory.
+        return (
+            f"{state}. etcd's image runs as root. To do the same, add `user: root` to the Compose"
+            f" service, or --user=root to docker run. Or give uid {user} access to what is mounted"
+            " there"
+        )
     if directory is None or not obstacle.is_relative_to(directory):
         return f"{state}. Give that user access to it, or use another path"
     # Use the numeric uid, because a container's host does not know the user's name.

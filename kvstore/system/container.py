@@ -1,0 +1,66 @@
+"""Facts about the container that runs our image: its mounts, and its members' health sockets."""
+
+from __future__ import annotations
+
+import os
+import re
+from collections.abc import Mapping
+from pathlib import Path
+from typing import Final, NamedTuple
+
+IMAGE_VARIABLE: Final = "KVSTORE_IMAGE"
+"""Set by the Dockerfile. It reaches the member even if a service replaces the entry point."""
+
+SOCKET_DIRECTORY: Final = Path("/dev/shm")
+"""Any user may write here, even in a read-only container."""
+
+_GENERATED_NAME: Final = re.compile(r"/volumes/[0-9a-f]{64}(/_data)?$")
+"""How Docker, Podman and containerd name a volume that only the image has asked for."""
+
+
+class Mount(NamedTuple):
+    """A mounted file system. `source` is the mounted directory, within its own file system."""
+
+    target: Path
+    source: str
+
+
+def in_image(environment: Mapping[str, str] = os.environ) -> bool:
+    return bool(environment.get(IMAGE_VARIABLE))
+
+
+def is_on_users_volume(path: Path) -> bool:
+    """Return whether `path` is on a mount that the user has added, not an anonymous volume."""
+    above = [mount for mount in _mounts() if path.resolve().is_relative_to(mount.target)]
+    # Of several mounts at one place, the last hides the others.
+    nearest = max(reversed(above), key=lambda mount: len(mount.target.parts), default=None)
+    if nearest is None or nearest.target == Path("/"):
+        return False
+    return not _GENERATED_NAME.search(nearest.source)
+
+
+def _mounts() -> list[Mount]:
+    lines = os.fsdecode(Path("/proc/self/mountinfo").read_bytes()).splitlines()
+    rows = [line.split(" ") for line in lines]
+    return [Mount(Path(_unescape(row[4])), row[3]) for row in rows]
+
+
+def _unescape(field: str) -> str:
+    """Decode the octal escapes that the kernel writes for white space and backslashes."""
+    return re.sub(r"\\([0-7]{3})", lambda escape: chr(int(escape[1], 8)), field)
+
+
+def own_health_socket() -> Path:
+    """Return the Unix socket on which this process answers the image's health check."""
+    return SOCKET_DIRECTORY / f"{_socket_prefix()}{os.getpid()}"
+
+
+def health_sockets() -> list[Path]:
+    """Return the health sockets of the members in this container."""
+    return list(SOCKET_DIRECTORY.glob(f"{_socket_prefix()}*"))
+
+
+def _socket_prefix() -> str:
+    # The containers of a pod share the directory, and each has a process 1.
+    mounts, network = (os.stat(f"/proc/self/ns/{kind}").st_ino for kind in ("mnt", "net"))
+    return f"kvstore-health-{mounts}-{network}-"
