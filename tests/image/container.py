@@ -106,6 +106,10 @@ class Container:
         for target, source in volumes.items():
             kind = "host" if source.startswith("./") else "named"
             yield shlex.join(["volume", kind, str(self.folder / source), target])
+        if self.service.get("read_only"):
+            yield "mount -o remount,bind,ro ."
+        if self.service.get("ipc") == "none":
+            yield "mount -o remount,ro dev/shm"
 
     def _as_user(self, command):
         """Return `command` with the service's user, working directory and variables."""

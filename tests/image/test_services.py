@@ -107,6 +107,12 @@ def test_the_data_goes_to_the_volume_that_the_service_has_mounted(
     assert LOST not in container.log
 
 
+def test_a_read_only_container_refuses_a_data_directory_that_is_on_no_volume(up):
+    container = up(command="etcd --data-dir=/not/mounted", read_only=True)
+    assert container.exit_code() == 1
+    assert "Mount /not/mounted for writing" in container.log
+
+
 def test_a_volume_at_our_own_path_wins_over_one_at_the_path_of_etcd(up, tmp_path):
     up(volumes=["ours:/var/lib/kvstore", "other:/var/lib/etcd"]).wait_for()
     assert (members(tmp_path / "ours"), members(tmp_path / "other")) == (["data"], [])
@@ -148,6 +154,16 @@ def test_our_command_has_our_default_ports_and_etcd_has_its_own(up, service, exp
 def test_the_health_check_of_the_image_works_with_tls_on_another_port(up):
     urls = "--listen-client-urls=https://0.0.0.0:4001 --advertise-client-urls=https://etcd:4001"
     assert up(command=f"etcd --auto-tls {urls}").wait_for().is_healthy()
+
+
+@pytest.mark.parametrize("restriction", [{"read_only": True}, {"ipc": "none"}])
+def test_the_health_check_of_the_image_works_in_a_restricted_container(up, restriction):
+    assert up(**restriction).wait_for().is_healthy()
+
+
+def test_launchers_find_the_member_by_the_name_etcd(up):
+    container = up(command="/usr/local/bin/etcd").wait_for()
+    assert container.run("pidof", "etcd").stdout == "1\n"
 
 
 def test_the_health_check_of_the_image_fails_without_a_quorum(up):
