@@ -30,7 +30,9 @@ def remedy_if_denied(error: BaseException, own: Sequence[str] = ()) -> str:
         return ""
     number, path = denial
     directories = (Path(directory).absolute() for directory in own)
-    directory = next((each for each in directories if path.is_relative_to(each)), None)
+    # The denied path is above the directory if the member had to create parents.
+    related = (each for each in directories if path.is_relative_to(each) or path in each.parents)
+    directory = next(related, None)
     if number == errno.EROFS:
         return (
             f". Mount {directory or path.parent} for writing. Under systemd, create it and name it"
