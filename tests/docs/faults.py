@@ -45,6 +45,7 @@ throughput. `python -m tests.bench.local_faults` measures the overhead.
 - `--method read` selects Range, RangeStream, and any Txn that has no write in any branch.
   `--method Range` selects only Range and RangeStream.
 - Faults do not hit websockets or compressed gRPC requests.
+- Faults do not hit a local cluster's dashboard, except for the writes of its probe.
 - With TLS, the proxy uses the cluster's own certificates. Only the caller's common name reaches the
   members. So revocation lists and certificates from other authorities do not work.
 - `silence-watch` buffers up to 16 MiB of events per gRPC stream. When that buffer is full, all
