@@ -67,8 +67,12 @@ def _snapshot(cluster: Cluster) -> None:
 
 
 _WITHOUT_FIELDS: Final = (
-    *(_STATUS, "Maintenance/Alarm", "Maintenance/HashKV", "Maintenance/Defragment"),
-    *("Cluster/MemberList", "Lease/LeaseLeases"),
+    _STATUS,
+    "Maintenance/Alarm",
+    "Maintenance/HashKV",
+    "Maintenance/Defragment",
+    "Cluster/MemberList",
+    "Lease/LeaseLeases",
 )
 REPEATABLE: Final[dict[str, Callable[[Cluster], object]]] = {
     **{rpc: partial(_call, rpc) for rpc in _WITHOUT_FIELDS},

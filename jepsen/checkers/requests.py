@@ -45,8 +45,11 @@ FUTURE: Final = 1 << 50
 TTL_S: Final = 120
 """The leases' TTL. They are not renewed, so a prefix is checked for half a TTL after a grant."""
 _JUDGED_ELSEWHERE: Final = (
-    *(errors.PERMISSION_DENIED, errors.USER_EMPTY),
-    *(errors.REQUEST_TOO_LARGE, errors.TOO_MANY_OPS, errors.TOO_MANY_KEYS),
+    errors.PERMISSION_DENIED,
+    errors.USER_EMPTY,
+    errors.REQUEST_TOO_LARGE,
+    errors.TOO_MANY_OPS,
+    errors.TOO_MANY_KEYS,
 )
 """Errors that depend on permissions or flags. `checkers.calls` knows these in a real run,
 and the oracles in a simulated one."""

@@ -44,9 +44,26 @@ _DENIALS: Final = (
 )
 """Endings of the errors for a caller without the right. etcd's versions choose differently."""
 _READS: Final = (
-    *("Range", "RangeStream", "LeaseTimeToLive", "LeaseLeases", "MemberList", "Leader", "Observe"),
-    *("Status", "Hash", "HashKV", "Snapshot", "Downgrade", "Check", "Watch"),
-    *("AuthStatus", "Authenticate", "UserGet", "UserList", "RoleGet", "RoleList"),
+    "Range",
+    "RangeStream",
+    "LeaseTimeToLive",
+    "LeaseLeases",
+    "MemberList",
+    "Leader",
+    "Observe",
+    "Status",
+    "Hash",
+    "HashKV",
+    "Snapshot",
+    "Downgrade",
+    "Check",
+    "Watch",
+    "AuthStatus",
+    "Authenticate",
+    "UserGet",
+    "UserList",
+    "RoleGet",
+    "RoleList",
 )
 _UNTYPED_TIMEOUTS: Final = (errors.NOT_LEADER.message, "lease: renew timeout")
 """Errors of an election that etcd sends as UNKNOWN, besides those that `by_fault` knows."""

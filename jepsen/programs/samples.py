@@ -16,9 +16,16 @@ from kvstore.testing.kube.manifests import Manifest
 
 _MAY_PASS: Final = (0, 409, 429, 500, 503, 504)
 _SET_UP: Final = (
-    *("CustomResourceDefinition", "Namespace", "ServiceAccount", "PriorityClass"),
-    *("Role", "RoleBinding", "ClusterRole", "ClusterRoleBinding"),
-    *("MutatingWebhookConfiguration", "ValidatingWebhookConfiguration"),
+    "CustomResourceDefinition",
+    "Namespace",
+    "ServiceAccount",
+    "PriorityClass",
+    "Role",
+    "RoleBinding",
+    "ClusterRole",
+    "ClusterRoleBinding",
+    "MutatingWebhookConfiguration",
+    "ValidatingWebhookConfiguration",
 )
 """Kubernetes kinds that only prepare the cluster for a controller, and so are never samples."""
 

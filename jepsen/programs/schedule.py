@@ -22,9 +22,18 @@ AIMED_EVERY: Final = 3
 EARLY: Final = 0.25
 """The early fraction of each round, into which faults on calls, watches and leases are shuffled."""
 FIRST: Final = (
-    *("cut-watch", "compact-watch", "fail-release", "expire-lease"),
-    *("lose-answer", "fail-reload", "expire-lease+fail", "expire-tokens", "fail"),
-    *("cut-watch+fail", "expire-tokens+fail", "kill"),
+    "cut-watch",
+    "compact-watch",
+    "fail-release",
+    "expire-lease",
+    "lose-answer",
+    "fail-reload",
+    "expire-lease+fail",
+    "expire-tokens",
+    "fail",
+    "cut-watch+fail",
+    "expire-tokens+fail",
+    "kill",
 )
 """The default faults that find the most bugs, which run first. Of the member faults, only `kill`
 often finds one. `cut-watch` precedes `compact-watch`, which can end a watch permanently."""

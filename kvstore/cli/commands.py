@@ -93,9 +93,28 @@ NOT_HERE: Final = {
 """Subcommands of etcd that this program does not have, with the reasons."""
 ONLY_IN_ETCDCTL: Final = ("check", "make-mirror")
 IN_ETCDCTL: Final = (
-    *("alarm", "auth", "compaction", "completion", "defrag", "del", "elect", "endpoint", "get"),
-    *("help", "lease", "lock", "member", "move-leader", "put", "role", "snapshot", "txn", "user"),
-    *("version", "watch", *ONLY_IN_ETCDCTL),
+    "alarm",
+    "auth",
+    "compaction",
+    "completion",
+    "defrag",
+    "del",
+    "elect",
+    "endpoint",
+    "get",
+    "help",
+    "lease",
+    "lock",
+    "member",
+    "move-leader",
+    "put",
+    "role",
+    "snapshot",
+    "txn",
+    "user",
+    "version",
+    "watch",
+    *ONLY_IN_ETCDCTL,
 )
 """etcdctl's commands, the only ones that may be abbreviated, so that a prefix means the same."""
 

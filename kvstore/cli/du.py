@@ -39,8 +39,11 @@ def _du(call: Invocation) -> None:
 def _table(heading: str, rows: Sequence[Row]) -> str:
     cells = [
         (
-            *(human_bytes(row.live_bytes), human_bytes(row.history_bytes)),
-            *(f"{row.keys:,}", f"{row.old_versions:,}", printable(row.name) or '""'),
+            human_bytes(row.live_bytes),
+            human_bytes(row.history_bytes),
+            f"{row.keys:,}",
+            f"{row.old_versions:,}",
+            printable(row.name) or '""',
         )
         for row in rows
     ]

@@ -21,8 +21,16 @@ from kvstore.pb import rpc_pb2
 T = TypeVar("T")
 
 _STATUS_HEADER: Final = (
-    *("endpoint", "ID", "version", "db size", "is leader", "is learner"),
-    *("raft term", "raft index", "raft applied index", "errors"),
+    "endpoint",
+    "ID",
+    "version",
+    "db size",
+    "is leader",
+    "is learner",
+    "raft term",
+    "raft index",
+    "raft applied index",
+    "errors",
 )
 
 
@@ -63,9 +71,16 @@ def _status(call: Invocation) -> None:
     responses, complete = _collect_responses(call, "status", Client.status)
     rows = [
         (
-            *(endpoint, f"{s.header.member_id:x}", s.version, human_bytes(s.dbSize)),
-            *(boolean(s.leader == s.header.member_id), boolean(s.isLearner)),
-            *(str(s.raftTerm), str(s.raftIndex), str(s.raftAppliedIndex), ", ".join(s.errors)),
+            endpoint,
+            f"{s.header.member_id:x}",
+            s.version,
+            human_bytes(s.dbSize),
+            boolean(s.leader == s.header.member_id),
+            boolean(s.isLearner),
+            str(s.raftTerm),
+            str(s.raftIndex),
+            str(s.raftAppliedIndex),
+            ", ".join(s.errors),
         )
         for endpoint, s in responses
     ]

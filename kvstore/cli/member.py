@@ -32,8 +32,12 @@ def _list(call: Invocation) -> None:
     response = call.client.call("Cluster/MemberList", request)
     rows = [
         (
-            *(f"{each.ID:x}", "started" if each.name else "unstarted", each.name),
-            *(",".join(each.peerURLs), ",".join(each.clientURLs), boolean(each.isLearner)),
+            f"{each.ID:x}",
+            "started" if each.name else "unstarted",
+            each.name,
+            ",".join(each.peerURLs),
+            ",".join(each.clientURLs),
+            boolean(each.isLearner),
         )
         for each in response.members
     ]

@@ -186,9 +186,13 @@ _SHARED_CODES: Final = (
 )
 """Codes that grpcio and proxies also use, for a reset stream, an HTTP status or a bad response."""
 _REFUSALS: Final = (
-    *("etcdserver: ", "unknown method ", "unknown service "),
-    *("grpc: received message ", "grpc: Decompressor is not installed"),
-    *("Sent message larger", "CLIENT: Sent message larger"),  # grpcio has not sent it
+    "etcdserver: ",
+    "unknown method ",
+    "unknown service ",
+    "grpc: received message ",
+    "grpc: Decompressor is not installed",
+    "Sent message larger",
+    "CLIENT: Sent message larger",  # grpcio has not sent it
 )
 """Message prefixes that show that a request with one of `_SHARED_CODES` was refused."""
 _CLASSES: Final[dict[str, type[ClientError]]] = {

@@ -88,9 +88,18 @@ STAND_INS = {"failing-sync": ("torn-log", "slow-disk")}
 """Fault -> those of its family that need no compiler or privilege, the best first."""
 IN_EVERY_RUN = (
     *FAMILIES,
-    *("kill-all", "terminate", "unseat-leaders", "slow-links"),
-    *("kill-in-defragment", "kill-in-compact", "kill-in-change", "kill-in-snapshot"),
-    *("lag-follower", "stall-leader", "wake-leader", "replace-failing"),
+    "kill-all",
+    "terminate",
+    "unseat-leaders",
+    "slow-links",
+    "kill-in-defragment",
+    "kill-in-compact",
+    "kill-in-change",
+    "kill-in-snapshot",
+    "lag-follower",
+    "stall-leader",
+    "wake-leader",
+    "replace-failing",
 )
 """The faults that every run of the default length includes. It draws others as time allows."""
 
@@ -100,7 +109,10 @@ IN_FRONT = tuple(kind.name for kind in kubernetes_kinds.IN_FRONT)
 """The faults between a program and kube-apiserver."""
 KUBERNETES_MIX = (
     *(name for name, kind in kubernetes_kinds.KINDS.items() if kind.mixes & Mix.KUBERNETES),
-    *("kill-leader", "pause", "slow", apiserver.RestartApiserver.name),
+    "kill-leader",
+    "pause",
+    "slow",
+    apiserver.RestartApiserver.name,
 )
 """The default mix with ``--kubernetes``: the faults that affect a client of kube-apiserver."""
 ONLY_KUBERNETES: dict[str, type[Fault]] = {

@@ -31,7 +31,8 @@ _UNIX_TIME: Final = re.compile(r"(?<![\d.])(\d{10})(\d{3}){0,3}(\.\d+)?(?!\d)")
 _DAY_S: Final = 86_400
 _MAX_DEPTH: Final = 100
 BOOKKEEPING: Final = (
-    *(SCRATCH_KEY, b"compact_rev_key"),
+    SCRATCH_KEY,
+    b"compact_rev_key",
     *(b"/registry/%s/" % each for each in (b"events", b"leases", b"ipaddresses", b"ranges")),
 )
 """Prefixes of the keys that the fault injector and Kubernetes use internally."""

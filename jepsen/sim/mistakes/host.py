@@ -322,7 +322,10 @@ class _Outside:
     def log_writer(self, persisted: Callable[[int], None], observe: object) -> _Outside:
         host = self._host
         self._writer = DiskWriter(
-            *(host.loop, host.process, host.name, self._log),
+            host.loop,
+            host.process,
+            host.name,
+            self._log,
             lambda token: host.aio.enter(partial(persisted, token)),
             self.fatal,
         )

@@ -114,7 +114,10 @@ async def call(client: str, host: Host, method: str, request: Any) -> bytes:
     aio: Any = asyncio.get_running_loop()
     response: asyncio.Future[bytes] = aio.create_future()
     exchange = Exchange(
-        *(host.loop, cast(Node, host), f"/etcdserverpb.{method}", client),
+        host.loop,
+        cast(Node, host),
+        f"/etcdserverpb.{method}",
+        client,
         timeout_s=CALL_S,
         on_message=lambda message: aio.deliver(lambda: succeed(response, message)),
         on_end=lambda status: aio.deliver(lambda: fail(response, EtcdError(status))),

@@ -40,9 +40,12 @@ T = TypeVar("T")
 STEP_S: Final = 0.002
 """Mean virtual delay before and after each durable write."""
 _DURABLE_STEPS: Final = (
-    *((first_start, "sync_directory"), (first_start, "remove_log")),
+    (first_start, "sync_directory"),
+    (first_start, "remove_log"),
     (identity_file, "replace_durably"),
-    *((LmdbBackend, "commit"), (Wal, "create"), (Wal, "append")),
+    (LmdbBackend, "commit"),
+    (Wal, "create"),
+    (Wal, "append"),
 )
 
 

@@ -34,8 +34,10 @@ TIMEOUT_S: Final = 3.0
 LISTEN_S: Final = 1.2
 """How long to listen for peers. They dial ten times a second, and at worst once."""
 _METRICS: Final = (
-    *(b"kvstore_server_last_log_term", b"kvstore_server_last_log_index"),
-    *(b"etcd_server_proposals_committed_total", b"etcd_debugging_mvcc_current_revision"),
+    b"kvstore_server_last_log_term",
+    b"kvstore_server_last_log_index",
+    b"etcd_server_proposals_committed_total",
+    b"etcd_debugging_mvcc_current_revision",
     b"etcd_mvcc_db_total_size_in_use_in_bytes",
 )
 

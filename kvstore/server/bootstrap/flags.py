@@ -27,7 +27,12 @@ MEGABYTE: Final = 1024 * 1024
 
 
 REFUSALS: Final = (
-    *(DataDirError, StorageError, ConfigError, JoinError, MlockFailed, DiscoveryFailed),
+    DataDirError,
+    StorageError,
+    ConfigError,
+    JoinError,
+    MlockFailed,
+    DiscoveryFailed,
 )
 """Expected startup errors, whose message is enough to explain them."""
 

@@ -35,8 +35,16 @@ _CHECKPOINT: Final = struct.Struct(">qq")
 _CLUSTER_VERSION, _LEASE_CHECKPOINT = 8, 10
 _SAME_BODY: Final = frozenset(
     {
-        *(Kind.PUT, Kind.DELETE_RANGE, Kind.TXN, Kind.COMPACT, Kind.LEASE_REVOKE, Kind.ALARM),
-        *(Kind.PUBLISH, Kind.MEMBER_UPDATE, Kind.MEMBER_ADD, Kind.MEMBER_REMOVE),
+        Kind.PUT,
+        Kind.DELETE_RANGE,
+        Kind.TXN,
+        Kind.COMPACT,
+        Kind.LEASE_REVOKE,
+        Kind.ALARM,
+        Kind.PUBLISH,
+        Kind.MEMBER_UPDATE,
+        Kind.MEMBER_ADD,
+        Kind.MEMBER_REMOVE,
         Kind.MEMBER_PROMOTE,
     }
 )

@@ -62,8 +62,11 @@ _VOTER_ADVICE: Final = (
 _TRANSIENT_ERRORS: Final = frozenset(
     status.message
     for status in (
-        *(errors.UNHEALTHY, errors.TOO_MANY_LEARNERS, errors.MEMBER_NOT_ENOUGH_STARTED),
-        *(errors.PEER_URL_EXIST, errors.MEMBER_NOT_FOUND),  # an earlier attempt has succeeded
+        errors.UNHEALTHY,
+        errors.TOO_MANY_LEARNERS,
+        errors.MEMBER_NOT_ENOUGH_STARTED,
+        errors.PEER_URL_EXIST,
+        errors.MEMBER_NOT_FOUND,  # an earlier attempt has succeeded
     )
 )
 

@@ -47,7 +47,10 @@ def identify(config: Config, wal_dir: Path, state: State, wal: Wal) -> tuple[Sta
     with closed_on_error(state, wal):
         metadata = read_header(wal_dir, state.recovered.metadata)
         state.identity = identity_file.for_start(
-            *(config, state.snap_dir, state.cluster, state.member_id),
+            config,
+            state.snap_dir,
+            state.cluster,
+            state.member_id,
             directory=metadata.directory,
             seed=metadata.seed,
             entries=state.recovered.entries,

@@ -77,7 +77,8 @@ _SERVER: Final = {
     ),
     "kvstore_server_member_waiting": _gauge(
         "1 for each member that cannot take part fully; the reason label says why.",
-        *("server_id", "reason"),
+        "server_id",
+        "reason",
     ),
     "kvstore_server_others_serve": _gauge(
         "1 while this member has no leader although other members have a quorum."

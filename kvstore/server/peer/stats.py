@@ -101,8 +101,13 @@ class Stats:
         """Drop the counters of a non-member that has disconnected, to bound the memory."""
         snapshots = (self.snapshots_sent, self.snapshots_received)
         for counters in (
-            *(self.sent, self.received, self.send_failures, self.receive_failures),
-            *(self.disconnects, self.round_trips, self.processes),
+            self.sent,
+            self.received,
+            self.send_failures,
+            self.receive_failures,
+            self.disconnects,
+            self.round_trips,
+            self.processes,
             *(part for s in snapshots for part in (s.successes, s.failures, s.inflight, s.seconds)),
         ):
             counters.pop(peer, None)

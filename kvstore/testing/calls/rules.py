@@ -48,8 +48,14 @@ ERRORS: Final = {
 }
 
 _SERVICES: Final = (
-    *("KV", "Watch", "Lease", "Cluster", "Maintenance", "Auth"),
-    *("v3lockpb.Lock", "v3electionpb.Election"),
+    "KV",
+    "Watch",
+    "Lease",
+    "Cluster",
+    "Maintenance",
+    "Auth",
+    "v3lockpb.Lock",
+    "v3electionpb.Election",
 )
 _RPCS: Final = {rpc.name: rpc for service in _SERVICES for rpc in rpcs_of(service)}
 _SPELLINGS: Final = {name.lower(): name for name in _RPCS} | {

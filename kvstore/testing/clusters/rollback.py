@@ -101,7 +101,10 @@ def _restore(
     flags.add_argument("--initial-cluster-token", dest="token", default="etcd-cluster")
     command = [
         *_restore_tool(member, member.program or cluster.program),
-        *("snapshot", "restore", str(snapshot), *extra_flags),
+        "snapshot",
+        "restore",
+        str(snapshot),
+        *extra_flags,
         f"--name={member.name}",
         f"--data-dir={directory / member.name}",
         f"--initial-advertise-peer-urls={member.peer_url}",

@@ -191,15 +191,25 @@ def _on_etcd_calls(on_calls: Kind, reach: Reach = Reach.MEMBERS) -> Kind:
 
 
 IN_FRONT: Final = (
-    *(cut_copy, refuse_copy, pause_holder, lose_answer),
-    *(cut_watch, compact_watch, silence_watch, fail, delay),
+    cut_copy,
+    refuse_copy,
+    pause_holder,
+    lose_answer,
+    cut_watch,
+    compact_watch,
+    silence_watch,
+    fail,
+    delay,
 )
 """The faults between the program and kube-apiserver, which run first in each round."""
 KINDS: Final = {
     kind.name: kind
     for kind in (
         *IN_FRONT,
-        *(fail_write, kill_copy, rollback, partition),
+        fail_write,
+        kill_copy,
+        rollback,
+        partition,
         *map(_on_etcd_calls, (cluster_kinds.lose_answer, cluster_kinds.fail, cluster_kinds.delay)),
         _on_etcd_calls(cluster_kinds.silence_watch, Reach.WATCHES),
         _on_etcd_calls(cluster_kinds.compact_watch, Reach.WATCHES),

@@ -156,7 +156,8 @@ class ControlPlane:
     def _flags(self, name: str) -> list[str]:
         if name == APISERVER:
             return [
-                *(f"--bind-address={HOST}", f"--advertise-address={HOST}"),
+                f"--bind-address={HOST}",
+                f"--advertise-address={HOST}",
                 f"--secure-port={self._port}",
                 *self._credentials.apiserver_flags(),
                 "--service-cluster-ip-range=10.96.0.0/16",

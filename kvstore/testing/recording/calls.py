@@ -24,8 +24,20 @@ STREAMS: Final = frozenset({"Watch", "LeaseKeepAlive", "Observe", "watch"})
 WAITING: Final = STREAMS | {"Lock", "Campaign", "Snapshot"}
 """Methods that take long without any fault, and that clients cancel in ordinary use."""
 _REJECTIONS: Final = (
-    *("NOT_FOUND", "INVALID", "PERMISSION", "FAILED_PRE", "OUT_OF", "ALREADY", "UNAUTHENTICATED"),
-    *("400", "401", "403", "409", "410", "415", "422"),
+    "NOT_FOUND",
+    "INVALID",
+    "PERMISSION",
+    "FAILED_PRE",
+    "OUT_OF",
+    "ALREADY",
+    "UNAUTHENTICATED",
+    "400",
+    "401",
+    "403",
+    "409",
+    "410",
+    "415",
+    "422",
 )
 """Prefixes of the status codes with which a healthy server rejects a request."""
 _REFUSING: Final = ("fail", "fail-release", "fail-write")

@@ -42,8 +42,15 @@ _LATE_NS: Final = 3 * NS_PER_S
 """Longest time that a hit or a reconnection may take to show on a busy machine."""
 _ROUNDING_NS: Final = 1000
 _OWN_MISTAKES: Final = (
-    *("NOT_FOUND", "INVALID", "PERMISSION", "FAILED_PRE", "OUT_OF", "ALREADY"),
-    *("40", "415", "422"),
+    "NOT_FOUND",
+    "INVALID",
+    "PERMISSION",
+    "FAILED_PRE",
+    "OUT_OF",
+    "ALREADY",
+    "40",
+    "415",
+    "422",
 )
 """Prefixes of the status codes that a server returns regardless of faults."""
 _WITHOUT_HITS: Final = (Reach.MEMBERS, Reach.ALARM, Reach.DATA, Reach.WATCHES, Reach.CONNECTIONS)

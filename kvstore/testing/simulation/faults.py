@@ -56,7 +56,10 @@ def _send(
     responses: list[bytes] = []
     statuses: list[Status] = []
     exchange = Exchange(
-        *(node.loop, node, method.path, "faults"),
+        node.loop,
+        node,
+        method.path,
+        "faults",
         metadata=dict(metadata),
         on_message=responses.append,
         on_end=statuses.append,

@@ -226,7 +226,10 @@ class _MemberSide(Stream):
         if self._exchange is None:
             link, fields = self._link, self.request.fields[3:]
             self._exchange = Exchange(
-                *(link.loop.world, link.node, self.path, link.loop.name),
+                link.loop.world,
+                link.node,
+                self.path,
+                link.loop.name,
                 metadata={key.decode(): value.decode() for key, value in fields},
                 timeout_s=self._timeout_s,
                 on_message=partial(self._in_proxy, self._on_message),

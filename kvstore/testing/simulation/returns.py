@@ -45,10 +45,27 @@ _PROCEDURES: Final = frozenset(
 _MUTABLE: Final = (list, set, dict, deque, bytearray, queue.SimpleQueue, asyncio.Future)
 _MUTATORS: Final = frozenset(
     {
-        *("add", "append", "appendleft", "extend", "extendleft", "insert", "update"),
-        *("clear", "discard", "remove", "reverse", "rotate", "sort", "move_to_end"),
-        *("difference_update", "intersection_update", "symmetric_difference_update"),
-        *("put", "put_nowait", "set_result", "set_exception"),
+        "add",
+        "append",
+        "appendleft",
+        "extend",
+        "extendleft",
+        "insert",
+        "update",
+        "clear",
+        "discard",
+        "remove",
+        "reverse",
+        "rotate",
+        "sort",
+        "move_to_end",
+        "difference_update",
+        "intersection_update",
+        "symmetric_difference_update",
+        "put",
+        "put_nowait",
+        "set_result",
+        "set_exception",
     }
 )
 """The built-in methods of `_MUTABLE` that never have a result."""

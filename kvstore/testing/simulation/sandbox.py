@@ -61,8 +61,15 @@ _NO_SOCKETS: Final = "reach the cluster with Client, AsyncClient or aetcd, and f
 _NO_PROCESSES: Final = "start a function with sim.spawn, or test with kvstore chaos"
 _NO_TIME_MACHINE: Final = "put its decorator above @simulate, and let time pass with sleep"
 _LOOP_SOCKETS: Final = (
-    *("create_connection", "create_server", "create_datagram_endpoint", "getaddrinfo"),
-    *("create_unix_connection", "create_unix_server", "sock_connect", "add_reader", "add_writer"),
+    "create_connection",
+    "create_server",
+    "create_datagram_endpoint",
+    "getaddrinfo",
+    "create_unix_connection",
+    "create_unix_server",
+    "sock_connect",
+    "add_reader",
+    "add_writer",
 )
 
 

@@ -19,8 +19,14 @@ GRACE_S: Final = 1.0
 FAULT_GRACE_S: Final = 30.0
 """`GRACE_S` for an error that faults cause, since faults also delay the process's other awaits."""
 FAULT_ERRORS: Final = (
-    *(errors.Unavailable, errors.OutcomeUnknown, errors.LeaseLost, errors.NoSpace),
-    *(errors.Compacted, errors.WatchCanceled, errors.Closed, TimeoutError),
+    errors.Unavailable,
+    errors.OutcomeUnknown,
+    errors.LeaseLost,
+    errors.NoSpace,
+    errors.Compacted,
+    errors.WatchCanceled,
+    errors.Closed,
+    TimeoutError,
 )
 
 

@@ -35,7 +35,10 @@ class IdentityFile:
         config = replace(config, initial_advertise_peer_urls=(f"http://{config.name}",))
         with seeded_tokens(self._random):
             return identity_file.for_start(
-                *(config, self.folder, state.cluster, state.member_id),
+                config,
+                self.folder,
+                state.cluster,
+                state.member_id,
                 directory=self._directory,
                 seed=self._seed,
                 entries=state.recovered.entries,
