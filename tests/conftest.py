@@ -88,6 +88,12 @@ def _no_inherited_options() -> None:
     os.environ.pop("PYTEST_ADDOPTS", None)
 
 
+@pytest.fixture(scope="session", autouse=True)
+def _no_inherited_cluster() -> None:
+    """Keep the tests' faults from the developer's own local cluster."""
+    os.environ.pop("KVSTORE_LOCAL_DIR", None)
+
+
 @pytest.fixture(scope="module", autouse=True)
 def _no_idle_clusters(_etcd_pool: Pool) -> Iterator[None]:
     """Let only the tests of one module share clusters: an idle one costs more than a fork."""

@@ -6,6 +6,7 @@ This module has the options. `kvstore.cli.local_cluster` does the work.
 from __future__ import annotations
 
 import argparse
+import os
 import sys
 from collections.abc import Sequence
 from pathlib import Path
@@ -136,7 +137,7 @@ def _add_script_options(parser: Parser) -> None:
     lifetime.add_argument(
         "--stop",
         action="store_true",
-        help="stop the running cluster, and return once it has ended; succeeds if none runs",
+        help="stop this folder's cluster, and return once it has ended; succeeds if none runs",
     )
     output = parser.add_mutually_exclusive_group()
     output.add_argument(
@@ -192,8 +193,9 @@ def _split_command(arguments: Sequence[str]) -> tuple[Sequence[str], Sequence[st
     return arguments[:at], arguments[at + 1 :]
 
 
-def _dispatch(options: argparse.Namespace, arguments: Sequence[str]) -> int:
-    launcher = Launcher.inherited()
+def _dispatch(
+    options: argparse.Namespace, arguments: Sequence[str], launcher: Launcher | None
+) -> int:
     if launcher is None:
         if options.stop:
             return scripting.stop(options)
@@ -204,18 +206,34 @@ def _dispatch(options: argparse.Namespace, arguments: Sequence[str]) -> int:
     # Imported late: the forms above start much sooner without it, and Windows cannot import it.
     from kvstore.cli.local_cluster.run import run
 
-    options.env = False  # only the launcher may write to the shell that evaluates it
     return run(options, arguments, launcher)
 
 
+def _open_closed_streams() -> None:
+    """Put /dev/null in place of a closed standard stream, or a socket might get its descriptor."""
+    for name, mode in (("stdin", "r"), ("stdout", "w"), ("stderr", "w")):
+        if getattr(sys, name) is None:
+            stream = open(os.devnull, mode)  # noqa: SIM115 (it stays open)
+            os.set_inheritable(stream.fileno(), True)
+            setattr(sys, name, stream)
+
+
 def main(arguments: Sequence[str]) -> int:
-    options = _arguments(arguments)
+    _open_closed_streams()
+    launcher = Launcher.inherited()
+    is_for_eval = launcher is None and "--env" in _split_command(arguments)[0]
+    code = 1
     try:
-        code = _dispatch(options, arguments)
+        options = _arguments(arguments)
+        is_for_eval = launcher is None and options.env  # which may be abbreviated
+        code = _dispatch(options, arguments, launcher)
     except (LocalError, OSError) as error:
         sys.stderr.write(f"kvstore local: {error}\n")
-        code = 1
-    if code and options.env:
-        # eval "$(kvstore local --env)" would succeed, and the script would use another cluster.
-        sys.stdout.write("false\n")
+    except SystemExit as end:  # of --help, or of a wrong command line
+        code = int(bool(end.code))
+        raise
+    finally:
+        if code and is_for_eval:
+            # eval "$(kvstore local --env)" would succeed, and the script would use another cluster.
+            sys.stdout.write("false\n")
     return code

@@ -79,7 +79,7 @@ def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Func
         else:
             others.append(item)
     config.hook.pytest_deselected(items=others)
-    items[:] = [*shared, *added]  # the share comes first, because it has no deadline
+    items[:] = [*added, *shared]  # the changed tests come first, because they have a deadline
 
 
 @pytest.hookimpl(tryfirst=True)

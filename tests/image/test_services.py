@@ -113,6 +113,20 @@ def test_a_read_only_container_refuses_a_data_directory_that_is_on_no_volume(up)
     assert "Mount /not/mounted for writing" in container.log
 
 
+def test_our_own_command_still_refuses_a_data_directory_whose_mount_is_missing(up):
+    container = up(command="server --data-dir=/not/mounted")
+    assert container.exit_code() == 1
+    assert "/not/mounted" in container.log
+
+
+def test_data_is_still_found_once_the_service_runs_as_root(up):
+    service = {"command": "etcd --data-dir=/only/root/may", "volumes": ["ours:/var/lib/kvstore"]}
+    first = up(**service)
+    put(first)
+    assert first.stop() == 0
+    assert get(up(**service, user="root")) == "kept\n"
+
+
 def test_a_volume_at_our_own_path_wins_over_one_at_the_path_of_etcd(up, tmp_path):
     up(volumes=["ours:/var/lib/kvstore", "other:/var/lib/etcd"]).wait_for()
     assert (members(tmp_path / "ours"), members(tmp_path / "other")) == (["data"], [])

@@ -40,14 +40,19 @@ def choose(settings: Settings, environment: Mapping[str, str], *, as_etcd: bool)
     has_default = environment.get(_VARIABLE) == str(DEFAULT) and not settings.config_file
     usual = DEFAULT if is_unset and has_default else requested.absolute()
 
-    if is_on_users_volume(usual) or os.path.exists(usual / "member"):
+    if is_on_users_volume(usual) or _has_data(usual):
         chosen = usual
     elif requested.is_absolute():
         # Root could create it in the container's own layer, which is no more durable than HOME.
-        chosen = HOME / "rootfs" / requested.relative_to("/") if _needs_root(usual) else usual
+        substitute = HOME / "rootfs" / requested.relative_to("/")
+        # Only etcd's services expect that to work. In ours, a wrong flag stays an error.
+        is_from_etcd = as_etcd or environment.get(_VARIABLE) == settings.data_dir
+        is_needed = _has_data(substitute) or (is_from_etcd and _needs_root(usual))
+        chosen = substitute if is_needed else usual
     else:
         places = _places_of_etcd(requested, is_unset=is_unset, as_etcd=as_etcd)
-        chosen = next(filter(is_on_users_volume, places), usual)
+        mounted = list(filter(is_on_users_volume, places))
+        chosen = next(filter(_has_data, mounted), mounted[0] if mounted else usual)
 
     settings.values["data-dir"] = str(chosen)
     if chosen != usual:
@@ -58,6 +63,10 @@ def choose(settings: Settings, environment: Mapping[str, str], *, as_etcd: bool)
             f"the data in {chosen} will be lost with this container. To keep future data, mount a"
             f" volume at {HOME if usual.is_relative_to(HOME) else usual}"
         )
+
+
+def _has_data(directory: Path) -> bool:
+    return os.path.exists(directory / "member")
 
 
 def _places_of_etcd(relative: Path, *, is_unset: bool, as_etcd: bool) -> list[Path]:

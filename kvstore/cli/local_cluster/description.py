@@ -15,7 +15,7 @@ from kvstore.testing.launch.no_proxy import exemptions
 from kvstore.testing.launch.program import Addresses
 
 DIRECTORY_VARIABLE: Final = "KVSTORE_LOCAL_DIR"
-"""Names the cluster for ``kvstore fault``, and for ``--stop``, ``--env`` and ``--json``."""
+"""Names the cluster for ``kvstore fault``, and for ``--env`` and ``--json``."""
 LOGIN_VARIABLES: Final = ("ETCDCTL_USER", "ETCDCTL_PASSWORD")
 """The user's own values stay, because only the user knows the passwords of a local cluster."""
 

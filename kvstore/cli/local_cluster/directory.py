@@ -59,12 +59,19 @@ def require_same_layout(data_dir: Path, ports: Sequence[int], tls: bool) -> None
         )
 
 
-def clear_ephemeral(data_dir: Path) -> None:
-    """Delete the data of a detached ephemeral cluster. Raises LocalError if other data is there."""
-    entries = [path for path in data_dir.iterdir() if path.name not in _OUTLASTING]
-    if entries and "ephemeral" not in read_options(data_dir):
+def require_only_ephemeral_data(data_dir: Path) -> None:
+    """Raise LocalError if `clear_ephemeral` would delete what somebody meant to keep."""
+    if _data_entries(data_dir) and "ephemeral" not in read_options(data_dir):
         raise LocalError(f"--detach --ephemeral would delete what is in {data_dir}: move it aside")
-    for path in entries:
+
+
+def _data_entries(data_dir: Path) -> list[Path]:
+    return [path for path in data_dir.iterdir() if path.name not in _OUTLASTING]
+
+
+def clear_ephemeral(data_dir: Path) -> None:
+    """Delete the data of a detached ephemeral cluster, and then its options."""
+    for path in _data_entries(data_dir):
         if path.is_dir() and not path.is_symlink():
             shutil.rmtree(path)
         else:

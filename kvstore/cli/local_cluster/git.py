@@ -7,10 +7,10 @@ checkout`` would put back an old copy of all files at once, which no member can 
 from __future__ import annotations
 
 import os
+import re
 import shlex
 import subprocess
 from contextlib import suppress
-from fnmatch import fnmatchcase
 from pathlib import Path
 from typing import Final
 
@@ -18,56 +18,64 @@ from kvstore.cli.local_cluster.lookup import DEFAULT_ROOT
 from kvstore.cli.local_cluster.options_file import OPTIONS_FILE
 
 IGNORE_FILE: Final = ".gitignore"
-_IGNORE_ALL: Final = "# Created by kvstore local.\n*\n"
-_OWN_ENTRIES: Final = (
+_HEADER: Final = "# Created by kvstore local.\n"
+_OWN_FILES: Final = (
     IGNORE_FILE,
     OPTIONS_FILE,
-    "*.etcd",
-    "*.log",
-    "*.rescued-*",
+    "infra[1-9].etcd",
+    "infra[1-9].log",
+    "*infra[1-9].rescued-*",
     ".repairing-*",
-    ".served.tmp",
-    "backup-*",
-    "certs",
-    "fault.sock",
-    "kubeconfig",
-    "kubernetes",
-    "rebuilt-*",
-    "revision",
+    "backup-????????-??????-????????",
+    "rebuilt-????????-??????-????????",
     "served",
+    ".served.tmp",
+    "revision",
+    "fault.sock",
+    "dashboard.log",
+    "local.log",
+    "kube-*.log",
+    "nodes.log",
+    "kubeconfig",
+    "certs/*.key",
+    "kubernetes/*.key",
+    "kubernetes/cache",
+    "kubernetes/direct-kubeconfig",
+    "kubernetes/secret",
+    "kubernetes/tokens.csv",
 )
-"""Patterns of all that any release has put into a data directory."""
+"""The data, logs and secrets of a cluster, for a directory that may hold the user's files too."""
 _VITAL_FILES: Final = ("infra?.etcd/*", "served", "certs/ca.key")
 _GIT_S: Final = 10.0
 
 
 def ignore_directory(data_dir: Path) -> None:
-    """Make git ignore a directory, unless the user keeps files of their own there."""
+    """Make git ignore the cluster's files, but none of the user's. Existing rules stay."""
     path = data_dir / IGNORE_FILE
     with suppress(OSError):  # `exposure_warning` reports the result
         has_rules = path.exists() and path.stat().st_size > 0  # a full disk leaves it empty
-        if not has_rules and _is_only_for_cluster(data_dir):
-            path.write_text(_IGNORE_ALL)
+        # A project's own rules are for the user to write, and to commit.
+        is_project = Path.cwd().is_relative_to(data_dir.resolve())
+        if not has_rules and not is_project:
+            is_empty = set(os.listdir(data_dir)) <= {IGNORE_FILE, OPTIONS_FILE}
+            rules = ["*"] if is_empty or _is_default(data_dir) else [f"/{n}" for n in _OWN_FILES]
+            path.write_text(_HEADER + "".join(f"{rule}\n" for rule in rules))
 
 
-def _is_only_for_cluster(data_dir: Path) -> bool:
-    if data_dir.parent.name == DEFAULT_ROOT.name:
-        return True
-    if Path.cwd().is_relative_to(data_dir.resolve()):  # a project, even if it is still empty
-        return False
-    names = set(os.listdir(data_dir)) - {IGNORE_FILE, OPTIONS_FILE}
-    has_members = any(fnmatchcase(name, "infra?.*") for name in names)
-    are_all_own = all(any(fnmatchcase(name, own) for own in _OWN_ENTRIES) for name in names)
-    return not names or (has_members and are_all_own)
+def _is_default(data_dir: Path) -> bool:
+    return data_dir.parent.name == DEFAULT_ROOT.name
 
 
 def exposure_warning(data_dir: Path) -> str:
     """Return a warning if git tracks the cluster's files or would add them, or else ""."""
     if tracked := _listed_by_git(data_dir, "--cached"):
-        paths = [data_dir] if _is_only_for_cluster(data_dir) else tracked
+        paths = [data_dir] if _is_default(data_dir) else tracked
         return (
             "Warning: git tracks the cluster's files, so a checkout or reset can discard writes."
-            f" Run this, and commit:\n  git rm -rfq --cached {shlex.join(map(str, paths))}\n"
+            " A checkout of a commit that has them always will, so if the data matters, stop the"
+            " cluster, copy it to a new directory, and use that as --data-dir. To keep the files"
+            " out of new commits, run this and commit:\n"
+            f"  git rm -rfq --cached {shlex.join(map(str, paths))}\n"
         )
     if exposed := _listed_by_git(data_dir, "--others", "--exclude-standard"):
         return (
@@ -78,7 +86,7 @@ def exposure_warning(data_dir: Path) -> str:
 
 
 def _listed_by_git(data_dir: Path, *selection: str) -> list[Path]:
-    """Return the directory's entries in which ``git ls-files`` finds vital files."""
+    """Return the vital files that ``git ls-files`` finds, with a member's directory as a whole."""
     location = data_dir.resolve()
     # On macOS without the developer tools, running git opens a dialogue.
     if not any(os.path.exists(folder / ".git") for folder in (location, *location.parents)):
@@ -89,5 +97,5 @@ def _listed_by_git(data_dir: Path, *selection: str) -> list[Path]:
             command, cwd=data_dir, stdin=subprocess.DEVNULL, capture_output=True, timeout=_GIT_S
         )
         names = os.fsdecode(listed.stdout).split("\0")
-        return sorted({data_dir / Path(name).parts[0] for name in names if name})
+        return sorted({data_dir / re.sub(r"(?<=\.etcd)/.*", "", name) for name in names if name})
     return []

@@ -1,8 +1,8 @@
 """Finds the running cluster that a command means, and asks or stops it.
 
-The order is ``--data-dir``, then `DIRECTORY_VARIABLE`, then the default directories of the working
-directory and of its parents. The first two have no fallback: once a job's own cluster has ended,
-its commands must not reach another one.
+For all but ``--stop``, the order is ``--data-dir``, then `DIRECTORY_VARIABLE`, then the default
+directories of the working directory and of its parents. The first two have no fallback: once a
+job's own cluster has ended, its commands must not reach another one.
 """
 
 from __future__ import annotations
@@ -35,6 +35,8 @@ DEFAULT_EPHEMERAL_DIR: Final = DEFAULT_ROOT / "ephemeral"
 DEFAULTS: Final = (DEFAULT_DATA_DIR, DEFAULT_TLS_DIR, DEFAULT_EPHEMERAL_DIR)
 SILENCE_S: Final = 30.0
 """How long a run may hold its directory without a socket, as it does at its start and its end."""
+PHASE_S: Final = 300.0
+"""How long to wait for the start or the stop of another run. Kubernetes alone may take 180 s."""
 POLL_S: Final = 0.05
 
 
@@ -59,24 +61,12 @@ def named_directory(given: Path | None) -> Path | None:
     return given or (Path(variable) if variable else None)
 
 
-def find_cluster(
-    given: Path | None, defaults: Sequence[Path] = DEFAULTS, *, is_nearest_only: bool = False
-) -> Path:
-    """Return the data directory of the running cluster. Raises NoCluster, LocalError.
-
-    Args:
-        is_nearest_only: end the search at the first folder in which a cluster has ever run.
-    """
+def find_cluster(given: Path | None, defaults: Sequence[Path] = DEFAULTS) -> Path:
+    """Return the data directory of the running cluster. Raises NoCluster, LocalError."""
     named = named_directory(given)
     for candidates in [[named]] if named else default_directories(defaults):
-        running = [path for path in candidates if is_locked(path) or _ask(path, None)]
-        if len(running) > 1:
-            all_of_them = " and ".join(map(str, running))
-            raise LocalError(f"clusters run in {all_of_them}: choose with --data-dir")
-        if running:
-            return running[0]
-        if is_nearest_only and not named and any(path.parent.exists() for path in candidates):
-            raise NoCluster(f"no cluster runs in {' or '.join(map(str, candidates))}")
+        if running := only_running(candidates):
+            return running
     if named and not given:
         raise NoCluster(
             f"no cluster runs in {named}, which {DIRECTORY_VARIABLE} names. To reach another one,"
@@ -87,6 +77,15 @@ def find_cluster(
         f"no cluster runs in {searched}. Start one with kvstore local, or pass the --data-dir that"
         " it printed"
     )
+
+
+def only_running(candidates: Sequence[Path]) -> Path | None:
+    """Return the directory in which a cluster runs, if any. Raises LocalError if several do."""
+    running = [path for path in candidates if is_locked(path) or _ask(path, None)]
+    if len(running) > 1:
+        all_of_them = " and ".join(map(str, running))
+        raise LocalError(f"clusters run in {all_of_them}: choose with --data-dir")
+    return running[0] if running else None
 
 
 def _ask(data_dir: Path, name: str | None) -> Response | None:
@@ -119,13 +118,19 @@ def request(data_dir: Path, name: str | None) -> Response | None:
 
 def describe(data_dir: Path, *, awaits_start: bool) -> Description | None:
     """Return the cluster that runs in a directory, or None once none does. Raises LocalError."""
+    give_up_at = time.monotonic() + PHASE_S
     while (response := request(data_dir, "describe")) is not None:
         if response is not NO_RESPONSE:
             _require_understood(data_dir, response)
             found = Description.decode(response.output)
             if found.phase == Phase.RUNNING or (found.phase == Phase.STARTING and not awaits_start):
                 return found
-        time.sleep(POLL_S)  # the cluster bounds its own start and stop
+            if time.monotonic() > give_up_at:
+                raise LocalError(
+                    f"the cluster in {data_dir} (process {found.pid}) is still {found.phase} after"
+                    f" {PHASE_S:g} s. See what it prints: a repair may be waiting for an answer"
+                )
+        time.sleep(POLL_S)
     return None
 
 

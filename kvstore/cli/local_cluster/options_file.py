@@ -7,6 +7,7 @@ other forever. The file is also the directory's lock, so it may exist while it i
 from __future__ import annotations
 
 import json
+import os
 import shlex
 from collections.abc import Iterator, Mapping
 from contextlib import contextmanager, suppress
@@ -70,10 +71,10 @@ def require_same_options(data_dir: Path, wanted: Mapping[str, object]) -> None:
 
 
 @contextmanager
-def locked(data_dir: Path) -> Iterator[None]:
+def locked(data_dir: Path) -> Iterator[os.stat_result]:
     """Create a directory, and lock it against other runs. Raises LocalError, OSError.
 
-    Checking ports would miss a run whose members are down.
+    Yields the status of the locked file. Checking ports would miss a run whose members are down.
     """
     if data_dir.exists() and not data_dir.is_dir():
         raise LocalError(f"--data-dir {data_dir} is not a directory")
@@ -85,7 +86,7 @@ def locked(data_dir: Path) -> Iterator[None]:
             raise Locked(
                 f"another kvstore local is using {data_dir}: stop it, or use another --data-dir"
             ) from None
-        yield
+        yield os.fstat(file.fileno())
 
 
 def is_locked(data_dir: Path) -> bool:

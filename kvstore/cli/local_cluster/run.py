@@ -23,6 +23,8 @@ from kvstore.cli.local_cluster.kubernetes import LocalControlPlane
 from kvstore.cli.local_cluster.launcher import DETACHED_LOG, Launcher
 from kvstore.cli.local_cluster.layout import client_hosts
 from kvstore.cli.local_cluster.options_file import (
+    OPTIONS_FILE,
+    is_locked,
     locked,
     read_options,
     require_same_options,
@@ -86,6 +88,7 @@ class _Run:
         self.stack = ExitStack()
         self.data_dir: Path = options.data_dir or _default_directory(options)
         self._base_port: int = options.base_port
+        self._lock_file: os.stat_result | None = None
         self._is_new = self._has_lost_options = False
 
     def run(self) -> bool:
@@ -100,6 +103,7 @@ class _Run:
             self._use_running(running)
             return False
         if options.ephemeral and options.detach:
+            directory.require_only_ephemeral_data(self.data_dir)
             directory.clear_ephemeral(self.data_dir)
             self.stack.callback(self._clear_if_present)
         self._prepare_directory()
@@ -138,7 +142,7 @@ class _Run:
         give_up_at = time.monotonic() + lookup.SILENCE_S
         while True:
             try:
-                self.stack.enter_context(locked(self.data_dir))
+                self._lock_file = self.stack.enter_context(locked(self.data_dir))
             except Locked:
                 if running := lookup.describe(self.data_dir, awaits_start=self._options.detach):
                     return running
@@ -221,7 +225,14 @@ class _Run:
 
     def _clear_if_present(self) -> None:
         with suppress(LocalError, OSError):  # the user may have removed it
-            directory.clear_ephemeral(self.data_dir)
+            # After such a removal, a new run may have made the directory again.
+            if self._lock_file_is_in_place() or not is_locked(self.data_dir):
+                directory.clear_ephemeral(self.data_dir)
+
+    def _lock_file_is_in_place(self) -> bool:
+        path = self.data_dir / OPTIONS_FILE
+        assert self._lock_file is not None
+        return path.exists() and os.path.samestat(self._lock_file, path.stat())
 
     # The cluster.
 

@@ -10,31 +10,54 @@ import errno
 import signal
 import sys
 from collections.abc import Sequence
+from contextlib import suppress
 from pathlib import Path
 
 from kvstore.cli.local_cluster import command, lookup
-from kvstore.cli.local_cluster.description import Description
+from kvstore.cli.local_cluster.description import DIRECTORY_VARIABLE, Description
 from kvstore.cli.local_cluster.errors import LocalError, NoCluster
+from kvstore.cli.local_cluster.hints import stop_command
 from kvstore.cli.local_cluster.launcher import SupervisorProcess
 from kvstore.system.stop_signals import EXIT_BY_SIGNAL, on_signals
 
 
 def stop(options: argparse.Namespace) -> int:
-    """Stop a cluster. That none runs is no error, so the command may be repeated."""
-    try:
-        # A repeated --stop must not go on to the cluster of a parent folder.
-        data_dir = lookup.find_cluster(options.data_dir, _defaults(options), is_nearest_only=True)
-    except NoCluster as error:
-        sys.stdout.write(f"Nothing to stop: {error}.\n")
+    """Stop the cluster that the same options would start. That none runs is no error.
+
+    Scripts call this in their cleanup, even after a start that has failed. So it never goes on to
+    another folder's cluster, whose data may be ephemeral.
+    """
+    candidates = [options.data_dir] if options.data_dir else _defaults(options)
+    if options.data_dir is None:
+        _refuse_other_named_cluster(candidates)
+    if data_dir := lookup.only_running(candidates):
+        lookup.stop(data_dir)
+        sys.stdout.write(f"Stopped the cluster in {data_dir}.\n")
         return 0
-    lookup.stop(data_dir)
-    sys.stdout.write(f"Stopped the cluster in {data_dir}.\n")
+    places = " or ".join(map(str, candidates))
+    sys.stdout.write(f"Nothing to stop: no cluster runs in {places}.\n")
+    with suppress(LocalError):
+        other = lookup.find_cluster(None)
+        sys.stdout.write(f"To stop the one in {other}:\n  {stop_command(other)}\n")
     return 0
+
+
+def _refuse_other_named_cluster(candidates: Sequence[Path]) -> None:
+    """Raise LocalError if the shell uses a cluster that runs, but is none of the candidates."""
+    named = lookup.named_directory(None)
+    if named is None or named.resolve() in [path.resolve() for path in candidates]:
+        return
+    if lookup.only_running([named]):
+        raise LocalError(
+            f"{DIRECTORY_VARIABLE} names a cluster that is not this folder's, so nothing was"
+            f" stopped. To stop this folder's, unset that variable. To stop the other:"
+            f"\n  {stop_command(named)}"
+        )
 
 
 def show(options: argparse.Namespace) -> int:
     """Print the addresses of a cluster, once its start has ended."""
-    data_dir = lookup.find_cluster(options.data_dir, _defaults(options), is_nearest_only=True)
+    data_dir = lookup.find_cluster(options.data_dir, _defaults(options))
     if (cluster := lookup.describe(data_dir, awaits_start=True)) is None:
         raise NoCluster(f"the cluster in {data_dir} has ended")
     _print_addresses(options, cluster)

@@ -46,6 +46,7 @@ from kvstore.server.storage.durable import (
     sync_data,
     sync_directory,
 )
+from kvstore.server.storage.errors import WrongFormat
 
 log = logging.getLogger("server")
 
@@ -70,7 +71,7 @@ def adopt_etcd(config: Config, snap_dir: Path, segments: Sequence[Path]) -> None
             f"data directory {config.data_dir} was written by etcd and cannot be adopted: {error}."
             " Nothing was changed. Save a snapshot with etcdctl and restore it with"
             " `kvstore snapshot restore`"
-        ) from error
+        ) from WrongFormat(error)  # etcd may still be able to use these files
 
 
 def adopt_database(config: Config, snap_dir: Path, wal_dir: Path) -> None:
@@ -94,8 +95,8 @@ def _opened(path: Path) -> Iterator[Database]:
     with path.open("rb") as file:
         try:
             fcntl.flock(file, fcntl.LOCK_SH | fcntl.LOCK_NB)
-        except BlockingIOError:
-            raise DataDirError(f"{path} is in use by another process: stop etcd first") from None
+        except BlockingIOError as error:
+            raise DataDirError(f"{path} is in use by another process: stop etcd first") from error
         with open_snapshot(str(path), scratch=str(path.parent)) as database:
             yield database
 

@@ -15,10 +15,11 @@ import pytest
 
 from kvstore.cli.local_cluster.directory import advice_if_denied
 from kvstore.cli.local_cluster.hints import repair_command
+from kvstore.cli.local_cluster.member_data import DATABASE, read_directory
 from kvstore.cli.local_cluster.member_reports import ReportPipe
 from kvstore.client import Client, ClientError
 from kvstore.server.main.reports import Status
-from kvstore.testing import wait_until
+from kvstore.testing import Cluster, wait_until
 from kvstore.testing.launch.processes import Member, Place
 from tests.cli.local.project import SMALL, WAIT_S, client_of
 from tests.cli.local_process import ROOT, local
@@ -66,6 +67,20 @@ def test_a_member_is_not_held_up_by_reports_that_nobody_reads(tmp_path):
         terms = pipe.take_terms_won()
     assert 0 < len(terms) < 4000
     assert terms == list(range(len(terms)))
+
+
+@pytest.mark.medium
+def test_a_database_that_is_cut_short_at_any_length_is_damaged_and_no_obstacle(tmp_path):
+    with Cluster(1, tmp_path, links=False, flags=["--unsafe-no-fsync"]) as cluster:
+        cluster.start()
+        cluster.client().put("a", "b")
+        cluster.stop(0)
+    data_dir = cluster.members[0].data_dir
+    assert not read_directory(data_dir, verify=True).damage
+    for length in (8193, 8192, 4096, 100, 1, 0):
+        os.truncate(data_dir / DATABASE, length)
+        found = read_directory(data_dir, verify=True)
+        assert (found.damage, found.obstacle) == ("has no readable database", ""), length
 
 
 @pytest.mark.medium

@@ -3,13 +3,14 @@
 import contextlib
 import json
 import os
+import shutil
 import signal
 import socket
 
 import pytest
 
 from kvstore.cli.local import main
-from kvstore.cli.local_cluster.directory import clear_ephemeral
+from kvstore.cli.local_cluster.directory import require_only_ephemeral_data
 from kvstore.cli.local_cluster.errors import LocalError
 from kvstore.cli.local_cluster.options_file import write_options
 from kvstore.cli.local_cluster.ports import HOST, client_ports, reserve_free_ports
@@ -77,7 +78,7 @@ def test_eval_points_a_script_to_a_tls_cluster_and_its_faults_from_any_folder(pr
         kvstore fault lose-answer --count 1
         ! kvstore put a b
         kvstore get a
-        kvstore local --stop
+        kvstore local --stop --data-dir "$KVSTORE_LOCAL_DIR"
         echo "${{ETCDCTL_DISCOVERY_SRV-unset}}"
     """
     done = project.shell(script)
@@ -91,10 +92,27 @@ def test_eval_points_a_script_to_a_tls_cluster_and_its_faults_from_any_folder(pr
 
 
 @pytest.mark.medium
-def test_eval_fails_if_there_is_no_cluster(project):
-    done = project.shell('eval "$(kvstore local --env)"; echo goes on')
+@pytest.mark.parametrize(("more", "cause"), [("", "no cluster runs"), ("--sise 1", "--size")])
+def test_eval_fails_if_there_is_no_cluster(project, more, cause):
+    done = project.shell(f'eval "$(kvstore local --env {more})"; echo goes on')
     assert (done.returncode, done.stdout) == (1, "")
-    assert "no cluster runs" in done.stderr
+    assert cause in done.stderr
+
+
+@pytest.mark.long
+def test_a_cluster_detaches_from_a_caller_that_has_closed_its_streams(project):
+    assert project.shell(f"kvstore local {' '.join(SMALL)} --detach <&- >&- 2>&-").returncode == 0
+    assert project.run("local", "--stop").stdout.startswith("Stopped")
+
+
+@pytest.mark.long
+def test_a_detached_ephemeral_cluster_starts_again_after_its_directory_was_removed(project):
+    cluster = project.detach("--ephemeral")
+    os.kill(cluster["pid"], signal.SIGSTOP)  # or it might write there meanwhile
+    shutil.rmtree(project.path / ".kvstore")
+    os.kill(cluster["pid"], signal.SIGCONT)
+    wait_until(lambda: not runs(cluster["pid"]), WAIT_S, "the cluster has ended")
+    project.detach("--ephemeral")
 
 
 @pytest.mark.long
@@ -110,14 +128,17 @@ def test_a_repeated_detach_fails_unless_the_cluster_serves_as_it_was_asked_to(pr
 
 
 @pytest.mark.long
-def test_a_repeated_stop_never_goes_on_to_another_cluster(project):
+def test_stop_never_goes_on_to_the_cluster_of_another_folder(project):
     outer = project.detach()
     (inner := project.path / "src").mkdir()
+    assert "To stop the one in" in project.run("local", "--stop", cwd=inner).stdout
     own = project.detach(cwd=inner)
-    by_variable = project.environment | {"KVSTORE_LOCAL_DIR": own["data_dir"]}
-    for options in ({"cwd": inner}, {"cwd": inner}, {"env": by_variable}):
-        assert project.run("local", "--stop", **options).returncode == 0
-    assert project.run("fault", "kill", "infra1", env=by_variable).returncode == 1
+    uses_outer = project.environment | {"KVSTORE_LOCAL_DIR": outer["data_dir"]}
+    assert project.run("local", "--stop", cwd=inner, env=uses_outer).returncode == 1
+    uses_own = project.environment | {"KVSTORE_LOCAL_DIR": own["data_dir"]}
+    for _ in range(2):
+        assert project.run("local", "--stop", cwd=inner, env=uses_own).returncode == 0
+    assert project.run("fault", "kill", "infra1", env=uses_own).returncode == 1
     assert not has_listener(HOST, port_of(own))
     assert has_listener(HOST, port_of(outer))
 
@@ -141,8 +162,7 @@ def test_an_ephemeral_cluster_never_deletes_other_data_in_its_directory(tmp_path
     if has_options:
         write_options(tmp_path, {"size": 1, "base_port": 4000})
     with pytest.raises(LocalError, match="would delete"):
-        clear_ephemeral(tmp_path)
-    assert (tmp_path / "infra1.etcd").exists()
+        require_only_ephemeral_data(tmp_path)
 
 
 @pytest.mark.long

@@ -62,22 +62,20 @@ def test_a_directory_of_the_cluster_alone_ignores_itself(repository, folder, exi
     assert added(repository) == []
 
 
-@pytest.mark.parametrize(
-    ("folder", "before", "after"),
-    [
-        (".", [], ["main.py"]),
-        ("deploy", ["kubernetes/pod.yaml"], []),
-        ("deploy", ["notes.txt", *CLUSTER_FILES], []),
-    ],
-)
-def test_the_users_own_files_are_never_hidden_and_a_warning_names_ours(
-    repository, folder, before, after
-):
-    create(folder, *before)
-    ignore_directory(Path(folder))
-    create(folder, *after, *CLUSTER_FILES)
-    assert f"does not ignore {Path(folder, 'certs')}, " in exposure_warning(Path(folder))
-    assert {str(Path(folder, name)) for name in (*before, *after)} <= set(added(repository))
+@pytest.mark.parametrize("exists", [False, True])
+def test_the_users_own_files_beside_the_clusters_are_never_hidden(repository, exists):
+    theirs = ["backup-notes.txt", "build.log", "certs/site.crt", "kubernetes/pod.yaml"]
+    create("deploy", *theirs, *(CLUSTER_FILES if exists else ()))
+    ignore_directory(Path("deploy"))
+    create("deploy", *CLUSTER_FILES)
+    assert added(repository) == [f"deploy/{name}" for name in theirs]
+
+
+def test_a_project_that_is_its_own_data_directory_gets_a_warning_instead_of_rules(repository):
+    ignore_directory(Path())
+    assert not Path(".gitignore").exists()
+    create(".", *CLUSTER_FILES)
+    assert "does not ignore certs/ca.key, infra1.etcd, served." in exposure_warning(Path())
 
 
 def test_the_users_own_rules_are_kept(repository):

@@ -15,6 +15,7 @@ data stays in place: either nobody writes the file, or its owner keeps the data 
 
 from __future__ import annotations
 
+import os
 import struct
 from collections.abc import Iterator, Mapping
 from typing import Final, TypeAlias
@@ -101,6 +102,9 @@ class LmdbFile(LmdbCommit):
         except lmdb.Error as error:
             if is_damage(error):
                 raise CorruptBackend("", b"", f"{path}: {error}") from error
+            # LMDB tries to initialise an empty file, which fails because it is opened for reading.
+            if os.path.isfile(path) and not os.path.getsize(path):
+                raise CorruptBackend("", b"", f"{path} is empty") from error
             raise BackendFailed("open", path, error) from error
         txn = self._env.begin()
         try:
