@@ -158,6 +158,8 @@ def _arguments(arguments: Sequence[str]) -> argparse.Namespace:
     if unknown:
         is_word = not unknown[0].startswith("-")
         advice = ". To run a command, put -- before it" if is_word else advice_for(unknown)
+        if unknown[0] in ("stop", "detach", "env", "repair"):
+            advice = f"; did you mean --{unknown[0]}?"
         local_parser.error(f"unrecognized arguments: {' '.join(unknown)}{advice}")
     if "--" in arguments and not command:
         local_parser.error("a command must follow --")

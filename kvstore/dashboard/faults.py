@@ -54,7 +54,6 @@ class Experiments:
         refuses_login = any(member.login_error for member in cluster.members)
         return state | {
             "prefix": PREFIX,
-            "start_command": f"kvstore local --faults {state.get('start_flags', '')}".strip(),
             # With TLS, the cluster has root's certificate, so the password may be unnecessary.
             "needs_password": refuses_login and not self._settings.user,
             "takes_password": refuses_login or self._settings.user not in ("", _ROOT),

@@ -382,14 +382,20 @@ class LocalCluster(Cluster):
         else:  # it was too early to report, as after a wrong flag, or it has crashed
             offset = self._log_start_offsets.get(member.name, 0)
             lines = last_lines(member, LOG_TAIL_LINES, offset)
+        # A full disk can also end a member by SIGBUS, or look like an input/output error.
+        if shortage := self.space_shortage():
+            lines.append(shortage)
+        return "".join(f"\n  {line}" for line in lines)
+
+    def space_shortage(self) -> str:
+        """Return a sentence if the disk may lack room for a member's next writes, or else ""."""
         with contextlib.suppress(OSError):
-            # A full disk can also end a member by SIGBUS, or look like an input/output error.
             if (free := free_bytes(self.directory)) < SPARE_BYTES:
-                lines.append(
+                return (
                     f"The disk is full, or nearly: {self.directory} has {free >> 20} MiB of free"
                     f" space, and a member may need {SPARE_BYTES >> 20} MiB more."
                 )
-        return "".join(f"\n  {line}" for line in lines)
+        return ""
 
 
 def _lacks_log(member: Member) -> bool:

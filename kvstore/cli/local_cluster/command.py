@@ -21,6 +21,7 @@ from pathlib import Path
 from typing import Final
 
 from kvstore.cli.local_cluster.description import LOGIN_VARIABLES, Description
+from kvstore.system import procfs
 from kvstore.system.stop_signals import on_signals
 from kvstore.testing.launch.program import connect
 
@@ -64,6 +65,7 @@ def run_command(words: Sequence[str], cluster: Description, note_pid: Callable[[
             note_pid(process.pid)
             relay.attach(process)
             code = process.wait()
+            relay.end_orphans()
             note_pid(0)
             return code
     finally:
@@ -75,6 +77,8 @@ class _SignalRelay:
         self._witness = _start_witness()
         self._process: subprocess.Popen[bytes] | None = None
         self._early_signals: list[int] = []
+        self._descendants: dict[int, list[int]] = {}
+        """A signal that was passed on -> the command's descendants at that moment."""
 
     def attach(self, process: subprocess.Popen[bytes]) -> None:
         self._process = process
@@ -90,7 +94,15 @@ class _SignalRelay:
         with suppress(ProcessLookupError):
             is_in_group = os.getpgid(self._process.pid) == os.getpgrp()
             if witness.returncode != -number or not is_in_group:
+                self._descendants[number] = procfs.descendants(self._process.pid)
                 self._process.send_signal(number)
+
+    def end_orphans(self) -> None:
+        """End the children of a command that a signal has killed outright, as it does ``sh -c``."""
+        assert self._process is not None
+        for pid in self._descendants.get(-self._process.returncode, ()):
+            with suppress(OSError):
+                os.kill(pid, signal.SIGTERM)
 
     def close(self) -> None:
         self._witness.communicate()

@@ -66,7 +66,12 @@ class Control:
             kubernetes=self._plane.variables if self._plane else {},
             dashboard=self.dashboard_url,
             options=dict(self._options),
+            failures=self._failures() if self.is_started else "",
         )
+
+    def _failures(self) -> str:
+        down = (member for member in self._cluster.members if not member.running)
+        return "".join(f"{member.name} is down{self._cluster.cause(member)}\n" for member in down)
 
     def _check(self) -> Response:
         """List what is amiss, as an error if the cluster does not serve."""
@@ -74,7 +79,7 @@ class Control:
         with suppress(NotInTime):
             wait_until(lambda: self._serves() or not cluster.majority_may_run(), ELECTION_S, "")
         lines = [f"The fault '{fault}' is active.\n" for fault in cluster.faults]
-        lines += [f"{m.name} is down{cluster.cause(m)}\n" for m in cluster.members if not m.running]
+        lines.append(self._failures())
         if not self._serves():
             heal = f"{fault_command(cluster.directory)} heal"
             error = f"the cluster runs, but has no quorum. To bring back its members:\n  {heal}"

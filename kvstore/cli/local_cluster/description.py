@@ -35,6 +35,7 @@ class Description:
         tls_files: "cacert", "cert" and "key" of the user root; empty without TLS.
         kubernetes: the variables for Kubernetes' clients; empty without Kubernetes.
         options: the options that decide what the cluster can do, by their names.
+        failures: a message for each member that is down, with the cause.
     """
 
     phase: Phase
@@ -45,6 +46,7 @@ class Description:
     kubernetes: dict[str, str]
     dashboard: str | None
     options: dict[str, Any]
+    failures: str
 
     def encode(self) -> str:
         return json.dumps(asdict(self))

@@ -3,9 +3,11 @@
 from __future__ import annotations
 
 import contextlib
+import errno
 import os
 import shlex
 import shutil
+from collections import Counter
 from collections.abc import Sequence
 from pathlib import Path
 from typing import Final
@@ -17,7 +19,7 @@ from kvstore.cli.local_cluster.launcher import DETACHED_LOG
 from kvstore.cli.local_cluster.lookup import DEFAULT_ROOT, default_directories
 from kvstore.cli.local_cluster.member_data import SNAP, has_data
 from kvstore.cli.local_cluster.options_file import OPTIONS_FILE, read_options
-from kvstore.cli.local_cluster.ports import HOST, member_name
+from kvstore.cli.local_cluster.ports import HOST, base_port_of, member_name
 from kvstore.cli.local_cluster.rescue import rescued
 from kvstore.server.bootstrap import identity_file
 from kvstore.server.bootstrap.errors import DataDirError
@@ -43,19 +45,37 @@ def require_cluster(data_dir: Path) -> None:
         )
 
 
+def _stored_peer_urls(data_dir: Path) -> dict[str, set[str]]:
+    """Return the name of each member that has a directory -> the peer URLs in its identity file."""
+    found: dict[str, set[str]] = {}
+    for path in (*data_dir.glob("infra[1-9].etcd"), *rescued(data_dir)):
+        urls = found.setdefault(path.stem, set())
+        with contextlib.suppress(DataDirError, OSError):
+            urls.update(identity.urls if (identity := identity_file.load(path / SNAP)) else ())
+    return found
+
+
+def base_port_of_members(data_dir: Path) -> int:
+    """Return the base port that most of the members' files suggest; 0 if they suggest none."""
+    votes: Counter[int] = Counter()
+    for name, urls in _stored_peer_urls(data_dir).items():
+        number = int(name.removeprefix("infra")) - 1
+        ports = (url.rpartition(":")[2] for url in urls)
+        votes.update(base_port_of(number, int(port) - 1) for port in ports if port.isdigit())
+    return max(votes, key=votes.__getitem__, default=0)
+
+
 def require_same_layout(data_dir: Path, ports: Sequence[int], tls: bool) -> None:
     """Raise LocalError unless the members' files fit the options. `OPTIONS_FILE` is lost."""
-    paths = [*data_dir.glob("infra[1-9].etcd"), *rescued(data_dir)]
-    stored: set[str] = set()
-    for path in paths:
-        with contextlib.suppress(DataDirError, OSError):
-            stored.update(identity.urls if (identity := identity_file.load(path / SNAP)) else ())
+    by_name = _stored_peer_urls(data_dir)
+    stored = {url for urls in by_name.values() for url in urls}
     given = {f"{'https' if tls else 'http'}://{HOST}:{port + 1}" for port in ports}
-    last = max((path.stem for path in paths), default="")
+    last = max(by_name, default="")
     if last > member_name(len(ports) - 1) or (stored and stored.isdisjoint(given)):
         raise LocalError(
             f"{data_dir} has members up to {last}, with the peer URLs {', '.join(sorted(stored))}:"
-            " use the same --size, --base-port and --tls as before"
+            " use the same --size and --tls as before, and --base-port 0 to take their ports. For"
+            " a new cluster, move the directory aside"
         )
 
 
@@ -85,8 +105,10 @@ def clusters_above() -> list[Path]:
     return [path for folder in parents for path in folder if has_member_data(path)]
 
 
-def advice_if_denied(error: OSError, data_dir: Path) -> str:
-    """Return advice to append to an error, if the user may not use the cluster's files."""
+def advice_for(error: OSError, data_dir: Path) -> str:
+    """Return advice to append to an error, if the cluster's files cannot be written."""
+    if error.errno in (errno.ENOSPC, errno.EDQUOT):
+        return f". Make room on the disk of {data_dir}"
     if not isinstance(error, PermissionError) or not error.filename:
         return ""
     denied = Path(os.fsdecode(error.filename)).absolute()

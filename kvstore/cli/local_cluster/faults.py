@@ -19,7 +19,7 @@ from kvstore.api import errors
 from kvstore.cli.local_cluster.cluster import LocalCluster
 from kvstore.cli.local_cluster.errors import LocalError
 from kvstore.cli.local_cluster.fault_socket import Caller, Request, Response
-from kvstore.cli.local_cluster.hints import fault_command
+from kvstore.cli.local_cluster.hints import fault_command, kvstore_command
 from kvstore.cli.local_cluster.options_file import as_flags, stored_flags
 from kvstore.cli.local_cluster.planning.facts import is_quorum, label
 from kvstore.cli.local_cluster.planning.steps import dropping
@@ -243,7 +243,7 @@ class LocalFaults:
             "faults": [describe(fault) for fault in active],
             "ended": [describe(fault) for fault in injected if fault not in active],
             "ephemeral": cluster._disposable,
-            "start_flags": flags,
+            "start_command": f"{kvstore_command()} local --faults {flags}".strip(),
         }
 
     def _list(self) -> str:

@@ -147,8 +147,6 @@ def cluster_on(ports: Sequence[int], *, but: Path) -> Description | None:
 
 def stop(data_dir: Path) -> None:
     """Stop the cluster in a directory, and wait until its process has ended. Raises LocalError."""
-    if describe(data_dir, awaits_start=False) is None:
-        return
     response = request(data_dir, "stop")
     if response is not None and response is not NO_RESPONSE:
         raise LocalError(response.error)

@@ -89,10 +89,12 @@ def _exposure(cluster: LocalCluster) -> str:
     return f"\n{who} can read and change all data, unless you enable authentication or use --tls.\n"
 
 
-def how_it_ended(cluster: LocalCluster, member: Member) -> str:
+def how_it_ended(cluster: LocalCluster, member: Member, *, can_restart: bool) -> str:
     """Say how and why a member with intact data has exited, and how to start it again."""
     code = member.process.returncode if member.process else 0
     how = f"was killed by {signal.Signals(-code).name}" if code < 0 else f"ended with {code}"
     ended, cause = f"{member.name} (pid {pid(member)}) {how}", cluster.cause(member)
+    if not can_restart:
+        return f"{ended}:{cause}\n" if cause else f"{ended}.\n"
     advice = f"Start it again: kill -USR1 {os.getpid()}\n"
     return f"{ended}:{cause}\n{advice}" if cause else f"{ended}. {advice}"

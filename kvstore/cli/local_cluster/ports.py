@@ -52,6 +52,13 @@ def client_ports(size: int, base_port: int) -> list[int]:
     return ports
 
 
+def base_port_of(number: int, client_port: int) -> int:
+    """Return the base port with which a member has a client port. It inverts `client_ports`."""
+    example = client_ports(EXAMPLE_MAX_SIZE, DEFAULT_BASE_PORT)
+    is_example = number < len(example) and client_port == example[number]
+    return DEFAULT_BASE_PORT if is_example else client_port - PORT_STEP * number
+
+
 def reserve_free_ports(size: int, client_address: str, stack: contextlib.ExitStack) -> int:
     """Return a base port whose ports are free, and keep other runs off them until `stack` closes.
 

@@ -58,7 +58,7 @@ def run(options: argparse.Namespace, arguments: Sequence[str], launcher: Launche
         if isinstance(error, Damaged) and not options.ephemeral:
             advice = f". To go on with the newest data:\n  {repair_command(arguments)}"
         elif isinstance(error, OSError):
-            advice = directory.advice_if_denied(error, cluster_run.data_dir)
+            advice = directory.advice_for(error, cluster_run.data_dir)
         sys.stderr.write(f"kvstore local: {error}{advice}\n")
         return 1
     if has_run and not options.command:
@@ -186,7 +186,8 @@ class _Run:
         """Choose the ports, and check that they are free and that the data fits them."""
         options, data_dir = self._options, self.data_dir
         stored = read_options(data_dir)
-        self._base_port = self._base_port or stored.get("base_port", 0)
+        if not self._base_port:
+            self._base_port = stored.get("base_port") or directory.base_port_of_members(data_dir)
         if not self._base_port:
             self._base_port = reserve_free_ports(options.size, options.client_address, self.stack)
         # Report mismatched options first: freeing the ports would not help.
@@ -284,6 +285,7 @@ class _Run:
                 self._greet(cluster, control, roles, dashboard, plane)
             supervisor.report()  # a member that did not start must be named before we detach
             control.is_started = True
+            supervisor.outlives_members = self._launcher is not None
             if self._launcher and options.detach:
                 self._launcher.detach(self.data_dir)
             if self._launcher:
@@ -338,6 +340,8 @@ class _Run:
         if self._options.data_dir is None:
             for other in directory.clusters_above()[:1]:
                 text += f"A parent folder has another cluster, with its own keys: {other}\n"
+        if shortage := cluster.space_shortage():
+            text += f"{shortage}\n"
         return text + git.exposure_warning(self.data_dir)
 
 

@@ -31,7 +31,9 @@ def stop(options: argparse.Namespace) -> int:
     if options.data_dir is None:
         _refuse_other_named_cluster(candidates)
     if data_dir := lookup.only_running(candidates):
-        lookup.stop(data_dir)
+        if cluster := lookup.describe(data_dir, awaits_start=False):
+            sys.stderr.write(cluster.failures)
+            lookup.stop(data_dir)
         sys.stdout.write(f"Stopped the cluster in {data_dir}.\n")
         return 0
     places = " or ".join(map(str, candidates))
@@ -60,6 +62,7 @@ def show(options: argparse.Namespace) -> int:
     data_dir = lookup.find_cluster(options.data_dir, _defaults(options))
     if (cluster := lookup.describe(data_dir, awaits_start=True)) is None:
         raise NoCluster(f"the cluster in {data_dir} has ended")
+    sys.stderr.write(cluster.failures)
     _print_addresses(options, cluster)
     return 0
 
@@ -113,7 +116,9 @@ def launch(options: argparse.Namespace, arguments: Sequence[str]) -> int:
 
 
 def _cannot_run(program: str, error: OSError) -> int:
-    sys.stderr.write(f"kvstore local: cannot run {program}: {error.strerror}\n")
+    needs_shell = error.errno == errno.ENOENT and any(sign in program for sign in " =")
+    advice = ". For a shell's syntax, use: -- sh -c 'COMMAND'" if needs_shell else ""
+    sys.stderr.write(f"kvstore local: cannot run {program}: {error.strerror}{advice}\n")
     return command.EXIT_NOT_FOUND if error.errno == errno.ENOENT else command.EXIT_CANNOT_RUN
 
 

@@ -46,7 +46,12 @@ STOP_TIMEOUT_S: Final = 10.0
 
 
 class Supervisor:
-    """The main thread's loop. Faults run in other threads, while they hold ``cluster.busy``."""
+    """The main thread's loop. Faults run in other threads, while they hold ``cluster.busy``.
+
+    Attributes:
+        outlives_members: go on once all members have ended. Without a terminal, and with a full
+            disk, only this process can still say why they have.
+    """
 
     def __init__(
         self,
@@ -64,6 +69,7 @@ class Supervisor:
         self._cluster, self._printer, self._control = cluster, printer, control
         self._members = cluster.members
         self._arguments = arguments
+        self.outlives_members = False
         self._problems: dict[str, str] = {}
         self._symptoms: object = None
         """The members' state at the last diagnosis."""
@@ -256,7 +262,11 @@ class Supervisor:
         if not self._rescue():  # again, for a member that has ended just now
             return
         self._pids, killed = pids, self._faults.killed()
-        self._diagnose(always=not (any(pids.values()) or killed or self._problems))
+        has_lost_last = bool(changed) and not any(pids.values())
+        self._diagnose(always=has_lost_last and not killed and not self._problems)
+        is_reachable = self._takes_requests()
+        awaits_user = killed or (is_reachable and (self._problems or self.outlives_members))
+        goes_on = bool(any(pids.values()) or awaits_user)
         for member in self._members:
             member.removed = not pids[member.name] and self._problems.get(member.name) == REMOVED
         for member in changed:
@@ -264,20 +274,20 @@ class Supervisor:
             if pids[member.name]:
                 self._printer.write(f"{member.name} runs again (pid {pid(member)})\n")
             elif member.name not in killed and member.name not in self._problems:
-                self._printer.write(how_it_ended(self._cluster, member))
+                self._printer.write(how_it_ended(self._cluster, member, can_restart=goes_on))
         has_ended = any(not pids[member.name] for member in changed)
         removed = [name for name, problem in self._problems.items() if problem == REMOVED]
         if not any(pids.values()):
-            if self._problems and not self._takes_requests():
+            if self._problems and not is_reachable:
                 raise Damaged("no member is left, because their directories were changed")
-            if not self._problems and not killed:
+            if not goes_on:
                 raise LocalError("no member is left")
         elif has_ended and not self._cluster.majority_may_run(removed):
             self._printer.write(
                 "Without a majority, nothing can be written, and read only with --consistency=s.\n"
             )
         hint = f"To replace it:\n  {fault_command(self._cluster.directory)} repair"
-        if not self._takes_requests():
+        if not is_reachable:
             stop = "Ctrl-C" if os.getsid(0) != os.getpid() else f"`kill {os.getpid()}`"
             command = repair_command(self._arguments)
             hint = f"To replace it, stop the cluster with {stop} and run:\n  {command}"

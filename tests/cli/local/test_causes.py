@@ -13,7 +13,7 @@ from pathlib import Path
 
 import pytest
 
-from kvstore.cli.local_cluster.directory import advice_if_denied
+from kvstore.cli.local_cluster.directory import advice_for
 from kvstore.cli.local_cluster.hints import repair_command
 from kvstore.cli.local_cluster.member_data import DATABASE, read_directory
 from kvstore.cli.local_cluster.member_reports import ReportPipe
@@ -83,21 +83,41 @@ def test_a_database_that_is_cut_short_at_any_length_is_damaged_and_no_obstacle(t
         assert (found.damage, found.obstacle) == ("has no readable database", ""), length
 
 
+def write_on_a_full_disk(disk, endpoint):
+    with suppress(OSError), (disk / "filler").open("wb", buffering=0) as filler:
+        for _ in range(shutil.disk_usage(disk).total // MIB + 1):
+            filler.write(bytes(MIB))
+    with suppress(ClientError), Client(endpoint, dial_timeout_s=60) as client:
+        for number in range(200):
+            client.put(str(number), bytes(MIB))
+
+
+@pytest.mark.long
+def test_a_detached_cluster_names_the_full_disk_when_asked_and_heals_once_there_is_room(project):
+    with mounted_tmpfs(project.path / "disk", "size=200m") as disk:
+        cluster = project.detach(cwd=disk)
+        write_on_a_full_disk(disk, cluster["endpoints"])
+        asked = wait_until(
+            lambda: project.run("local", "--env", cwd=disk).stderr or None, WAIT_S, ""
+        )
+        assert "infra1 is down" in asked and "No space left on device" in asked
+        assert project.run("local", *SMALL, "--detach", cwd=disk).returncode == 1
+        (disk / "filler").unlink()
+        assert project.run("fault", "heal", cwd=disk).returncode == 0
+        assert project.detach(cwd=disk) == cluster
+        project.run("local", "--stop", cwd=disk)
+
+
 @pytest.mark.medium
 def test_a_full_disk_is_named_although_the_logs_are_on_it(tmp_path):
     with mounted_tmpfs(tmp_path / "disk", "size=100m") as disk:
         with local(disk, "--size=1", "--no-ui", SILENT) as cluster:
             cluster.read_until("Ctrl-C stops")
-            with suppress(OSError), (disk / "filler").open("wb", buffering=0) as filler:
-                for _ in range(101):
-                    filler.write(bytes(MIB))
-            with suppress(ClientError), Client(f"127.0.0.1:{cluster.port}") as client:
-                for number in range(200):
-                    client.put(str(number), bytes(MIB))
+            write_on_a_full_disk(disk, f"127.0.0.1:{cluster.port}")
             assert cluster.end() == 1
         assert "No space left on device" in cluster.printed
         assert "The disk is full" in cluster.printed
-        assert "repair" not in cluster.printed
+        assert not re.search("repair|Start it again", cluster.printed)
         (disk / "filler").unlink()
         with local(disk, "--size=1", "--no-ui", port=cluster.port) as cluster:
             cluster.read_until("Ctrl-C stops")
@@ -230,8 +250,8 @@ def test_the_writes_of_a_project_that_is_removed_while_it_runs_are_saved(tmp_pat
         assert cluster.end() == 1
     assert f"{folder} was removed. It is made again" in cluster.printed
     assert (folder / ".kvstore/local/.gitignore").exists()
-    with local(folder, "--size=1", "--no-ui", "--repair", port=cluster.port) as cluster:
-        cluster.read_until("Ctrl-C stops")
+    with local(folder, *SMALL, "--repair") as repaired:  # --base-port=0 must find the old port
+        repaired.read_until("Ctrl-C stops")
         with Client(f"127.0.0.1:{cluster.port}", timeout_s=60) as client:
             assert client.value("a") == "b"
 
@@ -244,7 +264,7 @@ def test_the_advice_to_repair_says_if_the_environment_is_gone(tmp_path, monkeypa
 
 def test_only_the_clusters_own_files_get_advice_to_take_them_back(tmp_path, monkeypatch):
     def advice(path, data_dir):
-        return advice_if_denied(PermissionError(13, "denied", str(path)), data_dir)
+        return advice_for(PermissionError(13, "denied", str(path)), data_dir)
 
     (data_dir := tmp_path / "data").mkdir()
     assert advice(data_dir / "local.json", data_dir).endswith(f"\n  chmod -R u+rwX {data_dir}")

@@ -117,15 +117,22 @@ def test_a_command_that_dies_of_a_signal_ends_the_launcher_as_a_shell_expects(pr
 
 @pytest.mark.medium
 @pytest.mark.skipif(not procfs.mounted(), reason="only Linux lists a process's descendants")
-@pytest.mark.parametrize("kill", [os.kill, pytest.param(os.killpg, marks=pytest.mark.long)])
-def test_nothing_is_left_after_a_kill(project, kill):
+@pytest.mark.parametrize(
+    ("kill", "number"),
+    [
+        (os.kill, signal.SIGKILL),
+        pytest.param(os.killpg, signal.SIGKILL, marks=pytest.mark.long),
+        pytest.param(os.kill, signal.SIGTERM, marks=pytest.mark.long),
+    ],
+)
+def test_nothing_is_left_after_a_kill(project, kill, number):
     script = "sleep 600 & echo > ready; wait"
     words = ["local", "--size=1", "--base-port=0", "--ephemeral", "--", "sh", "-c", script]
     launcher = project.start(*words, start_new_session=True)
     project.wait_for_file("ready")
     family = procfs.descendants(launcher.pid)
     assert len(family) >= 5, "the supervisor, a member, the dashboard, the shell and its child"
-    kill(launcher.pid, signal.SIGKILL)
+    kill(launcher.pid, number)
     project.finish(launcher)
     wait_until(lambda: not any(map(runs, family)), WAIT_S, "all processes have ended")
     assert list(project.temporary.iterdir()) == []
@@ -166,6 +173,7 @@ def test_a_program_that_cannot_run_is_named_before_anything_starts(tmp_path, mon
     ("words", "complaint"),
     [
         (["pytest"], "To run a command, put -- before it"),
+        (["stop"], "did you mean --stop?"),
         (["--"], "a command must follow --"),
         (["--detach", "--", "true"], "a command cannot go with --detach"),
         (["--stop", "--json"], "--stop cannot go with"),

@@ -13,7 +13,7 @@ from kvstore.cli.local import main
 from kvstore.cli.local_cluster.directory import require_only_ephemeral_data
 from kvstore.cli.local_cluster.errors import LocalError
 from kvstore.cli.local_cluster.options_file import write_options
-from kvstore.cli.local_cluster.ports import HOST, client_ports, reserve_free_ports
+from kvstore.cli.local_cluster.ports import HOST, base_port_of, client_ports, reserve_free_ports
 from kvstore.system.ports import has_listener
 from kvstore.testing import wait_until
 from tests.cli.local.project import SMALL, WAIT_S, client_of, runs
@@ -51,6 +51,14 @@ def test_the_data_keeps_the_free_ports_that_it_was_made_with(project):
     assert second["urls"] == first["urls"]
     with client_of(second) as client:
         assert client.value("a") == "b"
+
+
+@pytest.mark.parametrize("base_port", [2379, 4000, 22_369])
+def test_the_port_of_any_member_reveals_the_base_port(base_port):
+    for size in range(1, 10):
+        for number, port in enumerate(client_ports(size, base_port)):
+            is_ambiguous = (number, port) == (1, 22_379)  # etcd's example wins
+            assert base_port_of(number, port) == (2379 if is_ambiguous else base_port)
 
 
 def test_runs_that_have_not_opened_their_ports_yet_never_draw_the_same_ones():
