@@ -116,6 +116,8 @@ class LocalCluster(Cluster):
         self._open_files = {member.name: OpenFiles(member.data_dir) for member in self.members}
         self._watched: set[str] = set()
         self._unsaved: set[str] = set()
+        self._found_in_log: dict[str, int] = {}
+        """Member name -> a committed index that its log had when its files were last touched."""
         self._extra_flags: Sequence[str] = ()
         for member in self.members:
             member.environment["PYTHONPATH"] = os.pathsep.join(sys.path)
@@ -189,6 +191,7 @@ class LocalCluster(Cluster):
             for url in info.peer_urls
         )
         member.removed = False
+        self._found_in_log.pop(member.name, None)
         self._log_start_offsets[member.name] = log_size(member)
         self._extra_flags = flags
         try:
@@ -298,6 +301,7 @@ class LocalCluster(Cluster):
         watched = [m for m in self.members if m.name in self._watched]
         for member in watched:
             self._open_files[member.name].check_if_touched(partial(self._has_lost_entries, member))
+            self._check_again_if_crashed(member)
         lost = [member for member in watched if not self._open_files[member.name].refresh()]
         self._unsaved.update(member.name for member in lost if member.running)
         self.observe(lost)
@@ -345,12 +349,22 @@ class LocalCluster(Cluster):
         self.record.advance(answer)
         time.sleep(REMOVAL_S)  # lets a copy finish, and the member write what it has committed
         if not lacks_entry(member.data_dir, answer.log.committed):
+            self._found_in_log[member.name] = answer.log.committed
             return False
         signal_all([member], signal.SIGSTOP)  # a log that grows meanwhile can look damaged
         try:
             return lacks_entry(member.data_dir, answer.log.committed)
         finally:
             signal_all([member], signal.SIGCONT)
+
+    def _check_again_if_crashed(self, member: Member) -> None:
+        """Notice a copy that was so slow that it had not reached the log at the first check."""
+        exit_code = member.process.poll() if member.process else None
+        if exit_code in (None, *_STOPPED_FROM_OUTSIDE) or member.name not in self._found_in_log:
+            return
+        time.sleep(REMOVAL_S)
+        if lacks_entry(member.data_dir, self._found_in_log.pop(member.name)):
+            self._open_files[member.name].has_lost_entries = True
 
     def watch_directories(self) -> None:
         """Include all running members in `rescue`, and call it."""

@@ -302,6 +302,26 @@ def test_files_that_are_put_back_in_place_with_their_times_are_noticed(started, 
 
 
 @pytest.mark.long
+@pytest.mark.parametrize("is_overwritten", [True, False])
+def test_a_slow_copy_in_place_is_noticed_once_it_crashes_the_member(started, is_overwritten):
+    machine = started()
+    machine.copy("old")
+    machine.write("infra1")
+    os.chmod(machine.data / "infra1.etcd/member/snap/identity", 0o600)  # a copy may begin here
+    repaired_without_rebuild(machine)
+    os.kill(pid := machine.pids()["infra1"], signal.SIGSTOP)
+    for part in ("wal", "snap/db") if is_overwritten else ():
+        old = f"old/infra1.etcd/member/{part}"
+        subprocess.run(
+            ["cp", "-RT", old, f"d/infra1.etcd/member/{part}"], cwd=machine.cwd, check=True
+        )
+    os.kill(pid, signal.SIGBUS)
+    os.kill(pid, signal.SIGCONT)
+    assert machine.local.prints("infra1 (lost its directory|.* was killed by SIGBUS)")
+    assert ("Replaced infra1" in repaired_without_rebuild(machine)) == is_overwritten
+
+
+@pytest.mark.long
 def test_wrong_options_are_refused_although_their_file_is_lost(started):
     machine = started(2)
     machine.local.end()
