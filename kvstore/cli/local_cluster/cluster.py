@@ -14,12 +14,12 @@ from functools import partial
 from pathlib import Path
 from typing import Final
 
-from kvstore.cli.local_cluster import swap
+from kvstore.cli.local_cluster import causes, swap
 from kvstore.cli.local_cluster.answers import ask
 from kvstore.cli.local_cluster.errors import Damaged, LocalError
 from kvstore.cli.local_cluster.git import ignore_directory
 from kvstore.cli.local_cluster.layout import LocalLayout, client_hosts
-from kvstore.cli.local_cluster.logs import last_lines, log_size
+from kvstore.cli.local_cluster.logs import log_size
 from kvstore.cli.local_cluster.member_data import (
     IDENTITY,
     OVERWRITTEN,
@@ -38,7 +38,6 @@ from kvstore.cli.local_cluster.rescue import OpenFiles, rescued
 from kvstore.cli.local_cluster.startup import start_members
 from kvstore.cli.local_cluster.survey import Attempts, is_refused, quick_survey, signal_all
 from kvstore.server.main.reports import Status
-from kvstore.server.storage.free_space import SPARE_BYTES, free_bytes
 from kvstore.system.ports import has_listener
 from kvstore.testing.access.certs import Folder
 from kvstore.testing.clusters.cluster import Cluster
@@ -49,12 +48,9 @@ from kvstore.testing.net.links import Links
 
 PEER_PORT_TIMEOUT_S: Final = 20.0
 """How long to wait for a member to open its peer port, which it does after loading its data."""
-LOG_TAIL_LINES: Final = 3
 OBSERVE_TIMEOUT_S: Final = 0.5
 REMOVAL_S: Final = 1.0
 """How long a rescue waits for a running ``rm -r``, which could delete the rescued files too."""
-_STOPPED_FROM_OUTSIDE: Final = (0, -signal.SIGTERM, -signal.SIGKILL)
-"""The exit codes of a member that has not failed."""
 
 
 def check_log_is_inside(member: Member) -> None:
@@ -223,6 +219,11 @@ class LocalCluster(Cluster):
         exited = {name for name, pipe in self.reports.items() if pipe.status in blaming}
         return Diagnosis(quick_survey(self, Attempts(started=exited)))
 
+    def cause(self, member: Member) -> str:
+        """Return why a member has ended or waits, as indented lines; "" if somebody stopped it."""
+        log_offset = self._log_start_offsets.get(member.name, 0)
+        return causes.explain(member, self.reports[member.name].latest, log_offset)
+
     def majority_may_run(self, removed: Collection[str] = ()) -> bool:
         """Return False if the local members that are down leave no quorum.
 
@@ -340,8 +341,7 @@ class LocalCluster(Cluster):
 
     def _has_lost_entries(self, member: Member) -> bool | None:
         """Return whether a member's log lacks what it has committed; None if unknown."""
-        exit_code = member.process.poll() if member.process else None
-        if exit_code not in (None, *_STOPPED_FROM_OUTSIDE):
+        if causes.has_failed(member):
             return True  # it cannot be asked, but a change of attributes would not have crashed it
         answer = ask(member, self.folder) if member.active else None
         if answer is None or answer.log is None:
@@ -359,8 +359,7 @@ class LocalCluster(Cluster):
 
     def _check_again_if_crashed(self, member: Member) -> None:
         """Notice a copy that was so slow that it had not reached the log at the first check."""
-        exit_code = member.process.poll() if member.process else None
-        if exit_code in (None, *_STOPPED_FROM_OUTSIDE) or member.name not in self._found_in_log:
+        if member.name not in self._found_in_log or not causes.has_failed(member):
             return
         time.sleep(REMOVAL_S)
         if lacks_entry(member.data_dir, self._found_in_log.pop(member.name)):
@@ -377,39 +376,6 @@ class LocalCluster(Cluster):
             files.close()
         for pipe in self.reports.values():
             pipe.close()
-
-    # Causes.
-
-    def cause(self, member: Member) -> str:
-        """Return why a member has ended or waits, as indented lines; "" if somebody stopped it."""
-        exit_code = member.process.poll() if member.process else 0
-        report = self.reports[member.name].latest
-        if report and report.status is Status.OTHER_CLUSTER:
-            lines = [
-                f"The members of another cluster expect one of theirs at {member.peer_url}."
-                " Stop that cluster, or choose another --base-port and --data-dir."
-            ]
-        elif report and report.text and (member.running or report.status.is_final):
-            lines = report.text.splitlines()
-        elif exit_code in _STOPPED_FROM_OUTSIDE:
-            return ""
-        else:  # it was too early to report, as after a wrong flag, or it has crashed
-            offset = self._log_start_offsets.get(member.name, 0)
-            lines = last_lines(member, LOG_TAIL_LINES, offset)
-        # A full disk can also end a member by SIGBUS, or look like an input/output error.
-        if shortage := self.space_shortage():
-            lines.append(shortage)
-        return "".join(f"\n  {line}" for line in lines)
-
-    def space_shortage(self) -> str:
-        """Return a sentence if the disk may lack room for a member's next writes, or else ""."""
-        with contextlib.suppress(OSError):
-            if (free := free_bytes(self.directory)) < SPARE_BYTES:
-                return (
-                    f"The disk is full, or nearly: {self.directory} has {free >> 20} MiB of free"
-                    f" space, and a member may need {SPARE_BYTES >> 20} MiB more."
-                )
-        return ""
 
 
 def _lacks_log(member: Member) -> bool:

@@ -12,6 +12,7 @@ from datetime import UTC, datetime
 from pathlib import Path
 
 from kvstore.cli.local_cluster import directory, git, lookup, repair_options
+from kvstore.cli.local_cluster.causes import space_shortage
 from kvstore.cli.local_cluster.cluster import LocalCluster, check_log_is_inside
 from kvstore.cli.local_cluster.control import Control
 from kvstore.cli.local_cluster.dashboard import LocalDashboard
@@ -340,7 +341,7 @@ class _Run:
         if self._options.data_dir is None:
             for other in directory.clusters_above()[:1]:
                 text += f"A parent folder has another cluster, with its own keys: {other}\n"
-        if shortage := cluster.space_shortage():
+        if shortage := space_shortage(self.data_dir):
             text += f"{shortage}\n"
         return text + git.exposure_warning(self.data_dir)
 
