@@ -62,13 +62,15 @@ def _simple_txn(data: bytes) -> None:
     simple = parse_simple(data)
     if simple is None:
         return
-    compares, puts, gets, otherwise = simple
+    compares, puts, gets, otherwise, deleted = simple
     expected = TxnRequest()
     for key, target, result, number in compares:
         fields: dict[str, Any] = {"target": target, "result": result, _NUMBERS[target]: number}
         expected.compare.add(key=key, **fields)
     for key, value, lease in puts:
         expected.success.add(request_put=PutRequest(key=key, value=value, lease=lease))
+    if deleted:
+        expected.success.add().request_delete_range.key = deleted
     for branch, reads in (expected.success, gets), (expected.failure, otherwise):
         for key, revision, local in reads:
             branch.add(request_range=RangeRequest(key=key, revision=revision, serializable=local))
@@ -94,7 +96,10 @@ def _txn_seeds() -> list[bytes]:
     nested = TxnRequest(success=[RequestOp(request_txn=inner)] * 2)
     puts = [PutRequest(key=b"a" * 130, lease=1 << 60), PutRequest(key=b"b", value=b"c")]
     get = RangeRequest(key=b"a", revision=300, serializable=True)
+    guarded_delete = TxnRequest(compare=inner.compare, failure=inner.failure)
+    guarded_delete.success.add().request_delete_range.key = b"a"
     return [
+        guarded_delete.SerializeToString(),
         TxnRequest(success=[RequestOp(request_put=put) for put in puts]).SerializeToString(),
         TxnRequest(success=[RequestOp(request_range=get)] * 2).SerializeToString(),
         _guarded_put(b"a", b"b", 0, get=False),

@@ -24,11 +24,14 @@ def txn_body(random: Random, encoding: Encoding) -> bytes:
     """Return a serialized transaction."""
     operation = random.choice([_put, _put, _get])
     fields: Fields = [(1, _compare(random)) for _ in range(random.choice([0, 0, 1, 1, 1, 2]))]
-    for key in random.sample(KEYS[:8], random.choice([0, 1, 1, 1, 2, 2, 3, 5])):
+    count = random.choice([0, 1, 1, 1, 2, 2, 3, 5])
+    if operation is _put and count in (1, 2) and random.random() < 0.3:
+        operation = _delete
+    for key in random.sample(KEYS[:8], count):
         chosen = _rarely(random, operation, _put, _get, _delete)
         fields.append((2, chosen(random, _rarely(random, key, b"", b"a", *KEYS[8:]))))
     for _ in range(random.choice([0, 0, 1, 2])):
-        fields.append((3, _rarely(random, _get, _put)(random, _key(random))))
+        fields.append((3, _rarely(random, _get, _put, _delete)(random, _key(random))))
     body = bytearray(_encode(random, fields, 0.04 if encoding == "unusual" else 0.0))
     if encoding == "damaged" and body and random.random() < 0.7:
         at = random.randrange(min(len(body), random.choice([12, 40, 1 << 20])))
@@ -78,7 +81,7 @@ def _get(random: Random, key: bytes) -> Fields:
 
 
 def _delete(random: Random, key: bytes) -> Fields:
-    return [(3, [(1, key)])]
+    return [(3, [(1, key), (2, _rarely(random, b"", b"c")), (3, _rarely(random, 0, 1))])]
 
 
 def _encode(random: Random, fields: Fields, odds: float, *, compare: bool = False) -> bytes:

@@ -28,12 +28,12 @@ from kvstore.server.node.request import Kind
 from kvstore.server.rpc import kv
 from kvstore.server.storage.backend.contract import REVISIONS
 from kvstore.testing.world.random_config import RandomConfig
-from tests.harness.kv_member import put_op, range_op
+from tests.harness.kv_member import delete_op, put_op, range_op
 from tests.harness.scenario import SCENARIOS, Scenario
 from tests.harness.scenario_users import carry_out, change, log_in
 from tests.harness.txn_bodies import ENCODINGS, KEYS, LEASES, txn_body
 
-TXN = "/etcdserverpb.KV/Txn"
+TXN, RANGE = "/etcdserverpb.KV/Txn", "/etcdserverpb.KV/Range"
 BURSTS, BURST_TXNS = 5, 8
 
 
@@ -94,10 +94,12 @@ class Server:
         """Propose a request of the server's own."""
         self.node.enter(partial(self.node.propose, kind, request.SerializeToString(), self._next()))
 
-    def call(self, body: bytes, user: str = "", client: Client | None = None) -> None:
-        """Send a transaction as a client does."""
+    def call(
+        self, body: bytes, user: str = "", client: Client | None = None, path: str = TXN
+    ) -> None:
+        """Send a request as a client does."""
         router, token = self.parts.router, self.tokens.get(user)
-        plan = router.plan(TXN, {b"token": token.encode()} if token else {})
+        plan = router.plan(path, {b"token": token.encode()} if token else {})
         self.sent += 1
         self.node.enter(partial(router.call, plan, client or self.client, self.sent, b"", body))
 
@@ -132,6 +134,7 @@ class Server:
             "reads": [store.live_fields([key]) for key in store.index.live],
             "leases": [sorted(self.parts.lessor.keys(lease)) for lease in LEASES],
             "store's counters": (store.txns, store.puts, store.put_bytes, store.ranges),
+            "deletions": store.deletes,
             "calls": (method.started, method.received, method.handled),
             "timed": [sum(histogram.counts) for histogram in histograms],
             "applied": applied,
@@ -202,6 +205,8 @@ def test_both_paths_agree() -> None:
             begin, read = Applier.begin_txn, fast_path.read_only_response
             patch.setattr(Applier, "begin_txn", lambda *args: count("applied", begin, *args))
             patch.setattr(fast_path, "read_only_response", partial(count, "read", read))
+            delete = partial(count, "deleted", Applier._delete_key)
+            patch.setattr(Applier, "_delete_key", lambda *args: delete(*args))
             assert play(seed, auth=auth, checked=checked) == general
         while SCENARIOS:
             SCENARIOS.pop().simulation.close()
@@ -210,6 +215,63 @@ def test_both_paths_agree() -> None:
     for (_, checked), taken in counts.items():
         assert taken["applied"] > taken["sent"] / 10, counts
         assert not checked or taken["read"] > taken["sent"] / 25, counts
+    assert sum(taken["deleted"] for taken in counts.values()), counts
+
+
+@pytest.mark.parametrize("auth", [False, True])
+def test_both_paths_agree_on_what_kubernetes_sends_to_delete_a_key(auth: bool) -> None:
+    """It gets the key with a limit of 1, and deletes it if it still has that revision."""
+
+    def delete_all() -> dict[str, object]:
+        server = Server(auth=auth, members=2)
+        for key in b"a", b"b", b"c", b"read", b"x":
+            get = rpc_pb2.RangeRequest(key=key, limit=1).SerializeToString()
+            record = server.parts.store.index.records.get(key)
+            revision = record.revisions[-1] >> 1 if record else 0
+            for wanted in revision + 1, revision, revision, 0:
+                compare = rpc_pb2.Compare(key=key, target="MOD", mod_revision=wanted)
+                request = rpc_pb2.TxnRequest(
+                    compare=[compare], success=[delete_op(key)], failure=[range_op(key)]
+                )
+                server.call(get, "user", path=RANGE)
+                server.settle()
+                server.call(request.SerializeToString(), "user")
+                server.settle()
+        return server.state()
+
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr(kv.KVService, "fast_get", lambda *_: False)
+        for module in kv, state_machine:
+            patch.setattr(module, "parse_simple", lambda *_: None)
+        general = delete_all()
+    assert delete_all() == general
+
+
+def test_kubernetes_deletes_a_key_without_the_general_path(monkeypatch: pytest.MonkeyPatch) -> None:
+    general: list[object] = []
+    monkeypatch.setattr(kv.KVService, "_read", lambda *args: general.append(args))
+    monkeypatch.setattr(Applier, "txn_steps", lambda *args: general.append(args))
+    server = Server()
+    server.call(rpc_pb2.RangeRequest(key=b"b", limit=1).SerializeToString(), path=RANGE)
+    server.scenario.run(0.1)
+    assert not general
+    (found,) = rpc_pb2.RangeResponse.FromString(server.client.results[server.sent]).kvs
+    compare = rpc_pb2.Compare(key=b"b", target="MOD", mod_revision=found.mod_revision)
+    request = rpc_pb2.TxnRequest(compare=[compare], success=[delete_op(b"b")])
+    server.call(request.SerializeToString())
+    server.settle()
+    assert (general, server.parts.store.get(b"b")) == ([], None)
+    assert not server.parts.lessor.keys(LEASES[0])
+
+
+def test_a_get_does_not_see_a_paused_write() -> None:
+    server = Server()
+    server.parts.store.begin().put(b"a", b"half", 0)
+    server.parts.store.pause_write()
+    server.call(rpc_pb2.RangeRequest(key=b"a", serializable=True).SerializeToString(), path=RANGE)
+    server.settle()
+    (found,) = rpc_pb2.RangeResponse.FromString(server.client.results[server.sent]).kvs
+    assert found.value == b"first"
 
 
 def test_a_simple_read_waits_while_its_client_is_backed_up() -> None:

@@ -53,14 +53,16 @@ def admit_txn(request: TxnRequest, index: KeyIndex, max_ops: int, max_keys: int)
 
 def admit_simple(txn: SimpleTxn, max_ops: int) -> Admitted | None:
     """Admit a simple transaction. Returns None if `admit_txn` would refuse it."""
-    compares, puts, gets, otherwise = txn
-    compare_count, success_count, failure_count = len(compares), len(puts or gets), len(otherwise)
+    compares, puts, gets, otherwise, deleted = txn
+    compare_count, failure_count = len(compares), len(otherwise)
+    success_count = 1 if deleted else len(puts or gets)
     if compare_count > max_ops or success_count > max_ops or failure_count > max_ops:
         return None
     if len(puts) > 1 and len({put[0] for put in puts}) < len(puts):
         return None
-    reads = None if puts else gets + otherwise
+    read_only = not (puts or deleted)
+    reads = gets + otherwise if read_only else None
     serializable = all(map(_serializable, reads)) if reads else False
     return tuple.__new__(
-        Admitted, (not puts, serializable, compare_count + success_count + failure_count)
+        Admitted, (read_only, serializable, compare_count + success_count + failure_count)
     )

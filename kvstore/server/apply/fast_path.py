@@ -24,6 +24,8 @@ _EQUAL, _GREATER, _LESS = Compare.EQUAL, Compare.GREATER, Compare.LESS
 
 _COUNT_ONE: Final = b"\x20\x01"
 """The encoded field `count = 1` of a RangeResponse."""
+_DELETED_ONE: Final = b"\x10\x01"
+"""The encoded field `deleted = 1` of a DeleteRangeResponse."""
 _PUT_HEADS: Final = [
     bytes((0x1A, size + 5, 0x12, size + 3, 0x0A, size + 1, 0x18)) for size in range(11)
 ]
@@ -34,8 +36,10 @@ def is_permitted(txn: SimpleTxn, grants: Grants, leases: Leases) -> bool:
     """Return what `auth.checks.may_txn` would, for a simple transaction (AUT-25, AUT-26)."""
     if grants.root:
         return True
-    compares, puts, gets, otherwise = txn
+    compares, puts, gets, otherwise, deleted = txn
     read, write = grants.read, grants.write
+    if deleted and not write.covers(deleted):
+        return False
     for reads in (compares, gets, otherwise):
         for item in reads:
             if not read.covers(item[0]):
@@ -78,11 +82,17 @@ def puts_response(revision: int, puts: int) -> bytes:
     return SUCCEEDED + (_PUT_HEADS[len(number)] + number) * puts
 
 
+def delete_response(revision: int, existed: bool) -> bytes:
+    """Return the TxnResponse for the deletion of one key, without its header."""
+    response = inner_header(revision) + (_DELETED_ONE if existed else b"")
+    return SUCCEEDED + length_delimited(b"\x1a", length_delimited(b"\x1a", response))
+
+
 def read_only_response(store: Store, txn: SimpleTxn) -> bytes | None:
-    """Return the TxnResponse of a transaction without puts, or None to leave it to `apply.txn`."""
+    """Return the TxnResponse of a read-only transaction, or None to leave it to `apply.txn`."""
     if store.half_written:  # the index already contains writes that readers must not see
         return None
-    compares, _, gets, otherwise = txn
+    compares, _, gets, otherwise, _ = txn
     succeeded = not compares or all_hold(compares, store.index)
     chosen = gets if succeeded else otherwise
     return gets_response(store, chosen, succeeded) if are_readable(store, chosen) else None

@@ -255,6 +255,12 @@ class Store:
             return length_delimited(b"\x12", value)
         return cast(list[bytes], self.live_fields([key]))[0]  # the first value is always read
 
+    def written_field(self, key: bytes) -> bytes | None:
+        """Return `live_fields` for one key if it was written recently, so needs no backend."""
+        if self.half_written or self.written.get(key) is None:
+            return None
+        return cast(list[bytes], self.live_fields([key]))[0]
+
     def _newest_values(self, keys: Sequence[bytes]) -> list[bytes | None]:
         """Return the KeyValues of live keys. Some are None if there are too many for a slice."""
         values = self.written.get_many(keys)

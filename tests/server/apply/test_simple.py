@@ -11,7 +11,7 @@ from hypothesis import strategies as st
 from jepsen.fuzz.requests import TARGETS
 from kvstore.pb.rpc_pb2 import Compare, TxnRequest
 from kvstore.server.apply.simple import MAX_SIMPLE_BYTES, MAX_SIMPLE_OPS, parse_simple
-from tests.harness.kv_member import put_op, range_op
+from tests.harness.kv_member import delete_op, put_op, range_op
 from tests.harness.txn_bodies import ENCODINGS, Encoding, txn_body
 
 HEAD = b"head of the entry"
@@ -43,16 +43,32 @@ def test_what_kubernetes_and_stm_send_is_simple(count: int, key_size: int) -> No
             [(key, bytes(size), number)] * count,
             [],
             [(key, 0, False)] * count,
+            b"",
         )
         reads = TxnRequest(success=[range_op(key, revision=number, serializable=True)] * count)
         gets = [(key, number, True)] * count
-        assert parse_simple(reads.SerializeToString()) == ([], [], gets, [])
+        assert parse_simple(reads.SerializeToString()) == ([], [], gets, [], b"")
+
+
+def test_the_deletion_of_one_key_is_simple_only_if_it_is_alone_in_its_branch() -> None:
+    compare = Compare(key=b"k", target=Compare.MOD, mod_revision=5)
+    guarded = TxnRequest(compare=[compare], success=[delete_op(b"k")], failure=[range_op(b"k")])
+    assert parse_simple(guarded.SerializeToString()) == (
+        [(b"k", Compare.MOD, Compare.EQUAL, 5)],
+        [],
+        [],
+        [(b"k", 0, False)],
+        b"k",
+    )
+    for other in delete_op(b"l"), put_op(b"l"), range_op(b"l"):
+        for success in [delete_op(b"k"), other], [other, delete_op(b"k")]:
+            assert parse_simple(TxnRequest(success=success).SerializeToString()) is None
 
 
 def test_a_key_may_have_a_length_of_three_bytes() -> None:
     key = b"k" * 20_000
     body = TxnRequest(success=[put_op(key)]).SerializeToString()
-    assert parse_simple(body) == ([], [(key, b"", 0)], [], [])
+    assert parse_simple(body) == ([], [(key, b"", 0)], [], [], b"")
 
 
 def test_more_than_a_slice_of_work_is_not_simple() -> None:
