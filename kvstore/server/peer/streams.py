@@ -153,12 +153,23 @@ class Incoming(Connection):
         self._owner.stats.received[self._peer] += len(data)
         if self.reader.held:
             self._keep_alive()
-        self._owner.gather(partial(self._dispatch_all, frames))
+        self._owner.gather(partial(self._dispatch, frames))
 
-    def _dispatch_all(self, frames: list[tuple[int, memoryview]]) -> None:
+    def _dispatch(self, frames: list[tuple[int, memoryview]]) -> None:
         try:
             for frame_type, body in frames:
-                self._dispatch(frame_type, body)
+                if frame_type == codec.FrameType.MESSAGE:
+                    message = codec.decode_message(body)
+                    if message.from_ != self._peer:
+                        sender = f"{message.from_:x}"
+                        raise CodecError(f"message from {sender} on the stream of another member")
+                    if message.kind == MessageKind.SNAPSHOT:
+                        raise CodecError("a snapshot needs a connection of its own")
+                    self._owner.handler.receive(message)
+                elif frame_type == codec.FrameType.CALL:
+                    self._take_call(*codec.decode_call(body))
+                else:
+                    raise CodecError(f"unknown frame type {frame_type}")
         except CodecError as error:
             self.give_up(error)
 
@@ -287,19 +298,6 @@ class Incoming(Connection):
         if self._transport is not None and not self._transport.is_closing():
             self._transport.write(response)
             self._transport.close()
-
-    def _dispatch(self, frame_type: int, body: memoryview) -> None:
-        if frame_type == codec.FrameType.MESSAGE:
-            message = codec.decode_message(body)
-            if message.from_ != self._peer:
-                raise CodecError(f"message from {message.from_:x} on the stream of another member")
-            if message.kind == MessageKind.SNAPSHOT:
-                raise CodecError("a snapshot needs a connection of its own")
-            self._owner.handler.receive(message)
-        elif frame_type == codec.FrameType.CALL:
-            self._take_call(*codec.decode_call(body))
-        else:
-            raise CodecError(f"unknown frame type {frame_type}")
 
     def _take_call(self, call_id: int, method: int, payload: bytes) -> None:
         assert self._transport is not None

@@ -9,7 +9,7 @@ from __future__ import annotations
 import asyncio
 import selectors
 from asyncio import selector_events
-from time import perf_counter
+from time import monotonic, perf_counter
 from typing import Any
 
 from kvstore.server.scheduling.scheduler import Scheduler
@@ -43,6 +43,8 @@ class _Transport(selector_events._SelectorSocketTransport):  # type: ignore[name
 
 class EventLoop(asyncio.SelectorEventLoop):
     """The loop of a member's process."""
+
+    time = staticmethod(monotonic)  # asyncio's own method only wraps it, and every event calls it
 
     def __init__(self) -> None:
         self._timed = _Selector()

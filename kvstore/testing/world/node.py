@@ -482,7 +482,8 @@ class Node:
 
     def receive(self, message: Message) -> None:
         if self.up:
-            self.aio.deliver(partial(self._handler.receive, message))
+            receive = partial(self._handler.receive, message)
+            self.aio.deliver(partial(self.parts.transport.gather, receive))
 
     def receive_snapshot(
         self, message: Message, content: Chunks, report: Callable[[bool], None]

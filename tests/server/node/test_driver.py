@@ -2,10 +2,12 @@
 
 from __future__ import annotations
 
+from functools import partial
+
 import pytest
 
 from kvstore.server.node.driver import Driver
-from raft import Message, MessageKind
+from raft import Message, MessageKind, Raft
 from tests.server.node.group import Group
 
 
@@ -16,16 +18,18 @@ def test_work_runs_at_its_time_and_an_exception_ends_the_process_before_answers_
 
     def gather(work):
         work()
-        events.append("answers leave")
+        if error not in events:  # else the process has ended
+            events.append("answers leave")
 
     def work():
         events.append(driver.member.now)
         if fails:
             raise error
 
-    driver = Driver(
-        lambda: now, lambda run: due.update({0: run}), due.setdefault, events.append, gather
-    )
+    def soon(run):
+        due[0] = partial(gather, run)
+
+    driver = Driver(lambda: now, soon, due.setdefault, events.append, gather)
     driver.member = Group(1).nodes[0].member
     if way == "run":
         driver.run(work)
@@ -35,6 +39,19 @@ def test_work_runs_at_its_time_and_an_exception_ends_the_process_before_answers_
         now = 6.0
         due[5 if way == "later" else 0]()
     assert events == [now, error if fails else "answers leave"]
+
+
+def test_an_exception_while_a_message_is_handled_ends_the_process(monkeypatch):
+    errors, error = [], KeyError("half applied")
+
+    def step(*_):
+        raise error
+
+    driver = Driver(lambda: 0.0, errors.append, errors.append, errors.append, errors.append)
+    driver.member = Group(1).nodes[0].member
+    monkeypatch.setattr(Raft, "step", step)
+    driver.receive(Message(MessageKind.HEARTBEAT, 1, 2))
+    assert errors == [error]
 
 
 def test_events_from_peers_and_from_the_disk_bring_the_time():
