@@ -88,7 +88,14 @@ def request_id_of(change: ConfChange) -> int:
 
 
 class ChangeQueue:
+    """The conf changes that wait on this member.
+
+    Attributes:
+        has_work: whether to call `start`. Whatever queues a change must set it.
+    """
+
     def __init__(self) -> None:
+        self.has_work = False
         self._own: dict[int, _LocalChange] = {}
         self._leader_queue: dict[int, ConfChange] = {}
         """Leader only: queued changes. The first may already be in the log."""
@@ -107,6 +114,7 @@ class ChangeQueue:
             raise EtcdError(REQUEST_TOO_MANY_REQUESTS)
         request_id = request_id_of(change)
         self._own[request_id] = _LocalChange(change, done)
+        self.has_work = True
         return request_id
 
     def forget(self, request_id: int) -> None:
@@ -119,10 +127,12 @@ class ChangeQueue:
         """Queue a change forwarded to this leader. If the queue is full, the sender must retry."""
         if len(self._leader_queue) < MAX_WAITING:
             self._leader_queue.setdefault(request_id_of(change), change)
+            self.has_work = True
 
     def start(self, raft: Raft, now: float) -> None:
         """Propose the next change if this member leads. Otherwise forward changes to the leader."""
-        if not (self._own or self._leader_queue) or not raft.leader:
+        self.has_work = bool(self._own or self._leader_queue)
+        if not self.has_work or not raft.leader:
             return
         if raft.role is Role.LEADER:
             self._start_as_leader(raft, now)

@@ -57,10 +57,11 @@ class Blocks:
     id.
     """
 
-    __slots__ = ("_known",)
+    __slots__ = ("_known", "clear")
 
     def __init__(self) -> None:
         self._known: dict[int, tuple[Sequence[Entry], int, bytes]] = {}
+        self.clear = self._known.clear  # spares a call after each event
 
     def add(self, first_index: int, entries: Sequence[Entry], block: bytes) -> None:
         self._known[id(entries)] = entries, first_index, block
@@ -73,9 +74,6 @@ class Blocks:
         block = encode_entries(first_index, entries)
         self._known[id(entries)] = entries, first_index, block
         return block
-
-    def clear(self) -> None:
-        self._known.clear()
 
 
 def decode_entries(data: bytes | memoryview, offset: int = 0) -> tuple[int, list[Entry], int]:

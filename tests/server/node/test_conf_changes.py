@@ -270,3 +270,21 @@ def test_the_end_of_an_unknown_change_does_not_repeat_the_one_in_the_log():
     assert queue.applied(99) is None
     queue.start(raft, 0.0)
     assert in_log(raft) == [20]
+
+
+@pytest.mark.parametrize("forwarded", [False, True])
+def test_the_queue_announces_work_for_as_long_as_it_holds_a_change(forwarded: bool) -> None:
+    raft, queue = lone_leader(), ChangeQueue()
+    assert not queue.has_work
+    for request_id in 1, 2:
+        change = adding(5 + request_id, request_id, learner=True)
+        if forwarded:
+            queue.forwarded(change)
+        else:
+            queue.add(change, lambda _: None)
+        assert queue.has_work
+        queue.start(raft, 0.0)
+        assert queue.has_work
+        queue.applied(request_id)
+        queue.start(raft, 0.0)
+        assert not queue.has_work
