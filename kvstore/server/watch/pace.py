@@ -8,7 +8,7 @@ writing.
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from typing import Final
 
 from kvstore.server.mvcc.steps import Steps
@@ -38,14 +38,20 @@ class Pacer:
         self._next_fan_out_at = 0.0
         self._timer_set = False
 
-    def fan_out(self) -> Steps[None]:
-        """Run `WatchHub.fan_out`, or delay it if the previous fan-out was large and recent."""
+    def fan_out(self) -> Iterable[None]:
+        """Return the steps of `WatchHub.fan_out`; none while the last one is large and recent."""
         hub = self._hub
+        if not hub.has_buffered:
+            return ()
         if hub.may_wait and (wait_s := self._next_fan_out_at - self._now()) >= MIN_DELAY_S:
             if not self._timer_set:
                 self._timer_set = True
                 self._later(wait_s, self._on_timer)
-        elif responses := (yield from hub.fan_out()):
+            return ()
+        return self._steps()
+
+    def _steps(self) -> Steps[None]:
+        if responses := (yield from self._hub.fan_out()):
             self._next_fan_out_at = self._now() + min(responses * RESPONSE_S, MAX_DELAY_S)
 
     def _on_timer(self) -> None:

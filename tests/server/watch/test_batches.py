@@ -29,6 +29,18 @@ def test_each_watcher_gets_one_response_with_what_it_asked_for():
     assert not any(event.HasField("prev_kv") for event in taken[0][0].events)
 
 
+def test_an_unwatched_event_is_published_at_once_unless_earlier_events_wait():
+    world = noting_world()
+    client = world.client()
+    client.watch(b"a")
+    unwatched = world.put(b"other")
+    assert (world.hub.published, world.hub.has_buffered) == (unwatched, False)
+    watched, last = world.put(b"a"), world.put(b"other")
+    assert world.hub.published == unwatched
+    list(world.hub.fan_out())
+    assert (world.hub.published, revisions(client.take())) == (last, [watched])
+
+
 def test_responses_grow_only_to_a_size_that_every_client_takes():
     world = noting_world()
     client = world.client()
@@ -115,6 +127,7 @@ def test_periodic_progress_is_not_lost_while_events_wait():
     world = noting_world()
     client = world.client()
     client.watch(b"quiet", progress_notify=True)
+    world.client().watch(b"other")
     world.put(b"other")
     world.hub.tick(world.now + 2 * PROGRESS_INTERVAL_S)
     assert not client.take()
@@ -172,6 +185,7 @@ def test_a_snapshot_cancels_an_idle_watch_only_if_it_lacks_an_unpublished_revisi
     world = noting_world()
     client = world.client()
     client.watch(b"idle")
+    world.client().watch(b"a")
     for _ in range(6):
         if world.put(b"a") == 4:
             list(world.hub.fan_out())

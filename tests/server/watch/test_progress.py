@@ -225,6 +225,7 @@ def test_a_request_for_progress_is_dropped_if_a_snapshot_comes_before_its_respon
     world = noting_world()
     client = world.client()
     client.watch(b"a")
+    world.client().watch(b"b")
     world.put(b"b")
     client.stream.progress(TERM)
     world.install_snapshot()
