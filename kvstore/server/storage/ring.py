@@ -39,10 +39,15 @@ _RESULT = struct.Struct("<i")
 _libc = ctypes.PyDLL(None, use_errno=True)  # keeps the GIL, because these calls do not block
 
 
-def _call(number: int, *arguments: int) -> int:
+def _prepare_call(number: int, *arguments: int) -> tuple[ctypes.c_long, ...]:
+    """Return a system call's number and all six of its arguments, for `_call`."""
+    padded = [number, *arguments, 0, 0, 0, 0, 0, 0][:7]
+    return tuple(map(ctypes.c_long, padded))
+
+
+def _call(prepared: tuple[ctypes.c_long, ...]) -> int:
     """Make a system call. Raises OSError."""
-    padded = [*arguments, 0, 0, 0, 0, 0, 0][:6]
-    result: int = _libc.syscall(ctypes.c_long(number), *map(ctypes.c_long, padded))
+    result: int = _libc.syscall(*prepared)
     if result < 0:
         error = ctypes.get_errno()
         raise OSError(error, os.strerror(error))
@@ -65,7 +70,8 @@ class Ring:
     def __init__(self, capacity: int) -> None:
         """Allow writes of up to `capacity` bytes. Raises OSError if io_uring is unavailable."""
         settings = (ctypes.c_uint32 * 30)()
-        self._fd = _call(_SETUP, 1, ctypes.addressof(settings))
+        self._fd = _call(_prepare_call(_SETUP, 1, ctypes.addressof(settings)))
+        self._submit_one = _prepare_call(_ENTER, self._fd, 1)
         self._busy = False
         try:
             if not settings[5] & _NATIVE_WORKERS:
@@ -114,7 +120,7 @@ class Ring:
         tail = self._counters[self._sq_tail]
         self._counters[self._sq_tail] = tail + 1 & 0xFFFFFFFF
         try:
-            _call(_ENTER, self._fd, 1)
+            _call(self._submit_one)
         except OSError:
             self._counters[self._sq_tail] = tail  # the kernel has not consumed the entry
             raise

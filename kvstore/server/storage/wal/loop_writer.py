@@ -50,21 +50,24 @@ class LoopWriter:
         self._thread.submit(lambda: None)
         self._waiting: list[tuple[int, Batch] | _Release] = []
         self._busy = False
+        """Whether new work must wait. Nothing waits otherwise."""
         self._idle = asyncio.Event()
         self._idle.set()
 
     def submit(self, token: int, batch: Batch) -> bool | None:
         """Queue a batch. `token` must be greater than all earlier ones."""
-        self._waiting.append((token, batch))
-        if not self._busy:
-            self._start_next()
+        if self._busy:
+            self._waiting.append((token, batch))
+        else:
+            self._write(token, [batch], batch.size)
         return None
 
     def release(self, index: int) -> None:
         """Queue `Wal.release(index)`. It runs between two groups."""
-        self._waiting.append(index)
-        if not self._busy:
-            self._start_next()
+        if self._busy:
+            self._waiting.append(index)
+        else:
+            self._remove_segments(index)
 
     async def close(self) -> None:
         """Wait until all queued batches are written, then close the `Wal`.
@@ -78,14 +81,21 @@ class LoopWriter:
 
     def _start_next(self) -> None:
         """Start the next work: a group of batches, or the removal of old segments."""
-        self._busy = True
-        self._idle.clear()
         first = self._waiting[0]
         if isinstance(first, _Release):
             del self._waiting[0]
-            self._on_thread(partial(self._wal.release, first))
-            return
-        token, batches, size = self._next_group()
+            self._remove_segments(first)
+        else:
+            self._write(*self._next_group())
+
+    def _remove_segments(self, index: int) -> None:
+        self._busy = True
+        self._idle.clear()
+        self._on_thread(partial(self._wal.release, index))
+
+    def _write(self, token: int, batches: list[Batch], size: int) -> None:
+        self._busy = True
+        self._idle.clear()
         try:
             if not self._on_loop(token, batches, size):
                 self._on_thread(partial(self._wal.append, batches), token)

@@ -19,6 +19,7 @@ from __future__ import annotations
 import struct
 from collections.abc import Sequence
 from dataclasses import dataclass
+from typing import NamedTuple
 
 from kvstore.server.formats import LOG
 from kvstore.server.storage.codec import decode_entries, encode_entries
@@ -33,8 +34,7 @@ _SEGMENT = struct.Struct("<IIQQQQ")
 _LENGTH = struct.Struct("<I")
 
 
-@dataclass(frozen=True, slots=True)
-class Batch:
+class Batch(NamedTuple):
     """The data that one `Ready` must make durable.
 
     `entries` replace everything in the log from `first_index` on. `snapshot` is an installed

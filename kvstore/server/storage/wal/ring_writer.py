@@ -64,7 +64,7 @@ class RingWriter(LoopWriter):
         if write is None or write.size > FRAME_BYTES:
             return False
         try:
-            self._ring.start(write.fd, write.parts, write.offset)
+            self._ring.start(write.tail.fd, write.parts, write.tail.offset)
         except OSError as error:
             if not self._refused:
                 log.warning("a thread writes the log whenever io_uring refuses to: %s", error)
