@@ -129,9 +129,6 @@ class Log:
         if sizes[stop] - sizes[start] > max_bytes or (stop - start) * ENTRY_OVERHEAD > max_bytes:
             fits = bisect_right(sizes, sizes[start] + max_bytes, start + 1, stop + 1) - 1
             stop = min(stop, max(start + 1, min(fits, start + max_bytes // ENTRY_OVERHEAD)))
-        return self._share(lo, start, stop)
-
-    def _share(self, lo: int, start: int, stop: int) -> list[Entry]:
         if lo != self._shared_first or len(self._shared) != stop - start:
             self._shared = self._entries[start:stop]
             self._shared_first = lo
@@ -171,9 +168,8 @@ class Log:
         if isinstance(entries, list):  # so that the next slice is this same list
             self._shared, self._shared_first = entries, self.last_index + 1
         sizes = self._sizes
-        # accumulate() repeats its initial value, so the last total is popped first.
-        total = sizes.pop()
-        sizes.extend(accumulate(map(len, map(_data_of, entries)), initial=total))
+        for _, _, data in entries:
+            sizes.append(sizes[-1] + len(data))
         self._entries.extend(entries)
         self.last_index += len(entries)
         assert len(self._sizes) == len(self._entries) + 1

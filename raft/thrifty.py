@@ -74,7 +74,7 @@ class Thrifty:
             pr = tracker.progress[member]
             if member == r.id:
                 needed -= 1
-            elif pr.state is not ProgressState.REPLICATE or pr.next < r.first_index:
+            elif pr.state is not ProgressState.REPLICATE or pr.next <= log.snapshot_index:
                 continue
             elif needed > 0:
                 needed -= 1

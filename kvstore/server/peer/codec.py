@@ -83,22 +83,12 @@ def decode_message(body: memoryview) -> Message:
     )
     if max(term, log_term, index, commit, hint) > MAX_NUMBER:
         raise CodecError("raft message with a term or an index above 2**63 - 1")
-    try:
-        message = Message(
-            _KINDS.get(kind) or MessageKind(kind),
-            to,
-            from_,
-            term,
-            log_term,
-            index,
-            (),
-            commit,
-            bool(flags & _REJECT),
-            hint,
-            context,
-        )
-    except ValueError as error:
-        raise CodecError(str(error)) from None
+    if kind not in _KINDS:
+        raise CodecError(f"{kind} is not a valid MessageKind")
+    reject = bool(flags & _REJECT)
+    message = Message(
+        _KINDS[kind], to, from_, term, log_term, index, (), commit, reject, hint, context
+    )
     if flags & _ENTRIES:
         message.block = bytes(body[_MESSAGE.size :])
         first_index, message.entries, end = decode_entries(message.block)
@@ -162,18 +152,19 @@ def decode_reply(body: memoryview) -> tuple[int, int, bytes]:
 
 
 class FrameReader:
-    """Splits a byte stream into frames, and buffers an incomplete frame until more arrives."""
+    """Splits a byte stream into frames, and buffers an incomplete frame until more arrives.
 
-    __slots__ = ("_complete", "_rest", "_seen")
+    Attributes:
+        held: bytes of the incomplete frame.
+    """
+
+    __slots__ = ("_complete", "_rest", "_seen", "held")
 
     def __init__(self) -> None:
+        self.held = 0
         self._rest = bytearray()
         self._complete = 0
         self._seen = (0, 0)
-
-    @property
-    def held(self) -> int:
-        return len(self._rest)
 
     def is_stalled(self) -> bool:
         """Return whether an unfinished frame has hardly grown since the last call.
@@ -191,29 +182,30 @@ class FrameReader:
         buffer: bytes | bytearray = data
         if self._rest:
             self._rest += data
-            if len(self._rest) < 4 or len(self._rest) < 4 + int.from_bytes(self._rest[:4], "big"):
-                self._check_length(self._rest)
+            self.held = len(self._rest)
+            if self.held < 4:
                 return []
-            buffer, self._rest = self._rest, bytearray()
+            length = int.from_bytes(self._rest[:4], "big")
+            if length > MAX_FRAME_BYTES:
+                raise _bad_length(length)
+            if self.held < 4 + length:
+                return []
+            buffer, self._rest, self.held = self._rest, bytearray(), 0
         view, offset, size, frames = memoryview(buffer), 0, len(buffer), []
         while size - offset >= FRAME_HEAD.size:
             length, frame_type = FRAME_HEAD.unpack_from(view, offset)
-            self._check(length)
+            if not 1 <= length <= MAX_FRAME_BYTES:
+                raise _bad_length(length)
             end = offset + 4 + length
             if end > size:
                 break
             frames.append((frame_type, view[offset + FRAME_HEAD.size : end]))
             offset = end
         if offset < size:
-            self._rest = bytearray(view[offset:])
+            self._rest, self.held = bytearray(view[offset:]), size - offset
         self._complete += len(frames)
         return frames
 
-    def _check_length(self, rest: bytearray) -> None:
-        if len(rest) >= 4:
-            self._check(int.from_bytes(rest[:4], "big"))
 
-    @staticmethod
-    def _check(length: int) -> None:
-        if not 1 <= length <= MAX_FRAME_BYTES:
-            raise CodecError(f"frame length {length} is not in 1..{MAX_FRAME_BYTES}")
+def _bad_length(length: int) -> CodecError:
+    return CodecError(f"frame length {length} is not in 1..{MAX_FRAME_BYTES}")

@@ -83,6 +83,12 @@ def decode_entries(data: bytes | memoryview, offset: int = 0) -> tuple[int, list
     block does not fit in `data` or contradicts itself.
     """
     size = len(data)
+    data_at = offset + _SINGLE_ENTRY.size
+    if data_at <= size:  # fast path for a lone client's writes, as in `encode_entries`
+        first_index, count, runs, term, run, length, kind = _SINGLE_ENTRY.unpack_from(data, offset)
+        end = data_at + length
+        if count == runs == run == 1 and end <= size:
+            return first_index, [(term, kind, bytes(data[data_at:end]))], end
     if offset + _HEAD.size > size:
         raise CodecError(f"entry block is cut in its head: {size - offset} bytes")
     first_index, count, run_count = _HEAD.unpack_from(data, offset)

@@ -36,8 +36,9 @@ def test_terms_that_change_back_and_forth_are_kept():
     assert decode_entries(encode_entries(5, entries))[1] == entries
 
 
-def test_a_block_cut_at_any_byte_is_refused():
-    block = encode_entries(9, [(1, 0, b"first"), (2, 1, b""), (2, 0, b"third")])
+@pytest.mark.parametrize("count", [1, 3])
+def test_a_block_cut_at_any_byte_is_refused(count):
+    block = encode_entries(9, [(1, 0, b"first"), (2, 1, b""), (2, 0, b"third")][:count])
     for end in range(len(block)):
         with pytest.raises(CodecError):
             decode_entries(block[:end])
@@ -58,8 +59,9 @@ def test_a_count_beyond_the_input_is_refused_before_anything_is_allocated():
         decode_entries(struct.pack("<QII", 1, 2**32 - 1, 1) + bytes(100))
 
 
-def test_term_runs_that_do_not_add_up_are_refused():
-    block = bytearray(encode_entries(1, [(4, 0, b"a"), (4, 0, b"b")]))
+@pytest.mark.parametrize("count", [1, 2])
+def test_term_runs_that_do_not_add_up_are_refused(count):
+    block = bytearray(encode_entries(1, [(4, 0, b"a")] * count))
     struct.pack_into("<QI", block, 16, 4, 3)
-    with pytest.raises(CodecError, match="do not add up to 2"):
+    with pytest.raises(CodecError, match=f"do not add up to {count}"):
         decode_entries(bytes(block))
