@@ -19,7 +19,6 @@ from __future__ import annotations
 import struct
 from collections.abc import Sequence
 from dataclasses import dataclass
-from typing import NamedTuple
 
 from kvstore.server.formats import LOG
 from kvstore.server.storage.codec import decode_entries, encode_entries
@@ -34,7 +33,8 @@ _SEGMENT = struct.Struct("<IIQQQQ")
 _LENGTH = struct.Struct("<I")
 
 
-class Batch(NamedTuple):
+@dataclass(frozen=True, slots=True)
+class Batch:
     """The data that one `Ready` must make durable.
 
     `entries` replace everything in the log from `first_index` on. `snapshot` is an installed
