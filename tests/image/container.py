@@ -121,6 +121,7 @@ class Container:
             f"{name}={text}" for name, text in self.service.get("environment", {}).items()
         ]
         setpriv = ["setpriv", f"--reuid={user}", f"--regid={user}", "--clear-groups"]
+        setpriv.append("--pdeathsig=keep")  # changing the user would undo unshare's --kill-child
         return [*setpriv, "env", "-i", f"--chdir={directory}", *variables, *command]
 
     @property
