@@ -73,7 +73,7 @@ def _arguments(arguments: Sequence[str], environment: Mapping[str, str]) -> argp
 def _enter_data_dir(data_dir: Path, settings: Settings) -> tuple[Faults, Settings]:
     """Change into the data directory, whose path may be too long for a Unix socket's address."""
     # The catalogue imports the testing tools, which a dashboard without faults does not need.
-    from kvstore.cli.local_cluster.dashboard_faults import faults_of
+    from kvstore.cli.ui_faults import faults_of
 
     faults = faults_of(data_dir.absolute())
     if tls := settings.tls:

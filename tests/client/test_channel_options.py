@@ -18,6 +18,7 @@ import kvstore
 from kvstore.client.channels import dial
 from kvstore.client.history import REPLAY_OPTIONS
 from kvstore.client.settings import FIXES_ITS_WINDOW, WINDOW_BYTES, Settings
+from kvstore.testing.calls.proxy import OBSERVER
 from kvstore.testing.launch.processes import wait_until
 from tests.client.wire import Wire
 
@@ -222,6 +223,15 @@ def test_grpcio_keeps_no_statistics(serve, connect):
         return False
 
     assert (listed(""), listed("enable_channelz")) == (False, True)
+
+
+@observes("primary_user_agent")
+def test_the_dashboards_name_begins_the_user_agent(serve, connect):
+    server = serve()
+    connect(server.target, ("grpc.primary_user_agent", OBSERVER.decode()))(b"", timeout=WAIT_S)
+    connect(server.target)(b"", timeout=WAIT_S)
+    agents = [request[b"user-agent"] for request in server.requests]
+    assert [agent.startswith(OBSERVER) for agent in agents] == [True, False]
 
 
 @observes("default_authority")

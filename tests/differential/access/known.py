@@ -108,7 +108,7 @@ WITHHELD = (
         lambda c: c.request.rpc.client_streaming and c.ours == BAD_JSON,
     ),
     Known("empty transaction without a token", lambda c: is_denied(c.ours) and _is_empty_txn(c)),
-    Known("JWT from before a restore", _is_refused_as_ahead),
+    Known("JWT issued before a restore", _is_refused_as_ahead),
     Known("RangeStream has fewer options", lambda c: _says(c.ours, "RangeStream does not"), (3, 7)),
 )
 """Requests that we refuse, and that would end or change etcd. It does not get them."""
@@ -143,7 +143,7 @@ def _over_grpc(case):
 
 REPLACED = (
     Known("RangeStream is missing", _as_range, (3, 7)),
-    Known("certificate or JWT without a name", _without_identity),
+    Known("certificate or JWT without a user name", _without_identity),
     Known(
         "JSON call with both a token and a certificate that has a common name", _without_common_name
     ),
@@ -173,7 +173,10 @@ def _is_refused_before_the_check(case):
 
 
 EXCUSED = (
-    Known("unauthorized request, malformed or during an alarm", _is_refused_before_the_check),
+    Known(
+        "unauthorized request that is also malformed, or arrives during an alarm",
+        _is_refused_before_the_check,
+    ),
     Known(
         "`Observe` without permission",
         lambda c: c.calls("Observe") and is_denied(c.ours) and c.theirs == ENDED,
