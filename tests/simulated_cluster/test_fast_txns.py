@@ -264,6 +264,19 @@ def test_kubernetes_deletes_a_key_without_the_general_path(monkeypatch: pytest.M
     assert not server.parts.lessor.keys(LEASES[0])
 
 
+@pytest.mark.parametrize("limit", [0, 1])
+def test_a_token_may_expire_while_its_get_waits_for_the_read_index(limit: int) -> None:
+    server = Server(auth=True, members=3)
+    server.call(rpc_pb2.RangeRequest(key=b"a", limit=limit).SerializeToString(), "user", path=RANGE)
+    assert server.sent not in server.client.results
+    users = server.parts.applier.users
+    now = users.token_time
+    users.token_time = lambda: now() + 100_000
+    server.settle()
+    (found,) = rpc_pb2.RangeResponse.FromString(server.client.results[server.sent]).kvs
+    assert found.value == b"first"
+
+
 def test_a_get_does_not_see_a_paused_write() -> None:
     server = Server()
     server.parts.store.begin().put(b"a", b"half", 0)
