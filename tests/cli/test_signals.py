@@ -296,7 +296,8 @@ assert (signal.pthread_sigmask(signal.SIG_BLOCK, ()), signal.set_wakeup_fd(-1)) 
 def test_a_signal_that_interrupts_a_finalizer_is_not_lost():
     program = """
 import signal, threading
-from kvstore.cli import child, lock, signals
+from kvstore.cli import lock, signals
+from kvstore.system.stop_signals import on_signals
 
 class Call:
     def __del__(self):
