@@ -74,9 +74,9 @@ def test_a_starved_member_waits_for_a_connection_in_the_kernels_queue_but_not_fo
 def test_only_the_first_start_on_a_port_that_was_just_drawn_skips_the_wait(tmp_path, monkeypatch):
     skipped, launch = [], processes.ProcessGroup
 
-    def record(command, log_path, env):
+    def record(command, log_path, env, pass_fds):
         skipped.append(NO_PEERS_VARIABLE in env)
-        return launch(command, log_path, env)
+        return launch(command, log_path, env, pass_fds)
 
     monkeypatch.setattr(processes, "ProcessGroup", record)
     monkeypatch.setenv(NO_PEERS_VARIABLE, "1")
