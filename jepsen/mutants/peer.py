@@ -47,7 +47,7 @@ def copies_of_large_values_are_applied(patch: Patches) -> None:
 
 @mutant("members accept what others forward, whatever their own limit", "RFT-11", *STANDSTILL)
 def forwarded_requests_measured_again(patch: Patches) -> None:
-    @patch.around(Member, "receive")
+    @patch.around(Member, "_step")
     def receive(original: Any, self: Member, message: Message) -> None:
         most = self.limits.max_request_bytes
         if message.kind == MessageKind.PROPOSE and any(len(e[2]) > most for e in message.entries):

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from concurrent.futures import Executor
 from contextlib import ExitStack
 from dataclasses import replace
@@ -28,7 +28,6 @@ from kvstore.server.bootstrap.datadir import State
 from kvstore.server.config.config import Config
 from kvstore.server.main.assembly import Parts
 from kvstore.server.main.process import Server
-from kvstore.server.main.wiring import PeerEvents
 from kvstore.server.mvcc.store import Changes
 from kvstore.server.node.bootstrap import FIRST_INDEX
 from kvstore.server.peer.streams import Incoming
@@ -212,20 +211,21 @@ class Host:
     def _observe(self, parts: Parts) -> None:
         """Hook into the member, to check what it receives, applies and refuses."""
         truth, run, machine = self.observer, self.server_run, parts.member.machine
-        handler, publish, applied = (
-            parts.transport.handler,
+        deliver, publish, applied = (
+            parts.transport.deliver,
             parts.store.on_events,
             machine.on_applied,
         )
-        assert isinstance(handler, PeerEvents) and parts.identities is not None
+        assert parts.identities is not None
         identities = parts.identities
         meet, checked_index = identities.meet, parts.member.applied_index
         self.directory.is_provisional = lambda: identities.own.provisional
 
-        def receive(message: Message) -> None:
-            truth.received(run, self.sender, message)
-            self.on_message(message)
-            handler.receive(message)
+        def receive(messages: Sequence[Message]) -> None:
+            for message in messages:
+                truth.received(run, self.sender, message)
+                self.on_message(message)
+            deliver(messages)
 
         def on_events(first: int, changes: Changes) -> None:
             for revision, events in enumerate(changes, first):
@@ -249,7 +249,7 @@ class Host:
             refusals.count(truth, objection)
             return objection
 
-        parts.transport.handler = replace(handler, receive=receive)
+        parts.transport.deliver = receive
         parts.store.on_events, machine.on_applied = on_events, on_applied
         parts.identities.meet = met  # type: ignore[method-assign]
         parts.router.on_failure = self.loop.fail

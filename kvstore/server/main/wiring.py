@@ -78,6 +78,7 @@ def connect(parts: Parts, server: Server) -> None:
     parts.outside.make_room = parts.thread.reclaimable.reclaim_from_thread
 
     transport.gather = parts.coalescer.run
+    transport.deliver = driver.receive_all
     transport.quick_call = parts.calls.handle_fast
     transport.handler = PeerEvents(
         receive=driver.receive,

@@ -28,7 +28,7 @@ from kvstore.server.peer.handshake import (
 )
 from kvstore.server.sockets import SocketOptions, tune
 from kvstore.server.storage.errors import CodecError
-from raft import MessageKind
+from raft import Message, MessageKind
 
 if TYPE_CHECKING:
     from kvstore.server.peer.transport import PeerTransport
@@ -156,6 +156,7 @@ class Incoming(Connection):
         self._owner.gather(partial(self._dispatch, frames))
 
     def _dispatch(self, frames: list[tuple[int, memoryview]]) -> None:
+        messages: list[Message] = []
         try:
             for frame_type, body in frames:
                 if frame_type == codec.FrameType.MESSAGE:
@@ -165,13 +166,18 @@ class Incoming(Connection):
                         raise CodecError(f"message from {sender} on the stream of another member")
                     if message.kind == MessageKind.SNAPSHOT:
                         raise CodecError("a snapshot needs a connection of its own")
-                    self._owner.handler.receive(message)
+                    messages.append(message)
                 elif frame_type == codec.FrameType.CALL:
+                    if messages:  # a call does not overtake them
+                        self._owner.deliver(messages)
+                        messages = []
                     self._take_call(*codec.decode_call(body))
                 else:
                     raise CodecError(f"unknown frame type {frame_type}")
         except CodecError as error:
             self.give_up(error)
+        if messages:
+            self._owner.deliver(messages)
 
     def _keep_alive(self) -> None:
         assert self._transport is not None

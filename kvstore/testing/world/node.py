@@ -482,8 +482,8 @@ class Node:
 
     def receive(self, message: Message) -> None:
         if self.up:
-            receive = partial(self._handler.receive, message)
-            self.aio.deliver(partial(self.parts.transport.gather, receive))
+            transport = self.parts.transport
+            self.aio.deliver(partial(transport.gather, partial(transport.deliver, [message])))
 
     def receive_snapshot(
         self, message: Message, content: Chunks, report: Callable[[bool], None]
