@@ -68,6 +68,30 @@ def test_messages_arrive_in_order() -> None:
     asyncio.run(scenario())
 
 
+def test_the_messages_of_one_read_are_delivered_together_and_in_order_with_its_calls():
+    def heartbeat(number):
+        return codec.encode_message(Message(MessageKind.HEARTBEAT, 1, 2, context=number))
+
+    async def scenario():
+        receiver, events = Peer(1), []
+        await receiver.transport.listen([f"http://127.0.0.1:{receiver.port}"])
+        receiver.transport.deliver = lambda messages: events.append([m.context for m in messages])
+        receiver.transport.quick_call = lambda _peer, _method, payload: (
+            events.append(payload) or b""
+        )
+        stream = await stream_of(2, receiver)
+        call, unknown_frame = codec.encode_call(1, 7, b"call"), codec.FRAME_HEAD.pack(1, 99)
+        stream.write(
+            heartbeat(1) + heartbeat(2) + call + heartbeat(3) + unknown_frame + heartbeat(4)
+        )
+        await until(lambda: events)
+        assert events == [[1, 2], b"call", [3]]
+        stream.close()
+        await receiver.transport.close()
+
+    asyncio.run(scenario())
+
+
 def test_proposals_forwarded_in_several_messages_stay_apart() -> None:
     """They all have index 0 and term 0: only their content tells them apart."""
 
