@@ -84,12 +84,12 @@ class Loads:
 
 
 LOADS: dict[str, Callable[[Loads], int]] = {
-    f"create, {CLIENTS} clients": Loads.create_in_parallel,
-    "create, one client": Loads.create,
-    "update, one client": Loads.update,
-    f"list in pages of {PAGE}": Loads.list,
-    "update until its watch event": Loads.watch,
-    "delete a collection": Loads.delete_collection,
+    f"{CLIENTS} clients create objects": Loads.create_in_parallel,
+    "one client creates objects": Loads.create,
+    "one client updates objects": Loads.update,
+    f"one client lists objects, in pages of {PAGE}": Loads.list,
+    "one client updates an object, and waits for the watch event": Loads.watch,
+    "one request deletes all objects of a collection": Loads.delete_collection,
 }
 
 

@@ -306,66 +306,91 @@ _PUT = "put --val-size=256 --key-space-size=100000"
 _MIXED = "--conns=8 --clients=64 txn-mixed --val-size=256 --limit=100 --key-space-size=10000"
 _MIXED_KEYS = "--conns=8 --clients=16 txn-put --val-size=256 --txn-ops=100 --key-space-size=10000"
 LOADS: dict[str, Load] = {
-    "put-1": _go("put, one client", 1_500, f"--target-leader {_PUT}"),
-    "put-256": _go("put, 256 clients", 20_000, f"--conns=16 --clients=256 {_PUT}"),
-    "put-1000": _go("put, 1,000 clients", 20_000, f"--conns=100 --clients=1000 {_PUT}"),
-    "put-conns": _go("put, a connection each", 14_000, f"--conns=200 --clients=200 {_PUT}"),
+    "put-1": _go("one client puts", 1_500, f"--target-leader {_PUT}"),
+    "put-256": _go("256 clients put", 20_000, f"--conns=16 --clients=256 {_PUT}"),
+    "put-1000": _go("1,000 clients put", 20_000, f"--conns=100 --clients=1000 {_PUT}"),
+    "put-conns": _go(
+        "200 clients put, each on its own connection", 14_000, f"--conns=200 --clients=200 {_PUT}"
+    ),
     "put-20k": _go(
-        "put of 20 kB",
+        "32 clients put values of 20 kB",
         4_000,
         "--conns=4 --clients=32 put --key-size=140 --val-size=20000 --key-space-size=1000",
     ),
-    "get-1": _go("get, one client", 4_000, "--target-leader range foo", prepare=_put_foo),
+    "get-1": _go("one client gets a key", 4_000, "--target-leader range foo", prepare=_put_foo),
     "get-1000": _go(
-        "get, 1,000 clients", 30_000, "--conns=100 --clients=1000 range foo", prepare=_put_foo
+        "1,000 clients get a key", 30_000, "--conns=100 --clients=1000 range foo", prepare=_put_foo
     ),
     "txn-put": _go(
-        "transaction of 16 puts",
+        "64 clients put 16 keys per transaction",
         4_000,
         "--conns=8 --clients=64 txn-put --val-size=256 --txn-ops=16 --key-space-size=100000",
     ),
     "txn-mixed": _go(
-        "lists and puts", 2_400, _MIXED, prepare=partial(_go_calls, _MIXED_KEYS, requests=100)
+        "64 clients mix puts with lists of 100 keys",
+        2_400,
+        _MIXED,
+        prepare=partial(_go_calls, _MIXED_KEYS, requests=100),
     ),
     "stm": _go(
-        "STM", 4_000, "--conns=8 --clients=64 stm --keys=10000 --keys-per-txn=4 --isolation=s"
+        "64 clients read and update four keys, retrying on conflicts",
+        4_000,
+        "--conns=8 --clients=64 stm --keys=10000 --keys-per-txn=4 --isolation=s",
     ),
-    "lock": _go("lock", 400, "--conns=8 --clients=16 stm --keys=100 --stm-locker=lock-client"),
+    "lock": _go(
+        "16 clients update keys under a lock",
+        400,
+        "--conns=8 --clients=16 stm --keys=100 --stm-locker=lock-client",
+    ),
     "keep-alive": _go(
-        "keep-alive, a stream each", 16_000, "--conns=8 --clients=64 lease-keepalive"
+        "64 clients renew leases, with a new stream per renewal",
+        16_000,
+        "--conns=8 --clients=64 lease-keepalive",
     ),
-    "keep-alive-few": _go("keep-alive, a handful", 6_000, "--conns=4 --clients=4 lease-keepalive"),
-    "watch": Load("watch, Go client", 800, partial(_go_watchers, 10, 50)),
-    "watch-few": Load("few watchers", 4_000, partial(_go_watchers, 3, 4)),
-    "watch-get": Load("watchers that start in the past", 5_000, _late_watchers),
-    "watch-get-gets": Load("gets beside those watchers", 5_000, _gets_beside_late_watchers),
+    "keep-alive-few": _go(
+        "four clients renew leases, with a new stream per renewal",
+        6_000,
+        "--conns=4 --clients=4 lease-keepalive",
+    ),
+    "watch": Load("500 watchers in Go receive every put", 800, partial(_go_watchers, 10, 50)),
+    "watch-few": Load("12 watchers in Go receive every put", 4_000, partial(_go_watchers, 3, 4)),
+    "watch-get": Load("5,000 watchers replay one key's history", 5_000, _late_watchers),
+    "watch-get-gets": Load(
+        "one client gets a key while 5,000 watchers replay history",
+        5_000,
+        _gets_beside_late_watchers,
+    ),
     "watch-get-puts": Load(
-        "watchers that start in the past, beside puts", 5_000, partial(_beside_puts, _late_watchers)
+        "5,000 watchers replay one key's history, during puts",
+        5_000,
+        partial(_beside_puts, _late_watchers),
     ),
     "watch-resume": Load(
-        "watchers of a key each that start in the past, beside puts",
+        "5,000 watchers each replay a different key's history, during puts",
         RESUMED_KEYS,
         partial(_beside_puts, _resumed_watchers),
         prepare=_write_histories,
         needs_program=False,
         speaks_tls=True,
     ),
-    "watch-latency": Load("a put and its events, in turn", 1_000, _watch_latency),
+    "watch-latency": Load(
+        "one client puts, and waits until four watchers have the event", 1_000, _watch_latency
+    ),
     # etcd merges events only when a stream falls behind, so the number of streams matters.
     "watch-grpcio": Load(
-        f"watch, grpcio, {WATCHERS} watchers on {WATCH_CHANNELS} streams",
+        f"{WATCHERS} watchers in Python receive every put, on {WATCH_CHANNELS} streams",
         1_500,
         partial(_grpcio_watchers, WATCH_CHANNELS),
         needs_program=False,
     ),
     "watch-streams": Load(
-        f"watch, grpcio, {WATCHERS} watchers with a stream each",
+        f"{WATCHERS} watchers in Python receive every put, on {WATCHERS} streams",
         350,
         partial(_grpcio_watchers, WATCHERS),
         needs_program=False,
     ),
     "txn-failing": Load(
-        "kube-shaped transaction whose compare fails",
+        "updates like kube-apiserver's fail, because the key has changed",
         20_000,
         _failing_compares,
         prepare=partial(fill, prefix=PREFIX, keys=KEYS),
@@ -373,14 +398,14 @@ LOADS: dict[str, Load] = {
         speaks_tls=True,
     ),
     "put-frames": Load(
-        f"put, {FRAMES_OUTSTANDING} calls in flight",
+        f"a client in Python keeps {FRAMES_OUTSTANDING} puts in flight",
         20_000,
         _puts,
         needs_program=False,
         speaks_tls=True,
     ),
     "get-frames": Load(
-        f"get, {FRAMES_OUTSTANDING} calls in flight",
+        f"a client in Python keeps {FRAMES_OUTSTANDING} gets in flight",
         30_000,
         _gets,
         prepare=_put_foo,

@@ -51,8 +51,9 @@ def test_a_load_that_chooses_its_number_of_calls_must_make_some():
 def test_a_ratio_is_the_median_of_the_rounds_ratios():
     ours = [Sample(100, 1), Sample(400, 1), Sample(300, 1)]
     etcd = [Sample(100, 2), Sample(200, 2), Sample(100, 2)]
-    last = etcd_loads.table({"stm": {"kvstore": ours, "etcd": etcd}}).splitlines()[-1]
-    assert last.startswith("| STM | 300/s | 100/s | 2.00 (1.00 to 3.00) | 1.0 µs | 2.0 µs | 0.50")
+    last = etcd_loads.table({"put-1": {"kvstore": ours, "etcd": etcd}}).splitlines()[-1]
+    figures = "300/s | 100/s | 2.00 (1.00 to 3.00) | 1.0 µs | 2.0 µs | 0.50"
+    assert last.startswith(f"| one client puts | {figures}")
 
 
 @pytest.mark.parametrize("server", ["kvstore", "etcd"])
