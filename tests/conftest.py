@@ -39,10 +39,16 @@ settings.register_profile(
 settings.register_profile("thorough", settings.get_profile("quick"), max_examples=300)
 settings.load_profile("quick")
 FIRST = (
-    *("client/test_faults.py", "jepsen/chaos/test_chaos.py"),
-    *("jepsen/programs/test_program.py", "jepsen/programs/test_strict.py"),
-    *("kube/test_chaos.py", "kube/test_one_command.py", "kube/test_sweep.py"),
-    *("kube/test_apiserver.py", "package/test_installed.py", "upgrade/test_upgrade.py"),
+    "client/test_faults.py",
+    "jepsen/chaos/test_chaos.py",
+    "jepsen/programs/test_program.py",
+    "jepsen/programs/test_strict.py",
+    "kube/test_chaos.py",
+    "kube/test_one_command.py",
+    "kube/test_sweep.py",
+    "kube/test_apiserver.py",
+    "package/test_installed.py",
+    "upgrade/test_upgrade.py",
 )
 """Modules that take minutes in a long run."""
 LAST = "simulated_cluster/test_simulator.py"

@@ -121,8 +121,16 @@ def test_a_log_file_that_cannot_be_opened_is_told_on_standard_error(tmp_path: Pa
 
 def test_all_problems_of_flags_and_variables_are_reported_at_once(tmp_path: Path) -> None:
     done = kvstore(
-        *("server", "--data-dri", "d", "--pre-vote", "false", "--snapshot-count=x", "--proxy=on"),
-        *("--auth-token=basic", "--heartbeat-interval=0", "--cipher-suites=A"),
+        "server",
+        "--data-dri",
+        "d",
+        "--pre-vote",
+        "false",
+        "--snapshot-count=x",
+        "--proxy=on",
+        "--auth-token=basic",
+        "--heartbeat-interval=0",
+        "--cipher-suites=A",
         cwd=tmp_path,
         ETCD_MAX_TXN_OPS="many",
     )

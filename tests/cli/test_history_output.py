@@ -77,8 +77,19 @@ def test_a_change_is_shown_in_its_simplest_form(
 def test_unchanged_lines_are_counted() -> None:
     old = "".join(f"{number}\n" for number in range(10, 30))
     assert diff(old, old.replace("15", "x").replace("25\n", "")) == [
-        *("  (3 unchanged lines)", "  13", "  14", "- 15", "+ x", "  16", "  17"),
-        *("  (5 unchanged lines)", "  23", "  24", "- 25", "  26", "  27"),
+        "  (3 unchanged lines)",
+        "  13",
+        "  14",
+        "- 15",
+        "+ x",
+        "  16",
+        "  17",
+        "  (5 unchanged lines)",
+        "  23",
+        "  24",
+        "- 25",
+        "  26",
+        "  27",
         "  (2 unchanged lines)",
     ]
 

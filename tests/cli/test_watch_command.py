@@ -14,7 +14,8 @@ from tests.client.peers import etcd_binary
 pytestmark = [pytest.mark.medium, pytest.mark.etcd(links=False)]
 
 UNTIL_DELETED = (
-    *("sh", "-c"),
+    "sh",
+    "-c",
     """env | grep ^ETCD_WATCH_ | sort; cat; [ "$ETCD_WATCH_EVENT_TYPE" != '"DELETE"' ]""",
 )
 HANGS = "import os, signal, time; {}; print(os.getpid(), flush=True); time.sleep(600)"

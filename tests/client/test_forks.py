@@ -414,8 +414,15 @@ def test_gunicorn_serves_replaces_workers_and_stops(shared_etcd, tmp_path, worke
                 return tuple(map(int, answer.read().split()))
 
         command = [
-            *(sys.executable, "-m", "gunicorn", "tests.client.web_app", *options, "--workers=2"),
-            *(f"--worker-class={worker}", f"--bind=fd://{listener.fileno()}", "--timeout=120"),
+            sys.executable,
+            "-m",
+            "gunicorn",
+            "tests.client.web_app",
+            *options,
+            "--workers=2",
+            f"--worker-class={worker}",
+            f"--bind=fd://{listener.fileno()}",
+            "--timeout=120",
             "--graceful-timeout=120",
             f"--config={tmp_path / 'config.py'}",
         ]

@@ -24,8 +24,17 @@ ETCD_34 = FOLDER / "etcd-server" / "usr" / "bin" / "etcd"
 NFT = FOLDER / "nftables" / "nft"
 """For `tests/testing` and `tests/jepsen`, where this machine has no ``nft``."""
 NFT_PACKAGES = (
-    *("nftables", "libnftables1", "libedit2", "libbsd0", "libmd0", "libtinfo6", "libgmp10"),
-    *("libjansson4", "libmnl0", "libnftnl11", "libxtables12"),
+    "nftables",
+    "libnftables1",
+    "libedit2",
+    "libbsd0",
+    "libmd0",
+    "libtinfo6",
+    "libgmp10",
+    "libjansson4",
+    "libmnl0",
+    "libnftnl11",
+    "libxtables12",
 )
 NODE_MODULES = FOLDER / "node" / "node_modules"
 NODE_CLIENT = "etcd3@1.1.2"

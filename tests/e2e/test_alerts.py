@@ -26,8 +26,13 @@ from tests.harness.prometheus import Scrape, increase, quantile, scrape
 PATIENCE_S = 60
 QUOTA_BYTES = 4 << 20
 FAILED_CODES = (
-    *("Unknown", "FailedPrecondition", "ResourceExhausted", "Internal", "Unavailable"),
-    *("DataLoss", "DeadlineExceeded"),
+    "Unknown",
+    "FailedPrecondition",
+    "ResourceExhausted",
+    "Internal",
+    "Unavailable",
+    "DataLoss",
+    "DeadlineExceeded",
 )
 
 pytestmark = pytest.mark.skipif(

@@ -67,9 +67,12 @@ def test_a_cluster_forms_under_a_token_and_later_starts_need_it_no_more(
 def form(service: Cluster, tmp_path: Path) -> None:
     service.client(0).put(SIZE_KEY, b"3")
     flags = [
-        *("--discovery-dial-timeout=3s", "--discovery-request-timeout=4s"),
-        *("--discovery-keepalive-time=20s", "--discovery-keepalive-timeout=5s"),
-        *("--discovery-insecure-transport=true", "--discovery-fallback=exit"),
+        "--discovery-dial-timeout=3s",
+        "--discovery-request-timeout=4s",
+        "--discovery-keepalive-time=20s",
+        "--discovery-keepalive-timeout=5s",
+        "--discovery-insecure-transport=true",
+        "--discovery-fallback=exit",
     ]
     with members(service, tmp_path / "cluster", 3, *flags) as cluster:
         for i in range(3):
@@ -134,8 +137,10 @@ def test_a_service_that_is_down_is_waited_for(service: Cluster, tmp_path: Path) 
 def test_users_and_passwords_are_sent_to_the_service(tmp_path: Path) -> None:
     with discovery_service(tmp_path / "service", (distro_binary("etcd"),)) as service:
         for words in (
-            *(["user", "add", "root:secret"], ["role", "add", "root"]),
-            *(["user", "grant-role", "root", "root"], ["auth", "enable"]),
+            ["user", "add", "root:secret"],
+            ["role", "add", "root"],
+            ["user", "grant-role", "root", "root"],
+            ["auth", "enable"],
             ["put", SIZE_KEY.decode(), "1", "--user=root:secret"],
         ):
             done = service.etcdctl(*words)
@@ -159,7 +164,9 @@ def test_the_certificate_flags_alone_turn_tls_on(tmp_path: Path) -> None:
     folder = tmp_path / "service"
     folder.mkdir()
     secure = [
-        *(f"--cert-file={cert}", f"--key-file={key}", f"--trusted-ca-file={authority.ca}"),
+        f"--cert-file={cert}",
+        f"--key-file={key}",
+        f"--trusted-ca-file={authority.ca}",
         "--client-cert-auth",
     ]
     ours = [f"--cacert={authority.ca}", f"--cert={own_cert}", f"--key={own_key}"]

@@ -32,9 +32,15 @@ def test_watch_from_a_past_revision_goes_on_live(cluster: Cluster) -> None:
 
     with cluster.etcdctl_stream("watch", "w/past", f"--rev={start}") as watch:
         assert watch.read(9) == [
-            *("PUT", "w/past", "one"),
-            *("PUT", "w/past", "two"),
-            *("DELETE", "w/past", ""),
+            "PUT",
+            "w/past",
+            "one",
+            "PUT",
+            "w/past",
+            "two",
+            "DELETE",
+            "w/past",
+            "",
         ]
         ok(cluster.etcdctl("put", "w/past", "three"))
         assert watch.read(3) == ["PUT", "w/past", "three"]

@@ -207,16 +207,29 @@ def test_a_client_that_leaves_ends_its_watch(port: int) -> None:
 
 
 BINDINGS = (
-    *("kv/range", "kv/put", "kv/deleterange", "kv/txn", "kv/compaction", "watch"),
-    *("lease/grant", "lease/revoke", "lease/keepalive", "lease/timetolive", "lease/leases"),
-    *("kv/lease/revoke", "kv/lease/timetolive", "kv/lease/leases"),
+    "kv/range",
+    "kv/put",
+    "kv/deleterange",
+    "kv/txn",
+    "kv/compaction",
+    "watch",
+    "lease/grant",
+    "lease/revoke",
+    "lease/keepalive",
+    "lease/timetolive",
+    "lease/leases",
+    "kv/lease/revoke",
+    "kv/lease/timetolive",
+    "kv/lease/leases",
     *(f"cluster/member/{name}" for name in ("add", "remove", "update", "list", "promote")),
     *(f"maintenance/{name}" for name in ("alarm", "status", "defragment", "hash", "hashkv")),
     *(f"maintenance/{name}" for name in ("snapshot", "transfer-leadership", "downgrade")),
     *(f"auth/{name}" for name in ("enable", "disable", "status", "authenticate")),
     *(f"auth/user/{name}" for name in ("add", "get", "list", "delete", "changepw", "grant")),
     *(f"auth/role/{name}" for name in ("add", "get", "list", "delete", "grant", "revoke")),
-    *("auth/user/revoke", "lock/lock", "lock/unlock"),
+    "auth/user/revoke",
+    "lock/lock",
+    "lock/unlock",
     *(f"election/{name}" for name in ("campaign", "proclaim", "leader", "observe", "resign")),
 )
 

@@ -29,8 +29,16 @@ EXTREMES = {
     Kind.DURATION: ("-1s", "0s", "1ns", "2000000h"),
 }
 NOT_DRAWN = (
-    *("version", "force-new-cluster", "join", "initial-cluster-state", "memory-mlock"),
-    *("heartbeat", "election", "raft-", "grpc-keepalive", "peer-"),
+    "version",
+    "force-new-cluster",
+    "join",
+    "initial-cluster-state",
+    "memory-mlock",
+    "heartbeat",
+    "election",
+    "raft-",
+    "grpc-keepalive",
+    "peer-",
 )
 """These flags decide how a member starts, or whether it keeps its connections."""
 WAIT_S = 60

@@ -20,8 +20,11 @@ def test_ignored_settings_get_one_log_line_each_and_lose_no_write(tmp_path: Path
         cluster.members[0].environment["ETCD_ENABLE_V2"] = "true"
         cluster.launch(
             0,
-            *(f"--log-outputs={log.as_uri()}", "--enable-log-rotation", "--enable-pprof"),
-            *("--discovery-srv=localhost", "--experimental-txn-mode-write-with-shared-buffer=0"),
+            f"--log-outputs={log.as_uri()}",
+            "--enable-log-rotation",
+            "--enable-pprof",
+            "--discovery-srv=localhost",
+            "--experimental-txn-mode-write-with-shared-buffer=0",
         )
         cluster.wait_ready(0)
         assert ok(cluster.etcdctl("get", "a")).split() == ["a", "1"]

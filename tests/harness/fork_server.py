@@ -19,8 +19,11 @@ from kvstore.cli.main import GC_OBJECTS, main
 
 MAX_REQUEST_BYTES = 1 << 20
 PRELOADED = (
-    *("kvstore.cli.server", "kvstore.server.main.process", "encodings.idna"),
-    *("kvstore.tls.certificates", "kvstore.tls.trust"),
+    "kvstore.cli.server",
+    "kvstore.server.main.process",
+    "encodings.idna",
+    "kvstore.tls.certificates",
+    "kvstore.tls.trust",
 )
 """Importing these is most of a real start."""
 

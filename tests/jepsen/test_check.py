@@ -49,7 +49,11 @@ def test_it_prints_the_summary_of_the_run(
     verdicts = judge(recorder.records, [WORKLOADS["register"](recorder, Random(0))])
     assert summary(verdicts, records) in printed
     assert {v.checker for v in verdicts} == {
-        *("worth", "monotonic", "durability", "linearizable", "revisions"),
+        "worth",
+        "monotonic",
+        "durability",
+        "linearizable",
+        "revisions",
     }
     assert code == 0
     assert page.read_text().startswith("<!doctype html>")

@@ -42,8 +42,15 @@ def test_no_packet_leaves_unless_a_flag_replaces_the_guard(seen):
 @pytest.mark.parametrize(
     "way",
     [
-        *("service", "address", "name", "conversion", "api-service"),
-        *("logs", "exec", "pod-proxy", "node-proxy"),
+        "service",
+        "address",
+        "name",
+        "conversion",
+        "api-service",
+        "logs",
+        "exec",
+        "pod-proxy",
+        "node-proxy",
     ],
 )
 def test_a_refused_request_names_the_cause_and_the_remedy(seen, way):

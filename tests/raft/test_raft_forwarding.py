@@ -68,7 +68,9 @@ def test_a_leader_whose_hand_over_fails_takes_what_arrived_meanwhile() -> None:
     assert leader.last_index == before
     wait_until_the_transfer_fails(leader)
     assert [data for _, _, data in leader.log.slice(before + 1, before + 4, 1000)] == [
-        *(b"a", b"b", b"c")
+        b"a",
+        b"b",
+        b"c",
     ]
 
 

@@ -35,9 +35,20 @@ K = MessageKind
 
 def test_the_numbers_on_disk_and_on_the_wire_never_change():
     assert [K(number) for number in range(len(K))] == [
-        *(K.APPEND, K.APPEND_RESPONSE, K.HEARTBEAT, K.HEARTBEAT_RESPONSE, K.VOTE, K.VOTE_RESPONSE),
-        *(K.PRE_VOTE, K.PRE_VOTE_RESPONSE, K.SNAPSHOT, K.PROPOSE, K.READ_INDEX),
-        *(K.READ_INDEX_RESPONSE, K.TIMEOUT_NOW, K.TRANSFER_LEADER),
+        K.APPEND,
+        K.APPEND_RESPONSE,
+        K.HEARTBEAT,
+        K.HEARTBEAT_RESPONSE,
+        K.VOTE,
+        K.VOTE_RESPONSE,
+        K.PRE_VOTE,
+        K.PRE_VOTE_RESPONSE,
+        K.SNAPSHOT,
+        K.PROPOSE,
+        K.READ_INDEX,
+        K.READ_INDEX_RESPONSE,
+        K.TIMEOUT_NOW,
+        K.TRANSFER_LEADER,
     ]
     assert (NORMAL, CONF_CHANGE, FORCE_VOTE, NO_ANSWER, AWAITS_COMMIT) == (0, 1, 1, 1, 1)
     kinds = (ConfChangeType.ADD_VOTER, ConfChangeType.ADD_LEARNER, ConfChangeType.REMOVE)

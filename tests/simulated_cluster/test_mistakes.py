@@ -81,6 +81,8 @@ def test_every_mistake_is_made_and_every_refusal_is_reached() -> None:
         *(f"episode: {kind}" for kind in EPISODES),
         *(f"refused: {name}" for name in REFUSALS),
         *(f"fault: {fault}" for fault in ("kill", "pause", "partition")),
-        *("start killed at a step", "learner promoted", "id went to the second directory"),
+        "start killed at a step",
+        "learner promoted",
+        "id went to the second directory",
     }
     assert expected - counts.keys() == set()

@@ -33,7 +33,10 @@ class Call:
         rpc, node = find_rpc(method), scenario.leader
         self.responses, self.ends = [], []
         call_to(node)(
-            *(scenario.simulation.loop, node, rpc.path, "client"),
+            scenario.simulation.loop,
+            node,
+            rpc.path,
+            "client",
             metadata={"token": token},
             on_message=lambda data: self.responses.append(rpc.response.FromString(data)),
             on_end=self.ends.append,

@@ -18,7 +18,11 @@ def test_transactions_counts_filters_and_alarms_keep_their_promises_under_faults
         for what, count in run(Plan(seed, clients=0, transactors=2)).counts.items():
             counts[what] = counts.get(what, 0) + count
     expected = {
-        *("Txn succeeded", "Txn failed", "etcdserver: requested lease not found"),
-        *("Range", "filtered watch", "alarm"),
+        "Txn succeeded",
+        "Txn failed",
+        "etcdserver: requested lease not found",
+        "Range",
+        "filtered watch",
+        "alarm",
     }
     assert expected <= counts.keys()

@@ -18,7 +18,10 @@ def test_a_call_that_times_out_while_it_waits_leaves_no_unhandled_error(guarded)
     metadata, received = {"token": log_in(guarded, "root")}, []
     for method in METHODS:
         call_to(behind)(
-            *(loop, behind, find_rpc(method).path, "client"),
+            loop,
+            behind,
+            find_rpc(method).path,
+            "client",
             metadata=metadata,
             timeout_s=0.2,
             on_message=received.append,

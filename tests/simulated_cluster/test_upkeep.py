@@ -31,7 +31,10 @@ def ask(loop, node, path, request, answered):
     """Call a member as a client. Only a success is passed on."""
     messages = []
     exchange = Exchange(
-        *(loop, node, f"/etcdserverpb.{path}", "upkeep"),
+        loop,
+        node,
+        f"/etcdserverpb.{path}",
+        "upkeep",
         timeout_s=2.0,
         on_message=messages.append,
         on_end=lambda status: status.code is Code.OK and answered(messages[0]),

@@ -17,7 +17,8 @@ def peer_certificates(directory: Path) -> list[str]:
         pair = authority.issue(name, ("127.0.0.1",), PEER_USAGE, now, years=1)
         pair.write(directory / f"{name}.crt", directory / f"{name}.key")
     return [
-        *("--peer-cert-file", f"{directory}/peer.crt"),
+        "--peer-cert-file",
+        f"{directory}/peer.crt",
         f"--peer-key-file={directory}/peer.key",
         f"--peer-trusted-ca-file={directory}/ca.crt",
         "--peer-client-cert-auth",

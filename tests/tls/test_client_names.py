@@ -18,7 +18,9 @@ def test_only_clients_with_a_listed_name_get_in(certificates: Certificates, tmp_
     with Cluster(1, tmp_path / "cluster") as cluster:
         launch(
             cluster,
-            *(f"--cert-file={cert}", f"--key-file={key}", f"--trusted-ca-file={certificates.ca}"),
+            f"--cert-file={cert}",
+            f"--key-file={key}",
+            f"--trusted-ca-file={certificates.ca}",
             "--client-cert-allowed-cn=web",
         )
         assert let_in(client_port(cluster), certificates, ["web", "alice", None]) == ["web"]

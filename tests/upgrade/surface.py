@@ -37,9 +37,19 @@ PUBLIC_MODULES = {"raft", "kvstore.client", "kvstore.testing"}
 """Only these may gain exported names."""
 WAIT_S = 120.0
 PAGES = (
-    *("/", "/health", "/version", "/metrics", "/debug/vars", "/members", "/livez", "/readyz"),
-    *("/livez/serializable_read", "/readyz/serializable_read", "/readyz/linearizable_read"),
-    *("/readyz/data_corruption", "/readyz/non_learner"),
+    "/",
+    "/health",
+    "/version",
+    "/metrics",
+    "/debug/vars",
+    "/members",
+    "/livez",
+    "/readyz",
+    "/livez/serializable_read",
+    "/readyz/serializable_read",
+    "/readyz/linearizable_read",
+    "/readyz/data_corruption",
+    "/readyz/non_learner",
 )
 MALFORMED = b"\xff"
 """Neither JSON nor protobuf, so a route that exists refuses it and changes nothing."""

@@ -50,8 +50,16 @@ from tests.upgrade.contents import (
 from tests.upgrade.versions import PRESENT, Version
 
 WRITES = (
-    *(os.open, os.mkdir, os.posix_fallocate, os.pwrite, os.pwritev, os.fsync, os.fdatasync),
-    *(os.replace, os.unlink, os.rmdir),
+    os.open,
+    os.mkdir,
+    os.posix_fallocate,
+    os.pwrite,
+    os.pwritev,
+    os.fsync,
+    os.fdatasync,
+    os.replace,
+    os.unlink,
+    os.rmdir,
 )
 
 

@@ -166,8 +166,17 @@ def hint(etcd: Client) -> None:
 SERVICES = {
     service.__name__: service
     for service in (
-        *(lock, election, observer, queue, semaphore, barrier, register, update, transact),
-        *(expiring, hint),
+        lock,
+        election,
+        observer,
+        queue,
+        semaphore,
+        barrier,
+        register,
+        update,
+        transact,
+        expiring,
+        hint,
     )
 }
 

@@ -139,10 +139,16 @@ def test_all_guarantees_hold_on_etcd_under_chaos(tmp_path):
     program = [sys.executable, "-m", "tests.client.recipes.programs"]
     code, output = chaos_here(
         tmp_path,
-        *("--seed=1", "--copies=3", "--restartable", "--timeout=120"),
+        "--seed=1",
+        "--copies=3",
+        "--restartable",
+        "--timeout=120",
         f"--seconds={os.environ.get('RECIPE_SECONDS', '15')}",
         f"--binary={etcd_binary('etcd')}",
         f"--check={' '.join([*program, 'check', *programs.NAMES])}",
-        *("--", *program, "work", *programs.NAMES),
+        "--",
+        *program,
+        "work",
+        *programs.NAMES,
     )
     assert (code, "The check failed" in output) == (0, False), output

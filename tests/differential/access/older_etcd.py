@@ -12,8 +12,17 @@ from tests.differential.sides import Failure
 V3_5_30, V3_6 = (3, 5, 30), (3, 6)
 
 _UNCHECKED_RPCS = (
-    *("Compact", "MemberList", "Status", "Alarm", "MoveLeader", "Downgrade"),
-    *("LeaseGrant", "LeaseRevoke", "LeaseKeepAlive", "LeaseTimeToLive", "LeaseLeases"),
+    "Compact",
+    "MemberList",
+    "Status",
+    "Alarm",
+    "MoveLeader",
+    "Downgrade",
+    "LeaseGrant",
+    "LeaseRevoke",
+    "LeaseKeepAlive",
+    "LeaseTimeToLive",
+    "LeaseLeases",
 )
 
 

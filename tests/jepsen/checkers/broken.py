@@ -279,7 +279,18 @@ def kube(count: int, *, caches: int = 4, streams: int = 20) -> list[Op]:
 BROKEN: Final[dict[str, Callable[[int], list[Op]]]] = {
     made.__name__.replace("_", " "): made
     for made in (
-        *(registers_stale_often, registers_stale_once, appends, appends_read_far_back),
-        *(sets, sets_all_lost, bursts, banks, leases, leases_of_one, locks, watches, kube),
+        registers_stale_often,
+        registers_stale_once,
+        appends,
+        appends_read_far_back,
+        sets,
+        sets_all_lost,
+        bursts,
+        banks,
+        leases,
+        leases_of_one,
+        locks,
+        watches,
+        kube,
     )
 }

@@ -21,7 +21,15 @@ def begun(member: int = A, *, nonce: int = 1, session: int = 10, first: int = 1)
 def test_a_copy_is_refused_and_a_late_first_one_is_not() -> None:
     known = begun()
     assert [known.take(10, number) for number in (1, 2, 5, 2, 4, 4, 3, 5, 6)] == [
-        *(True, True, True, False, True, False, True, False, True)
+        True,
+        True,
+        True,
+        False,
+        True,
+        False,
+        True,
+        False,
+        True,
     ]
 
 

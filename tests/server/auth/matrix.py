@@ -60,11 +60,17 @@ _OURS: Final = (
     ("KV/DeleteRange", "foreign key, alarm NOSPACE", "KV/DeleteRange", "foreign key", _ALARM),
     ("Lease/LeaseRevoke", "foreign key, alarm NOSPACE", "Lease/LeaseRevoke", "foreign key", _ALARM),
     (
-        *("Watch/Watch", "from a granted key on", "Watch/Watch", "foreign key"),
+        "Watch/Watch",
+        "from a granted key on",
+        "Watch/Watch",
+        "foreign key",
         "a watch to the end of all keys needs permission for all of them (GHSA-xg4h-6gfc-h4m8)",
     ),
     (
-        *("KV/Range", "token of a future index", "KV/Range", "token without its index"),
+        "KV/Range",
+        "token of a future index",
+        "KV/Range",
+        "token without its index",
         "a made-up token must not hold a call for ever",
     ),
     *(
@@ -72,7 +78,10 @@ _OURS: Final = (
         for case in ("token after 'Bearer '", "'Bearer ' and token in 'authorization'")
     ),
     (
-        *("Maintenance/Downgrade", "cancel", "Maintenance/Downgrade", "validate"),
+        "Maintenance/Downgrade",
+        "cancel",
+        "Maintenance/Downgrade",
+        "validate",
         "newer etcd succeeds without a downgrade to cancel, too (MNT-31)",
     ),
     *(

@@ -108,8 +108,12 @@ def test_the_sample_shape_of_etcd_with_defaults_is_accepted(path: Path) -> None:
     settings = settings_of(path, sample)
     assert build_config(settings) == Config()
     assert [text.split('"')[1] for text in warnings(settings)] == [
-        *("discovery-fallback", "enable-pprof", "enable-v2"),
-        *("max-snapshots", "max-wals", "proxy-failure-wait"),
+        "discovery-fallback",
+        "enable-pprof",
+        "enable-v2",
+        "max-snapshots",
+        "max-wals",
+        "proxy-failure-wait",
     ]
 
 

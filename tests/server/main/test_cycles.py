@@ -17,9 +17,23 @@ TIMES = 4
 SETTLE_S = 30
 # Stored data, caches with a bound, and what any moment's timers and messages consist of.
 COME_AND_GO = {
-    *("KeyRecord", "array", "SortedList", "Entry", "Head", "Plan"),
-    *("TimerHandle", "Handle", "Context"),
-    *("tuple", "list", "dict", "set", "cell", "function", "method", "ReferenceType"),
+    "KeyRecord",
+    "array",
+    "SortedList",
+    "Entry",
+    "Head",
+    "Plan",
+    "TimerHandle",
+    "Handle",
+    "Context",
+    "tuple",
+    "list",
+    "dict",
+    "set",
+    "cell",
+    "function",
+    "method",
+    "ReferenceType",
     "builtin_function_or_method",
 }
 SETUPS = {

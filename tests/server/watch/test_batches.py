@@ -63,8 +63,12 @@ def test_waiting_responses_join_but_no_event_passes_progress():
         world.put(b"a")
         client.stream.progress(TERM)
     assert [(r.watch_id, r.header.revision, len(r.events)) for r in client.take()] == [
-        *((one, 3, 2), (other, 3, 2), (-1, 3, 0)),
-        *((one, 5, 2), (other, 5, 2), (-1, 5, 0)),
+        (one, 3, 2),
+        (other, 3, 2),
+        (-1, 3, 0),
+        (one, 5, 2),
+        (other, 5, 2),
+        (-1, 5, 0),
     ]
 
 

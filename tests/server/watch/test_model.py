@@ -22,8 +22,13 @@ from tests.server.watch.world import NODELETE, NOPUT, PROGRESS_INTERVAL_S, TERM,
 
 KEYS = [b"a", b"aa", b"ab", b"b", b"ba"]
 RANGES = [
-    *((b"a", b""), (b"a", b"b"), (b"aa", b""), (b"ab", b"b")),
-    *((b"aa", b"bb"), (b"b", b"\x00"), (b"", b"\x00")),
+    (b"a", b""),
+    (b"a", b"b"),
+    (b"aa", b""),
+    (b"ab", b"b"),
+    (b"aa", b"bb"),
+    (b"b", b"\x00"),
+    (b"", b"\x00"),
 ]
 SMALL_LIMITS = {
     "unsynced.CATCH_UP_EVENTS": 3,

@@ -14,8 +14,14 @@ from typing import Final
 from kvstore.testing.world.streams import RETRANSMIT_S
 
 EVENTS: Final = (
-    *("none", "kill leader", "unplug leader", "restart"),
-    *("found", "add", "remove", "snapshot"),
+    "none",
+    "kill leader",
+    "unplug leader",
+    "restart",
+    "found",
+    "add",
+    "remove",
+    "snapshot",
 )
 CONDITIONS: Final = ("sync_s", "sync_s", "round_trip_s", "loss", "pause_s", "cuts")
 ELECTION_TICKS: Final = 10

@@ -13,7 +13,9 @@ S = 10**9
 PODS = Span(b"/registry/pods/", b"/registry/pods0")
 SERVER = Process("kube-apiserver", role=Role.SERVER)
 CUT = Call(
-    *(S, 5 * S, "watch"),
+    S,
+    5 * S,
+    "watch",
     code="UNAVAILABLE",
     hits=(Hit(5 * S, "refuse-copy"),),
     watches=[Watch(PODS, S, 2, first=2, last=1, end=5 * S, ending=Ending.CUT)],

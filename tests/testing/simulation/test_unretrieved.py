@@ -93,8 +93,16 @@ def scenario(start, end):
 @pytest.mark.parametrize(
     "start",
     [
-        *(dropped, kept, cancelled_after_it_failed, gathered, in_a_callback, in_an_executor),
-        *(submitted, after_a_timeout, in_the_loop_of_a_thread, passed_on_by_a_handler),
+        dropped,
+        kept,
+        cancelled_after_it_failed,
+        gathered,
+        in_a_callback,
+        in_an_executor,
+        submitted,
+        after_a_timeout,
+        in_the_loop_of_a_thread,
+        passed_on_by_a_handler,
     ],
 )
 def test_an_exception_that_nobody_asks_for_fails_the_seed(start, end):

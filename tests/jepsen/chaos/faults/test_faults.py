@@ -117,8 +117,15 @@ def victim(broken: Broken, done: Done) -> Member:
 @pytest.mark.parametrize(
     "name",
     [
-        *("flapping-links", "half-open", "client-cut", "client-mute", "client-slow"),
-        *("client-reset", "slow-sync", "wall-clock", "clock-drift"),
+        "flapping-links",
+        "half-open",
+        "client-cut",
+        "client-mute",
+        "client-slow",
+        "client-reset",
+        "slow-sync",
+        "wall-clock",
+        "clock-drift",
     ],
 )
 def test_a_cluster_goes_on_under_it_and_is_well_afterwards(broken: Broken, name: str) -> None:

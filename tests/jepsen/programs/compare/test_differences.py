@@ -129,8 +129,12 @@ def leave_out_a_random_value(run):
 
 
 BUGS = (
-    *(lose_a_child, duplicate_a_child, leak_a_child),
-    *(fail_a_condition, miss_a_generation, leave_out_a_random_value),
+    lose_a_child,
+    duplicate_a_child,
+    leak_a_child,
+    fail_a_condition,
+    miss_a_generation,
+    leave_out_a_random_value,
 )
 
 
