@@ -1,5 +1,6 @@
 """Whole runs of episodes: their verdicts, what they print, and the commands that repeat them."""
 
+import os
 import re
 import shlex
 import signal
@@ -14,12 +15,12 @@ from jepsen.episodes.episode import Episode, fault_of
 from jepsen.episodes.outcomes import Unanswered, Violation
 from jepsen.report import harm
 from kvstore.testing import wait_until
-from kvstore.testing.net import namespaces
 from kvstore.testing.recording.records import Validity
 from tests.harness.etcdctl import distro_binary
 from tests.jepsen.commands import chaos, chaos_here, start
 from tests.jepsen.episodes.sessions import flags
 from tests.jepsen.refusing import UNEXPLAINED, Refusal
+from tests.testing.nft import why_not
 
 SEED = 1
 SHORT_ROUNDS = ["--size=1", "--seconds=4", "--fault-seconds=0.1", f"--seed={SEED}"]
@@ -141,9 +142,10 @@ def test_a_run_that_must_leave_out_the_episodes_says_so_beside_its_verdict(tmp_p
 
 @pytest.mark.medium
 def test_episodes_run_in_a_network_namespace_too(tmp_path):
-    if why := namespaces.missing():
+    if why := why_not():
         pytest.skip(why)
-    code, output = chaos(tmp_path, "--network=namespaces", "--size=1", "--episode=1", "--seed=1")
+    words = ["--network=namespaces", "--size=1", "--episode=1", "--seed=1"]
+    code, output = chaos(tmp_path, *words, env=os.environ)  # `why_not` may have added to PATH
     assert (code, "1 episode passed" in output) == (0, True), output
 
 
