@@ -69,7 +69,7 @@ def open_stream(request: pytest.FixtureRequest, server: Cluster) -> Iterator[Ope
         stack.close()
         port, bodies = server.members[0].place.client_port, map(MessageToDict, requests)
         lines = stack.enter_context(LineStream(port, ROUTES[name], *bodies))
-        return (ParseDict(lines.result(), find_rpc(name).response()) for _ in itertools.count())
+        return (ParseDict(result, find_rpc(name).response()) for result in lines.results())
 
     with ExitStack() as stack:
         yield by_grpc if request.param == "gRPC" else by_json
@@ -147,6 +147,8 @@ def test_no_event_follows_a_header_that_covers_it(server: Cluster, open_stream: 
         del missing[: len(response.events)]
         if not missing and not response.events:
             break
+    else:
+        pytest.fail("the watch ended before its progress notification")
 
 
 def test_the_cancellation_by_a_compaction_is_a_response_of_its_own(
@@ -162,15 +164,19 @@ def test_the_cancellation_by_a_compaction_is_a_response_of_its_own(
     assert (ended.compact_revision, ended.header.revision, revisions(ended)) == (compacted, 0, [])
 
 
-def test_each_renewal_has_a_response_of_its_own(server: Cluster, open_stream: Open) -> None:
+def test_each_renewal_has_a_response_of_its_own(
+    request: pytest.FixtureRequest, server: Cluster, open_stream: Open
+) -> None:
     """LSE-05, LSE-06."""
     client = server.client(0)
     ttls = {client.grant(ttl).ID: ttl for ttl in (600, 700)} | {404: 0}
     ids, revision = [*ttls] * 20, client.get(b"x").header.revision
     requests = [rpc_pb2.LeaseKeepAliveRequest(ID=lease) for lease in ids]
-    responses = open_stream("Lease/LeaseKeepAlive", *requests)
-    for lease in ids:
-        response = next(responses)
+    responses = list(open_stream("Lease/LeaseKeepAlive", *requests))
+    # When etcd's gateway sends its first response, it discards the requests that it has not read.
+    may_discard = request.node.callspec.params == {"server": "etcd", "open_stream": "JSON"}
+    assert len(responses) >= (1 if may_discard else len(ids))
+    for lease, response in zip(ids[: len(responses)], responses, strict=True):
         assert (lease, ttls[lease]) == (response.ID, response.TTL)
         assert response.header.revision == revision
 

@@ -65,6 +65,11 @@ class LineStream:
         """Return the next line's result."""
         return self.next()["result"]
 
+    def results(self):
+        """Yield each line's result, until the response ends."""
+        for line in self._response:
+            yield json.loads(line)["result"]
+
     def close(self) -> None:
         self._response.close()
         self._connection.close()
