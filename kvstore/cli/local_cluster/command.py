@@ -4,7 +4,8 @@ The command stays in the launcher's process group, so it has the terminal as if 
 started it. Each signal must reach it once, because a second Ctrl-C makes pytest and others skip
 their cleanup. Ctrl-C goes to the whole group, whereas ``kill PID`` goes to the launcher alone, and
 a signal handler cannot tell the two apart. So an idle process in the group serves as a *witness*:
-if it has died of the same signal, the command has got that too.
+if it has died of the same signal, the command has got that too. Each signal has its own witness,
+because several signals may arrive before the first is handled.
 """
 
 from __future__ import annotations
@@ -74,7 +75,7 @@ def run_command(words: Sequence[str], cluster: Description, note_pid: Callable[[
 
 class _SignalRelay:
     def __init__(self) -> None:
-        self._witness = _start_witness()
+        self._witnesses = {number: _start_witness(number) for number in handled_signals()}
         self._process: subprocess.Popen[bytes] | None = None
         self._early_signals: list[int] = []
         self._descendants: dict[int, list[int]] = {}
@@ -86,7 +87,7 @@ class _SignalRelay:
             process.send_signal(number)
 
     def pass_on(self, number: int) -> None:
-        witness, self._witness = self._witness, _start_witness()
+        witness, self._witnesses[number] = self._witnesses[number], _start_witness(number)
         witness.communicate()  # without a signal, it exits with 0 at the end of its input
         if self._process is None:
             self._early_signals.append(number)
@@ -105,9 +106,16 @@ class _SignalRelay:
                 os.kill(pid, signal.SIGTERM)
 
     def close(self) -> None:
-        self._witness.communicate()
+        for witness in self._witnesses.values():
+            witness.communicate()
 
 
-def _start_witness() -> subprocess.Popen[bytes]:
+def _start_witness(number: int) -> subprocess.Popen[bytes]:
+    """Start a process that dies of this signal, but of no other that is passed on."""
     null = subprocess.DEVNULL
-    return subprocess.Popen(_WITNESS, stdin=subprocess.PIPE, stdout=null, stderr=null)
+    # The process inherits the mask, so the others are blocked from its first instruction on.
+    old_mask = signal.pthread_sigmask(signal.SIG_SETMASK, set(handled_signals()) - {number})
+    try:
+        return subprocess.Popen(_WITNESS, stdin=subprocess.PIPE, stdout=null, stderr=null)
+    finally:
+        signal.pthread_sigmask(signal.SIG_SETMASK, old_mask)

@@ -88,7 +88,6 @@ def test_each_signal_reaches_the_command_once_whoever_sends_it(project):
         launcher.send_signal(signal.Signals[name])
         expect(name)
 
-    # The launcher handles signals in order, so each lone one follows any duplicate.
     os.write(keyboard, b"\x03")
     expect("SIGINT")
     send_alone("SIGUSR1")
@@ -97,6 +96,18 @@ def test_each_signal_reaches_the_command_once_whoever_sends_it(project):
     send_alone("SIGHUP")
     send_alone("SIGINT")
     send_alone("SIGTERM")
+
+    # A busy launcher finds several signals at once, and handles the lowest number first.
+    launcher.send_signal(signal.SIGSTOP)
+    os.waitpid(launcher.pid, os.WUNTRACED)
+    for name in ("SIGTERM", "SIGINT"):
+        os.killpg(launcher.pid, signal.Signals[name])
+        expect(name)
+    launcher.send_signal(signal.SIGHUP)
+    launcher.send_signal(signal.SIGCONT)
+    expect("SIGHUP")
+    send_alone("SIGUSR1")
+
     launcher.send_signal(signal.SIGUSR2)
     assert project.finish(launcher).returncode == 3
     assert (project.path / "signals").read_text().split() == expected
