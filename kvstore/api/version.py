@@ -15,7 +15,7 @@ follows from the cluster level (`formats.LEVELS`)."""
 STORAGE_VERSION: Final = "3.6.0"
 """The storage version announced: `VERSION` with patch 0."""
 
-_OWN_VERSION: Final = "0.10.0.dev0"
+_OWN_VERSION: Final = "0.11.0.dev0"
 """As in pyproject.toml. Asking `importlib.metadata` would slow down every member's start."""
 
 _ARCHITECTURES: Final = {"x86_64": "amd64", "aarch64": "arm64", "i686": "386"}
