@@ -13,7 +13,7 @@ import threading
 import time
 from collections import Counter
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
-from concurrent.futures import ThreadPoolExecutor, as_completed, wait
+from concurrent.futures import Future, ThreadPoolExecutor, as_completed, wait
 from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any, Final
@@ -138,9 +138,12 @@ class _Run:
     def run(self) -> Verdict:
         only = self._settings.only
         numbers: list[Iterable[int]] = [itertools.count(n + 1, CLUSTERS) for n in range(CLUSTERS)]
+        if only:
+            numbers = [[only]]
+        jobs: list[Future[None]] = []
         with ThreadPoolExecutor(CLUSTERS, "episodes") as threads:
-            jobs = [threads.submit(self._run_all, each) for each in ([[only]] if only else numbers)]
-            try:
+            try:  # Ctrl-C can come while the threads start, and must stop those that have started
+                jobs.extend(threads.submit(self._run_all, each) for each in numbers)
                 for job in as_completed(jobs):
                     job.result()
             finally:

@@ -209,6 +209,28 @@ def test_one_bug_is_printed_once_and_keeps_the_data_of_one_cluster(tmp_path, mon
 
 
 @pytest.mark.medium
+@pytest.mark.parametrize("started", range(1, runner.CLUSTERS + 1))
+def test_an_interrupt_while_the_threads_start_ends_the_episodes(started, tmp_path, monkeypatch):
+    numbers = count(1)
+    were_stopped = []
+
+    class InterruptedPool(runner.ThreadPoolExecutor):
+        def submit(self, *arguments):
+            job = super().submit(*arguments)
+            if next(numbers) == started:
+                raise KeyboardInterrupt
+            return job
+
+    def wait_for_the_stop(episode):
+        were_stopped.append(episode._session.stop.wait(60))
+
+    monkeypatch.setattr(runner, "ThreadPoolExecutor", InterruptedPool)
+    with pytest.raises(KeyboardInterrupt):
+        run_instead_of_an_episode(tmp_path, monkeypatch, wait_for_the_stop)
+    assert all(were_stopped)
+
+
+@pytest.mark.medium
 def test_an_interrupt_during_the_episodes_leaves_no_member(tmp_path):
     def members():
         lines = []
