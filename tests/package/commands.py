@@ -121,7 +121,8 @@ def use_the_other_tools(user: Environment) -> None:
     assert "linearizable" in (user.home / "again.html").read_text()
     assert "0 of 1 found" in user.run(f"{JEPSEN} hunts --only=CVE-2023-32082 --json=hunts.json")
     assert "Found: 0 in kvstore" in user.run(f"{JEPSEN} hunts --table --json=hunts.json")
-    soak = user.run(f"{JEPSEN} soak --seed=1 --minutes=0.03 --chaos-seconds=2", *VALID_OR_UNKNOWN)
+    # A round lasts until its first faults have ended, and those of this seed are quick.
+    soak = user.run(f"{JEPSEN} soak --seed=6 --minutes=0.03 --chaos-seconds=2", *VALID_OR_UNKNOWN)
     assert "left out: power cuts" in soak
     assert "chaos: 1 runs" in soak
 

@@ -98,9 +98,9 @@ def test_rounds_alternate_sizes_mixes_and_kinds_and_never_a_seed(tmp_path: Path)
 
 @pytest.mark.long
 def test_a_short_soak_run_writes_a_report_and_a_summary(tmp_path: Path) -> None:
-    """The real thing, with one short round. This seed's first fault leaves the cluster serving, so
-    even a busy machine completes the operations that a verdict needs."""
-    words = ["soak", "--seed=6", "--minutes=0.01", "--chaos-seconds=20", f"--out={tmp_path}"]
+    """The real thing, with one short round. It goes on until the clients have completed the
+    operations that a verdict needs."""
+    words = ["soak", "--seed=6", "--minutes=0.01", "--chaos-seconds=2", f"--out={tmp_path}"]
     done = subprocess.run(
         [sys.executable, "-m", "jepsen", *words],
         capture_output=True,
