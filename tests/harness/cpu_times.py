@@ -2,7 +2,7 @@
 
     make test ARGS=--cpu-times=30
 
-On few cores, CPU time decides how long a run takes; ``--durations`` mostly finds tests that wait.
+On few cores, CPU time decides how long a run takes. The elapsed time beside it includes all waits.
 A child process counts for the test that waits for its end, so a shared cluster counts for the last
 test that uses it.
 """
@@ -11,7 +11,7 @@ from __future__ import annotations
 
 import os
 from collections import Counter
-from collections.abc import Generator
+from collections.abc import Callable, Generator
 
 import pytest
 
@@ -49,13 +49,23 @@ def pytest_terminal_summary(terminalreporter: pytest.TerminalReporter) -> None:
     count = terminalreporter.config.getoption("cpu_times")
     if not count:
         return
-    tests, modules = Counter[str](), Counter[str]()
-    for reports in terminalreporter.stats.values():
-        for report in reports:
-            if hasattr(report, "cpu_s"):
-                tests[report.nodeid] += report.cpu_s
-                modules[report.nodeid.partition("::")[0]] += report.cpu_s
-    for name, seconds in (("modules", modules), ("tests", tests)):
-        terminalreporter.section(f"CPU time of {name}: {seconds.total():.0f} s in all")
-        for what, used in seconds.most_common(count):
-            terminalreporter.line(f"{used:7.2f} s  {what}")
+    reports = [report for each in terminalreporter.stats.values() for report in each]
+    phases = [report for report in reports if type(report) is pytest.TestReport]  # no subtests
+    _list_costliest(terminalreporter, "modules", phases, lambda test: test.partition("::")[0])
+    _list_costliest(terminalreporter, "tests", phases, lambda test: test)
+
+
+def _list_costliest(
+    terminalreporter: pytest.TerminalReporter,
+    title: str,
+    phases: list[pytest.TestReport],
+    group_of: Callable[[str], str],
+) -> None:
+    cpu_s = Counter[str]()
+    elapsed_s = Counter[str]()
+    for phase in phases:
+        cpu_s[group_of(phase.nodeid)] += getattr(phase, "cpu_s", 0.0)
+        elapsed_s[group_of(phase.nodeid)] += phase.duration
+    terminalreporter.section(f"CPU time of {title}: {cpu_s.total():.0f} s in all")
+    for group, used_s in cpu_s.most_common(terminalreporter.config.getoption("cpu_times")):
+        terminalreporter.line(f"{used_s:7.2f} s in {elapsed_s[group]:6.1f} s  {group}")
