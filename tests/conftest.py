@@ -8,6 +8,7 @@ import os
 import signal
 import sys
 import tempfile
+import zlib
 from collections.abc import Iterator
 from pathlib import Path
 
@@ -19,7 +20,7 @@ from kvstore.testing.fixtures.lifetimes import Pool
 from kvstore.testing.launch import processes
 from tests.harness.launcher import Launcher
 
-pytest_plugins = [f"tests.harness.{name}" for name in ("cpu_times", "skips", "rotation", "shards")]
+pytest_plugins = [f"tests.harness.{name}" for name in ("cpu_times", "skips", "selection", "shards")]
 
 TESTS = Path(__file__).parent
 SIZES = {
@@ -39,18 +40,22 @@ settings.register_profile(
 settings.register_profile("thorough", settings.get_profile("quick"), max_examples=300)
 settings.load_profile("quick")
 FIRST = (
-    "client/test_faults.py",
+    "simulated_cluster/test_recorded_seeds.py",
     "jepsen/chaos/test_chaos.py",
-    "jepsen/programs/test_program.py",
-    "jepsen/programs/test_strict.py",
-    "kube/test_chaos.py",
-    "kube/test_one_command.py",
-    "kube/test_sweep.py",
+    "client/test_faults.py",
     "kube/test_apiserver.py",
     "package/test_installed.py",
-    "upgrade/test_upgrade.py",
+    "jepsen/programs/test_strict.py",
+    "testing/checks/test_checks.py",
+    "kube/test_sweep.py",
+    "testing/simulation/test_search.py",
+    "cli/repair/test_printed_steps.py",
+    "testing/checks/test_incidents.py",
+    "cli/repair/test_rules.py",
+    "docs/test_tutorials.py",
 )
-"""Modules that take minutes in a long run."""
+"""Modules that would prolong the end of a run if they began late. Those that mostly compute
+alternate with those that mostly wait."""
 LAST = "simulated_cluster/test_simulator.py"
 """Its seeds use both cores while the other workers finish. Beside all other tests, they would
 take a third more CPU time."""
@@ -69,15 +74,27 @@ def pytest_ignore_collect(collection_path: Path, config: pytest.Config) -> bool 
 
 
 @pytest.hookimpl(wrapper=True)
-def pytest_collection_modifyitems(items: list[pytest.Item]) -> Iterator[None]:
+def pytest_collection_modifyitems(
+    config: pytest.Config, items: list[pytest.Item]
+) -> Iterator[None]:
     """Mark whole folders; once tests are chosen by their marks, order the modules."""
     for folder, size in SIZES.items():
         for item in items:
             if str(item.path).startswith(f"{folder}{os.sep}"):
                 item.add_marker(size)
     yield
-    ranks = {TESTS / module: -1 for module in FIRST} | {TESTS / LAST: 1}
-    items.sort(key=lambda item: ranks.get(item.path, 0))
+    if hasattr(config, "workerinput") and not config.getoption("shard"):
+        items.sort(key=_place_in_run)
+
+
+def _place_in_run(item: pytest.Item) -> tuple[int, int]:
+    """Mix the folders: in some all tests wait, and the cores would idle while they ran together."""
+    module = item.nodeid.partition("::")[0].removeprefix("tests/")
+    if module in FIRST:
+        return 0, FIRST.index(module)
+    if module == LAST:
+        return 2, 0
+    return 1, zlib.crc32(module.encode())
 
 
 @pytest.fixture(scope="session", autouse=True)

@@ -31,7 +31,7 @@ HANGS: Final = "the simulation hangs"
 _INTERRUPTED: Final = (128 + signal.SIGINT, -signal.SIGINT, -signal.SIGTERM)
 RESULTS: Final = Path("jepsen/results/mutants.json")
 SHARES: Final = 12
-"""CI tests one of this many shares of the simulated mutants, selected by the commit's number."""
+"""The number of parts into which ``--share`` divides the simulated mutants."""
 
 
 def main(arguments: Sequence[str]) -> int:

@@ -9,7 +9,6 @@ from kvstore.testing.launch.processes import PROGRAM
 from tests.client.drawn.choices import draw, each_alone
 from tests.client.drawn.members import Members
 from tests.client.drawn.trial import Trial
-from tests.harness.rotation import SHARES
 
 pytestmark = pytest.mark.medium
 
@@ -42,9 +41,8 @@ def test_a_user_flag_that_overrides_the_password_variable_is_named(members):
     assert "ETCDCTL_PASSWORD is ignored" in Trial(members, unusual).get()
 
 
-def test_each_setting_alone_works_or_is_named(members, share, subtests):
-    cases = list(each_alone())
-    for unusual in cases if share is None else cases[share::SHARES]:
+def test_each_setting_alone_works_or_is_named(members, subtests):
+    for unusual in each_alone():
         with subtests.test(str(unusual)):
             Trial(members, unusual).judge()
 

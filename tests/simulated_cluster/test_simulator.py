@@ -13,7 +13,6 @@ import pytest
 from jepsen.sim.plan import Plan
 from jepsen.sim.simulator import run
 from kvstore.server.scheduling.scheduler import Work
-from tests.harness.rotation import SHARES
 
 ROOT = Path(__file__).parents[2]
 SEEDS = 200
@@ -60,18 +59,15 @@ def test_run_does_not_depend_on_the_order_of_hashes() -> None:
 
 
 @pytest.mark.long
-def test_promises_hold_under_faults(share: int | None) -> None:
+def test_promises_hold_under_faults() -> None:
     """JEP-01, 02, 04..09, 11 and 13, RFT-09..11, RFT-21, LSE-20, 21 and 24, WCH-22: what the
     checks look at all the time (long leases are checkpointed). Requests refused for certain never
     show, old revisions read as replayed. CLU-09, CLU-11, CLU-14, CLU-15: members and learners
     are added, promoted, updated, removed and replaced meanwhile."""
-    seeds = SEEDS if share is None else SEEDS // SHARES
-    options = (f"--seeds={seeds}", f"--start={seeds * (share or 0)}")
-    command = ("nice", sys.executable, "-m", "jepsen", "sim", *options)
+    command = ("nice", sys.executable, "-m", "jepsen", "sim", f"--seeds={SEEDS}")
     done = subprocess.run(command, cwd=ROOT, capture_output=True, text=True, check=False)
     assert done.returncode == 0, done.stdout + done.stderr
-    assert f"{seeds} seeds in " in done.stdout
+    assert f"{SEEDS} seeds in " in done.stdout
     assert "failed: none" in done.stdout
     missing = MUST_OCCUR - set(re.findall(r"^ +\d+ +\d+  (.*)$", done.stdout, re.MULTILINE))
-    # The rarest paths need all the seeds.
-    assert len(missing) <= (0 if share is None else len(MUST_OCCUR) // 10), missing
+    assert missing == set()

@@ -9,13 +9,15 @@ from tests.jepsen.commands import chaos
 pytestmark = pytest.mark.medium
 
 
-def test_every_promise_holds_through_restarts_and_snapshots(tmp_path, share):
-    seed = share or 0
+@pytest.mark.parametrize(
+    ("seed", "tokens"), [(0, "simple tokens"), pytest.param(1, "JWT", marks=pytest.mark.long)]
+)
+def test_every_promise_holds_through_restarts_and_snapshots(seed, tokens, tmp_path):
     faults = "kill-all,isolate-leader,kill-in-snapshot,replace-member,snapshot-restore,compact"
     words = [f"--seed={seed}", f"--faults={faults}", "--every-fault", "--seconds=1", "--rate=3"]
     code, output = chaos(tmp_path, "--tls", "--user=root:se:cret", *words)
     assert code == 0, output
-    assert f"clients log in as app, with {'JWT' if seed % 2 else 'simple tokens'}" in output
+    assert f"clients log in as app, with {tokens}" in output
     assert re.search("^users +valid", output, re.MULTILINE)
     log = (tmp_path / "members/m0.log").read_text()
     assert '"--client-cert-auth"' in log

@@ -1,16 +1,19 @@
-"""The shares of CI lose no test, and a change runs the tests that it touches."""
+"""CI runs the same set every time, and a change adds the tests that it touches."""
 
 import os
 import subprocess
-from collections import Counter
+import sys
 from pathlib import Path
 
 import pytest
 
-from tests.harness import rotation
+from tests.harness import fixed_set, selection
+from tests.kube.control_plane import missing
+from tests.upgrade.versions import LAST_RELEASE, RELEASES
 
-BASE = Path(__file__).parents[2] / ".ci" / "base"
-MODULE = """
+ROOT = Path(__file__).parents[2]
+BASE = ROOT / ".ci" / "base"
+MODULE = f"""
 import pytest
 pytestmark = pytest.mark.medium
 
@@ -20,29 +23,42 @@ def test_medium(): pass
 def test_long(): pass
 
 @pytest.mark.long
-def test_seeds(share): pass
+@pytest.mark.parametrize("release", {list(RELEASES)})
+def test_release(release): pass
 """
 
 
-def test_consecutive_shares_run_a_long_test_once_and_the_others_each_time(pytester, monkeypatch):
+def test_the_fixed_set_has_the_medium_tests_the_listed_ones_and_two_releases(pytester, monkeypatch):
     monkeypatch.setenv("PYTEST_DISABLE_PLUGIN_AUTOLOAD", "1")
+    monkeypatch.setattr(fixed_set, "LONG_TESTS", ("e2e/test_listed.py::test_long",))
     pytester.makeini("[pytest]\nmarkers =\n medium\n long")
-    required = ("tests/kube/test_apiserver", "tests/upgrade/test_data")
-    modules = [*required, *(f"tests/e2e/test_{number}" for number in range(8))]
+    modules = ("tests/e2e/test_listed", "tests/e2e/test_other", "tests/upgrade/test_data")
     pytester.makepyfile(**dict.fromkeys(modules, MODULE))
 
     def passed(*options):
-        run = pytester.inline_run(*options, plugins=[rotation])
-        return [report.nodeid for report in run.listoutcomes()[0]]
+        run = pytester.inline_run(*options, plugins=[selection])
+        return {report.nodeid for report in run.listoutcomes()[0]}
 
-    everything = passed()
-    assert len(everything) == 3 * len(modules)
-    shares = [passed(f"--share={1001 + step}") for step in range(rotation.SHARES)]
-    assert all(len(share) < len(everything) for share in shares)
-    assert Counter(test for share in shares for test in share) == {
-        test: 1 if test.endswith("long") and not test.startswith(required) else rotation.SHARES
-        for test in everything
+    assert len(passed()) == len(modules) * (2 + len(RELEASES))
+    assert passed("--fixed-set") == {
+        *(f"{module}.py::test_medium" for module in modules),
+        "tests/e2e/test_listed.py::test_long",
+        "tests/upgrade/test_data.py::test_long",
+        "tests/upgrade/test_data.py::test_release[0.1.0]",
+        f"tests/upgrade/test_data.py::test_release[{LAST_RELEASE}]",
     }
+
+
+@pytest.mark.medium
+def test_each_entry_of_the_fixed_set_names_a_long_test():
+    """Otherwise a test would drop out of CI when it is renamed."""
+    if why := missing():
+        pytest.skip(why)
+    paths = {f"tests/{entry.partition('::')[0]}" for entry in fixed_set.LONG_TESTS}
+    command = [sys.executable, "-m", "pytest", "--collect-only", "-q", "-m", "long", *paths]
+    tests = subprocess.check_output(command, cwd=ROOT, text=True).splitlines()
+    for entry in fixed_set.LONG_TESTS:
+        assert any(test.startswith(f"tests/{entry}") for test in tests), entry
 
 
 BEFORE = """
@@ -83,7 +99,7 @@ def git(pytester, monkeypatch):
 
 
 def run_changed(pytester, *options):
-    return pytester.inline_run("--changed-since=main", *options, plugins=[rotation])
+    return pytester.inline_run("--changed-since=main", *options, plugins=[selection])
 
 
 def names(reports):
@@ -124,16 +140,16 @@ def test_a_new_file_is_selected_and_a_moved_one_is_not(pytester, git):
 
 
 @pytest.mark.medium
-def test_a_changed_test_runs_with_every_share_until_its_time_is_over(pytester, git):
-    pytester.makepyfile(test_old=BEFORE.replace("assert size", "assert size > 0"))
-    for options, runs in (([], rotation.SHARES), (["--changed-seconds=0"], 1)):
-        passed, skipped = Counter(), Counter()
-        for number in range(rotation.SHARES):
-            outcomes = run_changed(pytester, f"--share={number}", *options).listoutcomes()
-            passed.update(names(outcomes[0]))
-            skipped.update(names(outcomes[1]))
-        assert passed == {"test_plain[1]": runs, "test_with_fixture": 1}
-        assert skipped == Counter({"test_plain[1]": rotation.SHARES - runs})
+def test_a_changed_test_runs_on_top_of_the_fixed_set_and_only_once(pytester, git, monkeypatch):
+    monkeypatch.setattr(fixed_set, "LONG_TESTS", ("test_old.py::test_with_fixture",))
+
+    def passed():
+        reports = run_changed(pytester, "--fixed-set").listoutcomes()[0]
+        return [report.nodeid.partition("::")[2] for report in reports]
+
+    assert passed() == ["test_with_fixture"]
+    pytester.makepyfile(test_old=BEFORE.replace("assert ", "assert 0 < "))
+    assert passed() == ["test_with_fixture", "test_plain[1]"]
 
 
 @pytest.mark.medium
@@ -171,17 +187,15 @@ def test_the_base_of_commits_on_main_is_what_the_remote_has(git, monkeypatch):
 
 
 @pytest.mark.medium
-def test_in_a_fresh_clone_of_main_a_fix_keeps_the_base_and_later_work_moves_it(git):
+def test_in_a_fresh_clone_of_main_the_change_is_the_commits_of_six_hours(git):
     def base_of_clone(name):
         git("clone", "--quiet", ".", name)
         return base(name)
 
     assert base_of_clone("young") == git("rev-parse", "HEAD")
-    before_midnight = commit(git, "01 23:00")
-    commit(git, "02 05:00")
-    commit(git, "02 07:00")
-    assert base_of_clone("change") == before_midnight
-    fix = commit(git, "02 10:00")
-    assert base_of_clone("fix") == before_midnight
-    commit(git, "02 19:00")
-    assert base_of_clone("later") == fix
+    earlier_work = commit(git, "01 23:00")
+    first = commit(git, "02 05:00")
+    commit(git, "02 10:59")
+    assert base_of_clone("change") == earlier_work
+    commit(git, "02 11:01")
+    assert base_of_clone("later") == first
