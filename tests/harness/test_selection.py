@@ -52,13 +52,14 @@ def test_the_fixed_set_has_the_medium_tests_the_listed_ones_and_two_releases(pyt
 @pytest.mark.medium
 def test_each_entry_of_the_fixed_set_names_a_long_test():
     """Otherwise a test would drop out of CI when it is renamed."""
-    if why := missing():
-        pytest.skip(why)
-    paths = {f"tests/{entry.partition('::')[0]}" for entry in fixed_set.LONG_TESTS}
-    command = [sys.executable, "-m", "pytest", "--collect-only", "-q", "-m", "long", *paths]
-    tests = subprocess.check_output(command, cwd=ROOT, text=True).splitlines()
-    for entry in fixed_set.LONG_TESTS:
-        assert any(test.startswith(f"tests/{entry}") for test in tests), entry
+    # Without kube-apiserver, the modules that need it are skipped before they list their tests.
+    absent = ("kube/",) if missing() else ()
+    entries = [entry for entry in fixed_set.LONG_TESTS if not entry.startswith(absent)]
+    paths = {ROOT / "tests" / entry.partition("::")[0] for entry in entries}
+    command = [sys.executable, "-m", "pytest", "--collect-only", "-q", "-m", "long"]
+    listed = subprocess.check_output([*command, *filter(Path.exists, paths)], cwd=ROOT, text=True)
+    outdated = [entry for entry in entries if f"tests/{entry}" not in listed]
+    assert outdated == [], "correct these entries of LONG_TESTS in tests/harness/fixed_set.py"
 
 
 BEFORE = """
