@@ -1,7 +1,7 @@
 """The tests that every run of CI has, besides the short ones.
 
 They are all medium tests, `LONG_TESTS`, and the tests of upgrades. An upgrade test that has a case
-for each release runs only those of the first and the last. Together they may take about 13 minutes
+for each release runs only those of the first and the last. Together they may take about 15 minutes
 on two cores. ``--cpu-times`` shows what each costs.
 """
 

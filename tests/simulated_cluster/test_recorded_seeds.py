@@ -1,6 +1,6 @@
 """The unbroken server passes each run in which a simulated mutant was last found.
 
-A run is a plan and a seed, and most find several mutants. If the bug of one of them returns, its
+A run is a plan and a seed, and some find several mutants. If the bug of one of them returns, its
 run fails here. A change to the simulation can make a seed take another course, so `make mutants`
 finds and records them all anew before a release.
 """
