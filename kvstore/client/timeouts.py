@@ -52,6 +52,14 @@ def _reads_time_module() -> bool:
     return isinstance(asyncio.get_running_loop(), asyncio.BaseEventLoop)
 
 
+def _loop_clock_may_freeze() -> bool:
+    """Return whether a library can stop `time.monotonic` at any moment, or set it back."""
+    is_replaced = not isinstance(time.monotonic, BuiltinFunctionType)
+    # Only the versions of time-machine that patch a function keep its original.
+    by_time_machine = hasattr(sys.modules.get("_time_machine"), "original_monotonic")
+    return is_replaced or by_time_machine or "freezegun" in sys.modules
+
+
 @contextlib.asynccontextmanager
 async def _real_timeout(seconds: float) -> AsyncIterator[None]:
     async with asyncio.timeout(None) as scope:
@@ -75,10 +83,7 @@ class _Timer:
         self._pending.cancel()
 
     def _schedule(self, seconds: float) -> asyncio.TimerHandle | threading.Timer:
-        # freezegun can stop the loop's clock at any moment, or set it back.
-        is_replaced = not isinstance(time.monotonic, BuiltinFunctionType)
-        may_freeze = is_replaced or "freezegun" in sys.modules
-        if not may_freeze:
+        if not _loop_clock_may_freeze():
             return self._loop.call_later(seconds, self._expire)
         thread = threading.Timer(min(seconds, threading.TIMEOUT_MAX), self._expire_in_loop)
         thread.name, thread.daemon = "kvstore.client.timer", True

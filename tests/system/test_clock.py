@@ -4,8 +4,10 @@ from __future__ import annotations
 
 import ast
 import re
+import sys
 import time
 from pathlib import Path
+from unittest.mock import Mock
 
 import pytest
 
@@ -77,6 +79,20 @@ def test_the_search_finds_what_it_should(source: str, found: set[str]) -> None:
 def test_the_clocks_agree_with_those_of_the_standard_library() -> None:
     assert time.monotonic() <= clock.monotonic() <= time.monotonic()
     assert time.time() <= clock.unix_time() <= time.time()
+
+
+def test_the_wall_clock_works_in_a_python_without_ctypes(monkeypatch) -> None:
+    monkeypatch.setitem(sys.modules, "ctypes", None)
+    assert time.time() <= clock.own_instance(clock).unix_time() <= time.time()
+
+
+def test_the_clocks_call_nothing_of_a_library_that_freezes_time(monkeypatch) -> None:
+    """time-machine 2 crashes the process if it is asked for the real time while it is idle."""
+    library = Mock()
+    monkeypatch.setitem(sys.modules, "time_machine", library)
+    monkeypatch.setitem(sys.modules, "_time_machine", library)
+    assert clock.unix_time() and clock.uptime() and clock.monotonic()
+    assert library.mock_calls == []
 
 
 def test_an_interceptor_can_compute_with_a_timeout_as_with_any_number() -> None:

@@ -33,7 +33,7 @@ import grpc
 from kvstore.client import runtime
 from kvstore.client.connection import Connection
 from kvstore.client.forks import Forks
-from kvstore.system.clock import OWN_TIME
+from kvstore.system.clock import OWN_TIME, clock_gettime
 from kvstore.system.cpython import Function, Wrap, replaced_attribute
 from kvstore.testing.simulation import (
     executors,
@@ -183,6 +183,8 @@ def _clocks(builtins: list[types.BuiltinFunctionType]) -> list[tuple[Any, Wrap]]
         visible = getattr(time, name)
         versions = dict.fromkeys((visible, originals.get(name, visible), getattr(OWN_TIME, name)))
         patches += [(version, wrap) for version in versions]
+        if name == "clock_gettime":
+            patches.append((clock_gettime, wrap))
     return patches
 
 

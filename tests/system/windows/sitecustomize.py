@@ -10,6 +10,8 @@ import errno
 import json
 import os
 import sys
+import time
+from types import SimpleNamespace
 
 LACKS = json.loads(os.environ["WINDOWS_LACKS"])
 _import = builtins.__import__
@@ -36,6 +38,11 @@ def not_implemented(*_):
     raise NotImplementedError
 
 
+def get_file_time(pointer):
+    pointer._obj.value = 116_444_736_000_000_000 + time.time_ns() // 100
+
+
+KERNEL32 = SimpleNamespace(GetSystemTimePreciseAsFileTime=get_file_time)
 DIFFERENT = {
     "sys.platform": "win32",
     "os.name": "nt",
@@ -45,6 +52,7 @@ DIFFERENT = {
     "os.fsdecode": lambda data: data.decode(errors="surrogatepass"),
     "os.fsencode": lambda text: text.encode(errors="surrogatepass"),
     "ctypes.CDLL": lambda name, **options: ctypes.CDLL({"msvcrt": None}[name], **options),
+    "ctypes.WinDLL": {"kernel32": KERNEL32}.get,
 }
 
 
