@@ -19,7 +19,7 @@ from kvstore.client import json_values, worker
 from kvstore.client.admin import AsyncAdmin
 from kvstore.client.calls import shielded
 from kvstore.client.channels import Options, Tls
-from kvstore.client.connection import Connection, log
+from kvstore.client.connection import Connection
 from kvstore.client.dialer import Member
 from kvstore.client.election import AsyncElection
 from kvstore.client.errors import Compacted, cancellation
@@ -36,10 +36,11 @@ from kvstore.client.recipes import barrier, semaphore
 from kvstore.client.recipes.queue import AsyncQueue
 from kvstore.client.recipes.registration import AsyncRegistration
 from kvstore.client.resource import Resource, opening
-from kvstore.client.runtime import Metadata, Runtime, Tasks
+from kvstore.client.runtime import Metadata, Runtime, log
 from kvstore.client.settings import UNSET, Settings, base_settings
 from kvstore.client.snapshot import read_snapshot
 from kvstore.client.stream import first_response
+from kvstore.client.tasks import Tasks
 from kvstore.client.timeouts import CallTimeout
 from kvstore.client.users import AsyncUsers
 from kvstore.client.values import Data, Event, decode, encode, with_range
@@ -153,7 +154,7 @@ class AsyncClient(AsyncAdmin, AsyncUsers, Resource):
                 member.hold()
                 call.add_done_callback(lambda _: member.release())
                 worker.on_cancel(call.cancel)
-                return shielded(call, lambda: not connection.closed)
+                return shielded(call)
 
             return await connection.fail_over(attempt, OTHER, timeout_s)
         elif isinstance(request, Message):
@@ -308,19 +309,17 @@ class AsyncClient(AsyncAdmin, AsyncUsers, Resource):
 
     async def close(self) -> None:
         """Release locks and self-renewing leases, end watches, and close the channels."""
-        await self._connection.runtime.shield(self._close)
+        await super().close()
 
     async def _close(self) -> None:
+        # After a cancellation, the connection stays open for the attempt that `finish` starts.
         try:
             for leases in (*self._inner_leases, self._first_leases):
                 await leases.in_this_process().close()
-        finally:
+        except Exception:
             await self._connection.close()
-
-    def _abandon(self) -> None:
-        connection = self._connection
-        if connection.runtime.interruptible() and not connection.closed:
-            connection.runtime.spawn(self.close())
+            raise
+        await self._connection.close()
 
 
 class AsyncClientJson(AsyncJson):

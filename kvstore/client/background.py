@@ -11,10 +11,11 @@ import math
 from collections.abc import Awaitable, Callable
 from typing import Final
 
-from kvstore.client.connection import Connection, log
+from kvstore.client.connection import Connection
 from kvstore.client.dialer import PAUSE_S
 from kvstore.client.errors import Closed
 from kvstore.client.retries import MAX_PAUSE_S
+from kvstore.client.runtime import log
 from kvstore.system.clock import monotonic
 
 SERIES_S: Final = 10.0
@@ -48,3 +49,12 @@ async def keep_going(
                     log.exception("%s failed (%d in a row), trying again: %r", what, errors, error)
             await connection.sleep(pause_s)
             pause_s = min(2 * pause_s, MAX_PAUSE_S)
+
+
+def require_running(connection: Connection) -> None:
+    """Raise RuntimeError if a wait for background work would be in vain."""
+    if connection.runtime.is_paused():
+        raise RuntimeError(
+            "this object belongs to an event loop that is not running: use it in the loop that"
+            " opened it, or use Client"
+        )

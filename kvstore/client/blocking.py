@@ -1,40 +1,44 @@
 """`Client` and what it returns: blocking wrappers of the async classes, with no logic of their own.
 
-The wrapped objects run on the `Threads` runtime, in the caller's thread.
+The wrapped objects run on the `Threads` runtime. A method that starts or holds something runs in a
+worker as a whole. The others run in the caller's thread, and delegate only their RPCs.
 """
 
 from __future__ import annotations
 
-import contextvars
 import copy
 import functools
 import sys
 import weakref
 from collections.abc import AsyncGenerator, Awaitable, Callable, Coroutine, Generator, Sequence
+from functools import partial
 from typing import Any, AnyStr, Concatenate, Final, Generic, ParamSpec, Self, TypeVar, Unpack
 
-from kvstore.client import json_values
+from kvstore.client import json_values, worker
 from kvstore.client.async_client import AsyncClient, AsyncClientJson
 from kvstore.client.channels import Options, Tls
+from kvstore.client.connection import Connection
 from kvstore.client.election import AsyncElection, AsyncLeadership
+from kvstore.client.errors import ClientError
 from kvstore.client.fields import EventFields
 from kvstore.client.json_values import AsyncJson
 from kvstore.client.kv import AsyncKV
-from kvstore.client.lease import GRANTED, TTL_S, AsyncLease, AsyncLoss
+from kvstore.client.lease import TTL_S, AsyncLease, AsyncLoss
 from kvstore.client.lock import AsyncLock
 from kvstore.client.mirror import MirrorBase
 from kvstore.client.recipes.queue import AsyncJob, AsyncQueue
 from kvstore.client.recipes.registration import AsyncRegistration
 from kvstore.client.replica import Replica
 from kvstore.client.resource import Resource
-from kvstore.client.runtime import Threads, run
+from kvstore.client.runtime import run
 from kvstore.client.settings import UNSET
+from kvstore.client.threads import Threads
 from kvstore.client.values import Data, Event
 from kvstore.client.watcher import AsyncWatcher
 
 P = ParamSpec("P")
 T = TypeVar("T")
-R = TypeVar("R")
+R = TypeVar("R", bound=Resource)
 
 
 def _blocking(
@@ -45,6 +49,41 @@ def _blocking(
         return run(method(self._async, *args, **kwargs))
 
     return call
+
+
+def _delegated(
+    method: Callable[Concatenate[Any, P], Coroutine[Any, Any, T]],
+) -> Callable[Concatenate[Any, P], T]:
+    """Like `_blocking`, for a method that holds a lease or a watch while it runs."""
+
+    @functools.wraps(method)
+    def call(self: Any, /, *args: P.args, **kwargs: P.kwargs) -> T:
+        bound = partial(method, self._async, *args, **kwargs)
+        return run(_shielded(self._async._connection, bound))
+
+    return call
+
+
+def _closing(
+    method: Callable[[Any], Coroutine[Any, Any, None]],
+) -> Callable[[Any], None]:
+    """Like `_blocking`, for a method that closes. After an interrupt, the object still closes."""
+
+    @functools.wraps(method)
+    def call(self: Any) -> None:
+        try:
+            run(method(self._async))
+        except ClientError:
+            raise
+        except BaseException:
+            self._async._abandon()
+            raise
+
+    return call
+
+
+async def _shielded(connection: Connection, method: Callable[[], Coroutine[Any, Any, T]]) -> T:
+    return await connection.in_this_process().runtime.shield(method)
 
 
 def _iterating(
@@ -73,16 +112,25 @@ def _iterate(items: AsyncGenerator[T, None]) -> Generator[T, None, None]:
         run(items.aclose())
 
 
-def _acquire(wrap: Callable[[R], T], opening: Coroutine[Any, Any, R]) -> T:
-    """Run `opening` and wrap its result. If interrupted, revoke the leases that it obtained."""
-    granted: list[AsyncLease] = []
-    context = contextvars.copy_context()
-    context.run(GRANTED.set, granted)
+def _open(
+    connection: Connection, opening: Callable[[], Coroutine[Any, Any, R]], wrap: Callable[[R], T]
+) -> T:
+    """Open a resource in a worker, and wrap it. If the caller does not get it, close it again."""
+    opened: list[R] = []
+    is_abandoned = False
+
+    async def open_and_note() -> R:
+        opened.append(resource := await opening())
+        if is_abandoned:
+            resource._abandon()
+        return resource
+
     try:
-        return wrap(context.run(run, opening))
+        return wrap(run(_shielded(connection, open_and_note)))
     except BaseException:
-        for lease in granted:
-            lease._abandon()
+        is_abandoned = True
+        for resource in opened:
+            resource._abandon()
         raise
 
 
@@ -91,7 +139,11 @@ class _Resource:
 
     def close(self) -> None:
         """Close this object, as leaving a ``with`` block does. Its class describes the effect."""
-        run(self._async.close())
+        try:
+            run(self._async.close())
+        except BaseException:
+            self._async._abandon()
+            raise
 
     def __enter__(self) -> Self:
         try:
@@ -187,7 +239,7 @@ class Lease(_Resource):
         return self.id
 
     renew = _blocking(AsyncLease.renew)
-    revoke = _blocking(AsyncLease.revoke)
+    revoke = _closing(AsyncLease.revoke)
 
 
 class Lock(KV, _Resource):
@@ -210,14 +262,14 @@ class Lock(KV, _Resource):
         self.key, self.revision = lock.key, lock.revision
         self.lease, self.lost = Lease(lock.lease), Loss(lock.lost)
 
-    release = _blocking(AsyncLock.release)
+    release = _closing(AsyncLock.release)
 
 
 class Leadership(Lock):
     """The result of winning an election. It is a `Lock`, so writes through it are fenced."""
 
     proclaim = _blocking(AsyncLeadership.proclaim)
-    resign = _blocking(AsyncLeadership.resign)
+    resign = _closing(AsyncLeadership.resign)
 
 
 class Job(Lock, Generic[T]):
@@ -273,7 +325,8 @@ class Queue(Generic[T]):
         Raises:
             LockTimeout: no job was claimed within `timeout_s`.
         """
-        return _acquire(Job, self._async.claim(timeout_s=timeout_s))
+        opening = partial(self._async.claim, timeout_s=timeout_s)
+        return _open(self._async._client._connection, opening, Job)
 
     count = _blocking(AsyncQueue.count)
 
@@ -300,7 +353,8 @@ class Election(Generic[AnyStr]):
         Raises:
             LockTimeout: the caller was not elected within `timeout_s`.
         """
-        return _acquire(Leadership, self._async.campaign(value, timeout_s=timeout_s))
+        opening = partial(self._async.campaign, value, timeout_s=timeout_s)
+        return _open(self._async._connection, opening, Leadership)
 
     def leader(self) -> AnyStr | None:
         """Return the leader's value, or None if there is no leader."""
@@ -403,7 +457,7 @@ class _OnThreads(AsyncClient):
         client = self.client()
         if client is None or getattr(client.call, "__func__", None) is _CALL:
             return super()._send(name, request)
-        return _returning(client.call(name, request))
+        return _returning(worker.call_in_caller(partial(client.call, name, request)))
 
 
 async def _returning(value: T) -> T:
@@ -460,8 +514,10 @@ class Client(KV, _Resource):
         Raises:
             WatchCanceled: the server refused the watch.
         """
-        opening = self._async.events(key, prefix=prefix, start_revision=start_revision, **fields)
-        return Watcher(run(opening))
+        opening = partial(
+            self._async.events, key, prefix=prefix, start_revision=start_revision, **fields
+        )
+        return _open(self._async._connection, opening, Watcher)
 
     def mirror(self, prefix: AnyStr) -> Mirror[AnyStr]:
         """Return a `Mirror` of the keys under a prefix, which stays current until it is closed."""
@@ -479,7 +535,8 @@ class Client(KV, _Resource):
                 closed. With False, the client neither renews the lease nor revokes it when the
                 client closes.
         """
-        return _acquire(Lease, self._async.lease(ttl, renew=renew))
+        opening = partial(self._async.lease, ttl, renew=renew)
+        return _open(self._async._connection, opening, Lease)
 
     def lock(self, name: Data, *, ttl: float = TTL_S, timeout_s: float | None = None) -> Lock:
         """Wait for a lock, and return it as a `Lock`.
@@ -494,7 +551,8 @@ class Client(KV, _Resource):
         Raises:
             LockTimeout: the lock was not acquired in time.
         """
-        return _acquire(Lock, self._async.lock(name, ttl=ttl, timeout_s=timeout_s))
+        opening = partial(self._async.lock, name, ttl=ttl, timeout_s=timeout_s)
+        return _open(self._async._connection, opening, Lock)
 
     def election(self, name: AnyStr, *, ttl: float = TTL_S) -> Election[AnyStr]:
         """Return an `Election`. A leader that dies is replaced after `ttl` seconds."""
@@ -509,7 +567,8 @@ class Client(KV, _Resource):
             LockTimeout: the lock was not acquired within `timeout_s`.
             ValueError: another caller passed a different `limit`.
         """
-        return _acquire(Lock, self._async.semaphore(name, limit, ttl=ttl, timeout_s=timeout_s))
+        opening = partial(self._async.semaphore, name, limit, ttl=ttl, timeout_s=timeout_s)
+        return _open(self._async._connection, opening, Lock)
 
     def queue(self, name: AnyStr, *, ttl: float = TTL_S) -> Queue[AnyStr]:
         """Return a `Queue`. If a worker dies, its job returns to the queue after `ttl` seconds."""
@@ -523,7 +582,8 @@ class Client(KV, _Resource):
         outage, the client pauses 0.5 s between attempts. After an error such as `NoSpace`, it
         pauses `ttl` seconds. Other clients can overwrite the key.
         """
-        return _acquire(Registration, self._async.register(key, value, ttl=ttl))
+        opening = partial(self._async.register, key, value, ttl=ttl)
+        return _open(self._async._connection, opening, Registration)
 
     def namespace(self, prefix: Data) -> Self:
         """Return a client that adds a prefix to every key, and strips it from the results.
@@ -542,9 +602,9 @@ class Client(KV, _Resource):
         """A `ClientJson`, which has `put`, `value`, `update`, `mirror` and `queue` for JSON."""
         return ClientJson(self)
 
-    barrier = _blocking(AsyncClient.barrier)
+    barrier = _delegated(AsyncClient.barrier)
     watch = _iterating(AsyncClient.watch)
-    history = _blocking(AsyncClient.history)
+    history = _delegated(AsyncClient.history)
     status = _blocking(AsyncClient.status)
     members = _blocking(AsyncClient.members)
     compact = _blocking(AsyncClient.compact)

@@ -1,4 +1,4 @@
-"""Make grpcio's blocking calls cancellable in the worker thread, using grpcio's private API."""
+"""Make grpcio's blocking calls cancellable in a worker, using grpcio's private API."""
 
 from __future__ import annotations
 
@@ -37,7 +37,7 @@ class _Cancelling:
 
 def call_unary(stub: Any, request: Any, metadata: Any, timeout_s: float) -> Any:
     """Return the response. Cancelling the current job cancels the call."""
-    if (job := worker.CURRENT.job) is None:
+    if worker.CURRENT.job is None:
         if green.in_greenlet():  # futures share one of gevent's threads, and may be abandoned
             return stub.future(request, timeout=CallTimeout(timeout_s), metadata=metadata).result()
         return stub(request, timeout=CallTimeout(timeout_s), metadata=metadata)
@@ -51,7 +51,7 @@ def call_unary(stub: Any, request: Any, metadata: Any, timeout_s: float) -> Any:
             stub._channel = _Cancelling(channel)
         return stub(request, timeout=CallTimeout(timeout_s), metadata=metadata)
     finally:
-        job.cancellers.pop(_UNARY, None)
+        worker.forget_cancel(_UNARY)
 
 
 def read_next(call: Any) -> Any:
@@ -80,10 +80,10 @@ def _subclass_without_finalizer(kind: type) -> type:
     return type(kind.__name__, (kind,), {"__del__": lambda _: None})
 
 
-def shielded(call: Any, keep_worker: Callable[[], bool]) -> Any:
-    """Run the methods of a raw grpcio stream in the worker thread. An interrupt cancels it."""
+def shielded(call: Any) -> Any:
+    """Run the methods of a raw grpcio stream in a worker. An interrupt cancels it."""
     if isinstance(call, grpc._channel._Rendezvous):
-        call._keep_worker, call.__class__ = keep_worker, _shielded_subclass(call.__class__)
+        call.__class__ = _shielded_subclass(call.__class__)
     return call
 
 
@@ -95,15 +95,13 @@ def _shielded_subclass(kind: Any) -> type:
                 worker.on_cancel(partial(kind.cancel, call), call)
                 return method(call, *args, **kwargs)
 
-            return worker.Job(run, call._keep_worker).result() if green.interruptible() else run()
+            return worker.call(run)
 
         return hand_over
 
     def finalize(call: Any) -> None:
-        if green.interruptible():
-            worker.Job(partial(kind.__del__, call), call._keep_worker).start()
-        elif not sys.is_finalizing():
-            kind.__del__(call)
+        if not sys.is_finalizing():
+            worker.call_soon(partial(kind.__del__, call))
 
     names = {"__next__", "next", *grpc.Call.__abstractmethods__, *grpc.Future.__abstractmethods__}
     methods = {name: shield(getattr(kind, name)) for name in names}

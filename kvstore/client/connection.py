@@ -5,7 +5,6 @@ All calls use one member until it fails. A write fails over only if it certainly
 
 from __future__ import annotations
 
-import logging
 import math
 import os
 import threading
@@ -24,13 +23,12 @@ from kvstore.client.endpoints import parse_endpoints
 from kvstore.client.errors import INHERITED, ClientError, Closed, OutcomeUnknown
 from kvstore.client.policy import Policy
 from kvstore.client.retries import MAX_ATTEMPT_S, MIN_ATTEMPT_S, Retries
-from kvstore.client.runtime import Metadata, Runtime
+from kvstore.client.runtime import Metadata, Runtime, log
 from kvstore.client.settings import DIAL_TIMEOUT_S, Settings
 from kvstore.pb import health_pb2, rpc_pb2
 from kvstore.system.clock import monotonic
 
 T = TypeVar("T")
-log: Final = logging.getLogger("kvstore.client")
 
 MAX_LOGINS: Final = 4
 """Most logins per call. One may not suffice, as each change of users or roles invalidates JWTs."""

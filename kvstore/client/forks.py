@@ -33,6 +33,11 @@ POLL_S: Final = 0.001
 _ASYNC: Final = "was using AsyncClient or grpc.aio: fork before its first call or after closing it"
 _BUSY: Final = "had a gRPC call or stream under way: fork before it starts or after it ends"
 _DISABLED: Final = "had a gRPC channel open with GRPC_ENABLE_FORK_SUPPORT off: unset that variable"
+_USE_SPAWN: Final = "use multiprocessing's start method 'spawn'"
+_WITHOUT_HOOKS: Final = (
+    "had a mirror, watch or call under way, and ran none of Python's fork hooks. Under uWSGI, pass"
+    " --lazy-apps or --py-call-uwsgi-fork-hooks. Elsewhere, fork before the first call"
+)
 _POLLERS: Final = {"(_poll_wrapper)": _ASYNC, "(channel_spin)": _BUSY, "(_serve)": _BUSY}
 """Name suffixes of grpcio's threads, which reveal that the program itself uses grpcio."""
 _CORE_THREADS: Final = ("event_engine", "lifeguard", "grpc_", "default-executo", "resolver-execut")
@@ -90,16 +95,23 @@ class Forks:
         finally:
             self._opening.discard(thread)
 
+    def is_usable(self) -> bool:
+        """Return whether a new channel would work in this process."""
+        if self._pid != os.getpid():  # a fork in C code, such as uWSGI's, runs no hooks
+            if self.async_clients:
+                self._inherit(f"{_ASYNC}. Under uWSGI, pass --lazy-apps")
+            elif any(channel.held for channel in self._active()):
+                self._inherit(_WITHOUT_HOOKS)
+            else:
+                self._inherit("")
+        return not self._parents_obstacle
+
     def require_usable(self) -> None:
         """Raise RuntimeError if a new channel would not work in this process."""
-        if self._pid != os.getpid():  # a fork in C code, such as uWSGI's, runs no hooks
-            busy = any(channel.held for channel in self._active())
-            self._obstacle = _ASYNC if self.async_clients else _BUSY if busy else ""
-            self.after_in_child()
-        if self._parents_obstacle:
+        if not self.is_usable():
             raise RuntimeError(
                 "grpcio cannot work in this forked process, because its parent"
-                f" {self._parents_obstacle}, or use multiprocessing's start method 'spawn'"
+                f" {self._parents_obstacle}"
             )
         if not self._spare:
             self._spare.append(grpc.insecure_channel("unix:-"))
@@ -118,7 +130,10 @@ class Forks:
         self._forking.discard(threading.get_ident())
 
     def after_in_child(self) -> None:
-        self._parents_obstacle = self._parents_obstacle or self._obstacle
+        self._inherit(self._obstacle and f"{self._obstacle}, or {_USE_SPAWN}")
+
+    def _inherit(self, obstacle: str) -> None:
+        self._parents_obstacle = self._parents_obstacle or obstacle
         self._inherited += self._active()
         self._channels = weakref.WeakValueDictionary()
         self._pid = os.getpid()

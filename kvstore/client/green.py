@@ -1,4 +1,7 @@
-"""Green threads: grpcio has optional support for gevent, and none for eventlet."""
+"""Start threads and wait for them, whether they are real or green.
+
+grpcio has optional support for gevent, and none for eventlet.
+"""
 
 from __future__ import annotations
 
@@ -9,16 +12,17 @@ import os
 import queue
 import sys
 import threading
-from collections.abc import Callable
+from collections.abc import Callable, Generator
 from typing import Any, Final, Protocol
 
+from kvstore.client import collector
 from kvstore.system.clock import monotonic
 
 POOL_THREADS: Final = 1024
 """Minimum size of gevent's thread pool. Each busy channel needs a thread; the default is ten."""
 POLL_S: Final = 0.005
 BLOCK_S: Final = 0.005
-"""How long to block on a lock before polling it. Most calls end sooner, and polling is slower."""
+"""How long to block on a queue before polling it. Most calls end sooner, and polling is slower."""
 STARTING_S: Final = 1.0
 """Longest wait for a thread to start."""
 _NAME: Final = "kvstore.client"
@@ -28,6 +32,16 @@ class Joinable(Protocol):
     """A thread or a greenlet."""
 
     def join(self, timeout: float | None = None) -> None: ...
+
+
+class _Thread(threading.local):
+    is_ours = False
+    """Whether the client has started this thread. Nothing interrupts such a thread."""
+
+
+_THIS_THREAD: Final = _Thread()
+_hubs: Final[dict[int, Any]] = {}
+"""gevent's hub in the main thread, by process."""
 
 
 def under_gevent() -> bool:
@@ -53,19 +67,24 @@ def blocks_greenlets() -> bool:
     return threading.current_thread() is threading.main_thread()
 
 
-def interruptible() -> bool:
-    """Return whether signal handlers run in this thread, and it can delegate to a real thread."""
-    if threading.get_ident() != threading.main_thread().ident:
+def must_delegate() -> bool:
+    """Return whether this thread must keep away from grpcio and locks, and can use a real thread.
+
+    That holds for all of the program's threads, and for ours while the collector runs in them.
+    """
+    if _THIS_THREAD.is_ours and not collector.is_running():
         return False
     return not (under_gevent() or under_eventlet() or sys.is_finalizing())
 
 
-def acquire(lock: threading.Lock, timeout_s: float) -> bool:
-    """Acquire a lock of real threads. During a long wait, other greenlets keep running."""
-    if not blocks_greenlets():
-        return lock.acquire(timeout=timeout_s)
-    # Ignore `timeout_s`: gevent's hub handles signals while we poll, and each retry would block.
-    return lock.acquire(timeout=BLOCK_S) or poll(lambda: lock.acquire(blocking=False), 1)
+def get(items: queue.SimpleQueue[Any], timeout_s: float) -> Any:
+    """Return an item from a real thread, or None. In a long wait, other greenlets keep running."""
+    blocks = blocks_greenlets()
+    try:
+        return items.get(timeout=BLOCK_S if blocks else timeout_s)
+    except queue.Empty:
+        # Ignore `timeout_s`: gevent's hub handles signals as we poll, and each retry would block.
+        return items.get() if blocks and poll(items.qsize, 1) else None
 
 
 def new_queue() -> queue.SimpleQueue[Any]:
@@ -100,7 +119,8 @@ def _init_gevent(pid: int) -> None:
             "gevent has patched threads while a watch, lease or lock was using them: call"
             " monkey.patch_all() first"
         )
-    pool = sys.modules["gevent"].get_hub().threadpool
+    _hubs[pid] = sys.modules["gevent"].get_hub()
+    pool = _hubs[pid].threadpool
     pool.maxsize = max(pool.maxsize, POOL_THREADS)
     init_gevent()
 
@@ -108,35 +128,66 @@ def _init_gevent(pid: int) -> None:
 def spawn(function: Callable[[], None], name: str = _NAME) -> None:
     """Run a function in the background."""
     if under_gevent():  # a patched Thread prints a traceback when it ends in a forked child
-        sys.modules["gevent"].spawn(function)
-    elif interruptible():
+        _spawn_greenlet(function)
+    elif must_delegate():
         _spawn_indirectly(function, name)
     else:
-        threading.Thread(target=function, name=name, daemon=True).start()
+        _start_thread(function, name)
+
+
+def _spawn_greenlet(function: Callable[[], None]) -> None:
+    spawn_here = sys.modules["gevent"].spawn
+    hub = _hubs.get(os.getpid())
+    if hub is not None and collector.is_running():  # perhaps in a thread that runs no greenlets
+        hub.loop.run_callback_threadsafe(spawn_here, function)
+    else:
+        spawn_here(function)
+
+
+def _start_thread(function: Callable[[], None], name: str) -> None:
+    threading.Thread(target=_run_as_ours, args=(function,), name=name, daemon=True).start()
+
+
+def _run_as_ours(function: Callable[[], None]) -> None:
+    _THIS_THREAD.is_ours = True
+    function()
 
 
 def _spawn_indirectly(function: Callable[[], None], name: str) -> None:
     """Call `Thread.start` from a raw thread: an interrupt here could leave its global lock held."""
     started = threading.Lock()
     started.acquire()
+    misdirected: list[BaseException] = []
 
-    def start() -> None:
+    def start() -> Generator[None, None, None]:
+        # In Python 3.11, a new thread has its creator's ID until it runs, and so gets any exception
+        # that is sent to the creator meanwhile. Only a generator can begin inside a `try`.
         try:
-            spawn(function, name)
+            yield
+        except GeneratorExit:  # the raw thread was never started
+            raise
+        except BaseException as error:
+            misdirected.append(error)
+        try:
+            _start_thread(function, name)
         except RuntimeError:  # no more threads can start, so use this one
             started.release()
-            function()
+            _run_as_ours(function)
         else:
             started.release()
 
+    steps = start()
+    next(steps)
     # Wait even after an interrupt: Python 3.11.2 can crash if it exits while a thread is starting.
     try:
-        _thread.start_new_thread(start, ())
+        _thread.start_new_thread(next, (steps, None))
         started.acquire(timeout=STARTING_S)
     except BaseException as error:
         if not is_out_of_threads(error):
             started.acquire(timeout=STARTING_S / 10)  # the first wait may have succeeded
         raise
+    if misdirected:
+        raise misdirected.pop()
 
 
 def is_out_of_threads(error: BaseException) -> bool:

@@ -19,7 +19,7 @@ import grpc
 import grpc._channel
 import grpc.aio._interceptor
 
-from kvstore.client import green, worker
+from kvstore.client import worker
 from kvstore.client.calls import without_finalizer
 from kvstore.client.errors import Unavailable
 
@@ -82,7 +82,7 @@ def report_streams(channel: Any) -> None:
             return
 
 
-def start_stream(begin: Callable[[], Any], keep_worker: Callable[[], bool]) -> Any:
+def start_stream(begin: Callable[[], Any]) -> Any:
     """Call a stream's stub, and return an iterator that has `cancel` and `add_done_callback`."""
     calls, context = _Calls(), contextvars.copy_context()
     context.run(_CALLS.set, calls)
@@ -91,7 +91,7 @@ def start_stream(begin: Callable[[], Any], keep_worker: Callable[[], bool]) -> A
         calls.started.clear()
         return responses
     calls.adopt()
-    return _WrappedStream(iter(responses), calls, context, keep_worker)
+    return _WrappedStream(iter(responses), calls, context)
 
 
 class _WrappedStream:
@@ -102,14 +102,9 @@ class _WrappedStream:
     """
 
     def __init__(
-        self,
-        responses: Iterator[Any],
-        calls: _Calls,
-        context: contextvars.Context,
-        keep_worker: Callable[[], bool],
+        self, responses: Iterator[Any], calls: _Calls, context: contextvars.Context
     ) -> None:
         self._responses, self._calls, self._context = responses, calls, context
-        self._keep_worker = keep_worker
         self._in_use = threading.Lock()
         self._callbacks: list[Callable[[Any], object]] = []
         self._cancelled = False
@@ -118,9 +113,7 @@ class _WrappedStream:
         return self
 
     def __next__(self) -> Any:
-        if green.interruptible():
-            return worker.Job(self._next, self._keep_worker).result()
-        return self._next()
+        return worker.call(self._next)
 
     def _next(self) -> Any:
         worker.on_cancel(self._cancel, self)
@@ -133,21 +126,19 @@ class _WrappedStream:
             self._calls.end()
             raise
         finally:
+            worker.forget_cancel(self)
             if self._calls.ended:
                 self._close()
 
     def add_done_callback(self, callback: Callable[[Any], object]) -> None:
         self._callbacks.append(callback)
         if self._calls.ended:
-            self._close()
+            worker.call(self._close)
 
     def cancel(self) -> bool:
         """Cancel the call, and return whether it was still under way."""
         was_active = not self._calls.ended
-        if green.interruptible():
-            worker.Job(self._cancel, self._keep_worker).result()
-        else:
-            self._cancel()
+        worker.call(self._cancel)
         return was_active
 
     def _cancel(self) -> None:
@@ -173,10 +164,7 @@ class _WrappedStream:
     def __del__(self) -> None:
         if self._calls.ended or sys.is_finalizing():  # see `without_finalizer`
             return
-        if green.interruptible():
-            worker.Job(self._cancel, self._keep_worker).start()
-        else:
-            self._cancel()
+        worker.call_soon(self._cancel)
 
 
 def is_intercepted(call: Any) -> bool:

@@ -11,13 +11,12 @@ import math
 import threading
 from collections import deque
 from collections.abc import Awaitable, Callable
-from contextvars import ContextVar
 from functools import partial
 from typing import Any, Final
 
 from kvstore.client import worker
 from kvstore.client.background import keep_going
-from kvstore.client.connection import Connection, log
+from kvstore.client.connection import Connection
 from kvstore.client.dialer import PAUSE_S, Member
 from kvstore.client.errors import (
     INHERITED,
@@ -32,7 +31,7 @@ from kvstore.client.green import require_streams
 from kvstore.client.policy import READ
 from kvstore.client.resource import Resource
 from kvstore.client.retries import MAX_PAUSE_S
-from kvstore.client.runtime import Metadata
+from kvstore.client.runtime import Metadata, log
 from kvstore.client.settings import DIAL_TIMEOUT_S
 from kvstore.client.stream import Stream, first_response, time_out
 from kvstore.pb import rpc_pb2
@@ -47,8 +46,6 @@ ATTEMPT: Final = 1 / 10
 to allow for an election and for trying several members."""
 WAKE_S: Final = 1.0
 """Waiters check the deadline this often, because timers stand still while a machine sleeps."""
-GRANTED: Final[ContextVar[list[AsyncLease]]] = ContextVar("granted")
-"""The self-renewing leases granted during the current `Client` call, to revoke on an interrupt."""
 _RENEW: Final = "Lease/LeaseKeepAlive"
 
 
@@ -74,12 +71,16 @@ class AsyncLoss:
         """The first reason wins. A list needs no lock, which could deadlock a signal handler."""
         self._renewer: Connection | None = None
         """The connection that renews the lease. A forked child does not renew it."""
+        self._is_only_aborted = False
+        """Whether the loss is just that our background work has ended, so the lease still lives."""
 
     @property
     def reason(self) -> str:
         """The cause of the loss, or an empty string."""
         if self._renewer is not None and self._renewer.inherited:
             return self._reasons[0] if self._reasons else INHERITED
+        if not self._reasons and self._renewer and (cause := self._renewer.runtime.why_aborted()):
+            self._reasons.append(_not_renewed(cause))
         if not self._reasons and uptime() >= self._deadline:
             self._reasons.append("the lease was not renewed in time")
         return self._reasons[0] if self._reasons else ""
@@ -105,7 +106,24 @@ class AsyncLoss:
     def _set(self, reason: str) -> None:
         if not self.is_set():
             self._reasons.append(reason)
+        self._is_only_aborted = False
         self._changed.notify()
+
+    def _abort(self, reason: str) -> None:
+        if not self.is_set():
+            self._set(reason)
+            self._is_only_aborted = True
+
+    def _may_be_alive(self) -> bool:
+        """Return whether the lease is worth a fenced write or a revocation.
+
+        A program that shuts down cancels all tasks, and then cleans up under its locks.
+        """
+        return not self.is_set() or (self._is_only_aborted and uptime() < self._deadline)
+
+
+def _not_renewed(cause: str) -> str:
+    return f"the lease is no longer renewed, because {cause}"
 
 
 class AsyncLease(Resource):
@@ -118,6 +136,10 @@ class AsyncLease(Resource):
         self.ttl = ttl
         """Seconds, as granted: the server raises a TTL that is below its minimum."""
         self.lost = AsyncLoss(leases.connection, sent_at + TRUSTED * ttl)
+
+    @property
+    def _connection(self) -> Connection:
+        return self._leases.connection
 
     def __index__(self) -> int:
         return self.id
@@ -140,22 +162,21 @@ class AsyncLease(Resource):
             Unavailable: no member served the request. The client keeps trying in the background.
         """
         if not self._revoked:
-            await self._leases.in_this_process().revoke(self)
+            leases = self._leases.in_this_process()
+            await leases.connection.runtime.shield(leases.revoke, self)
             self._revoked = True
 
     async def close(self) -> None:
         """Like `revoke`, but a failure is only logged: at worst, the lease expires."""
-        if self._leases.connection.inherited:  # a forked child must not release its parent's locks
+        await super().close()
+
+    async def _close(self) -> None:
+        if self._connection.inherited:  # a forked child must not release its parent's locks
             return
         try:
             await self.revoke()
         except ClientError as error:
-            log.info("lease %x is not revoked yet: %s", self.id, error)
-
-    def _abandon(self) -> None:
-        runtime = self._leases.connection.runtime
-        if runtime.interruptible() and not self.lost:
-            runtime.spawn(self.close())
+            worker.log_in_caller(log.info, "lease %x is not revoked yet: %s", self.id, error)
 
 
 class Leases:
@@ -184,9 +205,6 @@ class Leases:
     async def grant(self, ttl: float, *, renew: bool = True) -> AsyncLease:
         """Return a new lease. Retrying is safe, because an orphaned lease has no keys."""
         require_ttl(ttl)
-        return await self.connection.runtime.shield(self._grant, ttl, renew)
-
-    async def _grant(self, ttl: float, renew: bool) -> AsyncLease:
         if renew:
             require_streams()
         connection, request = self.connection, rpc_pb2.LeaseGrantRequest(TTL=math.ceil(ttl))
@@ -203,11 +221,10 @@ class Leases:
                 if self._closed:
                     raise Closed("the client is closed")
                 if lease.ttl not in self._has_task:
-                    connection.runtime.spawn(self._keep_alive(lease.ttl, sent_at))
+                    task = self._keep_alive(lease.ttl, sent_at)
+                    connection.runtime.spawn(task, partial(self._abort, lease.ttl))
                     self._has_task.add(lease.ttl)  # only now, since `spawn` may fail
                 self._renewing.setdefault(lease.ttl, []).append(lease)
-            GRANTED.get([]).append(lease)
-            worker.on_cancel(partial(lease.lost._set, "its caller was interrupted"))
         return lease
 
     async def _timed(
@@ -246,22 +263,25 @@ class Leases:
 
     async def _keep_alive(self, ttl: int, renewed_at: float) -> None:
         work = partial(self._renew_regularly, ttl, renewed_at + RENEW_AFTER * ttl)
-        try:
-            await keep_going(self.connection, f"renewing the leases of {ttl} s", work)
-        except BaseException:  # the program has cancelled the task, so the next grant needs another
-            self._has_task.discard(ttl)
-            raise
+        await keep_going(self.connection, f"renewing the leases of {ttl} s", work)
+
+    def _abort(self, ttl: int, cause: str) -> None:
+        with self._lock:
+            self._has_task.discard(ttl)  # the next grant starts another
+            for lease in self._renewing.get(ttl, ()):
+                lease.lost._abort(_not_renewed(cause))
 
     async def _renew_regularly(self, ttl: int, due_at: float) -> None:
         while True:
             await self.connection.sleep(max(min(due_at - uptime(), WAKE_S), PAUSE_S))
             with self._lock:
-                alive = self._renewing[ttl] = [x for x in self._renewing[ttl] if not x.lost]
+                alive = [x for x in self._renewing[ttl] if x.lost._may_be_alive()]
+                self._renewing[ttl] = alive
                 if not alive:
                     del self._renewing[ttl]
                     self._has_task.discard(ttl)
                     return
-                pending = deque(alive)
+                pending = deque(x for x in alive if not x.lost)
             if (now := uptime()) >= due_at and await self._renew_all(pending):
                 due_at = now + RENEW_AFTER * ttl
 
@@ -313,7 +333,8 @@ class Leases:
         """Revoke the leases that are being renewed. After a failure, leave the rest to expire."""
         with self._lock:
             self._closed = True
-            held = [x for group in self._renewing.values() for x in group if not x.lost]
+            renewing = (lease for group in self._renewing.values() for lease in group)
+            held = [lease for lease in renewing if lease.lost._may_be_alive()]
             self._revoking.update(dict.fromkeys(held))  # so a concurrent `close` revokes them too
         for lease in held:
             lease.lost._set("the client was closed")

@@ -12,8 +12,9 @@ import threading
 from collections.abc import Callable
 from typing import Any, Final, Self
 
+from kvstore.client import worker
 from kvstore.client.background import keep_going
-from kvstore.client.connection import Connection, log
+from kvstore.client.connection import Connection
 from kvstore.client.errors import (
     ClientError,
     Closed,
@@ -29,6 +30,7 @@ from kvstore.client.lease import TRUSTED, AsyncLease, Leases
 from kvstore.client.policy import policy_of
 from kvstore.client.resource import Resource
 from kvstore.client.retries import MAX_PAUSE_S
+from kvstore.client.runtime import log
 from kvstore.client.txn import Delete, Key
 from kvstore.client.values import Data, encode
 from kvstore.client.watch import Watch
@@ -79,7 +81,10 @@ class AsyncLock(AsyncKV, Resource):
 
     async def release(self) -> None:
         """Release the lock. In an outage, the client keeps trying in the background."""
-        await self.lease.close()
+        await super().close()
+
+    async def _close(self) -> None:
+        await self.lease._close()
         if self.lease._revoked and self.revision:
             await self._delete_own_key()
 
@@ -90,13 +95,11 @@ class AsyncLock(AsyncKV, Resource):
             if await kv.txn(ours):
                 await kv.txn(ours, then=Delete(self.key))
         except ClientError as error:
-            log.info("the key %r may have outlived its lease: %s", self.key, error)
+            text = "the key %r may have outlived its lease: %s"
+            worker.log_in_caller(log.info, text, self.key, error)
 
     async def close(self) -> None:
         await self.release()
-
-    def _abandon(self) -> None:
-        self.lease._abandon()
 
     async def __aenter__(self) -> Self:
         if not self._entered.acquire(blocking=False):
@@ -106,7 +109,7 @@ class AsyncLock(AsyncKV, Resource):
     async def _send(self, name: str, request: Any) -> Any:
         if policy_of(name, request).repeatable:
             return await super()._send(name, request)
-        if not self.lost:
+        if self.lost._may_be_alive():
             operation = _OPERATIONS[name]
             fenced = rpc_pb2.TxnRequest(
                 compare=[(Key(self.key).create_revision == self.revision).compare],
@@ -146,8 +149,8 @@ class AsyncLock(AsyncKV, Resource):
                 async with contextlib.AsyncExitStack() as undo:
                     undo.push_async_callback(lock.release)
                     if await lock._wait_in_line(value, deadline):
-                        connection.runtime.spawn(lock._watch_own_key())
-                        undo.pop_all()  # only now, since Ctrl-C may interrupt `spawn`
+                        lock._watch_own_key()
+                        undo.pop_all()  # only now, since no thread may be left to start
                         return lock
             except (Unavailable, OutcomeUnknown, LeaseLost):
                 if lock is None:  # it never reached the cluster: the endpoints may be wrong
@@ -174,7 +177,8 @@ class AsyncLock(AsyncKV, Resource):
                     self._hint = f"it waits for {ahead.key!r}, which has no lease and never expires"
                 if monotonic() < deadline:
                     if self._hint:
-                        log.warning("%r may never be acquired: %s", self._name, self._hint)
+                        text = "%r may never be acquired: %s"
+                        worker.log_in_caller(log.warning, text, self._name, self._hint)
                     await self._wait_for_deletion(ahead.key, revision, deadline)
             except Unavailable:
                 await self._connection.sleep(MAX_PAUSE_S)
@@ -199,12 +203,17 @@ class AsyncLock(AsyncKV, Resource):
                     break
             watch.close()
 
-        self._connection.runtime.spawn(interrupt())
+        self._connection.runtime.spawn(interrupt(), lambda _: watch.close())
         with contextlib.suppress(Closed):
             await wait_for_event(watch)
 
-    async def _watch_own_key(self) -> None:
-        await keep_going(self._connection, f"watching the key {self.key!r}", self._watch_until_lost)
+    def _watch_own_key(self) -> None:
+        def abort(cause: str) -> None:
+            self.lost._abort(f"the lock is no longer kept, because {cause}")
+
+        what = f"watching the key {self.key!r}"
+        task = keep_going(self._connection, what, self._watch_until_lost)
+        self._connection.runtime.spawn(task, abort)
 
     async def _watch_until_lost(self) -> None:
         pause_s = UNWATCHED_S

@@ -84,6 +84,8 @@ class MirrorBase(Mapping[AnyStr, AnyStr]):
         replica = self._own()
         if replica.error:
             raise replica.error.with_traceback(None)
+        if not self._closed:
+            replica.require_updates()
         return replica
 
     async def _start(self) -> None:
@@ -104,6 +106,10 @@ class MirrorBase(Mapping[AnyStr, AnyStr]):
 class AsyncMirror(MirrorBase[AnyStr], Resource):
     """The mapping that `AsyncClient.mirror` returns."""
 
+    @property
+    def _connection(self) -> Connection:
+        return self._replica.connection
+
     async def wait_for(
         self, predicate: Callable[[], object], timeout_s: float | None = None
     ) -> bool:
@@ -112,4 +118,7 @@ class AsyncMirror(MirrorBase[AnyStr], Resource):
 
     async def close(self) -> None:
         """Stop updating the mirror. Its last contents stay readable."""
+        await super().close()
+
+    async def _close(self) -> None:
         self._stop()

@@ -8,11 +8,12 @@ from collections.abc import Callable, Iterator
 from typing import AnyStr, Generic, TypeVar
 
 from kvstore.client import worker
-from kvstore.client.background import keep_going
-from kvstore.client.connection import Connection, log
+from kvstore.client.background import keep_going, require_running
+from kvstore.client.connection import Connection
 from kvstore.client.errors import ClientError, Closed, Compacted, RolledBack, Unavailable
 from kvstore.client.kv import MAX_PAGE_KEYS, AsyncKV, Pages
 from kvstore.client.retries import MAX_PAUSE_S
+from kvstore.client.runtime import log
 from kvstore.client.values import decode, event_of, with_range, with_revision_ends
 from kvstore.client.watch import Watch, checked
 
@@ -32,7 +33,8 @@ class Replica(Generic[AnyStr]):
         """A seqlock counter: incremented before and after each change, so odd during one."""
         self.watch = Watch(connection)
         self.error: Exception | None = None
-        self._started = self.closed = False
+        self._abort_cause = ""
+        self._started = self._has_warned = self.closed = False
         self.revision = 0
         self._in_children: dict[Connection, Replica[AnyStr]] = {}
 
@@ -51,7 +53,7 @@ class Replica(Generic[AnyStr]):
     def read(self, reader: Callable[[dict[AnyStr, AnyStr]], T]) -> T:
         """Call `reader` on the values of one revision.
 
-        The main thread never takes the lock, or a signal handler would stop the updates.
+        The program's threads never take the lock, or an interrupt could stop the updates.
         """
         before = self._sequence
         result = reader(self.values)
@@ -79,7 +81,7 @@ class Replica(Generic[AnyStr]):
     async def _start(self) -> None:
         await self._list()
         checked(await self.watch.open())
-        self.connection.runtime.spawn(self._run())
+        self.connection.runtime.spawn(self._run(), self._abort)
         self._started = True
 
     async def _list(self) -> None:
@@ -101,12 +103,28 @@ class Replica(Generic[AnyStr]):
         self._changed.notify()
 
     async def _run(self) -> None:
-        try:
-            await keep_going(self.connection, f"the mirror of {self._prefix!r}", self._follow)
-            if not self.closed:  # the client was closed during the pause after an error
-                self._fail(Closed("the client is closed"))
-        finally:
-            self.stop()
+        await keep_going(self.connection, f"the mirror of {self._prefix!r}", self._follow)
+        if not self.closed:  # the client was closed during the pause after an error
+            self._fail(Closed("the client is closed"))
+        self.stop()
+
+    def _abort(self, cause: str) -> None:
+        if not self.closed:
+            self._abort_cause = cause
+        self.stop()
+
+    def require_updates(self) -> None:
+        """Raise Closed if the updates were ended from outside. Warn once if they are paused."""
+        runtime = self.connection.runtime
+        if cause := self._abort_cause or runtime.why_aborted():
+            raise Closed(f"the mirror of {self._prefix!r} is no longer updated, because {cause}")
+        if runtime.is_paused() and not self._has_warned:
+            self._has_warned = True
+            log.warning(
+                "the mirror of %r may return old values, because its event loop is not running;"
+                " read it in that loop, or use Client",
+                self._prefix,
+            )
 
     async def _follow(self) -> None:
         try:
@@ -142,9 +160,13 @@ class Replica(Generic[AnyStr]):
 
     async def wait_for(self, predicate: Callable[[], object], timeout_s: float | None) -> bool:
         def holds() -> object:
-            result = predicate()
-            if not result and (self.closed or self.connection.inherited):
+            if result := predicate():
+                return result
+            if self.error is None and (self._abort_cause or not self.closed):
+                self.require_updates()
+            if self.closed or self.connection.inherited:
                 raise self.error or Closed("the mirror is closed")
+            require_running(self.connection)
             return result
 
         return await self._changed.wait_for(holds, timeout_s)

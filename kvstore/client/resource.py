@@ -1,4 +1,4 @@
-"""Support for ``async with`` on leases, locks, watchers and mirrors."""
+"""Closing, and ``async with``, for clients, leases, locks, watchers and mirrors."""
 
 from __future__ import annotations
 
@@ -7,17 +7,29 @@ from abc import ABC, abstractmethod
 from collections.abc import Callable, Coroutine, Generator
 from typing import TYPE_CHECKING, Any, NoReturn, ParamSpec, Self, TypeVar
 
+if TYPE_CHECKING:
+    from kvstore.client.connection import Connection
+
 P = ParamSpec("P")
 
 
 class Resource(ABC):
     """An object that is closed at the end of ``async with``."""
 
+    @property
     @abstractmethod
-    async def close(self) -> None: ...
+    def _connection(self) -> Connection: ...
 
-    def _abandon(self) -> None:  # noqa: B027
-        """After an interrupt, release any leases in the background, so others need not wait."""
+    @abstractmethod
+    async def _close(self) -> None:
+        """Do the work of `close`, under the rules of `Runtime.finish`."""
+
+    async def close(self) -> None:
+        await self._connection.runtime.finish(self._close)
+
+    def _abandon(self) -> None:
+        """Close in the background, because the caller was interrupted and may be unable to."""
+        self._connection.runtime.abandon(self._close)
 
     async def __aenter__(self) -> Self:
         return self

@@ -25,20 +25,28 @@ async def read_snapshot(connection: Connection) -> AsyncGenerator[rpc_pb2.Snapsh
     async def check(stream: Stream, _: int) -> None:
         await connection.check(stream.member, min(connection.settings.timeout_s, MAX_ATTEMPT_S))
 
-    async def begin(member: Member, metadata: Metadata, _: float) -> tuple[Stream, Any]:
-        request = rpc_pb2.SnapshotRequest()
-        stream = Stream(connection, "Maintenance/Snapshot", request, member, metadata)
-        return stream, await stream.start(None, check, IDLE_S)
+    streams: list[Stream] = []
 
-    stream, part = await connection.fail_over(begin, LOCAL_READ)
+    async def begin(member: Member, metadata: Metadata, _: float) -> Any:
+        request = rpc_pb2.SnapshotRequest()
+        streams.append(Stream(connection, "Maintenance/Snapshot", request, member, metadata))
+        return await streams[-1].start(None, check, IDLE_S)
+
     try:
+        part = await connection.fail_over(begin, LOCAL_READ)
         while part is not None:
             yield part
-            part = await stream.read()
+            part = await _read_next(connection, streams[-1])
+    finally:
+        for stream in streams:
+            stream.close()
+
+
+async def _read_next(connection: Connection, stream: Stream) -> Any:
+    try:
+        return await stream.read()
     except grpc.RpcError as error:
         connection.require_open()
         if is_transient(error):
             raise Unavailable(str(error.details()), error.code()) from error
         raise refusal(error) from error
-    finally:
-        stream.close()

@@ -13,11 +13,11 @@ import grpc
 from kvstore.api.rpcs import find_rpc
 from kvstore.client import worker
 from kvstore.client.calls import without_finalizer
-from kvstore.client.connection import Connection, log
+from kvstore.client.connection import Connection
 from kvstore.client.dialer import Member
 from kvstore.client.errors import Unavailable, deadline_exceeded
 from kvstore.client.green import require_streams
-from kvstore.client.runtime import Metadata
+from kvstore.client.runtime import Metadata, log
 
 
 class Stream:
@@ -96,6 +96,7 @@ class Stream:
             raise self._error or error from None
         finally:
             self.reading = False
+            worker.forget_cancel(self.interrupt)
             if response is None:
                 self.close()
         self._received += 1

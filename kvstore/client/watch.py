@@ -14,7 +14,8 @@ from typing import Any, Final
 
 import grpc
 
-from kvstore.client.connection import Connection, log
+from kvstore.client import worker
+from kvstore.client.connection import Connection
 from kvstore.client.dialer import PAUSE_S, Member
 from kvstore.client.errors import (
     Closed,
@@ -26,7 +27,7 @@ from kvstore.client.errors import (
 )
 from kvstore.client.policy import READ
 from kvstore.client.retries import MAX_PAUSE_S
-from kvstore.client.runtime import Metadata
+from kvstore.client.runtime import Metadata, log
 from kvstore.client.stream import Stream
 from kvstore.pb import rpc_pb2
 from kvstore.system.clock import monotonic
@@ -84,7 +85,8 @@ class Watch:
 
     @property
     def connected(self) -> bool:
-        return self._stream is not None and not self.closed and not self._connection.inherited
+        has_ended = self._connection.inherited or self._connection.runtime.why_aborted()
+        return self._stream is not None and not self.closed and not has_ended
 
     async def open(self, timeout_s: float | None = None) -> rpc_pb2.WatchResponse:
         """Register at a member, and return its ``created`` response. Raises ClientError."""
@@ -136,7 +138,8 @@ class Watch:
             if error.code() is grpc.StatusCode.RESOURCE_EXHAUSTED and "larger" in error.details():
                 raise refusal(error) from error
             # Reconnect after any other error. If it is permanent, registering will raise it.
-            log.info("a watch leaves %s: %s", stream.member.target, error.details())
+            text = "a watch leaves %s: %s"
+            worker.log_in_caller(log.info, text, stream.member.target, error.details())
             self._connection.leave(stream.member, error)
             await self._connection.sleep(PAUSE_S)
             return

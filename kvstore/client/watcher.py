@@ -6,7 +6,7 @@ import weakref
 from collections import deque
 from typing import Any, AnyStr, Final, Generic, Self
 
-from kvstore.client.background import keep_going
+from kvstore.client.background import keep_going, require_running
 from kvstore.client.connection import Connection
 from kvstore.client.errors import ClientError, Closed, Compacted, RolledBack
 from kvstore.client.resource import Resource
@@ -22,20 +22,25 @@ class _Buffer:
     """Reads in the background, so that a consumer can stop waiting without ending the stream."""
 
     def __init__(self, connection: Connection, watch: Watch) -> None:
-        self._connection, self.watch = connection, watch
+        self.connection, self.watch = connection, watch
         self.events: deque[tuple[kv_pb2.Event, bool]] = deque()
         self.error: Exception | None = None
         self.filled, self.drained = connection.runtime.condition(), connection.runtime.condition()
 
     async def fill(self) -> None:
-        self._connection.add_closer(self.drained.notify)
+        self.connection.add_closer(self.drained.notify)
         try:
-            await keep_going(self._connection, "a watch", self._read)
+            await keep_going(self.connection, "a watch", self._read)
             if self.error is None:  # closed during the pause after an error
                 self.error = Closed("the client is closed")
-        finally:
-            self._connection.remove_closer(self.drained.notify)
             self.close()
+        finally:
+            self.connection.remove_closer(self.drained.notify)
+
+    def abort(self, cause: str) -> None:
+        if not self.watch.closed:
+            self.error = Closed(f"the watch has ended, because {cause}")
+        self.close()
 
     async def _read(self) -> None:
         try:
@@ -54,10 +59,10 @@ class _Buffer:
             raise
 
     def _may_read(self) -> bool:
-        return not self.events or self.watch.closed or self._connection.closed
+        return not self.events or self.watch.closed or self.connection.closed
 
     def close(self) -> None:
-        if self._connection.inherited:
+        if self.connection.inherited:
             return
         self.watch.close()
         self.filled.notify()
@@ -65,22 +70,26 @@ class _Buffer:
 
 
 def _close_if_alive(reference: weakref.ref[_Buffer]) -> None:
-    if buffer := reference():
-        buffer.close()
+    buffer = reference()
+    if buffer is not None and not buffer.connection.inherited:
+        buffer.connection.runtime.call(buffer.close)
 
 
 class AsyncWatcher(Resource, Generic[AnyStr]):
     """An iterator of events. It ends only after `close`; anything else raises a ClientError."""
 
     def __init__(self, connection: Connection, watch: Watch, like: AnyStr) -> None:
-        self._connection = connection
         self._like: AnyStr = like
         self._buffer = _Buffer(connection, watch)
         # Weak, since the traceback of the buffer's error leads back to this object.
         self._finalizer: Any = weakref.finalize(self, _close_if_alive, weakref.ref(self._buffer))
         self._finalizer.atexit = False
         self._closed = False
-        connection.runtime.spawn(self._buffer.fill())
+        connection.runtime.spawn(self._buffer.fill(), self._buffer.abort)
+
+    @property
+    def _connection(self) -> Connection:
+        return self._buffer.connection
 
     @property
     def connected(self) -> bool:
@@ -99,6 +108,10 @@ class AsyncWatcher(Resource, Generic[AnyStr]):
             except IndexError:
                 if ended:
                     break
+                if cause := self._connection.runtime.why_aborted():
+                    buffer.abort(cause)
+                    break
+                require_running(self._connection)
                 buffer.drained.notify()
             else:
                 return event_of(event, self._like, is_last)
@@ -123,6 +136,9 @@ class AsyncWatcher(Resource, Generic[AnyStr]):
 
     async def close(self) -> None:
         """End the watch, and any loop over it."""
+        await super().close()
+
+    async def _close(self) -> None:
         self._closed = True
         self._buffer.close()
         self._finalizer.detach()  # Python would swallow a Ctrl-C that arrives in a finalizer
@@ -132,7 +148,11 @@ async def open_watcher(connection: Connection, like: AnyStr, **fields: Any) -> A
     """Return a watcher once a member has registered it."""
     watch = Watch(connection, **{"progress_notify": True, **fields})
     checked(await watch.open())
-    return AsyncWatcher(connection, watch, like)
+    try:
+        return AsyncWatcher(connection, watch, like)
+    except BaseException:  # no thread may be left to start
+        watch.close()
+        raise
 
 
 async def wait_for_event(watch: Watch) -> None:

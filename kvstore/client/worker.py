@@ -1,15 +1,18 @@
-"""A thread that runs calls for the main thread, where a signal handler can run at any point.
+"""Threads that run calls for the program's threads, which can be interrupted at any point.
 
-A handler may raise, which can leave a lock held for good, or call the client, which may need a lock
-that the interrupted code holds. So the main thread delegates all code that calls grpcio or takes a
-lock. One worker is kept. If it is busy, as during a call from a handler, another one starts.
+An exception from a signal handler or a time limit can leave a lock held for good. A handler or a
+finalizer may call the client, which may need a lock that the interrupted code holds. So the
+program's threads delegate all code that calls grpcio or takes a lock, and only wait for it.
+Handing a job over takes no lock. If no worker is idle, another one starts.
 """
 
 from __future__ import annotations
 
 import contextlib
 import contextvars
+import math
 import os
+import queue
 import sys
 import threading
 import weakref
@@ -18,17 +21,20 @@ from collections.abc import Callable
 from functools import partial
 from typing import Any, Final, Generic, TypeVar
 
-from kvstore.client import green
-from kvstore.client.errors import INHERITED, Closed
+from kvstore.client import collector, green
+from kvstore.client.errors import INHERITED, Closed, OutcomeUnknown
+from kvstore.system.clock import monotonic
 
 T = TypeVar("T")
 
 NAME: Final = "kvstore.client.worker"
-SIGNAL_S: Final = 0.1
-"""How often a waiting main thread wakes up to run signal handlers. A signal does not itself end the
-wait if it arrives just before it, or in another thread."""
+INTERRUPT_S: Final = 0.1
+"""How often a waiting thread of the program wakes up, so that it can be interrupted. A time limit's
+exception does not itself end a wait, nor does a signal that arrives just before it."""
 ENDING_S: Final = 1.0
-"""Longest wait for a job or a thread that has been told to end."""
+"""Longest wait for a job or a thread that has been told to end, and of the garbage collector."""
+IDLE_S: Final = 1.0
+"""How long a worker waits for another job before it ends."""
 
 
 class Cancelled(BaseException):
@@ -36,22 +42,21 @@ class Cancelled(BaseException):
 
 
 class Job(Generic[T]):
-    """One function call. Afterwards, its worker waits for the next job if `keep_worker()` holds."""
+    """One function call in a worker."""
 
-    def __init__(self, function: Callable[[], T], keep_worker: Callable[[], bool]) -> None:
-        self._function, self._context = function, contextvars.copy_context()
-        self._keep_worker, self._pid = keep_worker, os.getpid()
+    def __init__(self, function: Callable[[], T]) -> None:
+        self._function = function
+        self._context = contextvars.copy_context()
         self._results: list[T] = []
         self._errors: list[BaseException] = []
-        self._ended = threading.Lock()
-        self._ended.acquire()
-        self._ending: threading.Thread | None = None
-        """The worker's thread, if this was its last job."""
-        self._begun = self.cancelled = False
+        self._begun = self._ended = self.cancelled = False
         self.cancellers: dict[object, Callable[[], object]] = {}
-        self.logs: deque[Callable[[], None]] = deque()
+        self.for_caller = green.new_queue()
+        """The functions that the caller must call while it waits. None marks the job's end."""
+        self.has_caller = False
 
     def start(self) -> None:
+        """Start the job without waiting for it."""
         if worker := _take_idle():
             worker.inbox.put((self, worker))
             return
@@ -64,31 +69,44 @@ class Job(Generic[T]):
                 raise
             worker.inbox.get()
             self._run()
-            self._ended.release()
+            self._end()
 
     def result(self) -> T:
-        """Start the job and wait for it. An exception from a signal handler cancels it."""
+        """Start the job and wait for it. An interrupt cancels it."""
+        pid = os.getpid()
+        # The collector may have stopped this thread at a place where it holds what the job needs.
+        self.has_caller = not collector.is_running()
+        deadline = math.inf if self.has_caller else monotonic() + ENDING_S
         try:
             self.start()
-            while not green.acquire(self._ended, SIGNAL_S):
-                self._write_logs()
-                if self._pid != os.getpid():  # a signal handler has forked
-                    raise Closed(f"this call cannot go on: {INHERITED}")
-            self._write_logs()
+            self._wait(pid, deadline)
         except BaseException:
             self.cancelled = True
-            if self._begun and self._pid == os.getpid():
-                Job(self._cancel, self._keep_worker).start()
-                if not self._results and not self._errors:
-                    # Wait for the job, or its write could be sent after the caller's next one.
-                    self._ended.acquire(timeout=ENDING_S)
+            if self._begun and not self._ended and pid == os.getpid():
+                Job(self._cancel).start()
+                # Wait for the job, or its write could be sent after the caller's next one.
+                self._wait(pid, monotonic() + ENDING_S)
             raise
+        if not self._ended:
+            raise OutcomeUnknown(
+                f"the garbage collector waits only {ENDING_S:g} s for a call, which now goes on in"
+                " the background; close the object that makes this call before you drop it"
+            )
         self.cancellers.clear()
-        if self._ending is not None:
-            _join(self._ending)
         if self._errors:
             raise self._errors.pop()
         return self._results.pop()
+
+    def _wait(self, pid: int, deadline: float) -> None:
+        while not (self._ended and self.for_caller.empty()):
+            if function := green.get(self.for_caller, INTERRUPT_S):
+                function()
+            elif self._ended:
+                return
+            elif pid != os.getpid():  # a signal handler has forked
+                raise Closed(f"this call cannot go on: {INHERITED}")
+            elif monotonic() >= deadline:
+                return
 
     def _run(self) -> None:
         self._begun = True
@@ -102,14 +120,14 @@ class Job(Generic[T]):
             self._errors.append(error)
         del self._function
 
+    def _end(self) -> None:
+        self._ended = True
+        self.for_caller.put(None)
+
     def _cancel(self) -> None:
         with contextlib.suppress(KeyError):
             while True:
                 self.cancellers.popitem()[1]()
-
-    def _write_logs(self) -> None:
-        while self.logs:
-            self.logs.popleft()()
 
 
 class _Worker:
@@ -121,7 +139,8 @@ class _Worker:
     thread: threading.Thread
 
     def __init__(self) -> None:
-        self.inbox, self.pid = green.new_queue(), os.getpid()
+        self.inbox = green.new_queue()
+        self.pid = os.getpid()
 
 
 class _Current(threading.local):
@@ -129,59 +148,89 @@ class _Current(threading.local):
 
 
 CURRENT: Final = _Current()
-_IDLE: Final[deque[_Worker]] = deque(maxlen=1)
+_IDLE: Final[deque[_Worker]] = deque()
+"""The newest comes last and is taken first, so that those which are not needed end."""
 
 
 def _serve(inbox: Any) -> None:
     job, worker = inbox.get()
-    worker.thread, freed = threading.current_thread(), weakref.ref(worker, inbox.put)
+    worker.thread = threading.current_thread()
+    handle = weakref.ref(worker, inbox.put)
     while True:
-        CURRENT.job, ended = job, job._ended
+        CURRENT.job = job
         job._run()
-        if job._keep_worker():
-            _IDLE.append(worker)
-        else:
-            job._ending = worker.thread
-        CURRENT.job = job = worker = None
-        ended.release()
-        if (message := inbox.get()) in (freed, None):
+        CURRENT.job = None
+        _IDLE.append(worker)
+        job._end()
+        del job, worker
+        if (message := _next_message(inbox, handle)) in (handle, None):
             return
         job, worker = message
         del message
 
 
+def _next_message(inbox: Any, handle: weakref.ref[Any]) -> Any:
+    try:
+        return inbox.get(timeout=IDLE_S)
+    except queue.Empty:
+        if _may_end():
+            with contextlib.suppress(ValueError):  # a caller has just taken this worker
+                _IDLE.remove(handle())  # type: ignore[arg-type]
+    return inbox.get()
+
+
 def _take_idle() -> _Worker | None:
     try:
-        worker = _IDLE.pop()
+        while (worker := _IDLE.pop()).pid != os.getpid():  # no thread survives a fork
+            pass
     except IndexError:
         return None
-    return worker if worker.pid == os.getpid() else None  # no thread survives a fork
+    return worker
 
 
-def _join(thread: threading.Thread) -> None:
-    if thread.name == NAME:  # otherwise it is a raw `_thread` thread, which cannot be joined
-        thread.join(ENDING_S)
+def _may_end() -> bool:
+    # Under gevent, ending a thread that predates monkey-patching prints a traceback.
+    return not (green.under_gevent() or sys.is_finalizing())
 
 
 def stop() -> None:
-    """End the idle worker, if there is one. The next job starts another."""
-    # Not under gevent, where ending a thread that predates monkey-patching prints a traceback.
-    if not (green.under_gevent() or sys.is_finalizing()) and (worker := _take_idle()):
-        worker.inbox.put(None)
-        _join(worker.thread)
+    """End the idle workers. The next job starts another."""
+    if not _may_end():
+        return
+    for _ in range(len(_IDLE)):
+        if worker := _take_idle():
+            worker.inbox.put(None)
+            if worker.thread.name == NAME:  # otherwise it is a raw thread, which cannot be joined
+                worker.thread.join(ENDING_S)
 
 
 def call(function: Callable[[], T]) -> T:
-    """Call a function where no signal handler can interrupt it."""
-    return Job(function, lambda: True).result() if green.interruptible() else function()
+    """Call a function where nothing can interrupt it, and return its result."""
+    return Job(function).result() if green.must_delegate() else function()
+
+
+def call_soon(function: Callable[[], None]) -> None:
+    """Like `call`, without waiting. This is all that a finalizer may do."""
+    if green.must_delegate():
+        Job(function).start()
+    elif collector.is_running() and not sys.is_finalizing():  # threads are green
+        green.spawn(function)
+    else:
+        function()
 
 
 def on_cancel(cancel: Callable[[], object], key: object = None) -> None:
-    """In a job, have `cancel` called if the caller is interrupted before it gets the result."""
+    """In a job, have `cancel` called if the caller is interrupted before the job ends."""
     if (job := CURRENT.job) is not None:
         job.cancellers[key or cancel] = cancel
         if job.cancelled:
             cancel()
+
+
+def forget_cancel(key: object) -> None:
+    """Undo `on_cancel`."""
+    if (job := CURRENT.job) is not None:
+        job.cancellers.pop(key, None)
 
 
 def raise_if_cancelled() -> None:
@@ -189,9 +238,38 @@ def raise_if_cancelled() -> None:
         raise Cancelled
 
 
+def _job_with_caller() -> Job[Any] | None:
+    job = CURRENT.job
+    return job if job is not None and job.has_caller and not collector.is_running() else None
+
+
 def log_in_caller(write: Callable[..., None], *args: object) -> None:
     """Defer logging to the job's caller, which may hold logging's lock if in a signal handler."""
-    if (job := CURRENT.job) is None:
-        write(*args)
+    if job := _job_with_caller():
+        job.for_caller.put(partial(write, *args))
     else:
-        job.logs.append(partial(write, *args))
+        write(*args)
+
+
+def call_in_caller(function: Callable[[], T]) -> T:
+    """Call the program's own code in the thread that called the client, as it may expect."""
+    if (job := _job_with_caller()) is None:
+        return function()
+    outcomes = green.new_queue()
+
+    def answer() -> None:
+        if not job.cancelled:
+            try:
+                outcomes.put((function(), None))
+            except Exception as error:
+                outcomes.put((None, error))
+
+    on_cancel(partial(outcomes.put, None), answer)
+    job.for_caller.put(answer)
+    outcome: tuple[T, Exception | None] = outcomes.get()
+    forget_cancel(answer)
+    raise_if_cancelled()
+    result, error = outcome
+    if error is not None:
+        raise error
+    return result

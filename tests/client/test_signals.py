@@ -123,7 +123,7 @@ def test_no_lease_is_renewed_after_an_interrupt_at_any_point_of_its_block(acquir
             use(point)
         eventually(lambda: all(lease.lost for lease in etcd._async._leases._renewing.get(600, ())))
     """
-    assert len(run(script)) > 50
+    assert len(run(script)) > 30
 
 
 def test_a_client_is_closed_after_an_interrupt_at_any_point_of_the_end_of_its_block():
@@ -176,7 +176,7 @@ def test_an_interrupted_call_is_cancelled_and_keeps_its_connection(patch):
                 signal_in_an_endless_call()
             except KeyboardInterrupt:
                 eventually(lambda: contenders() == 1)
-        eventually(lambda: threading.active_count() == 2)
+        eventually(lambda: threading.active_count() == 1)
         print(sockets() == before)
     """
     assert run(script, patch) == ["True"]

@@ -14,7 +14,8 @@ from hypothesis import strategies as st
 from kvstore.client import AsyncClient, Client, dialer
 from kvstore.client.lock import AsyncLock
 from kvstore.client.retries import MAX_PAUSE_S
-from kvstore.client.runtime import Tasks, Threads
+from kvstore.client.tasks import Tasks
+from kvstore.client.threads import Threads
 from kvstore.testing.simulation import channel, fibers
 from tests.client.peers import WAIT_S, eventually
 from tests.client.simulated import FiberBridge

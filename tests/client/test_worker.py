@@ -22,7 +22,7 @@ def test_a_job_that_is_interrupted_before_its_worker_begins_never_runs():
             ended.set()
 
     with pytest.raises(KeyboardInterrupt):
-        Late(lambda: effects.append("closed"), lambda: False).result()
+        Late(lambda: effects.append("closed")).result()
     interrupted.set()
     assert ended.wait(WAIT_S)
     assert effects == []
@@ -44,5 +44,5 @@ def test_a_job_that_has_begun_ends_before_its_caller_sees_the_interrupt(monkeypa
         effects.append(cancelled.wait(WAIT_S))
 
     with pytest.raises(KeyboardInterrupt):
-        Begun(work, lambda: False).result()
+        Begun(work).result()
     assert effects == [True]

@@ -28,7 +28,7 @@ CLOCKS = re.compile(
 )
 LOOP_TIMERS = re.compile(r"asyncio\.(sleep|timeout|timeout_at|wait_for)|.*\.call_(later|at)")
 """The client must not use these, since it runs in the program's loop. The tools have their own."""
-REAL_TIMEOUTS = re.compile(r".*\.(acquire|join)|http\.client\.HTTPS?Connection")
+REAL_TIMEOUTS = re.compile(r".*\.(acquire|join)|(inbox|items)\.get|http\.client\.HTTPS?Connection")
 """Functions that hand their timeout to the operating system."""
 
 

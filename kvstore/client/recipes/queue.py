@@ -16,10 +16,14 @@ from __future__ import annotations
 
 import contextlib
 import random
+import threading
 from collections.abc import Callable, Sequence
 from functools import partial
 from typing import TYPE_CHECKING, Any, Final, Generic, TypeVar
 
+import grpc
+
+from kvstore.client import collector, green
 from kvstore.client.connection import Connection
 from kvstore.client.errors import (
     LeaseLost,
@@ -95,7 +99,7 @@ class AsyncJob(AsyncLock, Generic[V]):
         """
         claim = Key(self.key)
         ours = (claim.create_revision == self.revision, claim.version == 1)
-        if self.lost and not self._unknown:
+        if not self.lost._may_be_alive() and not self._unknown:
             raise self._lost_error()
         writes = [Txn(then=then), Delete(self._job), Put(self.key, b"done", ignore_lease=True)]
 
@@ -146,9 +150,8 @@ class AsyncQueue(Generic[V]):
         self._load, self._dump = load, dump
         self._count, self._head = self._prefix + b"count", self._prefix + b"head"
         self._next_number = 0
-        self._pending_puts: dict[Connection, dict[Signal, bool]] = {}
-        """Per connection, and so per process: each pending `put` -> whether it is in the main
-        thread. Oldest first."""
+        self._pending_puts: dict[Connection, dict[Signal, int]] = {}
+        """Per connection, and so per process: each pending `put` -> its thread. Oldest first."""
 
     def _key(self, kind: bytes, number: int) -> bytes:
         return b"%s%s/%020d" % (self._prefix, kind, number)
@@ -164,11 +167,13 @@ class AsyncQueue(Generic[V]):
             self._pending_puts.setdefault(connection, {}),
             connection.runtime.condition(),
         )
-        in_main = connection.runtime.interruptible()
-        if in_main and any(waiters.copy().values()):  # we are a signal handler inside another put
+        thread = threading.get_ident()
+        # A signal handler or the collector may have stopped the very put that this one waits for.
+        has_threads = connection.runtime.api is grpc and green.must_delegate()
+        if has_threads and (collector.is_running() or thread in waiters.copy().values()):
             return await self._append(data, ids)
         try:
-            waiters[waiter] = in_main
+            waiters[waiter] = thread
             await waiter.wait_for(lambda: [*waiters][:1] == [waiter], connection.settings.timeout_s)
             return await self._append(data, ids)
         finally:
@@ -293,7 +298,7 @@ class AsyncQueue(Generic[V]):
             return None
         stored = result.results[0]
         job.revision, job._data, job.attempt = result.revision, stored.value, stored.version
-        job._connection.runtime.spawn(job._watch_own_key())
+        job._watch_own_key()
         return job
 
 

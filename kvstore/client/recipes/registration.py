@@ -6,12 +6,13 @@ import contextlib
 from typing import TYPE_CHECKING, Self
 
 from kvstore.client.background import keep_going
-from kvstore.client.connection import log
+from kvstore.client.connection import Connection
 from kvstore.client.errors import ClientError, Closed, LeaseLost, OutcomeUnknown, Unavailable
 from kvstore.client.lease import AsyncLease
 from kvstore.client.recipes.waiting import wait_for_change
 from kvstore.client.resource import Resource
 from kvstore.client.retries import MAX_PAUSE_S
+from kvstore.client.runtime import log
 from kvstore.client.values import Data, encode
 
 if TYPE_CHECKING:
@@ -30,6 +31,10 @@ class AsyncRegistration(Resource):
         """When the key was last known to exist, or 0 if it must be written."""
         self._closed = False
 
+    @property
+    def _connection(self) -> Connection:
+        return self._client._connection
+
     async def _start(self) -> Self:
         async with contextlib.AsyncExitStack() as undo:
             undo.push_async_callback(self.close)
@@ -38,10 +43,15 @@ class AsyncRegistration(Resource):
                     self._revision = await self._write()
                 except (OutcomeUnknown, LeaseLost):  # a member was reached, so retry
                     await self._client._connection.sleep(MAX_PAUSE_S)
-            connection, what = self._client._connection, f"the registration of {self._key!r}"
-            connection.runtime.spawn(keep_going(connection, what, self._keep_registered))
+            what = f"the registration of {self._key!r}"
+            task = keep_going(self._connection, what, self._keep_registered)
+            self._connection.runtime.spawn(task, self._abort)
             undo.pop_all()
         return self
+
+    def _abort(self, cause: str) -> None:
+        if not self._closed and not self._connection.closed:
+            log.warning("%r is no longer kept registered, because %s", self._key, cause)
 
     async def _write(self) -> int:
         """Write the key, and return the revision."""
@@ -86,6 +96,9 @@ class AsyncRegistration(Resource):
 
     async def close(self) -> None:
         """Delete the key. In an outage, the client keeps trying in the background."""
+        await super().close()
+
+    async def _close(self) -> None:
         self._closed = True
         for lease in self._leases.copy():
-            await lease.close()
+            await lease._close()

@@ -7,7 +7,7 @@ from collections.abc import Mapping, Sequence
 from typing import Any
 
 from kvstore.client import AsyncClient, Client
-from kvstore.client.runtime import Tasks
+from kvstore.client.tasks import Tasks
 from kvstore.testing.access.security import ROOT, User
 from kvstore.testing.members.view import ClusterView
 

@@ -11,8 +11,8 @@ from contextvars import Context
 from functools import partial
 from typing import Any, Final, TypeVar
 
-from kvstore.client import runtime
-from kvstore.client.runtime import Condition, Metadata
+from kvstore.client import runtime, tasks
+from kvstore.client.runtime import Condition, Metadata, OnAbort, Work
 from kvstore.testing.simulation import stalls
 from kvstore.testing.simulation.escapes import refuse
 from kvstore.testing.simulation.event_loop import (
@@ -123,12 +123,12 @@ def _resume(greenlet: Any, switch: Callable[..., Any], *args: object) -> Any:
         asyncio._set_running_loop(loop)
 
 
-class _FiberCondition(runtime._TaskCondition):
+class _FiberCondition(tasks._TaskCondition):
     async def wait_for(self, predicate: Callable[[], object], timeout_s: float | None) -> bool:
         return wait(super().wait_for(predicate, timeout_s))
 
 
-class Fibers(runtime.Tasks):
+class Fibers(tasks.Tasks):
     """The runtime of `Client` in a simulation."""
 
     def condition(self) -> Condition:
@@ -146,7 +146,13 @@ class Fibers(runtime.Tasks):
         with contextlib.suppress(RuntimeError):  # the loop has ended
             function()
 
-    def spawn(self, task: Coroutine[Any, Any, None]) -> None:
+    async def finish(self, close: Work) -> None:
+        await close()
+
+    def abandon(self, close: Work) -> None:
+        """Do nothing, since nothing interrupts a simulated thread but the end of its process."""
+
+    def spawn(self, task: Coroutine[Any, Any, None], on_abort: OnAbort | None = None) -> None:
         started = start(Thread(running().incarnation, "kvstore.client"), partial(runtime.run, task))
         self._tasks.add(started)
         started.add_done_callback(self._tasks.discard)

@@ -30,9 +30,9 @@ from unittest import mock
 
 import grpc
 
-from kvstore.client import runtime
 from kvstore.client.connection import Connection
 from kvstore.client.forks import Forks
+from kvstore.client.threads import Threads
 from kvstore.system.clock import OWN_TIME, clock_gettime
 from kvstore.system.cpython import Function, Wrap, replaced_attribute
 from kvstore.testing.simulation import (
@@ -267,7 +267,7 @@ class Sandbox:
         adopt = (Connection, "in_this_process", inside(self._in_this_process))
         for owner, name, wrap in (*_methods(), adopt):
             stack.enter_context(patching.method(owner, name, wrap))
-        stack.enter_context(mock.patch.object(runtime.Threads, "__new__", _new_runtime))
+        stack.enter_context(mock.patch.object(Threads, "__new__", _new_runtime))
         for module in (threads, locks, executors, runners, files, identifiers):
             for patch in module.patches():
                 stack.enter_context(patch)
