@@ -53,6 +53,55 @@ ON_DEMAND = {
     PATRONI: ("patroni[etcd3]==4.1.5", "psycopg2-binary==2.9.13"),
 }
 """Only benchmarks need these, so ``make tools`` leaves them out."""
+DRAMATIQ = FOLDER / "dramatiq-2.2.1"
+FASTAPI = FOLDER / "fastapi-0.170.12"
+DJANGO = FOLDER / "django-5.2.20"
+UWSGI = FOLDER / "pyuwsgi-2.0.31"
+"""uWSGI's own source, built as a wheel."""
+OLD_TIME_MACHINE = FOLDER / "time-machine-2.8.1"
+MONOTONIC_TIME_MACHINE = FOLDER / "time-machine-2.19.0"
+"""The last of the versions that also freeze `time.monotonic`."""
+OLD_FREEZEGUN = FOLDER / "freezegun-1.0.0"
+OLD_GEVENT = FOLDER / "gevent-23.7.0"
+OLD_EVENTLET = FOLDER / "eventlet-0.33.3"
+OLD_OPENTELEMETRY = FOLDER / "opentelemetry-0.46b0"
+EXACT = {
+    DRAMATIQ: ("dramatiq==2.2.1",),
+    FASTAPI: (
+        "fastapi==0.170.12",
+        "uvicorn==0.59.0",
+        "annotated-doc==0.0.7",
+        "annotated-types==0.9.0",
+        "pydantic==2.14.4",
+        "pydantic-core==2.50.5",
+        "starlette==1.11.2",
+        "typing-inspection==0.4.5",
+    ),
+    DJANGO: ("django==5.2.20", "asgiref==3.14.0", "sqlparse==0.6.1"),
+    UWSGI: ("pyuwsgi==2.0.31",),
+    OLD_TIME_MACHINE: ("time-machine==2.8.1",),
+    MONOTONIC_TIME_MACHINE: ("time-machine==2.19.0",),
+    OLD_FREEZEGUN: ("freezegun==1.0.0",),
+    OLD_GEVENT: ("gevent==23.7.0", "greenlet==2.0.2"),
+    OLD_EVENTLET: ("eventlet==0.33.3", "greenlet==2.0.2", "dnspython==2.3.0", "six==1.17.0"),
+    OLD_OPENTELEMETRY: (
+        "opentelemetry-instrumentation-grpc==0.46b0",
+        "opentelemetry-instrumentation==0.46b0",
+        "opentelemetry-semantic-conventions==0.46b0",
+        "opentelemetry-api==1.25.0",
+        "opentelemetry-sdk==1.25.0",
+        "deprecated==1.3.1",
+        "importlib-metadata==7.1.0",
+        "setuptools==70.0.0",  # for pkg_resources
+        "wrapt==1.17.3",
+        "zipp==4.1.2",
+    ),
+}
+"""Hosts and old libraries for the client's long tests, which install them on demand.
+
+A folder gets only these wheels, so it cannot hide the environment's grpcio or protobuf. Their other
+dependencies come from the environment. A folder that exists is kept: rename it if its list changes.
+"""
 CONSTRAINTS = Path(__file__).resolve().parents[1] / "constraints.txt"
 TIME_LIMIT_S = 300
 
@@ -103,8 +152,16 @@ def _node_client() -> None:
 
 
 def _pip(target: Path, *arguments: str) -> None:
+    """Install elsewhere and rename, so that the target exists only once it is complete."""
     pip = (sys.executable, "-m", "pip", "install", "--quiet")
-    _run(*pip, f"--target={target}", *arguments, folder=FOLDER)
+    with tempfile.TemporaryDirectory(prefix="unfinished-", dir=FOLDER) as name:
+        staged = Path(name, target.name)
+        _run(*pip, f"--target={staged}", *arguments, folder=FOLDER)
+        try:
+            staged.rename(target)
+        except OSError:
+            if not target.exists():  # otherwise, another process has finished first
+                raise
 
 
 def _pinned(target: Path, *arguments: str) -> None:
@@ -112,12 +169,17 @@ def _pinned(target: Path, *arguments: str) -> None:
 
 
 def require(folder: Path) -> None:
-    """Fill `NODE_MODULES` or a folder of `ON_DEMAND`, unless it exists. Raises `Missing`."""
+    """Fill `NODE_MODULES` or a folder of `ON_DEMAND` or `EXACT`, unless it exists.
+
+    Raises `Missing`.
+    """
     if folder.exists():
         return
     FOLDER.mkdir(exist_ok=True)
     if folder == NODE_MODULES:
         _node_client()
+    elif folder in EXACT:
+        _pip(folder, "--no-deps", "--only-binary=:all:", *EXACT[folder])
     else:
         _pip(folder, *ON_DEMAND[folder])
 
