@@ -50,7 +50,7 @@ def write(number):
 def wait(number):
     """Wait for a lock that the test holds."""
     with etcd.lock("busy", ttl=TTL_S):
-        raise AssertionError("two processes hold the lock")
+        raise AssertionError("the time limit did not end the wait")
 
 
 @dramatiq.actor
