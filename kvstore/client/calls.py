@@ -1,57 +1,16 @@
-"""Make grpcio's blocking calls cancellable in a worker, using grpcio's private API."""
+"""Use grpcio's blocking streams only where nothing interrupts them, through its private API."""
 
 from __future__ import annotations
 
 import sys
 from collections.abc import Callable
 from functools import cache, partial
-from typing import Any, Final
+from typing import Any
 
 import grpc
 import grpc._channel
 
-from kvstore.client import green, worker
-from kvstore.client.timeouts import CallTimeout
-
-_CANCELLED: Final = grpc.StatusCode.CANCELLED.value
-_UNARY: Final = "unary"
-
-
-class _Cancelling:
-    """Wraps a stub's channel, so that the current job can cancel a blocking call.
-
-    grpcio's public API can cancel only futures, and starts a thread for each of them.
-    """
-
-    def __init__(self, channel: Any) -> None:
-        self._channel = channel
-
-    def __getattr__(self, name: str) -> Any:
-        return getattr(self._channel, name)
-
-    def segregated_call(self, *args: Any, **kwargs: Any) -> Any:
-        call = self._channel.segregated_call(*args, **kwargs)
-        worker.on_cancel(partial(call.cancel, *_CANCELLED), _UNARY)
-        return call
-
-
-def call_unary(stub: Any, request: Any, metadata: Any, timeout_s: float) -> Any:
-    """Return the response. Cancelling the current job cancels the call."""
-    if worker.CURRENT.job is None:
-        if green.in_greenlet():  # futures share one of gevent's threads, and may be abandoned
-            return stub.future(request, timeout=CallTimeout(timeout_s), metadata=metadata).result()
-        return stub(request, timeout=CallTimeout(timeout_s), metadata=metadata)
-    channel = getattr(stub, "_channel", None)
-    try:
-        if not hasattr(channel, "segregated_call"):  # as behind a tracing library's interceptor
-            future = stub.future(request, timeout=CallTimeout(timeout_s), metadata=metadata)
-            worker.on_cancel(future.cancel, _UNARY)
-            return future.result()
-        if not isinstance(channel, _Cancelling):
-            stub._channel = _Cancelling(channel)
-        return stub(request, timeout=CallTimeout(timeout_s), metadata=metadata)
-    finally:
-        worker.forget_cancel(_UNARY)
+from kvstore.client import worker
 
 
 def read_next(call: Any) -> Any:
@@ -77,7 +36,8 @@ def without_finalizer(call: Any) -> Any:
 
 @cache
 def _subclass_without_finalizer(kind: type) -> type:
-    return type(kind.__name__, (kind,), {"__del__": lambda _: None})
+    # `int` does nothing here. A function in Python would swallow an interrupt that arrives in it.
+    return type(kind.__name__, (kind,), {"__del__": int})
 
 
 def shielded(call: Any) -> Any:

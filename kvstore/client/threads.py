@@ -13,11 +13,12 @@ from typing import Any
 import grpc
 
 from kvstore.client import collector, green, worker
-from kvstore.client.calls import call_unary, read_next
+from kvstore.client.calls import read_next
 from kvstore.client.errors import Closed
 from kvstore.client.forks import FORKS
 from kvstore.client.intercepted import start_stream
 from kvstore.client.runtime import Condition, Metadata, OnAbort, T, Work, log_failure, run, usable
+from kvstore.client.unary import call_unary
 from kvstore.system.clock import monotonic
 
 

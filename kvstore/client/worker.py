@@ -47,6 +47,7 @@ class Job(Generic[T]):
     def __init__(self, function: Callable[[], T]) -> None:
         self._function = function
         self._context = contextvars.copy_context()
+        self._pid = os.getpid()
         self._results: list[T] = []
         self._errors: list[BaseException] = []
         self._begun = self._ended = self.cancelled = False
@@ -57,7 +58,7 @@ class Job(Generic[T]):
 
     def start(self) -> None:
         """Start the job without waiting for it."""
-        if worker := _take_idle():
+        if worker := _take_idle(self._pid):
             worker.inbox.put((self, worker))
             return
         worker = _Worker()
@@ -73,19 +74,18 @@ class Job(Generic[T]):
 
     def result(self) -> T:
         """Start the job and wait for it. An interrupt cancels it."""
-        pid = os.getpid()
         # The collector may have stopped this thread at a place where it holds what the job needs.
         self.has_caller = not collector.is_running()
         deadline = math.inf if self.has_caller else monotonic() + ENDING_S
         try:
             self.start()
-            self._wait(pid, deadline)
+            self._wait(deadline)
         except BaseException:
             self.cancelled = True
-            if self._begun and not self._ended and pid == os.getpid():
+            if self._begun and not self._ended and self._pid == os.getpid():
                 Job(self._cancel).start()
                 # Wait for the job, or its write could be sent after the caller's next one.
-                self._wait(pid, monotonic() + ENDING_S)
+                self._wait(monotonic() + ENDING_S)
             raise
         if not self._ended:
             raise OutcomeUnknown(
@@ -97,13 +97,13 @@ class Job(Generic[T]):
             raise self._errors.pop()
         return self._results.pop()
 
-    def _wait(self, pid: int, deadline: float) -> None:
+    def _wait(self, deadline: float) -> None:
         while not (self._ended and self.for_caller.empty()):
             if function := green.get(self.for_caller, INTERRUPT_S):
                 function()
             elif self._ended:
                 return
-            elif pid != os.getpid():  # a signal handler has forked
+            elif self._pid != os.getpid():  # a signal handler has forked
                 raise Closed(f"this call cannot go on: {INHERITED}")
             elif monotonic() >= deadline:
                 return
@@ -179,9 +179,9 @@ def _next_message(inbox: Any, handle: weakref.ref[Any]) -> Any:
     return inbox.get()
 
 
-def _take_idle() -> _Worker | None:
+def _take_idle(pid: int) -> _Worker | None:
     try:
-        while (worker := _IDLE.pop()).pid != os.getpid():  # no thread survives a fork
+        while (worker := _IDLE.pop()).pid != pid:  # no thread survives a fork
             pass
     except IndexError:
         return None
@@ -198,7 +198,7 @@ def stop() -> None:
     if not _may_end():
         return
     for _ in range(len(_IDLE)):
-        if worker := _take_idle():
+        if worker := _take_idle(os.getpid()):
             worker.inbox.put(None)
             if worker.thread.name == NAME:  # otherwise it is a raw thread, which cannot be joined
                 worker.thread.join(ENDING_S)
