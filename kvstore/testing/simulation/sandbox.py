@@ -234,8 +234,10 @@ def _methods() -> Iterator[tuple[Any, str, Wrap]]:
     # time-machine writes into the same C structures as our patches, which would crash Python.
     if importlib.util.find_spec("_time_machine") is not None:
         refusal = _refusing("starting or stopping time-machine", _NO_TIME_MACHINE)
-        for name in ("patch", "unpatch"):
-            yield importlib.import_module("_time_machine"), name, refusal
+        module = importlib.import_module("_time_machine")
+        for name in ("patch", "unpatch", "patch_if_needed"):  # the last is that of old versions
+            if hasattr(module, name):
+                yield module, name, refusal
     # Our client sees each simulated pid as a fork, and so opens a connection for each process.
     yield Forks, "require_usable", inside(lambda *_: None)
 
