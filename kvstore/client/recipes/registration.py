@@ -52,6 +52,7 @@ class AsyncRegistration(Resource):
     def _abort(self, cause: str) -> None:
         if not self._closed and not self._connection.closed:
             log.warning("%r is no longer kept registered, because %s", self._key, cause)
+        self._closed = True
 
     async def _write(self) -> int:
         """Write the key, and return the revision."""
@@ -99,6 +100,8 @@ class AsyncRegistration(Resource):
         await super().close()
 
     async def _close(self) -> None:
+        if cause := self._connection.runtime.why_aborted():
+            self._abort(cause)
         self._closed = True
         for lease in self._leases.copy():
             await lease._close()
