@@ -1,6 +1,7 @@
 """The Python client beside raw grpcio and aetcd: ``python -m tests.bench.client``.
 
 All use one member, in short alternating rounds. A ratio is the median of the rounds' ratios.
+``--release 0.10.0`` adds the clients of that release.
 ``--faults`` measures instead how long calls, a watch and a lease stall when their member fails,
 with all endpoints listed and behind a balancer that picks members at random.
 """
@@ -8,24 +9,29 @@ with all endpoints listed and behind a balancer that picks members at random.
 import argparse
 import asyncio
 import contextlib
+import importlib
 import itertools
 import random
 import statistics
+import sys
 import tempfile
 import time
 from concurrent.futures import ThreadPoolExecutor
 from functools import partial
 from pathlib import Path
+from unittest import mock
 
 import aetcd
 import grpc
 
-from kvstore.client import AsyncClient, Client, ClientError, Rpcs
+import kvstore.client
+from kvstore.client import Client, ClientError, Rpcs
 from kvstore.pb.rpc_pb2 import PutRequest, RangeRequest
 from kvstore.testing import Cluster
 from kvstore.testing.launch.processes import PROGRAM
 from tests.client.balancer import Balancer
 from tests.client.peers import starting_at
+from tests.upgrade import versions
 
 KEY, VALUE = b"key", bytes(256)
 ROUND_S = 0.25
@@ -84,21 +90,40 @@ def compare(title, clients, run, callers, rounds):
         print(f"{title} {method}, {callers} at once: {statistics.median(ours):.0f}/s, {ratios}")
 
 
-def throughput(cluster, rounds):
+def client_package_of(release, folder):
+    """Import a release's `kvstore.client` beside ours. It shares the rest of `kvstore`."""
+    versions.unpack(release, folder)
+    ours = [name for name in sys.modules if name.startswith("kvstore.client")]
+    with (
+        mock.patch.dict(sys.modules),
+        mock.patch.object(kvstore, "__path__", [str(folder / "kvstore")]),
+        mock.patch.object(kvstore, "client"),
+    ):
+        for name in ours:
+            del sys.modules[name]
+        return importlib.import_module("kvstore.client")
+
+
+def throughput(cluster, rounds, releases):
     endpoint = cluster.endpoints[0]
-    with Client(endpoint) as client, grpc.insecure_channel(endpoint) as channel:
-        clients = {"ours": client, "grpcio": Raw(channel)}
+    packages = {"ours": kvstore.client, **releases}
+    with contextlib.ExitStack() as stack:
+        clients = {
+            name: stack.enter_context(each.Client(endpoint)) for name, each in packages.items()
+        }
+        clients["grpcio"] = Raw(stack.enter_context(grpc.insecure_channel(endpoint)))
         compare("Client in the main thread", clients, on_this_thread, 1, rounds)
-        for callers in (1, 8):
+        for callers in (1, 16):
             compare("Client", clients, on_threads, callers, rounds)
     with asyncio.Runner() as runner:
         host, port = endpoint.split(":")
         channel = grpc.aio.insecure_channel(endpoint)
-        ours, theirs = AsyncClient(endpoint), aetcd.Client(host, int(port))
-        clients = {"ours": ours, "grpcio": Raw(channel), "aetcd": theirs}
+        clients = {name: each.AsyncClient(endpoint) for name, each in packages.items()}
+        clients["aetcd"] = aetcd.Client(host, int(port))
+        compared = {**clients, "grpcio": Raw(channel)}
         for callers in (1, 64):
-            compare("AsyncClient", clients, lambda *a: runner.run(on_tasks(*a)), callers, rounds)
-        for opened in (ours, theirs, channel):
+            compare("AsyncClient", compared, lambda *a: runner.run(on_tasks(*a)), callers, rounds)
+        for opened in (*clients.values(), channel):
             runner.run(opened.close())
 
 
@@ -155,12 +180,20 @@ def main():
     parser.add_argument("--rounds", type=int, help="default: 21, or 6 with --faults")
     parser.add_argument("--faults", action="store_true")
     parser.add_argument("--binary", help="an etcd to use instead of kvstore")
+    parser.add_argument("--release", action="append", default=[], choices=versions.RELEASES)
     options = parser.parse_args()
-    size, rounds, measure = (3, 6, stalls) if options.faults else (1, 21, throughput)
     program = [options.binary] if options.binary else PROGRAM
-    with tempfile.TemporaryDirectory() as d, Cluster(size, Path(d), program=program) as cluster:
-        cluster.start()
-        measure(cluster, options.rounds or rounds)
+    with tempfile.TemporaryDirectory() as name:
+        folder = Path(name)
+        with Cluster(3 if options.faults else 1, folder / "cluster", program=program) as cluster:
+            cluster.start()
+            if options.faults:
+                stalls(cluster, options.rounds or 6)
+            else:
+                releases = {
+                    each: client_package_of(each, folder / each) for each in options.release
+                }
+                throughput(cluster, options.rounds or 21, releases)
 
 
 if __name__ == "__main__":

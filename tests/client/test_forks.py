@@ -251,6 +251,49 @@ def test_a_stream_that_cannot_be_paused_goes_on_and_the_child_is_told(run):
     assert parent == "b'seen'"
 
 
+def test_after_a_fork_without_hooks_the_child_is_told_before_it_starts_a_thread(run):
+    script = """
+        import _thread, ctypes
+        mirror, lock = etcd.mirror("k"), etcd.lock("job", ttl=60)
+        if ctypes.PyDLL(None).fork() == 0:  # as uWSGI forks
+            _thread.start_new_thread = lambda *_: os._exit(1)
+            for use in (mirror.copy, lambda: etcd.lock("k"), lambda: Client().get("k")):
+                try:
+                    use()
+                except RuntimeError as error:
+                    print(error, flush=True)
+            lock.release(), mirror.close(), etcd.close()
+            os._exit(0)
+        assert os.wait()[1] == 0
+    """
+    refusals = run(script)
+    assert len(refusals) == 3
+    assert all("--lazy-apps or --py-call-uwsgi-fork-hooks" in line for line in refusals)
+
+
+@pytest.mark.long
+def test_under_gevent_the_collector_and_a_kill_leave_no_lock_held(run):
+    script = """
+        import gevent
+        def hold(client, name):
+            with client, client.lock(name, ttl=600):
+                yield
+        cycle = [hold(Client(timeout_s=60, dial_timeout_s=60), "collected")]
+        cycle.append(cycle)
+        next(cycle[0])
+        del cycle
+        gevent.get_hub().threadpool.apply(gc.collect)
+        own = Client(timeout_s=60, dial_timeout_s=60)
+        own.lock("killed", ttl=600)
+        time.sleep(1.1)  # so that the client checks its member first
+        closing = gevent.spawn(own.close)
+        gevent.sleep(0)
+        closing.kill()
+        print(*(etcd.lock(name, timeout_s=60).lost.is_set() for name in ("collected", "killed")))
+    """
+    assert run(script, GEVENT) == ["False False"]
+
+
 @pytest.mark.long
 def test_without_fork_support_only_the_programs_own_channels_are_an_obstacle(run):
     script = """

@@ -9,7 +9,7 @@ import threading
 import pytest
 
 import kvstore.client
-from kvstore.client import AsyncClient, Client, worker
+from kvstore.client import AsyncClient, Client
 from tests.client import interrupted
 from tests.client.peers import WAIT_S, eventually
 
@@ -79,14 +79,14 @@ def test_a_blocking_watch_outlives_an_event_loop_in_its_thread(shared_etcd):
 
 
 @pytest.mark.medium
-def test_finished_and_abandoned_work_leaves_no_thread_but_the_worker(shared_etcd):
+def test_finished_and_abandoned_work_leaves_no_thread(shared_etcd):
     client = shared_etcd.client()
     before = set(threading.enumerate())
     with client.lock("job") as lock, client.mirror("k"):
         next(client.events("k", start_revision=lock.put("k").header.revision))
         next(client.watch("k"))
         client.history("k")
-    eventually(lambda: [t.name for t in set(threading.enumerate()) - before] in ([], [worker.NAME]))
+    eventually(lambda: not set(threading.enumerate()) - before)
 
 
 @pytest.mark.medium

@@ -52,7 +52,8 @@ def run(script, patch=""):
     return python("-c", patch + START + textwrap.dedent(script))
 
 
-def test_the_main_thread_neither_calls_grpcio_nor_takes_a_lock():
+@pytest.mark.parametrize("start", ["main()", "threading.Thread(target=main).start()"])
+def test_no_thread_of_the_program_calls_grpcio_or_takes_a_lock(start):
     """Exempt are finished errors, and the finalizers of channels, which nothing else uses."""
     script = """
         def note(frame, event, function):
@@ -69,15 +70,17 @@ def test_the_main_thread_neither_calls_grpcio_nor_takes_a_lock():
                 note(frame, event, function)
         exempt = ("_InactiveRpcError.", "Channel.__del__", "_ChannelCallState.__del__")
         seen = set()
-        sys.setprofile(unless_exempt)
-        program = Program()
-        program.call_all()
-        etcd.history("k"), list(etcd.snapshot()), etcd.events("dropped")
-        program.close(), etcd.close()
-        print(*seen, "and")
-        grpc.ssl_channel_credentials(), threading.enumerate()
-        print({"ssl_channel_credentials", "enumerate"} <= seen)
+        def main():
+            sys.setprofile(unless_exempt)
+            program = Program()
+            program.call_all()
+            etcd.history("k"), list(etcd.snapshot()), etcd.events("dropped")
+            program.close(), etcd.close()
+            print(*seen, "and")
+            grpc.ssl_channel_credentials(), threading.enumerate()
+            print({"ssl_channel_credentials", "enumerate"} <= seen)
     """
+    script = textwrap.dedent(script) + start + "; eventually(lambda: threading.active_count() == 1)"
     assert run(script) == ["and", "True"]
 
 
@@ -184,13 +187,13 @@ def test_an_interrupted_call_is_cancelled_and_keeps_its_connection(patch):
 
 def test_a_write_that_is_interrupted_before_it_is_sent_is_never_sent():
     script = """
-        from kvstore.client import dialer, runtime, worker
+        from kvstore.client import dialer, threads, worker
         def take(self, take=dialer.Dialer.take):
             os.kill(os.getpid(), signal.SIGINT)
             eventually(lambda: worker.CURRENT.job.cancelled)
             return take(self)
         etcd.get("k")
-        dialer.Dialer.take, runtime.call_unary = take, lambda *_: print("sent")
+        dialer.Dialer.take, threads.call_unary = take, lambda *_: print("sent")
         try:
             etcd.put("k")
         except KeyboardInterrupt:

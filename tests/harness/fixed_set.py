@@ -29,6 +29,8 @@ LONG_TESTS = (
     "differential/test_differential.py",
     "kube/test_apiserver.py",
     "client/test_faults.py",
+    "client/hosts/",
+    "client/test_library_versions.py::test_an_idle_library_changes_nothing",
     "clients/test_other_python_clients.py",
     # The server under faults.
     "jepsen/chaos/test_chaos.py::test_under_all_faults_and_all_workloads_every_promise_is_kept",
