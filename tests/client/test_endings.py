@@ -1,20 +1,19 @@
 """Closing finishes although it is cancelled, and work that ends without a close says so."""
 
 import asyncio
-import contextlib
-import gc
-import re
+import subprocess
+import sys
 import threading
 
 import anyio
 import pytest
 
-from kvstore.client import AsyncClient, Closed, LeaseLost, connection
+from kvstore.client import AsyncClient, Closed, connection
 from kvstore.client.threads import Threads
+from tests.client import ended_loop
 from tests.client.peers import WAIT_S, eventually
 
 pytestmark = pytest.mark.medium
-CAUSE_AND_REMEDY = "because its event loop .*; open it in a loop .*, or use Client"
 
 
 @pytest.fixture
@@ -62,57 +61,11 @@ def test_a_close_that_is_cancelled_in_an_outage_returns_and_finishes_later(share
     assert holders(shared_etcd) == 0
 
 
-@pytest.fixture(params=["asyncio.run", "a loop that is closed without cancelling"])
-def run_in_a_loop_that_ends(request):
-    def run_and_close(coroutine):
-        with contextlib.closing(asyncio.new_event_loop()) as loop:
-            loop.set_exception_handler(lambda *_: None)  # it would report the pending tasks
-            return loop.run_until_complete(coroutine)
-
-    yield asyncio.run if request.param == "asyncio.run" else run_and_close
-    gc.collect()
-
-
-def test_a_mirror_whose_loop_has_ended_raises_until_it_is_closed(
-    shared_etcd, etcd, run_in_a_loop_that_ends
-):
-    shared_etcd.client().put("k", "old")
-    mirror = run_in_a_loop_that_ends(etcd.mirror("k"))
-    waiting = mirror.wait_for(lambda: False)
-    for use in (lambda: mirror.get("k"), mirror.copy, mirror.__len__, lambda: asyncio.run(waiting)):
-        with pytest.raises(Closed, match=CAUSE_AND_REMEDY):
-            use()
-    assert not mirror.connected
-    asyncio.run(mirror.close())
-    assert mirror["k"] == "old"
-    asyncio.run(etcd.close())
-
-
-def test_a_watcher_whose_loop_has_ended_raises(etcd, run_in_a_loop_that_ends):
-    events = run_in_a_loop_that_ends(etcd.events("k"))
-    with pytest.raises(Closed, match=CAUSE_AND_REMEDY):
-        asyncio.run(events.poll())
-    asyncio.run(etcd.close())
-
-
-def test_a_lease_whose_loop_has_ended_is_lost(etcd, run_in_a_loop_that_ends):
-    lease = run_in_a_loop_that_ends(etcd.lease(600))
-    assert lease.lost
-    with pytest.raises(LeaseLost, match=CAUSE_AND_REMEDY):
-        asyncio.run(lease.renew())
-    asyncio.run(etcd.close())
-
-
-def test_a_registration_whose_loop_has_ended_warns_once(etcd, run_in_a_loop_that_ends, caplog):
-    async def main():
-        await (await etcd.register("closed")).close()
-        return await etcd.register("open")
-
-    registration = run_in_a_loop_that_ends(main())
-    asyncio.run(registration.close())
-    [message] = [each.getMessage() for each in caplog.records if each.name == "kvstore.client"]
-    assert re.match(f"b'open' is no longer kept registered, {CAUSE_AND_REMEDY}", message)
-    asyncio.run(etcd.close())
+@pytest.mark.parametrize("ending", ["run", "close"])
+def test_each_object_whose_loop_has_ended_names_the_cause_and_the_remedy(shared_etcd, ending):
+    command = [sys.executable, ended_loop.__file__, ending]
+    done = subprocess.run(command, capture_output=True, text=True, timeout=WAIT_S)
+    assert (done.stdout, done.returncode) == ("done\n", 0), done.stderr
 
 
 def test_a_mirror_whose_loop_is_only_stopped_answers_with_one_warning(shared_etcd, etcd, caplog):
