@@ -10,7 +10,10 @@ arrives during a collection.
 from __future__ import annotations
 
 import _thread
+import contextlib
 import gc
+import sys
+from collections.abc import Iterator
 from functools import partial
 from typing import Any, Final
 
@@ -36,3 +39,20 @@ gc.callbacks.extend(partial(setattr, target) for target in (_IN_THIS_THREAD, _LA
 def is_running() -> bool:
     """Return whether the last callback was the start of a collection in this thread."""
     return getattr(_IN_THIS_THREAD, "start", None) is _LATEST.start
+
+
+@contextlib.contextmanager
+def lending_grpcios_lock() -> Iterator[None]:
+    """If this thread holds the one lock that all of grpcio's calls take, release it meanwhile.
+
+    Collections often start under it. It guards only a look at the plugin for metrics.
+    """
+    lock: Any = getattr(sys.modules.get("grpc._observability"), "_plugin_lock", None)
+    if not hasattr(lock, "_is_owned") or not lock._is_owned():
+        yield
+        return
+    state = lock._release_save()  # as `Condition.wait` does
+    try:
+        yield
+    finally:
+        lock._acquire_restore(state)

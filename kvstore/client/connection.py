@@ -76,6 +76,7 @@ class Connection:
         self._closers: dict[Callable[[], None], None] = {}
         self._pid = os.getpid()
         self._in_children: dict[int, Connection] = {}
+        self._for_collector: Connection | None = None
 
     @property
     def inherited(self) -> bool:
@@ -117,6 +118,8 @@ class Connection:
         timeout_s: float | None,
         attempt_s: float,
     ) -> T:
+        if worker.serves_collector() and (other := self._connection_for_collector()) is not self:
+            return await other._fail_over(attempt, policy, timeout_s, attempt_s)
         # This is the hot path, so `Retries` is created only after a failure.
         retries, logins, extra_s = None, 0, 0.0
         timeout_s = timeout_s or self.settings.timeout_s
@@ -173,6 +176,18 @@ class Connection:
                     member.release()
             await self.sleep(pause_s)
             limit_s = read_s = min(retries.time_left(), attempt_s)
+
+    def _connection_for_collector(self) -> Connection:
+        """Return a connection with channels of its own, for the calls of finalizers.
+
+        The collector may have stopped a thread that holds the lock of one of our channels.
+        """
+        if self._for_collector is None:
+            other = Connection(self.settings, self.runtime, self._tls)
+            other._token = self._token
+            other._for_collector = self._for_collector = other
+        self.require_open()  # only now, so that a concurrent `_close` finds the new one
+        return self._for_collector
 
     def _retries(self, began: float, timeout_s: float) -> Retries:
         targets = [dialer.target for dialer in self._dialers]
@@ -318,10 +333,17 @@ class Connection:
         """End all calls, streams and background tasks."""
         await self.runtime.shield(self._close)
 
-    async def _close(self) -> None:
+    def _disconnect(self) -> list[Any]:
+        """Refuse further calls, and return the channels, which the caller must close."""
         self.closed = True
         channels = [channel for dialer in self._dialers for channel in dialer.close()]
         self._changed.notify()
+        return channels
+
+    async def _close(self) -> None:
+        channels = self._disconnect()
+        if self._for_collector is not None:
+            channels += self._for_collector._disconnect()
         for close in self._closers.copy():
             close()
         await self.runtime.close(channels)

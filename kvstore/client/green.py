@@ -126,7 +126,9 @@ def _init_gevent(pid: int) -> None:
 
 
 def spawn(function: Callable[[], None], name: str = _NAME) -> None:
-    """Run a function in the background."""
+    """Run a function in the background. Raises RuntimeError if no thread can start."""
+    if sys.is_finalizing():  # Python 3.11 would wait for the thread for ever
+        raise RuntimeError("can't create new thread at interpreter shutdown")
     if under_gevent():  # a patched Thread prints a traceback when it ends in a forked child
         _spawn_greenlet(function)
     elif must_delegate():

@@ -311,7 +311,10 @@ class Leases:
     async def _revoke(self, lease: AsyncLease) -> None:
         lease.lost._set("it was released")
         if cause := self.connection.runtime.why_aborted():
-            raise Closed(f"the lease is left to expire, because {cause}")
+            self._revoking.pop(lease, None)
+            error = Closed(f"lease {lease.id:x} and its keys stay until its TTL, because {cause}")
+            log.warning("%s", error)
+            raise error
         request = rpc_pb2.LeaseRevokeRequest(ID=lease.id)
         attempt = partial(self.connection.unary, "Lease/LeaseRevoke", request)
         with contextlib.suppress(LeaseLost):  # makes the call safe to repeat

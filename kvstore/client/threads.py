@@ -143,7 +143,7 @@ class Threads:
     def discard(self, channel: Any, then: Callable[[], None]) -> None:
         async def close() -> None:
             try:
-                channel.close()
+                _close_channel(channel)
             finally:
                 then()
 
@@ -187,6 +187,13 @@ class Threads:
     async def close(self, channels: list[Any]) -> None:
         self._closed = True
         for channel in channels:
-            channel.close()
-        for thread in self._threads.copy() - {green.current()}:
-            thread.join(worker.ENDING_S)  # bounded: it may need a lock that our caller holds
+            _close_channel(channel)
+        if not sys.is_finalizing():
+            for thread in self._threads.copy() - {green.current()}:
+                thread.join(worker.ENDING_S)  # bounded: it may need a lock that our caller holds
+
+
+def _close_channel(channel: Any) -> None:
+    # Closing waits for grpcio's thread, which the end of the interpreter has stopped for good.
+    if not sys.is_finalizing():
+        channel.close()

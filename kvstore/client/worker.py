@@ -32,7 +32,10 @@ INTERRUPT_S: Final = 0.1
 """How often a waiting thread of the program wakes up, so that it can be interrupted. A time limit's
 exception does not itself end a wait, nor does a signal that arrives just before it."""
 ENDING_S: Final = 1.0
-"""Longest wait for a job or a thread that has been told to end, and of the garbage collector."""
+"""Longest wait for a job or a thread that has been told to end."""
+COLLECTOR_S: Final = 5.0
+"""Longest wait of the garbage collector for a job, which may need a lock that the stopped thread
+holds. A lease with the default TTL survives such a stall."""
 IDLE_S: Final = 1.0
 """How long a worker waits for another job before it ends."""
 
@@ -54,7 +57,7 @@ class Job(Generic[T]):
         self.cancellers: dict[object, Callable[[], object]] = {}
         self.for_caller = green.new_queue()
         """The functions that the caller must call while it waits. None marks the job's end."""
-        self.has_caller = False
+        self.has_caller = self.is_for_collector = False
 
     def start(self) -> None:
         """Start the job without waiting for it."""
@@ -74,12 +77,15 @@ class Job(Generic[T]):
 
     def result(self) -> T:
         """Start the job and wait for it. An interrupt cancels it."""
-        # The collector may have stopped this thread at a place where it holds what the job needs.
-        self.has_caller = not collector.is_running()
-        deadline = math.inf if self.has_caller else monotonic() + ENDING_S
+        self.has_caller = True
+        self.is_for_collector = collector.is_running()
         try:
             self.start()
-            self._wait(deadline)
+            if self.is_for_collector:
+                with collector.lending_grpcios_lock():
+                    self._wait(monotonic() + COLLECTOR_S)
+            else:
+                self._wait(math.inf)
         except BaseException:
             self.cancelled = True
             if self._begun and not self._ended and self._pid == os.getpid():
@@ -89,8 +95,8 @@ class Job(Generic[T]):
             raise
         if not self._ended:
             raise OutcomeUnknown(
-                f"the garbage collector waits only {ENDING_S:g} s for a call, which now goes on in"
-                " the background; close the object that makes this call before you drop it"
+                f"the garbage collector waits only {COLLECTOR_S:g} s for a call, which now goes on"
+                " in the background; to get its result, make it outside of a finalizer"
             )
         self.cancellers.clear()
         if self._errors:
@@ -238,6 +244,11 @@ def raise_if_cancelled() -> None:
         raise Cancelled
 
 
+def serves_collector() -> bool:
+    """Return whether the garbage collector is waiting for the current job."""
+    return (job := CURRENT.job) is not None and job.is_for_collector
+
+
 def _job_with_caller() -> Job[Any] | None:
     job = CURRENT.job
     return job if job is not None and job.has_caller and not collector.is_running() else None
@@ -253,7 +264,8 @@ def log_in_caller(write: Callable[..., None], *args: object) -> None:
 
 def call_in_caller(function: Callable[[], T]) -> T:
     """Call the program's own code in the thread that called the client, as it may expect."""
-    if (job := _job_with_caller()) is None:
+    job = _job_with_caller()
+    if job is None or job.is_for_collector:  # the collector may stop waiting
         return function()
     outcomes = green.new_queue()
 

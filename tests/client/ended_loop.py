@@ -52,12 +52,12 @@ def main(ending):
     assert lease.lost
     with pytest.raises(LeaseLost, match=CAUSE_AND_REMEDY):
         asyncio.run(lease.renew())
-    asyncio.run(registration.close())
-    asyncio.run(etcd.close())
-    [warning] = log.buffer
-    assert re.match(
-        f"b'open' is no longer kept registered, {CAUSE_AND_REMEDY}", warning.getMessage()
-    )
+    for each in (lease, registration, etcd):
+        asyncio.run(each.close())
+    warnings = "\n".join(record.getMessage() for record in log.buffer)
+    assert re.search(f"{lease.id:x} and its keys stay until its TTL, {CAUSE_AND_REMEDY}", warnings)
+    assert re.search(f"b'open' is no longer kept registered, {CAUSE_AND_REMEDY}", warnings)
+    assert warnings.count("kept registered") == 1, warnings
     print("done")
 
 

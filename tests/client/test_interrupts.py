@@ -8,6 +8,7 @@ from concurrent.futures import ThreadPoolExecutor
 
 import grpc._channel
 import pytest
+from grpc._observability import get_plugin
 
 from kvstore.client import Client, OutcomeUnknown, collector, green, unary, worker
 from tests.client.drawn.faults import TimeLimit, in_thread, raise_in
@@ -89,22 +90,50 @@ def test_the_collector_delegates_also_in_one_of_our_threads(no_collections):
 def test_the_collector_gives_up_on_a_call_that_needs_a_lock_of_its_thread(
     no_collections, monkeypatch
 ):
-    monkeypatch.setattr(worker, "ENDING_S", 0)
+    monkeypatch.setattr(worker, "COLLECTOR_S", 0)
     lock = threading.Lock()
     ended = threading.Event()
+    errors = []
 
     def call():
         with lock:
             ended.set()
 
     def finalize():
-        with pytest.raises(OutcomeUnknown, match="garbage collector"):
+        with pytest.raises(OutcomeUnknown, match="garbage collector") as raised:
             worker.call(call)
+        errors.append(raised.type)
 
     Owner(Finalized(finalize))
     with lock:
         gc.collect()
+    assert errors == [OutcomeUnknown]
     assert ended.wait(WAIT_S)
+
+
+@pytest.mark.medium
+@pytest.mark.parametrize("locking", [threading.Condition.__enter__, get_plugin.__wrapped__])
+def test_a_finalizers_call_succeeds_although_its_thread_holds_a_lock_of_grpcio(
+    shared_etcd, no_collections, monkeypatch, locking
+):
+    monkeypatch.setattr(worker, "COLLECTOR_S", WAIT_S)
+    values = []
+
+    def collect_under_the_lock(frame, event, _):
+        if event == "return" and frame.f_code is locking.__code__:
+            gc.collect()
+
+    def call():
+        sys.setprofile(collect_under_the_lock)
+        client.get("k")
+        sys.setprofile(None)
+
+    with Client(shared_etcd.endpoints, timeout_s=WAIT_S, dial_timeout_s=WAIT_S) as client:
+        client.put("k", "v")
+        Owner(Finalized(lambda: values.append(client.value("k"))))
+        worker.call(call)
+    assert values == ["v"]
+    assert client._async._connection._for_collector.closed
 
 
 @pytest.mark.medium

@@ -165,6 +165,26 @@ def test_the_interpreter_ends_although_a_stopped_thread_holds_the_lock_of_a_stre
 
 
 @pytest.mark.medium
+@pytest.mark.parametrize("must_reconnect", [False, True])
+def test_a_block_that_ends_with_the_interpreter_releases_its_lock_and_does_not_hang(
+    shared_etcd, must_reconnect
+):
+    script = f"""
+        def work():
+            with etcd, etcd.lock("job", ttl=600), etcd.events("k"), etcd.mirror("k"):
+                yield
+        suspended = work()
+        next(suspended)
+        if {must_reconnect}:
+            dialer = etcd._async._connection._current
+            dialer.replace(dialer.member)
+        del work
+    """
+    run_script(shared_etcd, script)
+    assert must_reconnect or shared_etcd.client().get("job/", prefix=True).count == 0
+
+
+@pytest.mark.medium
 def test_a_forked_child_leaves_its_parents_lock_alone(shared_etcd):
     script = """
         try:

@@ -197,6 +197,7 @@ class Farewell:
         self.key = key
 
     def __del__(self):
+        # Under the lock of `threading`, no thread can start, so the call ends only afterwards.
         with contextlib.suppress(OutcomeUnknown):
             self.etcd.delete(self.key)
 
