@@ -137,7 +137,10 @@ def test_a_finalizers_call_succeeds_although_its_thread_holds_a_lock_of_grpcio(
 
 
 @pytest.mark.medium
-def test_the_collector_does_not_wait_for_the_release_of_a_lock(shared_etcd, no_collections):
+def test_the_collector_does_not_wait_for_the_release_of_a_lock(
+    shared_etcd, no_collections, monkeypatch
+):
+    monkeypatch.setattr(worker, "COLLECTOR_S", 10 * WAIT_S)
     client = shared_etcd.client(timeout_s=None)
     Owner(started(inside_of(client.lock("job", ttl=600))))
     with shared_etcd.paused(0):
