@@ -141,7 +141,7 @@ def test_the_collector_does_not_wait_for_the_release_of_a_lock(
     shared_etcd, no_collections, monkeypatch
 ):
     monkeypatch.setattr(worker, "COLLECTOR_S", 10 * WAIT_S)
-    client = shared_etcd.client(timeout_s=None)
+    client = shared_etcd.client(timeout_s=None, dial_timeout_s=10 * WAIT_S)
     Owner(started(inside_of(client.lock("job", ttl=600))))
     with shared_etcd.paused(0):
         gc.collect()
