@@ -166,12 +166,16 @@ def test_member_away_for_50000_writes_catches_up_by_a_snapshot(tmp_path: Path) -
         away = cluster.followers()[0]
         cluster.stop(away)
         others = [e for i, e in enumerate(cluster.endpoints) if i != away]
+        logs = [member.log_path for i, member in enumerate(cluster.members) if i != away]
         load = asyncio.run(run_load(others, "/etcdserverpb.KV/Put", missed_bodies(), 256))
         assert (load.answered, load.failed) == (MISSED_WRITES, 0)
 
         async def scenario() -> Acknowledged:
             async with Load(cluster) as load:
                 await load.more(50, "writes before the return", not_through=away)
+                # A leader keeps its log for a follower that it has heard from recently.
+                while not all("compacted" in log.read_text() for log in logs):
+                    await load.more(50, "writes until the logs are compacted", not_through=away)
                 cluster.launch(away)
                 client = AsyncClient(cluster.members[away].endpoint)
                 while True:  # the cluster serves the writers meanwhile
