@@ -55,7 +55,8 @@ BROKEN = {
         "queue",
         queue.AsyncJob,
         "complete",
-        "(claim.create_revision == self.revision, claim.version == 1)\n    if self.lost and",
+        "(claim.create_revision == self.revision, claim.version == 1)\n"
+        "    if not self.lost._may_be_alive() and",
         "()\n    if False and",
         "done twice",
     ),
