@@ -1,25 +1,20 @@
-"""`Client` and what it returns: blocking wrappers of the async classes, with no logic of their own.
+"""`Client` and what it returns: blocking wrappers of the async classes.
 
-The wrapped objects run on the `Threads` runtime. A method that starts or holds something runs in a
-worker as a whole. The others run in the caller's thread, and delegate only their RPCs.
+The wrapped objects run on the `Threads` runtime. `wrapping` decides in which thread.
 """
 
 from __future__ import annotations
 
 import copy
-import functools
-import sys
 import weakref
-from collections.abc import AsyncGenerator, Awaitable, Callable, Coroutine, Generator, Sequence
+from collections.abc import Awaitable, Callable, Generator, Sequence
 from functools import partial
-from typing import Any, AnyStr, Concatenate, Final, Generic, ParamSpec, Self, TypeVar, Unpack
+from typing import Any, AnyStr, Final, Generic, Self, TypeVar, Unpack
 
 from kvstore.client import json_values, worker
 from kvstore.client.async_client import AsyncClient, AsyncClientJson
 from kvstore.client.channels import Options, Tls
-from kvstore.client.connection import Connection
 from kvstore.client.election import AsyncElection, AsyncLeadership
-from kvstore.client.errors import ClientError
 from kvstore.client.fields import EventFields
 from kvstore.client.json_values import AsyncJson
 from kvstore.client.kv import AsyncKV
@@ -35,103 +30,9 @@ from kvstore.client.settings import UNSET
 from kvstore.client.threads import Threads
 from kvstore.client.values import Data, Event
 from kvstore.client.watcher import AsyncWatcher
+from kvstore.client.wrapping import blocking, closing, delegated, iterate, iterating, open_resource
 
-P = ParamSpec("P")
 T = TypeVar("T")
-R = TypeVar("R", bound=Resource)
-
-
-def _blocking(
-    method: Callable[Concatenate[Any, P], Coroutine[Any, Any, T]],
-) -> Callable[Concatenate[Any, P], T]:
-    @functools.wraps(method)
-    def call(self: Any, /, *args: P.args, **kwargs: P.kwargs) -> T:
-        return run(method(self._async, *args, **kwargs))
-
-    return call
-
-
-def _delegated(
-    method: Callable[Concatenate[Any, P], Coroutine[Any, Any, T]],
-) -> Callable[Concatenate[Any, P], T]:
-    """Like `_blocking`, for a method that holds a lease or a watch while it runs."""
-
-    @functools.wraps(method)
-    def call(self: Any, /, *args: P.args, **kwargs: P.kwargs) -> T:
-        bound = partial(method, self._async, *args, **kwargs)
-        return run(_shielded(self._async._connection, bound))
-
-    return call
-
-
-def _closing(
-    method: Callable[[Any], Coroutine[Any, Any, None]],
-) -> Callable[[Any], None]:
-    """Like `_blocking`, for a method that closes. After an interrupt, the object still closes."""
-
-    @functools.wraps(method)
-    def call(self: Any) -> None:
-        try:
-            run(method(self._async))
-        except ClientError:
-            raise
-        except BaseException:
-            self._async._abandon()
-            raise
-
-    return call
-
-
-async def _shielded(connection: Connection, method: Callable[[], Coroutine[Any, Any, T]]) -> T:
-    return await connection.in_this_process().runtime.shield(method)
-
-
-def _iterating(
-    method: Callable[Concatenate[Any, P], AsyncGenerator[T, None]],
-) -> Callable[Concatenate[Any, P], Generator[T, None, None]]:
-    @functools.wraps(method)
-    def call(self: Any, /, *args: P.args, **kwargs: P.kwargs) -> Generator[T, None, None]:
-        return _iterate(method(self._async, *args, **kwargs))
-
-    return call
-
-
-def _iterate(items: AsyncGenerator[T, None]) -> Generator[T, None, None]:
-    # Disable the hooks, or this thread's event loop would close the generator at its shutdown.
-    hooks = sys.get_asyncgen_hooks()
-    sys.set_asyncgen_hooks(None, None)
-    step = items.asend(None)
-    sys.set_asyncgen_hooks(*hooks)
-    try:
-        while True:
-            yield run(step)
-            step = items.asend(None)
-    except StopAsyncIteration:
-        return
-    finally:
-        run(items.aclose())
-
-
-def _open(
-    connection: Connection, opening: Callable[[], Coroutine[Any, Any, R]], wrap: Callable[[R], T]
-) -> T:
-    """Open a resource in a worker, and wrap it. If the caller does not get it, close it again."""
-    opened: list[R] = []
-    is_abandoned = False
-
-    async def open_and_note() -> R:
-        opened.append(resource := await opening())
-        if is_abandoned:
-            resource._abandon()
-        return resource
-
-    try:
-        return wrap(run(_shielded(connection, open_and_note)))
-    except BaseException:
-        is_abandoned = True
-        for resource in opened:
-            resource._abandon()
-        raise
 
 
 class _Resource:
@@ -169,9 +70,9 @@ class Json:
     def __init__(self, json: AsyncJson) -> None:
         self._async = json
 
-    put = _blocking(AsyncJson.put)
-    value = _blocking(AsyncJson.value)
-    update = _blocking(AsyncJson.update)
+    put = blocking(AsyncJson.put)
+    value = blocking(AsyncJson.value)
+    update = blocking(AsyncJson.update)
 
 
 class KV:
@@ -184,16 +85,16 @@ class KV:
         """`put`, `value` and `update` with JSON values."""
         return Json(self._async.json)
 
-    put = _blocking(AsyncKV.put)
-    get = _blocking(AsyncKV.get)
-    delete = _blocking(AsyncKV.delete)
-    value = _blocking(AsyncKV.value)
-    entry = _blocking(AsyncKV.entry)
-    scan = _iterating(AsyncKV.scan)
-    txn = _blocking(AsyncKV.txn)
-    compare_and_swap = _blocking(AsyncKV.compare_and_swap)
-    update = _blocking(AsyncKV.update)
-    transact = _blocking(AsyncKV.transact)
+    put = blocking(AsyncKV.put)
+    get = blocking(AsyncKV.get)
+    delete = blocking(AsyncKV.delete)
+    value = blocking(AsyncKV.value)
+    entry = blocking(AsyncKV.entry)
+    scan = iterating(AsyncKV.scan)
+    txn = blocking(AsyncKV.txn)
+    compare_and_swap = blocking(AsyncKV.compare_and_swap)
+    update = blocking(AsyncKV.update)
+    transact = blocking(AsyncKV.transact)
 
 
 class Loss:
@@ -217,7 +118,7 @@ class Loss:
         return self._async.is_set()
 
     __bool__ = is_set
-    wait = _blocking(AsyncLoss.wait)
+    wait = blocking(AsyncLoss.wait)
 
 
 class Lease(_Resource):
@@ -238,8 +139,8 @@ class Lease(_Resource):
     def __index__(self) -> int:
         return self.id
 
-    renew = _blocking(AsyncLease.renew)
-    revoke = _closing(AsyncLease.revoke)
+    renew = blocking(AsyncLease.renew)
+    revoke = closing(AsyncLease.revoke)
 
 
 class Lock(KV, _Resource):
@@ -262,14 +163,14 @@ class Lock(KV, _Resource):
         self.key, self.revision = lock.key, lock.revision
         self.lease, self.lost = Lease(lock.lease), Loss(lock.lost)
 
-    release = _closing(AsyncLock.release)
+    release = closing(AsyncLock.release)
 
 
 class Leadership(Lock):
     """The result of winning an election. It is a `Lock`, so writes through it are fenced."""
 
-    proclaim = _blocking(AsyncLeadership.proclaim)
-    resign = _closing(AsyncLeadership.resign)
+    proclaim = blocking(AsyncLeadership.proclaim)
+    resign = closing(AsyncLeadership.resign)
 
 
 class Job(Lock, Generic[T]):
@@ -290,7 +191,7 @@ class Job(Lock, Generic[T]):
         """The value that was passed to `Queue.put`."""
         return self._job.payload
 
-    complete = _blocking(AsyncJob.complete)
+    complete = blocking(AsyncJob.complete)
 
 
 class Queue(Generic[T]):
@@ -326,9 +227,9 @@ class Queue(Generic[T]):
             LockTimeout: no job was claimed within `timeout_s`.
         """
         opening = partial(self._async.claim, timeout_s=timeout_s)
-        return _open(self._async._client._connection, opening, Job)
+        return open_resource(self._async._client._connection, opening, Job)
 
-    count = _blocking(AsyncQueue.count)
+    count = blocking(AsyncQueue.count)
 
 
 class Registration(_Resource):
@@ -354,7 +255,7 @@ class Election(Generic[AnyStr]):
             LockTimeout: the caller was not elected within `timeout_s`.
         """
         opening = partial(self._async.campaign, value, timeout_s=timeout_s)
-        return _open(self._async._connection, opening, Leadership)
+        return open_resource(self._async._connection, opening, Leadership)
 
     def leader(self) -> AnyStr | None:
         """Return the leader's value, or None if there is no leader."""
@@ -365,7 +266,7 @@ class Election(Generic[AnyStr]):
 
         A caller that falls behind gets only the latest value.
         """
-        return _iterate(self._async.observe())
+        return iterate(self._async.observe())
 
 
 class Watcher(_Resource, Generic[AnyStr]):
@@ -464,7 +365,7 @@ async def _returning(value: T) -> T:
     return value
 
 
-_CALL: Final = _blocking(AsyncClient.call)
+_CALL: Final = blocking(AsyncClient.call)
 
 
 class Client(KV, _Resource):
@@ -517,7 +418,7 @@ class Client(KV, _Resource):
         opening = partial(
             self._async.events, key, prefix=prefix, start_revision=start_revision, **fields
         )
-        return _open(self._async._connection, opening, Watcher)
+        return open_resource(self._async._connection, opening, Watcher)
 
     def mirror(self, prefix: AnyStr) -> Mirror[AnyStr]:
         """Return a `Mirror` of the keys under a prefix, which stays current until it is closed."""
@@ -536,7 +437,7 @@ class Client(KV, _Resource):
                 client closes.
         """
         opening = partial(self._async.lease, ttl, renew=renew)
-        return _open(self._async._connection, opening, Lease)
+        return open_resource(self._async._connection, opening, Lease)
 
     def lock(self, name: Data, *, ttl: float = TTL_S, timeout_s: float | None = None) -> Lock:
         """Wait for a lock, and return it as a `Lock`.
@@ -552,7 +453,7 @@ class Client(KV, _Resource):
             LockTimeout: the lock was not acquired in time.
         """
         opening = partial(self._async.lock, name, ttl=ttl, timeout_s=timeout_s)
-        return _open(self._async._connection, opening, Lock)
+        return open_resource(self._async._connection, opening, Lock)
 
     def election(self, name: AnyStr, *, ttl: float = TTL_S) -> Election[AnyStr]:
         """Return an `Election`. A leader that dies is replaced after `ttl` seconds."""
@@ -568,7 +469,7 @@ class Client(KV, _Resource):
             ValueError: another caller passed a different `limit`.
         """
         opening = partial(self._async.semaphore, name, limit, ttl=ttl, timeout_s=timeout_s)
-        return _open(self._async._connection, opening, Lock)
+        return open_resource(self._async._connection, opening, Lock)
 
     def queue(self, name: AnyStr, *, ttl: float = TTL_S) -> Queue[AnyStr]:
         """Return a `Queue`. If a worker dies, its job returns to the queue after `ttl` seconds."""
@@ -583,7 +484,7 @@ class Client(KV, _Resource):
         pauses `ttl` seconds. Other clients can overwrite the key.
         """
         opening = partial(self._async.register, key, value, ttl=ttl)
-        return _open(self._async._connection, opening, Registration)
+        return open_resource(self._async._connection, opening, Registration)
 
     def namespace(self, prefix: Data) -> Self:
         """Return a client that adds a prefix to every key, and strips it from the results.
@@ -602,44 +503,44 @@ class Client(KV, _Resource):
         """A `ClientJson`, which has `put`, `value`, `update`, `mirror` and `queue` for JSON."""
         return ClientJson(self)
 
-    barrier = _delegated(AsyncClient.barrier)
-    watch = _iterating(AsyncClient.watch)
-    history = _delegated(AsyncClient.history)
-    status = _blocking(AsyncClient.status)
-    members = _blocking(AsyncClient.members)
-    compact = _blocking(AsyncClient.compact)
-    snapshot = _iterating(AsyncClient.snapshot)
+    barrier = delegated(AsyncClient.barrier)
+    watch = iterating(AsyncClient.watch)
+    history = delegated(AsyncClient.history)
+    status = blocking(AsyncClient.status)
+    members = blocking(AsyncClient.members)
+    compact = blocking(AsyncClient.compact)
+    snapshot = iterating(AsyncClient.snapshot)
 
-    add_member = _blocking(AsyncClient.add_member)
-    promote_member = _blocking(AsyncClient.promote_member)
-    update_member = _blocking(AsyncClient.update_member)
-    remove_member = _blocking(AsyncClient.remove_member)
-    move_leader = _blocking(AsyncClient.move_leader)
-    list_alarms = _blocking(AsyncClient.list_alarms)
-    disarm_alarms = _blocking(AsyncClient.disarm_alarms)
-    defragment = _blocking(AsyncClient.defragment)
-    hash_kv = _blocking(AsyncClient.hash_kv)
-    grant_lease = _blocking(AsyncClient.grant_lease)
-    renew_lease = _blocking(AsyncClient.renew_lease)
-    revoke_lease = _blocking(AsyncClient.revoke_lease)
-    get_lease = _blocking(AsyncClient.get_lease)
-    list_leases = _blocking(AsyncClient.list_leases)
+    add_member = blocking(AsyncClient.add_member)
+    promote_member = blocking(AsyncClient.promote_member)
+    update_member = blocking(AsyncClient.update_member)
+    remove_member = blocking(AsyncClient.remove_member)
+    move_leader = blocking(AsyncClient.move_leader)
+    list_alarms = blocking(AsyncClient.list_alarms)
+    disarm_alarms = blocking(AsyncClient.disarm_alarms)
+    defragment = blocking(AsyncClient.defragment)
+    hash_kv = blocking(AsyncClient.hash_kv)
+    grant_lease = blocking(AsyncClient.grant_lease)
+    renew_lease = blocking(AsyncClient.renew_lease)
+    revoke_lease = blocking(AsyncClient.revoke_lease)
+    get_lease = blocking(AsyncClient.get_lease)
+    list_leases = blocking(AsyncClient.list_leases)
 
-    add_user = _blocking(AsyncClient.add_user)
-    get_user = _blocking(AsyncClient.get_user)
-    list_users = _blocking(AsyncClient.list_users)
-    delete_user = _blocking(AsyncClient.delete_user)
-    change_password = _blocking(AsyncClient.change_password)
-    grant_role = _blocking(AsyncClient.grant_role)
-    revoke_role = _blocking(AsyncClient.revoke_role)
-    add_role = _blocking(AsyncClient.add_role)
-    get_role = _blocking(AsyncClient.get_role)
-    list_roles = _blocking(AsyncClient.list_roles)
-    delete_role = _blocking(AsyncClient.delete_role)
-    grant_permission = _blocking(AsyncClient.grant_permission)
-    revoke_permission = _blocking(AsyncClient.revoke_permission)
-    enable_auth = _blocking(AsyncClient.enable_auth)
-    disable_auth = _blocking(AsyncClient.disable_auth)
-    auth_status = _blocking(AsyncClient.auth_status)
+    add_user = blocking(AsyncClient.add_user)
+    get_user = blocking(AsyncClient.get_user)
+    list_users = blocking(AsyncClient.list_users)
+    delete_user = blocking(AsyncClient.delete_user)
+    change_password = blocking(AsyncClient.change_password)
+    grant_role = blocking(AsyncClient.grant_role)
+    revoke_role = blocking(AsyncClient.revoke_role)
+    add_role = blocking(AsyncClient.add_role)
+    get_role = blocking(AsyncClient.get_role)
+    list_roles = blocking(AsyncClient.list_roles)
+    delete_role = blocking(AsyncClient.delete_role)
+    grant_permission = blocking(AsyncClient.grant_permission)
+    revoke_permission = blocking(AsyncClient.revoke_permission)
+    enable_auth = blocking(AsyncClient.enable_auth)
+    disable_auth = blocking(AsyncClient.disable_auth)
+    auth_status = blocking(AsyncClient.auth_status)
 
     call = _CALL

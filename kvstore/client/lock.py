@@ -209,7 +209,7 @@ class AsyncLock(AsyncKV, Resource):
 
     def _watch_own_key(self) -> None:
         def abort(cause: str) -> None:
-            self.lost._abort(f"the lock is no longer kept, because {cause}")
+            self.lost._abort(f"the lock's key cannot be watched, because {cause}")
 
         what = f"watching the key {self.key!r}"
         task = keep_going(self._connection, what, self._watch_until_lost)

@@ -56,8 +56,8 @@ def main(ending):
         asyncio.run(each.close())
     warnings = "\n".join(record.getMessage() for record in log.buffer)
     assert re.search(f"{lease.id:x} and its keys stay until its TTL, {CAUSE_AND_REMEDY}", warnings)
-    assert re.search(f"b'open' is no longer kept registered, {CAUSE_AND_REMEDY}", warnings)
-    assert warnings.count("kept registered") == 1, warnings
+    assert re.search(f"registration of b'open' has ended, {CAUSE_AND_REMEDY}", warnings)
+    assert warnings.count("registration of") == 1, warnings
     print("done")
 
 

@@ -51,7 +51,7 @@ class AsyncRegistration(Resource):
 
     def _abort(self, cause: str) -> None:
         if not self._closed and not self._connection.closed:
-            log.warning("%r is no longer kept registered, because %s", self._key, cause)
+            log.warning("the registration of %r has ended, because %s", self._key, cause)
         self._closed = True
 
     async def _write(self) -> int:

@@ -1,4 +1,4 @@
-"""What a program does with either client while a fault hits it.
+"""The operations that the drawn faults interrupt, for both clients.
 
 Each operation gets a client and a new name. It cleans up as a correct program does, with ``with``
 or ``finally``. Whatever it holds is under that name, so that it blocks the lock of that name.
