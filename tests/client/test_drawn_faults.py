@@ -1,5 +1,6 @@
 """At a drawn point of a drawn operation, raise, run the collector, or cancel a task."""
 
+import os
 import re
 import subprocess
 import sys
@@ -33,6 +34,17 @@ def test_other_threads_go_on_and_another_process_gets_the_lock(
     reached, failed, output = run(fault, count, f"--seed={factor}")
     assert not failed, output
     assert reached > count // 2
+
+
+@pytest.mark.long
+@pytest.mark.etcd(tls="mutual", users={"app": "secret"}, links=False)
+def test_they_also_do_so_with_tls_and_a_user(etcd, monkeypatch):
+    monkeypatch.setenv("PYTHONPATH", str(ROOT))
+    assert os.environ["ETCDCTL_CACERT"] and os.environ["ETCDCTL_USER"]
+    for fault, count in COUNTS.items():
+        reached, failed, output = run(fault, count, "--seed=secure")
+        assert not failed, output
+        assert reached > count // 2
 
 
 @pytest.mark.long

@@ -164,24 +164,30 @@ def test_the_interpreter_ends_although_a_stopped_thread_holds_the_lock_of_a_stre
     assert run_script(shared_etcd, script).split() == [b"ends"]
 
 
-@pytest.mark.medium
-@pytest.mark.parametrize("must_reconnect", [False, True])
-def test_a_block_that_ends_with_the_interpreter_releases_its_lock_and_does_not_hang(
-    shared_etcd, must_reconnect
-):
-    script = f"""
+SUSPENDED_AT_EXIT = """
         def work():
             with etcd, etcd.lock("job", ttl=600), etcd.events("k"), etcd.mirror("k"):
                 yield
         suspended = work()
         next(suspended)
-        if {must_reconnect}:
-            dialer = etcd._async._connection._current
-            dialer.replace(dialer.member)
         del work
+"""
+
+
+@pytest.mark.medium
+def test_a_block_that_ends_with_the_interpreter_releases_its_lock(shared_etcd):
+    run_script(shared_etcd, SUSPENDED_AT_EXIT)
+    assert shared_etcd.client().get("job/", prefix=True).count == 0
+
+
+@pytest.mark.medium
+def test_the_interpreter_ends_although_its_last_block_would_have_to_reconnect(shared_etcd):
+    script = """
+        dialer = etcd._async._connection._current
+        dialer.replace(dialer.member)
+        print("ends")
     """
-    run_script(shared_etcd, script)
-    assert must_reconnect or shared_etcd.client().get("job/", prefix=True).count == 0
+    assert run_script(shared_etcd, SUSPENDED_AT_EXIT + script) == b"ends\n"
 
 
 @pytest.mark.medium

@@ -121,12 +121,17 @@ def test_no_lease_is_renewed_after_an_interrupt_at_any_point_of_its_block(acquir
             except KeyboardInterrupt:
                 print("interrupted")
             return passed
-        use(None)
-        for point in use(None):
-            use(point)
+        def use_all():
+            use(None)
+            for point in use(None):
+                use(point)
+        use_all()
+        thread = threading.Thread(target=use_all)
+        thread.start()
+        thread.join()
         eventually(lambda: all(lease.lost for lease in etcd._async._leases._renewing.get(600, ())))
     """
-    assert len(run(script)) > 30
+    assert len(run(script)) > 80  # about 45 points in each thread; workers do the rest
 
 
 def test_a_client_is_closed_after_an_interrupt_at_any_point_of_the_end_of_its_block():
