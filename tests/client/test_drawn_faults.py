@@ -54,4 +54,5 @@ def test_each_fault_breaks_the_client_of_0_10_0(shared_etcd, monkeypatch, tmp_pa
     monkeypatch.setenv("PYTHONPATH", f"{tmp_path}:{ROOT}")
     _, failed, output = run(fault, 3000, "--limit=10", "--max-failures=1")
     assert failed, output
-    assert str(tmp_path) in output or "cannot get the lock" in output, output
+    # Any other failure would mean that the drawing program itself cannot use that release.
+    assert str(tmp_path) in output or "AssertionError: " in output, output
