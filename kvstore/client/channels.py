@@ -6,6 +6,7 @@ of their own, synchronous or asyncio.
 
 from __future__ import annotations
 
+import sys
 from collections.abc import Sequence
 from dataclasses import dataclass
 from typing import Any, Final
@@ -13,6 +14,7 @@ from typing import Any, Final
 import grpc
 
 from kvstore.api.rpcs import find_rpc
+from kvstore.client import ending
 from kvstore.client.credentials import TlsFiles
 from kvstore.client.endpoints import Endpoint, parse_endpoint
 
@@ -74,6 +76,8 @@ def dial(api: Any, target: str, credentials: Any, options: Options) -> Any:
     """Return a channel of `api`, which is ``grpc`` or ``grpc.aio``."""
     if target.startswith("unix:"):  # a socket has no host name to check the certificate against
         options = (*options, ("grpc.default_authority", "localhost"))
+    if api is grpc and sys.is_finalizing():
+        return ending.dial(target, credentials, options)
     if credentials is None:
         return api.insecure_channel(target, options=options)
     return api.secure_channel(target, credentials, options=options)

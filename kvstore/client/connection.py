@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import math
 import os
+import sys
 import threading
 from collections.abc import Awaitable, Callable
 from functools import partial
@@ -76,7 +77,8 @@ class Connection:
         self._closers: dict[Callable[[], None], None] = {}
         self._pid = os.getpid()
         self._in_children: dict[int, Connection] = {}
-        self._for_collector: Connection | None = None
+        self._for_finalizers: dict[bool, Connection] = {}
+        """By whether the interpreter is ending."""
 
     @property
     def inherited(self) -> bool:
@@ -118,7 +120,8 @@ class Connection:
         timeout_s: float | None,
         attempt_s: float,
     ) -> T:
-        if worker.serves_collector() and (other := self._connection_for_collector()) is not self:
+        is_finalizer = worker.serves_collector() or sys.is_finalizing()
+        if is_finalizer and (other := self._connection_for_finalizers()) is not self:
             return await other._fail_over(attempt, policy, timeout_s, attempt_s)
         # This is the hot path, so `Retries` is created only after a failure.
         retries, logins, extra_s = None, 0, 0.0
@@ -177,17 +180,19 @@ class Connection:
             await self.sleep(pause_s)
             limit_s = read_s = min(retries.time_left(), attempt_s)
 
-    def _connection_for_collector(self) -> Connection:
+    def _connection_for_finalizers(self) -> Connection:
         """Return a connection with channels of its own, for the calls of finalizers.
 
-        The collector may have stopped a thread that holds the lock of one of our channels.
+        The collector may have stopped a thread that holds the lock of one of our channels. The end
+        of the interpreter stops all other threads for good, even one that served the collector.
         """
-        if self._for_collector is None:
+        is_ending = sys.is_finalizing()
+        if is_ending not in self._for_finalizers:
             other = Connection(self.settings, self.runtime, self._tls)
             other._token = self._token
-            other._for_collector = self._for_collector = other
+            other._for_finalizers[is_ending] = self._for_finalizers[is_ending] = other
         self.require_open()  # only now, so that a concurrent `_close` finds the new one
-        return self._for_collector
+        return self._for_finalizers[is_ending]
 
     def _retries(self, began: float, timeout_s: float) -> Retries:
         targets = [dialer.target for dialer in self._dialers]
@@ -342,8 +347,8 @@ class Connection:
 
     async def _close(self) -> None:
         channels = self._disconnect()
-        if self._for_collector is not None:
-            channels += self._for_collector._disconnect()
+        for other in self._for_finalizers.copy().values():
+            channels += other._disconnect()
         for close in self._closers.copy():
             close()
         await self.runtime.close(channels)

@@ -9,6 +9,7 @@ import os
 import re
 import ssl
 import stat
+import sys
 from typing import Any, Final
 
 import grpc
@@ -63,6 +64,8 @@ class TlsFiles:
         Raises:
             UnusableFiles: the files have not been usable so far.
         """
+        if self._credentials is not None and sys.is_finalizing():  # `open` may be gone by then
+            return self._credentials
         pem: list[bytes] = []
         try:
             pem = [_read_pem(path) or old for path, old in zip(self._paths, self._pem, strict=True)]

@@ -8,7 +8,6 @@ from __future__ import annotations
 
 import math
 import os
-import threading
 from collections.abc import Awaitable, Callable
 from typing import Any, Final
 
@@ -17,6 +16,7 @@ import grpc
 from kvstore.client import green, worker
 from kvstore.client.channels import Rpcs, dial
 from kvstore.client.credentials import TlsFiles
+from kvstore.client.ending import Mutex
 from kvstore.client.errors import INHERITED, Closed, Unavailable, deadline_exceeded, never_sent
 from kvstore.client.forks import FORKS, POLL_S
 from kvstore.client.intercepted import report_streams
@@ -116,7 +116,7 @@ class Dialer:
         attempt_s = settings.dial_timeout_s or DIAL_TIMEOUT_S
         self._gap_s = attempt_s / PARALLEL if parallel else 2 * attempt_s
         """How long a connection attempt may stay pending before another one starts."""
-        self._lock, self._changed = threading.RLock(), runtime.condition()
+        self._lock, self._changed = Mutex(), runtime.condition()
         self.member: Member | None = None
         """The channel for the next call."""
         self._channels: dict[Member, Any] = {}

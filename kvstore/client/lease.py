@@ -8,7 +8,6 @@ from __future__ import annotations
 
 import contextlib
 import math
-import threading
 from collections import deque
 from collections.abc import Awaitable, Callable
 from functools import partial
@@ -18,6 +17,7 @@ from kvstore.client import worker
 from kvstore.client.background import keep_going
 from kvstore.client.connection import Connection
 from kvstore.client.dialer import PAUSE_S, Member
+from kvstore.client.ending import Mutex
 from kvstore.client.errors import (
     INHERITED,
     ClientError,
@@ -187,7 +187,7 @@ class Leases:
 
     def __init__(self, connection: Connection) -> None:
         self.connection = connection
-        self._lock = threading.RLock()
+        self._lock = Mutex()
         self._renewing: dict[int, list[AsyncLease]] = {}
         self._has_task: set[int] = set()
         """The TTLs whose leases a task is renewing."""

@@ -3,13 +3,14 @@
 from __future__ import annotations
 
 import contextlib
-import threading
+import sys
 from collections.abc import Callable, Iterator
 from typing import AnyStr, Generic, TypeVar
 
 from kvstore.client import worker
 from kvstore.client.background import keep_going, require_running
 from kvstore.client.connection import Connection
+from kvstore.client.ending import Mutex
 from kvstore.client.errors import ClientError, Closed, Compacted, RolledBack, Unavailable
 from kvstore.client.kv import MAX_PAGE_KEYS, AsyncKV, Pages
 from kvstore.client.retries import MAX_PAUSE_S
@@ -28,7 +29,7 @@ class Replica(Generic[AnyStr]):
         self._prefix: AnyStr = prefix
         self._range = with_range(prefix, True, {})
         self.values: dict[AnyStr, AnyStr] = {}
-        self._lock, self._changed = threading.RLock(), connection.runtime.condition()
+        self._lock, self._changed = Mutex(), connection.runtime.condition()
         self._sequence = 0
         """A seqlock counter: incremented before and after each change, so odd during one."""
         self.watch = Watch(connection)
@@ -62,6 +63,8 @@ class Replica(Generic[AnyStr]):
 
         def read_locked() -> T:
             with self._lock:
+                if self._sequence % 2 and sys.is_finalizing():
+                    raise Closed("the end of the interpreter has stopped the mirror in an update")
                 return reader(self.values)
 
         return worker.call(read_locked)

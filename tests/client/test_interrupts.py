@@ -133,7 +133,7 @@ def test_a_finalizers_call_succeeds_although_its_thread_holds_a_lock_of_grpcio(
         Owner(Finalized(lambda: values.append(client.value("k"))))
         worker.call(call)
     assert values == ["v"]
-    assert client._async._connection._for_collector.closed
+    assert client._async._connection._for_finalizers[False].closed
 
 
 @pytest.mark.medium

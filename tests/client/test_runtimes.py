@@ -181,13 +181,40 @@ def test_a_block_that_ends_with_the_interpreter_releases_its_lock(shared_etcd):
 
 
 @pytest.mark.medium
-def test_the_interpreter_ends_although_its_last_block_would_have_to_reconnect(shared_etcd):
+@pytest.mark.parametrize(
+    "security",
+    [
+        pytest.param("plain", marks=pytest.mark.etcd(size=1)),
+        pytest.param(
+            "secure", marks=pytest.mark.etcd(size=1, tls="mutual", users={"app": "secret"})
+        ),
+    ],
+)
+def test_it_does_so_although_the_stopped_threads_hold_every_lock_of_the_client(etcd, security):
     script = """
-        dialer = etcd._async._connection._current
-        dialer.replace(dialer.member)
-        print("ends")
+        import gc, threading, grpc._observability
+        from kvstore.client.ending import Mutex
+
+        def hold_all():
+            for each in gc.get_objects():
+                if type(each) is Mutex:
+                    each.__enter__()
+                elif type(each) is grpc._channel.Channel:
+                    state = [x for x in gc.get_referents(each._channel) if "State" in repr(x)][0]
+                    [lock] = [x for x in gc.get_referents(state) if type(x) is threading.Condition]
+                    lock.acquire()
+            grpc._observability._plugin_lock.acquire()
+
+        holder = threading.Thread(target=hold_all)
+        holder.start()
+        holder.join()
+        del hold_all
     """
-    assert run_script(shared_etcd, SUSPENDED_AT_EXIT + script) == b"ends\n"
+    start = "import kvstore.client as k\netcd = k.Client()\nif True:"
+    command = [sys.executable, "-c", start + SUSPENDED_AT_EXIT + script]
+    done = subprocess.run(command, capture_output=True, timeout=WAIT_S, check=True)
+    assert not done.stderr, done.stderr.decode()
+    assert etcd.client().get("job/", prefix=True).count == 0
 
 
 @pytest.mark.medium
