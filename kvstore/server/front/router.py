@@ -107,7 +107,9 @@ class GrpcRouter:
         unary_clients, stream_clients: number of calls by the client's API version, for at most
             MAX_CLIENT_VERSIONS versions.
         has_leader: returns whether this member knows a leader. If not, calls with ``hasleader:
-            true`` are refused at once (GEN-12, GEN-13).
+            true`` are refused at once (GEN-12, GEN-13), except in a failover.
+        await_failover: returns a future for the end of a failover, if one is under way. Unary calls
+            wait for it, so that a write that finds no leader certainly has no effect. Streams open.
         slow_call_s, on_slow_call: ``on_slow_call(call, request, response or None, seconds)`` is
             called after each unary call that took longer than ``slow_call_s``. The request is None
             if it could not be parsed.
@@ -127,6 +129,7 @@ class GrpcRouter:
         max_recv_bytes: int,
         scheduler: Scheduler,
         has_leader: Callable[[], bool],
+        await_failover: Callable[[], asyncio.Future[None] | None] = lambda: None,
         await_login: Callable[[Call], asyncio.Future[None] | None],
         backlog: Callable[[], int],
         slow_call_s: float,
@@ -143,6 +146,7 @@ class GrpcRouter:
         self._unary_clients: CallCounts = {}
         self._stream_clients: CallCounts = {}
         self.has_leader = has_leader
+        self.await_failover = await_failover
         self.slow_call_s = slow_call_s
         self.on_slow_call = on_slow_call
         self.max_recv_bytes = max_recv_bytes
@@ -248,8 +252,7 @@ class GrpcRouter:
         call = Call(plan, caller, number, body)
         try:
             (plan.calls or self._check_plan(plan, self._unary_clients))[0] += 1
-            if plan.hasleader and not self.has_leader():
-                raise EtcdError(NO_LEADER)
+            failover = self._require_leader() if plan.hasleader else None
             if timeout or plan.timeout is not None:
                 call.deadline = self._deadline(plan, timeout)
             if len(body) > self.max_recv_bytes:
@@ -258,13 +261,15 @@ class GrpcRouter:
             fast_path, token = method.fast_path, plan.credentials
             if token is not None and self.gatekeeper is None:
                 fast_path = None  # the fast path would ignore the token
-            if fast_path is not None and not self.learner and fast_path(call, body):
+            if failover is not None:
+                serve = partial(self._serve_if_leader, method, call, body)
+                self._serve_after(failover, method, call, serve)
+                result = None
+            elif fast_path is not None and not self.learner and fast_path(call, body):
                 method.received += 1
                 result = None
-            elif token is not None and (caught_up := self.await_login(call)) is not None:
-                serve = partial(self._serve, method, call, body, final=True)
-                self._serve_after(caught_up, method, call, serve)
-                result = None
+            elif token is not None:
+                result = self._serve_with_token(method, call, body)
             else:
                 result = self._serve(method, call, body)
         except Exception as error:
@@ -275,6 +280,30 @@ class GrpcRouter:
             caller.streams[number] = call
             if call.deadline is not None:
                 self.deadlines.add(call)
+
+    def _require_leader(self) -> asyncio.Future[None] | None:
+        """Raise EtcdError if there is no leader. In a failover, return a future for its end."""
+        if self.has_leader():
+            return None
+        failover = self.await_failover()
+        if failover is None:
+            raise EtcdError(NO_LEADER)
+        return failover
+
+    def _serve_if_leader(self, method: Method, call: Call, body: bytes) -> Outcome:
+        if not self.has_leader():
+            raise EtcdError(NO_LEADER)
+        if call.credentials is not None:
+            return self._serve_with_token(method, call, body)
+        return self._serve(method, call, body)
+
+    def _serve_with_token(self, method: Method, call: Call, body: bytes) -> Outcome:
+        caught_up = self.await_login(call)
+        if caught_up is None:
+            return self._serve(method, call, body)
+        serve = partial(self._serve, method, call, body, final=True)
+        self._serve_after(caught_up, method, call, serve)
+        return None
 
     def _handle_outcome(self, method: Method, call: Call, result: Outcome) -> None:
         if type(result) is bytes:
@@ -294,7 +323,7 @@ class GrpcRouter:
         *,
         required: bool = False,
     ) -> None:
-        """Serve a call once this member has caught up, and so has current tokens and permissions.
+        """Serve a call once this member has caught up with a failover, a login or permissions.
 
         If catching up fails, so does the call if `required`. Otherwise local state decides.
         """
@@ -421,8 +450,8 @@ class GrpcRouter:
         if self._stopped:
             raise EtcdError(STOPPED)
         (plan.calls or self._check_plan(plan, self._stream_clients))[0] += 1
-        if plan.hasleader and not self.has_leader():
-            raise EtcdError(NO_LEADER)
+        if plan.hasleader:
+            self._require_leader()
         if self.learner:
             require_voter(plan.method, None)
         if timeout or plan.timeout is not None:

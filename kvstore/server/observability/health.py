@@ -51,7 +51,7 @@ class HealthChecks:
             name = rpc_pb2.AlarmType.Name(alarm)
             if name not in excluded:
                 return f"ALARM {name}"
-        if not serializable and not self._core.member.raft.leader:
+        if not serializable and not await self._core.finds_leader():
             return "RAFT NO LEADER"
         # A read would succeed while the disks of a majority hang, because nothing new is committed.
         if not serializable and self._core.member.log_stall.is_stalled:

@@ -115,11 +115,25 @@ class Core:
 
     async def try_to_catch_up(self) -> bool:
         """Catch up with the leader, if there is one that answers. Return whether there was."""
-        if self.member.raft.leader:
+        if await self.finds_leader():
             with contextlib.suppress(EtcdError):
                 await self.read_index()
                 return True
         return False
+
+    async def finds_leader(self) -> bool:
+        """Return whether this member has a leader, once any failover has ended."""
+        if (failover := self.await_failover()) is not None:
+            await failover
+        return bool(self.member.raft.leader)
+
+    def await_failover(self) -> asyncio.Future[None] | None:
+        """Return a future for the end of a failover, if one is under way (`node.failover`)."""
+        if not self.member.failover.is_under_way:
+            return None
+        future: asyncio.Future[None] = self.loop.create_future()
+        self.member.failover.wait(partial(_resolve_read, future, None))
+        return future
 
     async def wait_for_level(self, level: int) -> None:
         """Wait for the cluster's feature level. A new cluster raises it once its members connect.

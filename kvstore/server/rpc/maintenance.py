@@ -89,7 +89,8 @@ class MaintenanceService:
     def _errors(self) -> list[str]:
         """Return what Status reports as errors: a missing leader, and every alarm (MNT-03)."""
         member = self._core.member
-        errors = [] if member.raft.leader else [NO_LEADER.message]
+        is_leaderless = not (member.raft.leader or member.failover.is_under_way)
+        errors = [NO_LEADER.message] if is_leaderless else []
         return errors + [alarm_text(*alarm) for alarm in member.applier.alarms.active()]
 
     async def hash_kv(self, call: Call, request: rpc_pb2.HashKVRequest) -> bytes:
