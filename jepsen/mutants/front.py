@@ -21,10 +21,10 @@ STANDSTILL: Final = ("liveness", "calm")
 
 @mutant("a stream gets no more than its client takes", "RFC 9113, 5.2", RULES, hunt=BY_HTTP2)
 def windows_of_streams_forgotten(patch: Patches) -> None:
-    @patch.around(Stream, "send_one")
-    def send(original: Any, self: Stream, most: int) -> Any:
-        self.window = max(self.window, len(self.queue[0]))
-        return original(self, most)
+    @patch.around(Stream, "send_next")
+    def send(original: Any, self: Stream) -> None:
+        self.window = max(self.window, self.queued_bytes())
+        original(self)
 
 
 @mutant("a new initial window holds for open streams, too", "RFC 9113, 6.9.2", RULES,

@@ -5,6 +5,7 @@ import math
 from kvstore.server.apply.applier import Applier
 from kvstore.server.auth.tokens import SimpleTokens
 from kvstore.server.front.router import MAX_RECV_BYTES, GrpcRouter
+from kvstore.server.front.unread import UnreadResponses
 from kvstore.server.node.member import Member
 from kvstore.server.scheduling.scheduler import Scheduler
 
@@ -41,4 +42,5 @@ def new_router(max_recv_bytes=MAX_RECV_BYTES, scheduler=None):
         slow_call_s=math.inf,
         on_slow_call=ignore,
         on_failure=ignore,
+        unread=UnreadResponses(lambda: 0.0),
     )

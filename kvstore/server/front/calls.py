@@ -178,6 +178,11 @@ class Caller(Protocol):
         """Send an error status instead of a response."""
 
 
+def client_name(caller: Any) -> str:
+    """Return a name that the calls of one connection share, even if it has no address."""
+    return caller.peer or str(id(caller))
+
+
 class Cancellable(Protocol):
     """The task, future or `Pipeline` that serves a call."""
 
@@ -253,8 +258,7 @@ class Call:
 
     @property
     def client(self) -> str:
-        """A name that the calls of one connection share, even if it has no address."""
-        return self._caller.peer or str(id(self._caller))
+        return client_name(self._caller)
 
     @property
     def backed_up(self) -> bool:

@@ -13,8 +13,9 @@ from struct import Struct
 from typing import Final
 
 from kvstore.api.errors import CONTEXT_DEADLINE_EXCEEDED, EtcdError, Status
-from kvstore.server.front.calls import parse_timeout
+from kvstore.server.front.calls import client_name, parse_timeout
 from kvstore.server.front.messages import PREFIX_BYTES, status_fields
+from kvstore.server.front.unread import Unread, UnreadResponses
 from kvstore.server.http2.connection import SHARE_BYTES, UNLIMITED, Connection
 from kvstore.server.http2.frames import DATA, END_HEADERS, END_STREAM, FRAME_BYTES, head
 from kvstore.server.http2.head import HeadCache
@@ -76,6 +77,7 @@ class GrpcConnection(Connection):
         "_after_frames",
         "_fields_indexed",
         "_literals_only",
+        "_member_unread",
         "_unread",
         "_unread_bytes",
         "common_name",
@@ -90,6 +92,7 @@ class GrpcConnection(Connection):
         max_streams: int = UNLIMITED,
         ping_s: float = 0.0,
         upload_memory: UploadMemory | None = None,
+        unread: UnreadResponses | None = None,
     ) -> None:
         super().__init__(
             heads,
@@ -104,6 +107,7 @@ class GrpcConnection(Connection):
         """Whether content-type and grpc-status 0 are in the client's HPACK table."""
         self._literals_only = False
         """Whether the client's HPACK table is too small to be used."""
+        self._member_unread = unread
         self._unread = self._unread_bytes = 0
         """Number and bytes of the unary responses that are not completely sent."""
         self._after_frames: dict[Callable[[], None], None] | None = None
@@ -213,13 +217,19 @@ class GrpcConnection(Connection):
         if not stream.closed:
             self._unread += 1
             self._unread_bytes += size
-            stream.on_change = partial(self._on_response_progress, stream, size)
+            # An abort resets the stream with an error that gRPC does not take as safe to retry.
+            response = Unread(client_name(self), size, stream.queued_bytes, stream.abort)
+            if self._member_unread is not None:
+                self._member_unread.add(response)
+            stream.on_change = partial(self._on_response_progress, stream, response)
 
-    def _on_response_progress(self, stream: Stream, size: int) -> None:
+    def _on_response_progress(self, stream: Stream, response: Unread) -> None:
         if stream.closed:
             stream.on_change = nothing
             self._unread -= 1
-            self._unread_bytes -= size
+            self._unread_bytes -= response.size
+            if self._member_unread is not None:
+                self._member_unread.discard(response)
 
     def refuse(self, number: int, status: Status) -> None:
         """Send an error status as a trailers-only response."""

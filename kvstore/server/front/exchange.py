@@ -59,6 +59,14 @@ class Exchange(ABC):
     async def end(self) -> None:
         """End the response."""
 
+    @abstractmethod
+    def abort(self) -> None:
+        """Drop the rest of the response, in a way that the client notices."""
+
+    @abstractmethod
+    def unsent_bytes(self) -> int:
+        """Return how much of what was written waits for the client."""
+
     def expect(self, size: int) -> None:  # noqa: B027 - only HTTP/2 has windows
         """Let the client send `size` more bytes of the body before they are read."""
 

@@ -134,6 +134,12 @@ class Http1Exchange(Exchange):
     async def end(self) -> None:
         self._protocol.send(h11.EndOfMessage())
 
+    def abort(self) -> None:
+        self._protocol.abort()
+
+    def unsent_bytes(self) -> int:
+        return self._protocol.unsent_bytes()
+
 
 class Http1Protocol(asyncio.Protocol):
     """An HTTP/1.1 connection. If `closing` is set, it closes after the current response."""
@@ -359,6 +365,9 @@ class Http1Protocol(asyncio.Protocol):
         data, self._head = self._head + data, b""
         if data and not self._transport.is_closing():
             self._transport.write(data)
+
+    def unsent_bytes(self) -> int:
+        return self._transport.get_write_buffer_size()
 
     def pause_writing(self) -> None:
         self._writable = self._loop.create_future()

@@ -30,6 +30,10 @@ UNREAD_BYTES: Final = 2 << 30
 message that gRPC clients accept. Requests buffered in streams count too. Above the limit, the
 client with the most unread bytes is disconnected."""
 
+BUFFERED_BYTES: Final = 32 << 20
+"""Bytes in the full write buffers of a port's HTTP/2 connections, from which all of them get small
+buffers. Frozen clients would otherwise hold over 256 KiB each."""
+
 FIRST_REQUEST_S: Final = 1.0
 """Time without a first request after which a connection may be evicted for a new one, seconds."""
 
@@ -65,6 +69,7 @@ class Listener:
         port: the bound port; 0 for a unix socket.
         protocols: all connections.
         held: whether connections must wait; see `hold`.
+        has_small_buffers: see `BUFFERED_BYTES`.
     """
 
     def __init__(
@@ -94,6 +99,8 @@ class Listener:
         self.port: int = 0 if bound.family == socket.AF_UNIX else bound.getsockname()[1]
         self.protocols: dict[ClientProtocol, None] = {}
         self.held = False
+        self.has_small_buffers = False
+        self._buffered = 0
         self._site = site
         self._socket = bound
         self._coalescer = coalescer
@@ -228,6 +235,19 @@ class Listener:
         """Record that a client has sent a request, which protects it from eviction."""
         self._silent.pop(protocol, None)
 
+    def note_buffered(self, change: int) -> None:
+        """Record that a connection's write buffer has become full, or has drained."""
+        self._buffered += change
+        if self._buffered > BUFFERED_BYTES:
+            self._use_small_buffers(True)
+
+    def _use_small_buffers(self, are_small: bool) -> None:
+        if are_small != self.has_small_buffers:
+            self.has_small_buffers = are_small
+            for protocol in list(self.protocols):
+                if isinstance(protocol, Http2Protocol):
+                    protocol.size_buffer()
+
     def closed(self, protocol: ClientProtocol) -> None:
         self._silent.pop(protocol, None)
         if self.protocols.pop(protocol, self) is not self:
@@ -243,6 +263,7 @@ class Listener:
         for protocol in list(self.protocols):
             protocol.tick(now)
         self._bound_unread()
+        self._use_small_buffers(self._buffered > BUFFERED_BYTES)
         self._listen()  # a silent client may be evictable by now
 
     def _bound_unread(self) -> None:

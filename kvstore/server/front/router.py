@@ -36,6 +36,8 @@ from kvstore.server.front.calls import (
 )
 from kvstore.server.front.messages import MAX_RECV_BYTES, NO_MESSAGE, PREFIX_BYTES, check_size
 from kvstore.server.front.pipelined import Batch, PipeDuplex, Pipeline
+from kvstore.server.front.unread import UnreadResponses
+from kvstore.server.http2.sending import Producer
 from kvstore.server.http2.upload_memory import UPLOAD_BYTES, UploadMemory
 from kvstore.server.scheduling.scheduler import Scheduler, Wakeup, Work
 
@@ -76,6 +78,14 @@ class Pipe(Protocol):
     @property
     def push(self) -> Callable[[Sequence[bytes]], Awaitable[None] | None]:
         """Sends pieces of length-prefixed responses. Returns an awaitable if the stream is full."""
+
+    @property
+    def produce(self) -> Callable[[Producer], Awaitable[None] | None]:
+        """Like `push`, for a producer's bytes. It is closed if the client leaves."""
+
+    @property
+    def window(self) -> Callable[[], int]:
+        """Returns how many bytes the client would take now."""
 
 
 Outcome = bytes | Awaitable[bytes] | None
@@ -120,6 +130,7 @@ class GrpcRouter:
         unread_connections: number of connections that ended because their client did not read its
             responses.
         upload_memory: bounds the memory of requests that have not arrived completely.
+        unread: bounds the memory of responses that no producer can send.
         scheduler: gives time slices to the calls that are served in tasks or have had to wait.
     """
 
@@ -135,8 +146,10 @@ class GrpcRouter:
         slow_call_s: float,
         on_slow_call: SlowCallHandler,
         on_failure: Callable[[Exception], None],
+        unread: UnreadResponses,
     ) -> None:
         self.scheduler = scheduler
+        self.unread = unread
         self.methods: dict[str, Method] = {}
         self.received_bytes = 0
         self.sent_bytes = 0
@@ -567,6 +580,16 @@ class Requests:
         self._method.sent += number
         self._router.sent_bytes += sum(map(len, pieces))
         return self._pipe.push(pieces)
+
+    def produce(self, producer: Producer) -> Awaitable[None] | None:
+        """Like `push`, for one response that is read from a producer."""
+        self._method.sent += 1
+        self._router.sent_bytes += producer.size
+        return self._pipe.produce(producer)
+
+    def window(self) -> int:
+        """Return how many bytes the client would take now."""
+        return self._pipe.window()
 
 
 async def single_request(requests: AsyncIterator[Any]) -> Any:

@@ -80,6 +80,7 @@ class Site:
         http: serves everything that is not gRPC.
         limits: apply to each connection.
         upload_memory: bounds the memory of incomplete requests.
+        unread_responses: bounds the memory of large unary responses, if it serves any.
     """
 
     def __init__(
@@ -90,6 +91,7 @@ class Site:
         self.limits = limits or Limits()
         self._router = router
         self.upload_memory = router.upload_memory if router is not None else without_services()
+        self.unread_responses = router.unread if router is not None else None
         self._tasks: set[asyncio.Task[None]] = set()
 
     def _route(self, head: Head) -> None:

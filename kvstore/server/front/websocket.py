@@ -100,6 +100,12 @@ class Websocket(Exchange):
             self._protocol.send(events.CloseConnection(code=NORMAL))
         self._protocol.close()
 
+    def abort(self) -> None:
+        self._protocol.abort()
+
+    def unsent_bytes(self) -> int:
+        return self._protocol.unsent_bytes()
+
 
 class WebsocketProtocol(asyncio.Protocol):
     """The connection of a websocket, from its opening request on.
@@ -230,6 +236,9 @@ class WebsocketProtocol(asyncio.Protocol):
 
     def close(self) -> None:
         self._transport.close()
+
+    def unsent_bytes(self) -> int:
+        return self._transport.get_write_buffer_size()
 
     def pause_writing(self) -> None:
         self._writable = asyncio.get_running_loop().create_future()

@@ -27,7 +27,14 @@ from kvstore.server.gateway.convert import (
 from kvstore.server.gateway.metadata import call_metadata
 from kvstore.server.gateway.routes import find_route, waits
 from kvstore.server.gateway.status import HTTP_STATUS, error_body, error_headers
-from kvstore.server.gateway.streams import OK_HEADERS, JsonStream, Requests, SingleRequest, too_long
+from kvstore.server.gateway.streams import (
+    COPIES,
+    OK_HEADERS,
+    JsonStream,
+    Requests,
+    SingleRequest,
+    too_long,
+)
 from kvstore.server.gateway.uploads import JsonUpload, JsonUploads
 from kvstore.server.gateway.websocket import open_websocket
 from kvstore.server.http2.sending import NARROW_WINDOW
@@ -99,7 +106,7 @@ class Gateway:
         else:
             await self._serve_unary(route, exchange, metadata)
             return
-        stream = JsonStream(route.response, exchange, requests, router.scheduler)
+        stream = JsonStream(route.response, exchange, requests, router.scheduler, router.unread)
         plan = router.plan(route.path, metadata)
         await stream.end(plan if isinstance(plan, Status) else await router.run(plan, stream))
 
@@ -113,10 +120,11 @@ class Gateway:
                 if len(message) > NARROW_WINDOW:
                     await self._wait_for_backlog()
             response = await self._router.invoke(route.path, metadata, message, exchange.peer)
-            await self._router.scheduler.turn()
-            await exchange.send_response(
-                200, OK_HEADERS, await response_json(route.response, response)
-            )
+            with self._router.unread.sending(exchange, COPIES * len(response)):
+                await self._router.scheduler.turn()
+                await exchange.send_response(
+                    200, OK_HEADERS, await response_json(route.response, response)
+                )
 
     async def _wait_for_backlog(self) -> None:
         """Hold a long request back while the backlog is full, as for gRPC, to avoid a refusal."""

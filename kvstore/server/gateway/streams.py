@@ -9,6 +9,7 @@ result.
 
 from __future__ import annotations
 
+import asyncio
 from collections.abc import Awaitable, Sequence
 from typing import Final
 
@@ -18,14 +19,19 @@ from kvstore.api.errors import Code, EtcdError, Status
 from kvstore.api.rpcs import Rpc
 from kvstore.server.front.exchange import Exchange
 from kvstore.server.front.messages import unframed
+from kvstore.server.front.unread import SMALL_BYTES, UnreadResponses
 from kvstore.server.gateway.convert import request_message, response_json
 from kvstore.server.gateway.json_in import BadJson
 from kvstore.server.gateway.json_stream import Splitter, TooLong
 from kvstore.server.gateway.status import HTTP_STATUS, error_headers, error_line
+from kvstore.server.http2.sending import BATCH_BYTES, Producer
 from kvstore.server.scheduling.scheduler import Scheduler, Work
 
 STEP_BYTES: Final = 4096
 """Bytes of a body that are scanned in one step. At worst (all brackets) that takes 1.5 ms."""
+
+COPIES: Final = 4
+"""A response's memory, in multiples of its size: the message, its JSON, and the socket's buffer."""
 
 OK_HEADERS: Final = [
     (b"content-type", b"application/json"),
@@ -106,9 +112,11 @@ class JsonStream:
         response: type[Message],
         exchange: Exchange,
         requests: Requests | SingleRequest,
-        scheduler: Scheduler | None = None,
+        scheduler: Scheduler,
+        unread: UnreadResponses,
     ) -> None:
-        self._scheduler = scheduler or Scheduler()
+        self._scheduler = scheduler
+        self._unread = unread
         self.peer = exchange.peer
         self._response = response
         self._exchange = exchange
@@ -124,6 +132,28 @@ class JsonStream:
 
     def push(self, pieces: Sequence[bytes]) -> Awaitable[None]:
         return self.send(unframed(b"".join(pieces)))
+
+    def produce(self, producer: Producer) -> Awaitable[None]:
+        sending = asyncio.ensure_future(self._send_whole(producer))
+        sending.add_done_callback(lambda _: producer.close())
+        return sending
+
+    def window(self) -> int:
+        return 0 if self._exchange.unsent_bytes() else SMALL_BYTES
+
+    async def _send_whole(self, producer: Producer) -> None:
+        """Read a producer to its end, because JSON cannot be made from a part of a message."""
+        if producer.size > SMALL_BYTES:
+            await self._unread.wait_for_room()
+        with self._unread.sending(self._exchange, COPIES * producer.size):
+            pieces = []
+            while not producer.is_done:
+                pieces.append(producer.read(BATCH_BYTES))
+                await self._scheduler.turn(Work.WATCHES)
+            if producer.error is None:
+                messages = unframed(b"".join(pieces))
+                del pieces
+                await self.send(messages)
 
     async def send(self, messages: Sequence[bytes]) -> None:
         """Write each line as an HTTP chunk of its own: etcd3gw parses a chunk as one document."""

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from collections import deque
 from collections.abc import Callable
-from typing import TYPE_CHECKING, Any, Final
+from typing import TYPE_CHECKING, Any, Final, Protocol
 
 from kvstore.server.http2.frames import (
     CONTINUATION,
@@ -53,6 +53,26 @@ def nothing() -> None:
     """Do nothing: the default of callbacks."""
 
 
+class Producer(Protocol):
+    """A part of a response that is made only when the windows and the socket take it.
+
+    Attributes:
+        size: roughly how many bytes it has.
+        is_done: whether it has ended. It has then released what it held.
+        error: why it has ended early, if it has. Nothing else may then follow on its stream.
+    """
+
+    size: int
+    is_done: bool
+    error: Exception | None
+
+    def read(self, most: int) -> bytes:
+        """Return up to `most` bytes after a short step of work, perhaps none. Never raises."""
+
+    def close(self) -> None:
+        """End it early."""
+
+
 class Sender:
     """The sending half of a connection.
 
@@ -61,6 +81,7 @@ class Sender:
         on_output: called when `out` gets its first frame.
         on_lazy_output: called instead for a frame of `emit_lazily`; None turns delays off.
         paused: whether the socket's buffer is full; set it with `pause` and `resume`.
+        batch_bytes: replaces `BATCH_BYTES` if it is lowered.
         window: the client's flow-control window for the connection, bytes.
         stream_window: the client's initial window for each new stream, bytes.
         waiting_bytes: bytes of responses that wait for a window or for the socket.
@@ -75,6 +96,7 @@ class Sender:
         "_sent",
         "_size_update",
         "_window_increments",
+        "batch_bytes",
         "kept_bytes",
         "on_lazy_output",
         "on_output",
@@ -92,6 +114,7 @@ class Sender:
         self.on_lazy_output: Callable[[], None] | None = None
         self._lazy: list[bytes] = []
         self.paused = False
+        self.batch_bytes = BATCH_BYTES
         self.window = self.stream_window = INITIAL_WINDOW
         self.waiting_bytes = self.kept_bytes = 0
         self.streams: dict[int, Any] = {}
@@ -160,7 +183,8 @@ class Sender:
     def waiting_buffers(self) -> dict[int, int]:
         """Return ``id(buffer)`` -> size for the buffers that hold the queued responses."""
         streams = (stream for stream in self.streams.values() if type(stream) is Stream)
-        return {id(p.obj): memoryview(p.obj).nbytes for stream in streams for p in stream.queue}
+        views = (view for stream in streams for view in stream.views())
+        return {id(view.obj): memoryview(view.obj).nbytes for view in views}
 
     def pause(self) -> None:
         """Send no more bodies: the socket's buffer is full."""
@@ -173,13 +197,10 @@ class Sender:
     def push(self) -> None:
         """Send queued data as far as the windows allow, round-robin over the streams."""
         ready = self._ready
-        while ready and self.window > 0 and not self.paused and self._sent < BATCH_BYTES:
+        while ready and self.window > 0 and not self.paused and self._sent < self.batch_bytes:
             number = next(iter(ready))
             stream = ready.pop(number)
-            size = stream.send_one(min(self.window, FRAME_BYTES))
-            self.window -= size
-            self._sent += size
-            self.waiting_bytes -= size
+            stream.send_next()
             if stream.queue:
                 if stream.window > 0:
                     ready[number] = stream
@@ -279,7 +300,7 @@ class Stream:
         self.kept = 0
         self.on_change: Callable[[], None] = nothing
         self.window = connection.stream_window + connection._window_increments.pop(number, 0)
-        self.queue: deque[memoryview] = deque()
+        self.queue: deque[memoryview | Producer] = deque()
         self._connection = connection
         self._credit = STREAM_WINDOW
         """The client's remaining window. Ignores `NARROW_WINDOW`, which may not have reached it."""
@@ -350,19 +371,42 @@ class Stream:
             and size <= FRAME_BYTES
             and size <= self.window
             and size <= connection.window
-            and connection._sent < BATCH_BYTES
+            and connection._sent < connection.batch_bytes
         ):
             self.window -= size
             connection.window -= size
             connection._sent += size
             connection.emit(head(size, DATA, 0, self.id), data)
             return True
-        self.queue.append(memoryview(data))
         connection.waiting_bytes += size
-        if self.window > 0:
-            connection._ready[self.id] = self
-            connection.push()
+        self._enqueue(memoryview(data))
         return not self.queue
+
+    def produce(self, producer: Producer) -> None:
+        """Send a producer's bytes as the next part of the body, or close it if that fails."""
+        if self.closed:
+            producer.close()
+        else:
+            self._enqueue(producer)
+
+    def _enqueue(self, part: memoryview | Producer) -> None:
+        self.queue.append(part)
+        if self.window > 0:
+            self._connection._ready[self.id] = self
+            self._connection.push()
+
+    @property
+    def open_window(self) -> int:
+        """The bytes that the client would take now."""
+        connection = self._connection
+        return 0 if connection.paused else min(self.window, connection.window)
+
+    def queued_bytes(self) -> int:
+        return sum(map(len, self.views()))
+
+    def views(self) -> list[memoryview]:
+        """Return the queued parts that are in memory."""
+        return [part for part in self.queue if isinstance(part, memoryview)]
 
     def finish(self, trailers: bytes = b"") -> None:
         """End the response, with trailers if there are any."""
@@ -382,23 +426,50 @@ class Stream:
         self.closed = True
         connection = self._connection
         connection._ready.pop(self.id, None)
-        connection.waiting_bytes -= sum(map(len, self.queue))
+        for part in self.queue:
+            if isinstance(part, memoryview):
+                connection.waiting_bytes -= len(part)
+            else:
+                part.close()
         self.queue.clear()
         self.keep(-self.kept)
         self.on_change()
 
-    def send_one(self, most: int) -> int:
-        """Send one DATA frame from the queue; return its size."""
-        first, most = self.queue[0], min(most, self.window)
+    def send_next(self) -> None:
+        """Send one DATA frame from the queue, or what a producer gives for this batch."""
+        connection = self._connection
+        first = self.queue[0]
+        if not isinstance(first, memoryview):
+            self._send_produced(first)
+            return
+        most = min(self.window, connection.window, FRAME_BYTES)
         if len(first) <= most:
-            piece = self.queue.popleft()
+            self.queue.popleft()
         else:
-            piece = first[:most]
             self.queue[0] = first[most:]
+            first = first[:most]
+        connection.waiting_bytes -= len(first)
+        self._send_frame(first)
+
+    def _send_produced(self, producer: Producer) -> None:
+        connection = self._connection
+        data = memoryview(producer.read(min(self.open_window, connection.batch_bytes)))
+        for start in range(0, len(data), FRAME_BYTES):
+            self._send_frame(data[start : start + FRAME_BYTES])
+        if producer.is_done:
+            self.queue.popleft()
+        elif len(data) < FRAME_BYTES:
+            # Count the step as a frame, so that the batch ends, and have the next one scheduled.
+            connection._sent += FRAME_BYTES
+            connection.emit(b"")
+
+    def _send_frame(self, piece: memoryview) -> None:
+        connection = self._connection
         size = len(piece)
         self.window -= size
-        self._connection.emit(head(size, DATA, 0, self.id), piece)
-        return size
+        connection.window -= size
+        connection._sent += size
+        connection.emit(head(size, DATA, 0, self.id), piece)
 
     def drained(self) -> None:
         """Handle an empty queue: end a finished response, and notify the writer."""

@@ -61,6 +61,9 @@ Changes = Sequence[list[Event]]
 FIRST_REVISION = 1
 """The revision of an empty store (GEN-03)."""
 
+SCAN_AHEAD = 100
+"""Rows that `Store.changes` reads at a time."""
+
 
 class Store:
     """All revisions of all keys.
@@ -451,8 +454,18 @@ class Store:
             history[-1][1].append(event)
         return history
 
+    def changes(self, revision: int, first_sub: int) -> Iterator[Event]:
+        """Yield the events of one revision from a sub-revision on. Allow no writes meanwhile."""
+        for _, event in self.history(revision, revision + 1, SCAN_AHEAD, first_sub=first_sub):
+            yield event
+
     def history(
-        self, start: int, stop: int, max_revisions: int, max_bytes: int | None = None
+        self,
+        start: int,
+        stop: int,
+        max_revisions: int,
+        max_bytes: int | None = None,
+        first_sub: int = 0,
     ) -> Iterator[tuple[int, Event]]:
         """Yield what `events` returns, one (revision, event) at a time, reading slice by slice.
 
@@ -462,7 +475,7 @@ class Store:
             raise EtcdError(errors.COMPACTED)
         current = size = revisions = 0
         compacted, records = self.compact_revision, self.index.records
-        cursor: bytes | None = revision_key(start, 0)
+        cursor: bytes | None = revision_key(start, first_sub)
         end, limit = revision_key(max(start, stop), 0), min(max_revisions + 1, SLICE_KEYS)
         while cursor is not None:
             pairs, cursor = scan_slice(self.backend, REVISIONS, cursor, end, limit)

@@ -5,7 +5,8 @@ cannot begin at once are queued, and served round-robin by client.
 
 Most reads finish in their first slice. A longer read keeps its partial result in memory, so it
 needs one of a few slots. If none is free, it discards its first slice, waits, and starts over. That
-wastes a slice under overload, but no short read ever waits for a long one.
+wastes a slice under overload, but no short read ever waits for a long one. A large response waits
+in the same way while too many others are unread (`front.unread`).
 """
 
 from __future__ import annotations
@@ -20,6 +21,7 @@ from typing import Any, Final, TypeVar
 from kvstore.api.errors import LEADER_CHANGED, REQUEST_TOO_MANY_REQUESTS, EtcdError
 from kvstore.server.cycles import drop_traceback
 from kvstore.server.front.calls import Call
+from kvstore.server.front.unread import SMALL_BYTES, UnreadResponses
 from kvstore.server.mvcc.steps import Steps, in_one_slice
 from kvstore.server.rpc.lanes import Lanes
 from kvstore.server.scheduling.scheduler import Scheduler, Wakeup, Work
@@ -49,6 +51,8 @@ class Read:
     is_cancelled: Callable[[], bool]
     parsed_bytes: int = 0
     """Memory of the parsed request, if that is much more than its bytes."""
+    is_unary: bool = False
+    """Whether the result is the serialized response of a unary call."""
 
     @property
     def client(self) -> str:
@@ -65,11 +69,13 @@ class Reader:
     Attributes:
         installs: snapshots installed so far. Each one fails the reads in progress.
         refused: number of reads refused because the queue was full.
+        unread: the large responses that clients have yet to read.
     """
 
     def __init__(self, loop: asyncio.AbstractEventLoop, scheduler: Scheduler | None = None) -> None:
         self._scheduler = scheduler = scheduler or Scheduler()
         self.installs = self.refused = 0
+        self.unread = UnreadResponses(loop.time)
         self._loop = loop
         self._new: Lanes[Read] = Lanes()
         self._awaiting_slot: Lanes[Read] = Lanes()
@@ -139,7 +145,7 @@ class Reader:
         if read.call is not None:
             read.call.on_cancel = None
         steps = read.begin()
-        if not self._slice(read, steps):
+        if not self._slice(read, steps, may_wait=not waited):
             return
         if waited or (self._has_slot(read) and not self._awaiting_slot.advance(self._has_slot)):
             self._running.append((read, steps, self.installs))
@@ -154,17 +160,25 @@ class Reader:
             len(self._running) < SLOTS
             and read.client_is_ready()
             and sum(other.client == client for other, _, _ in self._running) < SLOTS_PER_CLIENT
+            and (not read.is_unary or self.unread.has_room(client))
         )
 
-    def _slice(self, read: Read, steps: Steps[Any]) -> bool:
-        """Run the next slice of a read. Returns whether it has more."""
+    def _slice(self, read: Read, steps: Steps[Any], *, may_wait: bool = False) -> bool:
+        """Run the next slice of a read. Returns whether it has more.
+
+        With `may_wait`, a large response without room is discarded, and the read waits for a slot.
+        """
         try:
             if not read.is_cancelled():
                 next(steps)
                 return True
             steps.close()  # unpins its revision
         except StopIteration as end:
-            read.done(end.value)
+            is_large = read.is_unary and len(end.value) > SMALL_BYTES
+            if may_wait and is_large and not self.unread.has_room(read.client):
+                self._queue(self._awaiting_slot, read)
+            else:
+                read.done(end.value)
         except Exception as failure:
             if isinstance(failure, EtcdError):
                 drop_traceback(failure)

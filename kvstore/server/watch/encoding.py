@@ -38,6 +38,7 @@ FRAGMENT = b"\x38\x01"
 """WatchResponse.fragment = true (field 7)."""
 LAST_FRAGMENT = b""
 """Marks the last fragment for `merged`. Its flag is false, which takes no bytes."""
+_ZEROS = bytes(4 << 10)
 
 
 def member_fields(cluster_id: int, member_id: int) -> bytes:
@@ -82,6 +83,21 @@ def event(kind: int, kv: bytes, prev_kv: bytes | None) -> bytes:
     head = (b"\x08\x01\x12" if kind else b"\x12") + varint(len(kv))
     tail = b"" if prev_kv is None else length_delimited(b"\x1a", prev_kv)
     return b"".join((b"\x5a", varint(len(head) + len(kv) + len(tail)), head, kv, tail))
+
+
+def padding(size: int) -> list[bytes]:
+    """Return fields of `size` bytes that change nothing; `size` is 0 or at least 8.
+
+    They are a cancel_reason of zeros, and then an empty one, which replaces it.
+    """
+    if not size:
+        return []
+    length = size - 8
+    # This varint always has five bytes, so that every size is possible.
+    digits = [length >> shift & 0x7F | 0x80 for shift in (0, 7, 14, 21)]
+    head = bytes((0x32, *digits, length >> 28))
+    blocks, rest = divmod(length, len(_ZEROS))
+    return [head, *[_ZEROS] * blocks, _ZEROS[:rest], b"\x32\x00"]
 
 
 def message(parts: tuple[bytes, ...], size: int, id_field: bytes) -> Message:

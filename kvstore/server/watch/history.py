@@ -95,25 +95,28 @@ class Response:
     """The lowest and highest revision of the events."""
     fields: list[bytes]
     """The encoded events. In a long response, most items hold several events."""
-    events: int = 0
-    size: int = 0
+    events: int
+    size: int
+    revisions: list[int]
+    """The revisions of the events, each once."""
+    holders: int = 0
+    """See `UnsentBudget.hold`."""
     unpacked: int = 0
     packed_size: int = 0
     """Index of the first item in `fields` that is not joined yet, and the bytes before it."""
-    before_last: tuple[int, int] = (0, 0)
-    """The revision before `last`, and the number of fields up to its end."""
-    revisions: int = 1
+    before_last: int = 0
+    """The number of fields before those of the last revision."""
 
     def split_off_last(self) -> Response:
         """Move the last of several revisions to a response of its own."""
-        revision, (self.last, kept) = self.last, self.before_last
-        moved = self.fields[kept:]
-        del self.fields[kept:]
+        revision = self.revisions.pop()
+        self.last = self.revisions[-1]
+        moved = self.fields[self.before_last :]
+        del self.fields[self.before_last :]
         size = sum(map(len, moved))
-        self.revisions -= 1
         self.events -= len(moved)
         self.size -= size
-        return Response(revision, revision, moved, len(moved), size)
+        return Response(revision, revision, moved, len(moved), size, [revision])
 
 
 def cohort_key(w: Watcher) -> CohortKey:
@@ -145,12 +148,12 @@ class Cohort:
         if response is None or (
             revision != response.last and response.size + len(event) > self.most_bytes
         ):
-            responses.append(Response(revision, revision, [event], 1, len(event)))
+            responses.append(Response(revision, revision, [event], 1, len(event), [revision]))
             return
         fields, size = response.fields, response.size + len(event)
         if revision != response.last:
-            response.before_last = response.last, len(fields)
-            response.revisions += 1
+            response.before_last = len(fields)
+            response.revisions.append(revision)
         elif revision != response.first:
             if size > self.most_bytes:
                 response = response.split_off_last()

@@ -157,6 +157,9 @@ class Socket(asyncio.Transport):
         assert high is not None
         self._high_water = high
 
+    def get_write_buffer_size(self) -> int:
+        return self._buffered
+
     def write(self, data: Any) -> None:
         self._node.machine.handle(len(data))
         self._buffered += len(data)

@@ -17,6 +17,7 @@ from typing import TYPE_CHECKING, Any
 from kvstore.api.errors import Code, Status
 from kvstore.server.front.calls import Plan
 from kvstore.server.front.messages import unframed
+from kvstore.server.http2.sending import INITIAL_WINDOW, Producer
 from kvstore.server.scheduling.scheduler import Work
 from kvstore.testing.world.loop import Loop
 
@@ -53,6 +54,15 @@ class MemberEnd:
     def push(self, pieces: Sequence[bytes]) -> Awaitable[None]:
         """Send responses that already have gRPC's length prefixes."""
         return self.send(unframed(b"".join(pieces)))
+
+    def produce(self, producer: Producer) -> Awaitable[None]:
+        pieces = []
+        while not producer.is_done:
+            pieces.append(producer.read(producer.size))
+        return self.push(() if producer.error else pieces)
+
+    def window(self) -> int:
+        return INITIAL_WINDOW
 
 
 class ResponseReader:

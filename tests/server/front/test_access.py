@@ -38,6 +38,12 @@ class Asked(Exchange):
     def is_websocket(self) -> bool:
         return self._websocket
 
+    def abort(self) -> None:
+        raise NotImplementedError
+
+    def unsent_bytes(self) -> int:
+        return 0
+
     async def read(self) -> bytes:
         return b""
 

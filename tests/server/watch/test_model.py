@@ -14,8 +14,10 @@ from random import Random
 
 import pytest
 
+from kvstore.api.errors import EtcdError
 from kvstore.pb.rpc_pb2 import WatchResponse
-from kvstore.server.watch import unsynced
+from kvstore.server import unsent
+from kvstore.server.watch import producer, unsynced
 from kvstore.server.watch.index import interval
 from tests.harness.sampling import rest_long
 from tests.server.watch.world import NODELETE, NOPUT, PROGRESS_INTERVAL_S, TERM, Journal, World
@@ -45,6 +47,8 @@ SMALL_LIMITS = {
     "history.SHORT_EVENTS": 3,
     "hub.FREED_EVENTS": 2,
     "hub.MESSAGE_OVERHEAD_BYTES": 0,
+    "producer.CHUNK_BYTES": 70,
+    "producer.CHUNK_ROWS": 2,
     "stream.HISTORY_BYTES": 200,
     "encoding.MERGED_BYTES": 120,
     "encoding.SHARED_BYTES": 60,
@@ -70,8 +74,9 @@ class Watch:
 
 
 class Model:
-    def __init__(self, random):
+    def __init__(self, random, has_small_budget):
         self.random = random
+        self.has_small_budget = has_small_budget
         self.world = World(max_request_bytes=150, queue_limit=3, queue_bytes=600)
         self.hub, self.store, self.journal = self.world.hub, self.world.store, Journal(self.world)
         self.store.slice_keys = random.choice([1, 4, 1000])
@@ -158,30 +163,43 @@ class Model:
         client = self.client()
         client.stream.cancel(self.random.choice([0, *self.watches[client]]))
 
-    def reconnect(self):
-        client = self.client()
-        client.stream.close()
+    def reconnect(self, client=None):
+        client = client or self.client()
+        client.close()
         assert (client.stream.queued_bytes, client.take()) == (0, [])
         del self.watches[client]
         self.watches[self.world.client()] = {}
 
     def read(self, client=None):
         client = client or self.client()
-        if client.wakes:
-            for response in client.take(self.random.choice([1, 150, 1 << 30])):
-                self.receive(self.watches[client], response)
-            client.wakes = len(client.stream.queue)
+        if not client.wakes:
+            return
+        try:
+            responses = client.pull(self.random.choice([1, 30, 150, 1 << 30]))
+        except EtcdError as error:
+            assert error.status == producer.OVERTAKEN
+            assert self.store.compact_revision >= min(self.positions(client))
+            self.reconnect(client)
+            return
+        for response in responses:
+            self.receive(self.watches[client], response)
+        client.wakes = len(client.stream.queue) + bool(client.producer)
+        client.window = self.random.choice([0, 100, 1000])
+
+    def positions(self, client):
+        return [watch.next_revision for watch in self.watches[client].values()]
 
     def settle(self):
         """Read everything: nothing may be missing then."""
         for _ in range(10_000):
             self.fan_out()
             self.catch_up()
-            for client in self.watches:
+            for client in list(self.watches):
                 self.read(client)
             if not (self.fanning_out or self.behind or any(c.wakes for c in self.watches)):
                 break
         assert (self.behind, self.hub.slow_watchers, self.hub.events_waiting()) == (False, 0, 0)
+        assert self.hub.budget.used == 0
         for client, watches in self.watches.items():
             assert watches.keys() == client.stream.watchers.keys()
             assert not any(self.missing(watch, self.store.revision) for watch in watches.values())
@@ -212,7 +230,7 @@ class Model:
                     each.next_revision = revision + 1
 
     def receive_events(self, watch, response):
-        assert watch.created_at is None
+        assert (watch.created_at, response.cancel_reason) == (None, "")
         self.events_read += len(response.events)
         watch.fragments.append(response)
         if response.fragment:
@@ -236,23 +254,32 @@ class Model:
             bodies = [b"".join(message[1:-1]) for message in stream.queue]
             assert stream.queued_bytes == sum(map(len, bodies))
             backlogs = [w.backlog for w in stream.watchers.values() if w.backlog]
-            held = [b"".join(fields) for backlog in backlogs for fields in backlog.slices]
-            assert stream.backlog_bytes == sum(map(len, held))
+            assert stream.backlog_bytes == sum(backlog.size for backlog in backlogs)
+            for backlog in backlogs:
+                assert backlog.stored or backlog.size == sum(map(len, backlog.fields()))
             assert stream.backlog_bytes <= unsynced.HELD_BYTES
             waiting += len(WatchResponse.FromString(b"".join(bodies)).events)
         behind = sum(not w.synced for stream in streams for w in stream.watchers.values())
         assert (self.hub.streams, self.hub.slow_watchers) == (streams, behind)
-        assert (self.hub.events_sent, self.hub.events_waiting()) == (self.events_read, waiting)
+        if not self.has_small_budget:  # a producer's events count before they are read
+            assert (self.hub.events_sent, self.hub.events_waiting()) == (self.events_read, waiting)
 
 
 @pytest.mark.parametrize("seed", rest_long(range(48), after=16))
-def test_every_watch_gets_exactly_its_events_in_order_whatever_happens(seed, monkeypatch):
+@pytest.mark.parametrize("has_small_budget", [False, True])
+def test_every_watch_gets_exactly_its_events_in_order_whatever_happens(
+    seed, has_small_budget, monkeypatch
+):
     """WCH-20, WCH-21, WCH-22, WCH-24, WCH-32, WCH-41."""
     random = Random(seed)
     for name, limit in SMALL_LIMITS.items():
         if random.random() < seed % 4 / 3:  # from the limits that ship to small ones only
             monkeypatch.setattr(f"kvstore.server.watch.{name}", limit)
-    model = Model(random)
+    if has_small_budget:
+        limits = sorted(random.choices([0, 300, 1000, 3000, 10_000], k=3))
+        for name, limit in zip(["WAITING", "BEGUN", "LIMIT"], limits, strict=True):
+            monkeypatch.setattr(unsent, f"{name}_BYTES", limit)
+    model = Model(random, has_small_budget)
     for step in random.choices(list(STEPS), STEPS.values(), k=400):
         getattr(model, step)()
         model.check_counters()

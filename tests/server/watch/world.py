@@ -99,7 +99,10 @@ class Client:
     def __init__(self, world: World) -> None:
         self.world = world
         self.wakes = 0
-        self.stream: WatchStream = world.hub.stream(self.wake)
+        self.stream: WatchStream = world.hub.stream(self.wake, lambda: self.window)
+        self.window = 0
+        self.producer = None
+        self._received = b""
 
     def wake(self) -> None:
         self.wakes += 1
@@ -121,6 +124,27 @@ class Client:
         responses = [WatchResponse.FromString(message) for message in unframed(data)]
         assert len(responses) == number
         return responses
+
+    def pull(self, most: int) -> list[WatchResponse]:
+        """Like `take`, but read only `most` bytes of a producer, as a connection does."""
+        self.producer = self.producer or self.stream.take_producer()
+        if self.producer is None:
+            return self.take(most)
+        data = self.producer.read(most)
+        assert len(data) <= most
+        self._received += data
+        if not self.producer.is_done:
+            return []
+        self.producer = None
+        self.stream.sent()
+        messages = unframed(self._received)
+        self._received = b""
+        return [WatchResponse.FromString(message) for message in messages]
+
+    def close(self) -> None:
+        self.stream.close()
+        if self.producer is not None:
+            self.producer.close()
 
     def take_one(self) -> WatchResponse:
         responses = self.take()

@@ -1,0 +1,133 @@
+"""Bounds the large responses that must stay in memory until their clients have read them.
+
+These are unary responses, and the lines of the JSON gateway. Unlike a gRPC stream's messages, they
+cannot be sent piece by piece from the store (`server.unsent`). So further large reads wait.
+
+A client that has unread responses waits first, and can always free itself by reading. Other clients
+wait only at a higher limit. While one of them does, responses that nobody reads are aborted.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections import Counter
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
+from dataclasses import dataclass
+from typing import Final
+
+from kvstore.server.front.calls import client_name
+from kvstore.server.front.exchange import Exchange
+
+OWN_BYTES: Final = 96 << 20
+"""The total from which a client's large reads wait if it has unread responses itself."""
+ALL_BYTES: Final = 160 << 20
+"""The total from which the large reads of all clients wait."""
+SMALL_BYTES: Final = 16 << 10
+"""Size up to which a response neither counts nor waits."""
+PROGRESSING_BYTES: Final = 8 << 20
+"""Most that a response counts while its client reads it. A few slow downloads of large ranges must
+not stop all other clients."""
+STALL_S: Final = 5.0
+"""How long a client may take nothing of a response while others wait, seconds."""
+REVIEW_S: Final = 0.25
+"""Least time between two looks at the progress of all responses, seconds."""
+
+
+@dataclass(slots=True, eq=False)
+class Unread:
+    """One response. `left` returns a number that changes as its client reads."""
+
+    client: str
+    size: int
+    left: Callable[[], int]
+    abort: Callable[[], None]
+    counted: int = 0
+    was_left: int = 0
+    progressed_at: float = 0.0
+
+
+class UnreadResponses:
+    """The unread responses of a member.
+
+    Attributes:
+        total: the bytes that they count.
+    """
+
+    def __init__(self, clock: Callable[[], float]) -> None:
+        self.total = 0
+        self._clock = clock
+        self._responses: dict[Unread, None] = {}
+        self._by_client: Counter[str] = Counter()
+        self._review_at = 0.0
+        self._queue = asyncio.Lock()
+
+    def add(self, response: Unread) -> None:
+        """Count a response until `discard`."""
+        if response.size > SMALL_BYTES:
+            response.was_left = response.left()
+            response.progressed_at = self._clock()
+            self._responses[response] = None
+            self._by_client[response.client] += 1
+            self._count(response, response.size)
+
+    def discard(self, response: Unread) -> None:
+        if response in self._responses:
+            del self._responses[response]
+            self._count(response, 0)
+            self._by_client[response.client] -= 1
+            if not self._by_client[response.client]:
+                del self._by_client[response.client]
+
+    @contextmanager
+    def sending(self, exchange: Exchange, size: int) -> Iterator[None]:
+        """Count the response that an exchange sends in this context."""
+        response = Unread(client_name(exchange), size, exchange.unsent_bytes, exchange.abort)
+        self.add(response)
+        try:
+            yield
+        finally:
+            self.discard(response)
+
+    def has_room(self, client: str) -> bool:
+        """Return whether a client may get a large response now. Who must wait asks again soon."""
+        if self.total < OWN_BYTES:
+            return True
+        has_unread = client in self._by_client
+        if self._clock() >= self._review_at:
+            self._note_progress()
+        if not has_unread and self.total >= ALL_BYTES:
+            self._abort_stalled()
+        return self.total < (OWN_BYTES if has_unread else ALL_BYTES)
+
+    async def wait_for_room(self) -> None:
+        """Wait in one queue for all streams. A stream has at most one unread response."""
+        async with self._queue:
+            while not self.has_room(client=""):
+                await asyncio.sleep(REVIEW_S / 10)
+
+    def _count(self, response: Unread, size: int) -> None:
+        self.total += size - response.counted
+        response.counted = size
+
+    def _note_progress(self) -> None:
+        now = self._clock()
+        self._review_at = now + REVIEW_S
+        for response in list(self._responses):
+            left = response.left()
+            if left != response.was_left:
+                response.was_left = left
+                response.progressed_at = now
+                self._count(response, min(response.size, PROGRESSING_BYTES))
+                self._responses[response] = self._responses.pop(response)
+            elif now - response.progressed_at >= STALL_S:
+                self._count(response, response.size)
+
+    def _abort_stalled(self) -> None:
+        """Abort responses until there is room. They are in the order of their last progress."""
+        while self.total >= ALL_BYTES:
+            response = next(iter(self._responses))
+            if self._clock() - response.progressed_at < STALL_S:
+                return
+            self.discard(response)
+            response.abort()
