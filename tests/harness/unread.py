@@ -1,0 +1,121 @@
+"""Clients that open many streams and do not read them."""
+
+import os
+import socket
+import subprocess
+
+import grpc
+
+from kvstore.server.front.messages import framed
+from kvstore.server.http2 import frames
+from kvstore.server.http2.hpack import literal
+
+WATCH = "/etcdserverpb.Watch/Watch"
+RANGE = "/etcdserverpb.KV/Range"
+RANGE_STREAM = "/etcdserverpb.KV/RangeStream"
+SNAPSHOT = "/etcdserverpb.Maintenance/Snapshot"
+CONNECTIONS = 20
+TIMEOUT_S = 1800
+OPTIONS = [
+    ("grpc.use_local_subchannel_pool", 1),
+    ("grpc.enable_http_proxy", 0),
+    ("grpc.max_receive_message_length", -1),
+    ("grpc.http2.bdp_probe", 0),  # a fixed window, or the client itself would run out of memory
+]
+
+
+class StreamEnded(Exception):
+    """A stream has no further message. The argument is its status."""
+
+
+class GrpcioStreams:
+    """Streams of grpcio, which takes 64 KiB of each and then closes its window."""
+
+    def __init__(self, endpoint, method, *, connections=CONNECTIONS, credentials=None, metadata=()):
+        self._channels = [
+            grpc.secure_channel(endpoint, credentials, OPTIONS)
+            if credentials
+            else grpc.insecure_channel(endpoint, OPTIONS)
+            for _ in range(connections)
+        ]
+        self._method = method
+        self._metadata = metadata
+        self._calls = []
+
+    def open(self, request):
+        channel = self._channels[len(self._calls) % len(self._channels)]
+        stub = channel.unary_stream(self._method)
+        body = request.SerializeToString()
+        self._calls.append(stub(body, timeout=TIMEOUT_S, metadata=self._metadata))
+
+    def read(self, number):
+        try:
+            return next(self._calls[number])
+        except grpc.RpcError as error:
+            raise StreamEnded(f"{error.code().name}: {error.details()}") from None
+        except StopIteration:
+            raise StreamEnded("OK") from None
+
+    def close(self):
+        for channel in self._channels:
+            channel.close()
+
+
+class GoStreams:
+    """Streams of grpc-go. `UNREAD_CLIENT` names a build of `tests/bench/unread_client`."""
+
+    def __init__(self, endpoint, method):
+        command = [os.environ["UNREAD_CLIENT"], endpoint, method, str(CONNECTIONS)]
+        pipes = {"stdin": subprocess.PIPE, "stdout": subprocess.PIPE}
+        self._process = subprocess.Popen(command, text=True, **pipes)
+
+    def _ask(self, line):
+        print(line, file=self._process.stdin, flush=True)
+        answer = self._process.stdout.readline()
+        if not answer or answer.startswith("error"):
+            raise StreamEnded(answer.strip())
+        return bytes.fromhex(answer)
+
+    def open(self, request):
+        self._ask(request.SerializeToString().hex())
+
+    def read(self, number):
+        return self._ask(f"read {number}")
+
+    def close(self):
+        self._process.communicate()
+
+
+class FrozenStreams:
+    """A connection for each stream, with wide windows. Its socket is never read, as when the
+    client's process is stopped."""
+
+    def __init__(self, endpoint, method):
+        host, port = endpoint.rsplit(":", 1)
+        self._address = host, int(port)
+        self._method = method.encode()
+        self._sockets = []
+
+    def open(self, request):
+        fields = {
+            b":method": b"POST",
+            b":scheme": b"http",
+            b":path": self._method,
+            b"content-type": b"application/grpc",
+        }
+        block = b"".join(literal(name, value) for name, value in fields.items())
+        wide = 1 << 30
+        initial_window = (4).to_bytes(2, "big") + wide.to_bytes(4, "big")
+        connection = socket.create_connection(self._address)
+        self._sockets.append(connection)
+        connection.sendall(
+            frames.PREFACE
+            + frames.frame(frames.SETTINGS, 0, 0, initial_window)
+            + frames.window_update(0, wide)
+            + frames.frame(frames.HEADERS, frames.END_HEADERS, 1, block)
+            + frames.frame(frames.DATA, frames.END_STREAM, 1, framed([request.SerializeToString()]))
+        )
+
+    def close(self):
+        for connection in self._sockets:
+            connection.close()
