@@ -8,11 +8,11 @@ from google.protobuf.message import DecodeError
 
 from kvstore.api import errors
 from kvstore.pb.rpc_pb2 import TxnRequest
-from kvstore.server import descriptors
+from kvstore.server import descriptors, unsent
 from kvstore.server.apply import checks, operations
 from kvstore.server.auth import passwords, records, tokens
 from kvstore.server.config.config import Config
-from kvstore.server.front import connection, http1, listener, protocols, secure, websocket
+from kvstore.server.front import connection, http1, listener, protocols, secure, unread, websocket
 from kvstore.server.gateway import app, convert, json_in, json_stream
 from kvstore.server.http2 import head, rate_limit, sending, upload_memory
 from kvstore.server.lease import lessor
@@ -140,6 +140,12 @@ _QUEUES: list[Row] = [
      "", "Catching up pauses until the client reads more; the last response may exceed the limit"),
     ("Past events that a watch stream collects for its next responses", size(unsynced.HELD_BYTES),
      "", "A [backlog](streams.md#backlogs) comes in several responses"),
+    ("Unsent watch events and RangeStream parts of all streams", size(unsent.WAITING_BYTES), "",
+     "Further responses are [read from the store](#unread-streams) as their clients take them"),
+    ("The same, including revisions that are partly sent", size(unsent.BEGUN_BYTES), "",
+     "A compaction of such a revision fails the stream"),
+    ("The same, including responses that fit their client's open window",
+     size(unsent.LIMIT_BYTES), "", "These are read from the store too"),
     ("Concurrent snapshots", snapshot.MAX_SNAPSHOTS, "", _WAITS),
     ("Time that a client may stall a snapshot download", time(snapshot.STALL_S), "",
      _STALLED),
@@ -192,6 +198,15 @@ _HTTP2: list[Row] = [
      f"{size(connection.READS_WAIT_BYTES)}, {_IF_SEVERAL}", "", "New read requests wait"),
     ("Unread unary responses per connection (hard limit)",
      f"{size(connection.WAITING_BYTES)}, {_IF_SEVERAL}", "", "All new calls wait"),
+    ("Unread large responses of all unary calls and of the gateway (soft limit)",
+     size(unread.OWN_BYTES), "",
+     f"A read of over {size(unread.SMALL_BYTES)} waits if its connection has such a response"),
+    ("Unread large responses of all unary calls and of the gateway (hard limit)",
+     size(unread.ALL_BYTES), "", f"Every read of over {size(unread.SMALL_BYTES)} waits"),
+    ("Time that a client may stall a large response while reads wait at that hard limit",
+     time(unread.STALL_S), "", "`INTERNAL_ERROR`, or the gateway closes the connection"),
+    ("Full write buffers of all connections, per port", size(listener.BUFFERED_BYTES), "",
+     "Each connection buffers only one frame, so long responses are slower"),
     ("Calls held back by unread responses, per connection", protocols.WAITING_REQUESTS, "",
      "GOAWAY"),
     ("Unread responses plus buffered stream requests, per port", size(listener.UNREAD_BYTES), "",

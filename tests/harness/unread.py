@@ -1,8 +1,11 @@
 """Clients that open many streams and do not read them."""
 
+import contextlib
 import os
+import select
 import socket
 import subprocess
+import threading
 
 import grpc
 
@@ -116,6 +119,54 @@ class FrozenStreams:
             + frames.frame(frames.DATA, frames.END_STREAM, 1, framed([request.SerializeToString()]))
         )
 
+    def is_reset(self, number):
+        """Read a stream to its end, and return whether that is a reset."""
+        with self._sockets[number].makefile("rb") as received:
+            while True:
+                head = received.read(9)
+                received.read(int.from_bytes(head[:3], "big"))
+                kind, flags = head[3:5]
+                if kind == frames.RST_STREAM:
+                    return True
+                if kind == frames.HEADERS and flags & frames.END_STREAM:
+                    return False
+
     def close(self):
         for connection in self._sockets:
             connection.close()
+
+
+class StallingRelay:
+    """Relays one connection, and stops reading from the member after `after_bytes`."""
+
+    def __init__(self, endpoint, after_bytes):
+        self.stalled = threading.Event()
+        self.resumed = threading.Event()
+        self._listener = socket.create_server(("127.0.0.1", 0))
+        self._listener.settimeout(TIMEOUT_S)
+        self.endpoint = f"127.0.0.1:{self._listener.getsockname()[1]}"
+        self._member = socket.socket()
+        self._member.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, 65_536)
+        host, port = endpoint.rsplit(":", 1)
+        self._member.connect((host, int(port)))
+        self._thread = threading.Thread(target=self._relay, args=(after_bytes,), daemon=True)
+        self._thread.start()
+
+    def _relay(self, after_bytes):
+        with contextlib.suppress(OSError), self._listener.accept()[0] as client:
+            while True:
+                [source, *_], _, _ = select.select([client, self._member], [], [])
+                if not (data := source.recv(65_536)):
+                    return
+                (self._member if source is client else client).sendall(data)
+                after_bytes -= len(data)
+                if after_bytes < 0:
+                    self.stalled.set()
+                    self.resumed.wait()
+
+    def close(self):
+        self.resumed.set()
+        self._member.shutdown(socket.SHUT_RDWR)
+        self._thread.join(1)
+        self._member.close()
+        self._listener.close()

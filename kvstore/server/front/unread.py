@@ -36,7 +36,7 @@ REVIEW_S: Final = 0.25
 
 @dataclass(slots=True, eq=False)
 class Unread:
-    """One response. `left` returns a number that changes as its client reads."""
+    """One response. `left` returns how many of its bytes wait for the client."""
 
     client: str
     size: int
@@ -44,6 +44,7 @@ class Unread:
     abort: Callable[[], None]
     counted: int = 0
     was_left: int = 0
+    """At the last review. It begins at 0, because even a frozen client takes a first window."""
     progressed_at: float = 0.0
 
 
@@ -65,7 +66,6 @@ class UnreadResponses:
     def add(self, response: Unread) -> None:
         """Count a response until `discard`."""
         if response.size > SMALL_BYTES:
-            response.was_left = response.left()
             response.progressed_at = self._clock()
             self._responses[response] = None
             self._by_client[response.client] += 1
@@ -115,12 +115,13 @@ class UnreadResponses:
         self._review_at = now + REVIEW_S
         for response in list(self._responses):
             left = response.left()
-            if left != response.was_left:
-                response.was_left = left
+            is_progressing = left < response.was_left
+            response.was_left = left
+            if is_progressing:
                 response.progressed_at = now
                 self._count(response, min(response.size, PROGRESSING_BYTES))
                 self._responses[response] = self._responses.pop(response)
-            elif now - response.progressed_at >= STALL_S:
+            else:
                 self._count(response, response.size)
 
     def _abort_stalled(self) -> None:

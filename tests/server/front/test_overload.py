@@ -18,10 +18,13 @@ from kvstore.server.front.coalescing import WriteCoalescer
 from kvstore.server.front.http1 import IGNORED_BYTES, UNREAD_BYTES
 from kvstore.server.front.protocols import Http2Protocol
 from kvstore.server.front.router import SendMessages
-from kvstore.server.http2.sending import CONNECTION_WINDOW
+from kvstore.server.http2.frames import FRAME_BYTES
+from kvstore.server.http2.sending import BATCH_BYTES, CONNECTION_WINDOW
 from kvstore.server.mvcc import fields
 from kvstore.server.mvcc.fields import FieldCache
+from kvstore.testing.launch.processes import wait_until
 from tests.harness.http_client import ask
+from tests.harness.unread import FrozenStreams
 from tests.server.front.service import SERVICE, WAIT_S, Put, RawClient, Running, frame, put
 from tests.server.scheduling.processor import always_late
 
@@ -363,3 +366,32 @@ def test_requests_that_wait_in_streams_have_a_bound(method: str) -> None:
             while client.read():
                 pass
         assert server.router.unread_connections == 1
+
+
+def test_an_unread_response_counts_for_the_member_until_it_is_read() -> None:
+    with Running() as server, RawClient(server.port) as client:
+        [stream] = send_unread(client, 1, size=20_000)
+        wait_until(lambda: server.router.unread.total > 20_000, WAIT_S, "the response")
+        client.h2.update_settings({SettingCodes.INITIAL_WINDOW_SIZE: 65_535})
+        client.flush()
+        assert client.answer(stream).messages == [bytes(20_000)]
+        wait_until(lambda: not server.router.unread.total, WAIT_S, "its release")
+
+
+def test_frozen_clients_give_all_connections_small_buffers_until_they_have_gone(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    def batch_sizes():
+        protocols = list(server.listener.protocols)
+        return {p.connection.batch_bytes for p in protocols if isinstance(p, Http2Protocol)}
+
+    monkeypatch.setattr("kvstore.server.front.listener.BUFFERED_BYTES", 1000)
+    with Running() as server, RawClient(server.port) as reader:
+        frozen = FrozenStreams(f"127.0.0.1:{server.port}", SERVICE + "stream_flood")
+        with contextlib.closing(frozen):
+            frozen.open(Put())
+            wait_until(lambda: batch_sizes() == {FRAME_BYTES}, WAIT_S, "small buffers")
+            stream = reader.open("echo")
+            reader.data(stream, frame(Put(value=bytes(60_000)).SerializeToString()), end=True)
+            assert reader.answer(stream).messages == [bytes(60_000)]
+        wait_until(lambda: batch_sizes() == {BATCH_BYTES}, WAIT_S, "the usual buffers")

@@ -15,6 +15,7 @@ from hypothesis import strategies as st
 from kvstore.api.errors import CONTEXT_DEADLINE_EXCEEDED, LEADER_CHANGED
 from kvstore.server.front.calls import Call, Method, Plan
 from kvstore.server.front.connection import GrpcConnection
+from kvstore.server.front.unread import ALL_BYTES, SMALL_BYTES, Unread, UnreadResponses
 from kvstore.server.http2.head import HeadCache
 from kvstore.server.mvcc.steps import Steps
 from kvstore.server.rpc import lanes
@@ -172,3 +173,29 @@ def test_a_cancelled_read_frees_its_memory_while_others_wait_ahead_of_it(
         assert desk.reader.refused == 1
 
     asyncio.run(scenario())
+
+
+@pytest.mark.parametrize("slices", [1, 3])
+def test_a_large_response_waits_while_too_many_are_unread_but_a_small_one_does_not(slices):
+    def respond(size, slices):
+        yield from range(slices - 1)
+        return bytes(size)
+
+    async def scenario() -> None:
+        desk = Desk()
+        unread = Unread("idle", ALL_BYTES, lambda: 0, lambda: None)
+        desk.reader.unread = UnreadResponses(lambda: 0.0)
+        desk.reader.unread.add(unread)
+        responses = []
+        for begin in (partial(respond, SMALL_BYTES + 1, slices), partial(respond, SMALL_BYTES, 1)):
+            call = Call(cast(Any, None), SimpleNamespace(peer="other"), 0)
+            read = Read(call, begin, responses.append, pytest.fail, lambda: False, is_unary=True)
+            desk.reader.start(read)
+        for _ in range(20):
+            await desk.iterate()
+        assert list(map(len, responses)) == [SMALL_BYTES]
+        desk.reader.unread.discard(unread)
+        while len(responses) < 2:
+            await desk.iterate()
+
+    asyncio.run(asyncio.wait_for(scenario(), WAIT_S))
