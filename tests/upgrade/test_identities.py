@@ -4,6 +4,7 @@ import pytest
 
 from kvstore.testing import wait_until
 from tests.harness.hosts import VOTES, WAIT_S, Host, Hosts, start_all
+from tests.harness.waiting_founder import HAS_MET, waiting_founder
 from tests.upgrade.versions import PRESENT, RELEASES
 
 pytestmark = pytest.mark.long
@@ -102,3 +103,29 @@ def test_an_earlier_release_stops_an_empty_lone_member_only_if_it_was_theirs(hos
     lone.start(*others[0].flags).serves().unmount()
 
     assert "another cluster" in lone.start().refusal()
+
+
+@pytest.mark.parametrize("name", ["0.6.0", "0.10.0"])
+def test_wiped_members_of_an_earlier_release_neither_count_on_a_bound_founder_nor_wait_for_it(
+    hosts, unpacked, name
+):
+    founder, holder, wiped = waiting_founder(hosts)
+    unpacked(name).give_to(wiped.member)
+    wiped.start().logs("serving peer traffic")
+    founder.start().logs(HAS_MET)
+    assert (founder.history(), wiped.history()) == (0, 0)
+
+    holder.wipe()
+    run(unpacked(name), holder)
+
+    assert founder.serves().history() == holder.history()
+
+
+def test_the_previous_release_opens_the_directory_of_a_bound_founder(hosts, unpacked):
+    founder, holder, wiped = waiting_founder(hosts)
+    wiped.mount()
+    start_all(holder, wiped)
+
+    run(unpacked("0.10.0"), founder)
+
+    assert founder.client.value("k") == "v"

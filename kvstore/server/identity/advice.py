@@ -26,6 +26,11 @@ _NEWEST: Final = "the one with the newest data"
 _FIRST_START: Final = (
     "a voter has at most half a vote until the cluster has recorded its first start"
 )
+_BEGIN_AGAIN: Final = (
+    "This directory has met the cluster, so it founds no other. If no member has the data any more,"
+    " stop all members, and move their data directories and any --wal-dir aside. Then restore each"
+    " from a snapshot, or start them empty with their usual flags"
+)
 UPDATE_FIRST: Final = (
     "If members have moved, first run the `kvstore member update` commands in their logs"
 )
@@ -283,7 +288,7 @@ def no_quorum(
 
 def not_admitted(own: Identity, cluster_exists: bool, others_serve: bool) -> str:
     """Return the message for a directory that no cluster has admitted yet."""
-    if own.seed is None or cluster_exists:
+    if own.seed is None or own.met_cluster or cluster_exists:
         text = (
             "waiting for the cluster to give this member's id to this data directory. That needs a"
             " majority of the other voters, because they may have writes that it lacks"
@@ -293,10 +298,11 @@ def not_admitted(own: Identity, cluster_exists: bool, others_serve: bool) -> str
                 f"{text}. If this lasts, check that their leader reaches this member's peer URL,"
                 " and that no disk hangs"
             )
-        return (
-            f"{text}. Start the members that are down, and check the network. If they are lost for"
+        text += (
+            ". Start the members that are down, and check the network. If they are lost for"
             f" good, {_force_steps()}"
         )
+        return f"{text}. {_BEGIN_AGAIN}" if own.met_cluster else text
     if own.pledge is not None:
         return (
             f"waiting for member {own.pledge[0]:x} to found the cluster. If it stays silent, a"

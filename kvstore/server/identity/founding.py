@@ -7,12 +7,31 @@ is seen to have given up or finished, and lapses if the receiver stays silent.
 
 Safety does not depend on this agreement. Members of different incarnations refuse each other, and a
 directory that has stored an entry keeps its incarnation for good. A commit needs a majority of such
-directories, so only one incarnation ever commits.
+directories, so only one incarnation ever commits, as long as no disk is wiped.
 
 A founder may stall just after it has drawn, while the others found the cluster without it. It then
 gives up its incarnation (`has_lost_founding`). That forks nothing. Its log is empty, so the first
 incarnation loses no entry, and sees only a member that has crashed. The second has committed
 without it, and admits it as it would admit a founder that starts late.
+
+A wiped disk lets a member id count a second time. With the founders that the cluster has yet to
+admit, one such disk could complete a second majority. So a founder without an incarnation that
+meets a committed one is *bound* to it: it pledges to that cluster, and this pledge never ends
+(`bind`). A founder that gives up is bound by the same write (`give_up`). A bound directory draws
+nothing and pledges to no founder. It enters only the incarnation that it has met, or one that has
+committed without it (`_may_enter`). The other founders, of any release, see that it has pledged
+elsewhere, so they neither count on it nor pledge to it.
+
+Now let a second incarnation commit its first entry. That takes a majority of the founders' ids.
+Each of their directories entered it while it had no commit, and so was not bound to the first one.
+A second cluster thus needs a majority of directories that were wiped, or had never been admitted,
+and that had not met the first cluster since. Nothing tells these from the founders of a new
+cluster, so this limit remains. A bound directory may join them afterwards: they serve without it,
+and it has no entry to lose. Three kinds of contact bind nobody:
+
+- A restored directory meets a cluster that would not admit it. It is meant to replace that one.
+- A first start is refused before it has created a directory (`bootstrap.join.check_new`).
+- A directory has an incarnation already, and may not give it up.
 """
 
 from __future__ import annotations
@@ -27,6 +46,7 @@ from kvstore.server.identity.values import (
     INTRODUCTION_TTL_S,
     NO_DATA,
     UNNAMED,
+    WHOLE_CLUSTER,
     ClusterIncarnation,
     Identity,
     Introduction,
@@ -67,7 +87,7 @@ class Founding:
     ) -> Identity:
         """Join the peer's cluster incarnation if it admits this directory, or else `step`."""
         incarnation = theirs.identity.cluster_incarnation
-        if incarnation is not None and decision.action is Action.WAIT:
+        if incarnation is not None and decision.action is Action.WAIT and _may_enter(own, theirs):
             if self._is_admitted_by(own, theirs, incarnation):
                 return replace(own, cluster_incarnation=incarnation)
             if self._is_admitted_provisionally_by(own, peer, theirs, incarnation):
@@ -110,7 +130,7 @@ class Founding:
 
     def step(self, own: Identity, now: float) -> Identity:
         """Return this founder's next identity, which must be durable before a peer sees it."""
-        if own.seed is None or own.cluster_incarnation is not None:
+        if own.seed is None or own.cluster_incarnation is not None or own.met_cluster:
             return own
         seed = own.seed
         seen = {i: each for i, (each, at) in self._seen.items() if now < at + INTRODUCTION_TTL_S}
@@ -157,13 +177,43 @@ def has_lost_founding(
     if own is None or theirs is None or not are_rival_foundings(founder, winner.identity):
         return False
     is_founder = (member_id, founder.dir_incarnation.nonce) in own.founders
-    has_committed = winner.committed is not None and winner.committed.log_index > FIRST_INDEX
+    is_unused = is_founder and last_index == FIRST_INDEX
     # If the id has been used, this directory is a wiped or restored one, and must be refused.
     is_id_used = winner.started or winner.removed
     is_id_free = not is_id_used and winner.recorded in (None, founder.dir_incarnation)
     # A process that has begun to tag its terms cannot go back to a lower level.
     keeps_level = own.level <= theirs.level
-    return is_founder and last_index == FIRST_INDEX and has_committed and is_id_free and keeps_level
+    return is_unused and _committed_cluster(winner) != 0 and is_id_free and keeps_level
+
+
+def give_up(founder: Identity, winner: Introduction) -> Identity:
+    """Return the identity of a founder that `has_lost_founding`."""
+    pledge = WHOLE_CLUSTER, _committed_cluster(winner)
+    return replace(founder, cluster_incarnation=None, pledge=pledge)
+
+
+def bind(own: Identity, theirs: Introduction, decision: Decision) -> Identity:
+    """Return a new directory's identity after a meeting, bound to the peer's cluster if due."""
+    cluster = _committed_cluster(theirs)
+    is_late_founder = own.seed is not None and decision.action is Action.WAIT
+    must_defer = own.seed == NO_DATA or is_late_founder
+    if cluster and must_defer and not own.met_cluster:
+        return replace(own, pledge=(WHOLE_CLUSTER, cluster))
+    return own
+
+
+def _may_enter(own: Identity, theirs: Introduction) -> bool:
+    """Return whether a new directory may accept an admission to the peer's cluster incarnation."""
+    incarnation = theirs.identity.cluster_incarnation
+    has_met_it = incarnation is not None and incarnation.id == own.met_cluster
+    return not own.met_cluster or has_met_it or _committed_cluster(theirs) != 0
+
+
+def _committed_cluster(theirs: Introduction) -> int:
+    """Return the id of the peer's cluster incarnation if it reports a commit there, or else 0."""
+    incarnation = theirs.identity.cluster_incarnation
+    has_committed = theirs.committed is not None and theirs.committed.log_index > FIRST_INDEX
+    return incarnation.id if incarnation is not None and has_committed else 0
 
 
 def _is_binding(pledge: tuple[int, int], seen: dict[int, Identity]) -> bool:

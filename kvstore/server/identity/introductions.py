@@ -8,7 +8,7 @@ from dataclasses import dataclass, replace
 from kvstore.server.identity.admissions import Admissions, effective_incarnation, last_logged
 from kvstore.server.identity.decisions import Action, Decision, Facts, decide
 from kvstore.server.identity.forks import ForkDetector, committed_at
-from kvstore.server.identity.founding import Founding, has_lost_founding
+from kvstore.server.identity.founding import Founding, bind, has_lost_founding
 from kvstore.server.identity.moves import Moves, urls_to_relay
 from kvstore.server.identity.processes import Processes
 from kvstore.server.identity.provisional import Provisional, offer
@@ -100,7 +100,8 @@ class Introductions:
     def _seek_admission(self, view: View, peer: int, theirs: Introduction) -> Identity:
         """Return the next identity of this directory, which no cluster has admitted so far."""
         facts = view.facts(theirs, view.own.relation_to(theirs.identity))
-        decision, own = decide(self._gather_facts(view, peer, theirs, facts)), view.own
+        decision = decide(self._gather_facts(view, peer, theirs, facts))
+        own = bind(view.own, theirs, decision)
         if decision is Decision.WAIT_TO_REJOIN:
             # The other members commit this incarnation without a vote from either directory, so
             # they keep all writes that the earlier directory acknowledged.
@@ -117,7 +118,8 @@ class Introductions:
     def decide_on_earlier_release(self, view: View, theirs: Introduction) -> Decision:
         """Decide on a peer too old to send an identity. It can only be in an `UNNAMED` cluster."""
         incarnation = view.own.cluster_incarnation
-        is_compatible = incarnation == UNNAMED or (incarnation is None and view.is_empty)
+        is_free = incarnation is None and view.is_empty and not view.own.met_cluster
+        is_compatible = incarnation == UNNAMED or is_free
         relation = Relation.UNKNOWN if is_compatible else Relation.EARLIER_RELEASE
         decision = decide(view.facts(theirs, relation))
         if decision is Decision.WAIT_FOR_ADMISSION:

@@ -27,6 +27,8 @@ FORCED: Final = "forced"
 """The seed after ``--force-new-cluster``. It differs from every new directory's seed."""
 MAX_EARLIER_NONCES: Final = 64
 """How many of its previous incarnations a directory remembers."""
+WHOLE_CLUSTER: Final = 0
+"""The receiver of a pledge that goes to a cluster incarnation. No member has this id."""
 INTRODUCTION_TTL_S: Final = 3.0
 """How long an introduction stays valid. Unconnected members resend theirs ten times a second."""
 
@@ -79,7 +81,8 @@ class Identity:
         directory: a random id, also in the WAL's header; 0 if an earlier release created the WAL.
         cluster_incarnation: None until the directory is admitted. It stays out of Raft until then.
         seed: a digest of the data with which it would found a cluster; None if it joins a cluster.
-        pledge: (member id, nonce) of the founder that it has voted for; see `identity.founding`.
+        pledge: (member id, nonce) of the founder that it has voted for, or (`WHOLE_CLUSTER`, id) of
+            the cluster incarnation that it has met; see `identity.founding`.
         urls: the peer URLs that it advertises.
         moved: the URLs have changed since its last recorded start, so it may be a clone.
         earlier: the nonces of its previous incarnations, latest first. Numbers would not suffice: a
@@ -96,6 +99,11 @@ class Identity:
     moved: bool = False
     earlier: tuple[int, ...] = ()
     provisional: bool = False
+
+    @property
+    def met_cluster(self) -> int:
+        """The id of the committed cluster incarnation that this directory is bound to, or 0."""
+        return self.pledge[1] if self.pledge and self.pledge[0] == WHOLE_CLUSTER else 0
 
     def is_superseded_by(self, recorded: DirectoryIncarnation | None) -> bool:
         """Return whether the recorded incarnation shows that another directory has taken over."""

@@ -7,7 +7,13 @@ import pytest
 
 from kvstore.server.identity import advice
 from kvstore.server.identity.decisions import Decision
-from kvstore.server.identity.values import NO_DATA, UNNAMED, ClusterIncarnation, Identity
+from kvstore.server.identity.values import (
+    NO_DATA,
+    UNNAMED,
+    WHOLE_CLUSTER,
+    ClusterIncarnation,
+    Identity,
+)
 from kvstore.server.members.cluster import MemberInfo
 from kvstore.server.members.incarnation import DirectoryIncarnation
 from kvstore.server.members.terms import Position
@@ -114,6 +120,14 @@ def test_a_new_directory_says_whom_it_waits_for():
             check(text, "waiting for the cluster", force=not serve)
         else:
             check(text, "member ab " if pledge else "--initial-cluster")
+
+
+def test_a_directory_that_has_met_its_cluster_says_how_to_begin_again_unless_that_serves():
+    own = directory(pledge=(WHOLE_CLUSTER, 7))
+    for serve in BOTH:
+        text = advice.not_admitted(own, cluster_exists=False, others_serve=serve)
+        check(text, "waiting for the cluster", force=not serve)
+        assert ("start them empty with their usual flags" in text) == (not serve)
 
 
 def test_a_move_is_reported_with_its_urls_ids_and_commands():

@@ -5,7 +5,7 @@ from itertools import combinations_with_replacement, product
 import pytest
 
 from kvstore.server.identity.decisions import Action, Decision
-from kvstore.server.identity.values import INTRODUCTION_TTL_S
+from kvstore.server.identity.values import INTRODUCTION_TTL_S, WHOLE_CLUSTER
 from kvstore.server.identity.waiting import (
     ADVICE_DELAY_ELECTIONS,
     ADVICE_DELAY_S,
@@ -37,6 +37,7 @@ DIRECTORIES = {
     "joiner": directory(1, cluster_incarnation=None, seed=None),
     "founder": directory(1, cluster_incarnation=None),
     "pledged": directory(1, cluster_incarnation=None, pledge=(2, 7)),
+    "bound": directory(1, cluster_incarnation=None, pledge=(WHOLE_CLUSTER, 7)),
 }
 OTHER_DATA = (
     Decision.REFUSE_OTHER_CLUSTER_INCARNATION,
