@@ -32,7 +32,7 @@ INVARIANTS: Final[tuple[tuple[str, str], ...]] = (
     ("only a fit learner is promoted", r"was promoted, and"),
     ("no alarm while there is room", r"has raised NOSPACE in"),
     ("a join does no harm", r"changes a cluster|in contact with its cluster"),
-    ("nobody serves beside its cluster", r"serves alone, although|serves beside its original"),
+    ("nobody serves beside its cluster", r"serves (alone, although|beside its original|a second)"),
     ("those that serve together agree", r"members that serve together differ"),
     ("only a quorum stops a serving member", r"has no quorum, and stops"),
     ("the advice works", r"wrong advice"),

@@ -17,7 +17,7 @@ from kvstore.server.identity.moves import Moves
 from kvstore.server.identity.processes import Processes
 from kvstore.server.identity.values import Identity, Relation
 from kvstore.server.identity.view import View
-from kvstore.server.main import process
+from kvstore.server.main import identities, process
 from kvstore.server.main.identities import Identities
 from kvstore.server.members.incarnation import DirectoryIncarnation
 from kvstore.server.node.quota import Quota
@@ -197,6 +197,16 @@ def founding_without_pledges(patch: Patches) -> None:
         found = original(self, own, now)
         self._seen = seen
         return replace(found, pledge=None)
+
+
+@mutant("a founder that has met its cluster founds no other", "identity", ALONE,
+        hunt=during("waiting-founder"))  # fmt: skip
+def founder_forgets_its_cluster(patch: Patches) -> None:
+    patch.set(introductions, "bind", lambda own, theirs, decision: own)
+
+    @patch.around(identities, "give_up")
+    def give_up(original: Any, *arguments: Any) -> Any:
+        return replace(original(*arguments), pledge=None)
 
 
 @mutant("a promoted learner is reachable", "joining", FIT, hunt=during("wrong-url"))

@@ -12,7 +12,7 @@ import pytest
 
 from jepsen.sim import cli, ledger
 from jepsen.sim.mistakes.refusals import REFUSALS
-from jepsen.sim.mistakes.run import EPISODES
+from jepsen.sim.mistakes.run import DRAWN_APART, EPISODES
 from jepsen.sim.plan import Plan
 
 
@@ -69,6 +69,13 @@ def test_an_original_elects_nobody_once_the_incarnation_of_its_clone_is_committe
 
 def test_a_follower_with_an_overwritten_incarnation_accepts_the_original_as_leader() -> None:
     assert run(3, "copy-elsewhere")["refused: claim not committed"]
+
+
+def test_an_episode_that_is_drawn_apart_changes_no_run_that_leaves_it_out(monkeypatch) -> None:
+    before = run(0, "join")
+    monkeypatch.setitem(EPISODES, "new", EPISODES["restore"])
+    monkeypatch.setattr("jepsen.sim.mistakes.run.DRAWN_APART", (*DRAWN_APART, "new"))
+    assert run(0, "join") == before
 
 
 @pytest.mark.long

@@ -4,14 +4,17 @@ Clients write and read through every host that serves, and the run checks all th
 """
 
 import asyncio
+import errno
+from dataclasses import replace
 
 import pytest
 
 from jepsen.sim import cli
-from jepsen.sim.mistakes import advice, upkeep
+from jepsen.sim.mistakes import advice, founders, upkeep
 from jepsen.sim.mistakes.run import Mistakes
 from jepsen.sim.mistakes.site import set_flags
 from jepsen.sim.plan import Plan
+from kvstore.server.bootstrap import identity_file
 from kvstore.server.identity.founding import PLEDGE_S
 from kvstore.server.identity.values import INTRODUCTION_TTL_S
 from kvstore.server.main.identities import Identities
@@ -131,3 +134,44 @@ def test_a_minority_that_shares_the_lost_founding_joins_too(seed, pre_vote, monk
 
     assert counts["read checked"]
     assert "refused: another history" not in counts
+
+
+class Waking(Mistakes):
+    """Wakes a founder that has drawn beside the cluster that the others have founded without it."""
+
+    def __init__(self, before_waking):
+        super().__init__(Plan(0, mistakes=True))
+        self.before_waking, self.founder = before_waking, None
+
+    async def _operate(self):
+        site = self._site
+        upkeep.plan_founding(site, [site.new_host() for _ in range(3)])
+        self.founder = await founders.stall_first(site, site.members, founders.has_drawn)
+        others = [host for host in site.members if host is not self.founder]
+        await site.settle(others)
+        self.real = others[0].parts.identities.cluster_incarnation
+        others[1].kill()
+        self.founder.start()
+        await site.until(lambda: self.founder.up, 5.0)
+        self.drawn = self.founder.parts.identities.own
+        self.before_waking()
+        site.hosts.links.heal()
+        await asyncio.sleep(advice.ADVICE_WAIT_S)
+
+
+def test_a_founder_gives_up_and_is_bound_to_the_cluster_in_one_write(monkeypatch):
+    saved = []
+    run = Waking(lambda: monkeypatch.setattr(identity_file, "save", lambda _, it: saved.append(it)))
+    run.run()
+
+    assert saved == [replace(run.drawn, cluster_incarnation=None, pledge=(0, run.real))]
+
+
+def test_a_founder_stops_if_it_cannot_store_that_it_has_given_up(monkeypatch):
+    def fail(snap_dir, identity):
+        raise OSError(errno.ENOSPC, "No space left on device")
+
+    run = Waking(lambda: monkeypatch.setattr(identity_file, "save", fail))
+    run.run()
+
+    assert "cannot write" in run.founder.refusal

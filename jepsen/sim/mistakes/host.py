@@ -54,6 +54,7 @@ class Host:
         refusal: why its last process has ended by itself; empty if it has not.
         start_warning: the last warning that ``--join`` logged.
         on_message: sees each Raft message that it receives, to time a fault.
+        on_meeting: is called after each handshake, before its answer is sent, to time a fault.
         disturbed_until: the end of its last start or fault.
     """
 
@@ -87,6 +88,7 @@ class Host:
         """Whether its process has finished the start code, and listens."""
         self.refusal = self.start_warning = ""
         self.on_message: Callable[[Message], None] = lambda message: None
+        self.on_meeting: Callable[[], None] = lambda: None
         self.disturbed_until = 0.0
         self._start: Start | None = None
         hosts.add(self)
@@ -98,6 +100,11 @@ class Host:
     @property
     def serves(self) -> bool:
         return self.up and self.server.serving
+
+    @property
+    def is_admitted(self) -> bool:
+        identities = self.parts.identities if self.up else None
+        return identities is not None and identities.admitted.is_set()
 
     @property
     def leader(self) -> ServerRun | None:
@@ -247,6 +254,7 @@ class Host:
             if was_serving and self.server.refusal:
                 self._check_stop()
             refusals.count(truth, objection)
+            self.on_meeting()
             return objection
 
         parts.transport.deliver = receive

@@ -39,7 +39,7 @@ async def second_newcomer(site: Site) -> None:
 
     site.isolate(ahead)
     host.start()
-    await site.until(lambda: _is_admitted(host) or not host.runs, MISTAKE_S)
+    await site.until(lambda: host.is_admitted or not host.runs, MISTAKE_S)
     site.hosts.links.heal()
     site.isolate([*ahead, host])
     await asyncio.sleep(site.random.uniform(0.0, MISTAKE_S))
@@ -61,7 +61,3 @@ async def second_newcomer(site: Site) -> None:
 
 def _is_follower(host: Host) -> bool:
     return not host.parts.member.is_leader
-
-
-def _is_admitted(host: Host) -> bool:
-    return host.up and host.parts.identities is not None and host.parts.identities.admitted.is_set()

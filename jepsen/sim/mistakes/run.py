@@ -8,7 +8,7 @@ from pathlib import Path
 from tempfile import TemporaryDirectory
 from typing import Any, Final
 
-from jepsen.sim.mistakes import addresses, alone, episodes, repairs, rollbacks, upkeep
+from jepsen.sim.mistakes import addresses, alone, episodes, founders, repairs, rollbacks, upkeep
 from jepsen.sim.mistakes.network import Hosts
 from jepsen.sim.mistakes.site import Site
 from jepsen.sim.mistakes.start import simulated_starts
@@ -48,8 +48,12 @@ EPISODES: Final[dict[str, Callable[[Site], Awaitable[None]]]] = {
         alone.first_member_alone,
         alone.forced_needlessly,
         repairs.second_newcomer,
+        founders.waiting_founder,
     )
 }
+DRAWN_APART: Final = ("waiting-founder",)
+"""Episodes whose turn comes from a random stream of their own. Add each new one here: a longer list
+to shuffle would change the course of every saved seed."""
 EPISODES_IN_A_RUN: Final = 3
 CLIENTS: Final = 2
 LONGEST_S: Final = 3600.0
@@ -111,8 +115,15 @@ class Mistakes:
         await upkeep.found(site)
         for number in range(1, EPISODES_IN_A_RUN + 1):
             self._episodes, site.random = number, plan.stream(f"episode {number}")
-            kinds = [kind for kind in site.shuffled(list(EPISODES)) if kind not in plan.without]
+            kinds = self._draw_kinds(number)
             if kinds and number not in plan.skip:
                 self.loop.trace(f"episode {number}: {kinds[0]}")
                 self._truth.count(f"episode: {kinds[0]}")
                 await EPISODES[kinds[0]](site)
+
+    def _draw_kinds(self, number: int) -> list[str]:
+        """Return the kinds that the plan allows for an episode, in a random order."""
+        kinds = self._site.shuffled([kind for kind in EPISODES if kind not in DRAWN_APART])
+        for kind in DRAWN_APART:
+            kinds.insert(self.plan.stream(f"{kind} {number}").randint(0, len(kinds)), kind)
+        return [kind for kind in kinds if kind not in self.plan.without]
