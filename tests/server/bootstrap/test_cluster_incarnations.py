@@ -1,7 +1,6 @@
 """Real members of different cluster incarnations keep apart, and those of one find each other."""
 
 import shutil
-import subprocess
 
 import pytest
 
@@ -11,22 +10,11 @@ from kvstore.testing import wait_until
 from tests.harness.hosts import READY, VOTES, WAIT_S, start_all
 from tests.harness.sampling import rest_long
 from tests.harness.snapshots import ETCD, ETCDUTL, OURS
+from tests.server.bootstrap.restoring import restore, save
 
 pytestmark = pytest.mark.medium
 
 OTHER_HISTORY = "was founded again on an empty disk, restored or forced"
-
-
-def save(host, path):
-    assert main(["snapshot", "save", str(path), f"--endpoints={host.endpoint}"]) == 0
-    return path
-
-
-def restore(host, path, tool=OURS):
-    host.wipe()
-    own = [f"--name={host.name}", f"--initial-advertise-peer-urls={host.peer_url}"]
-    command = [*tool, "restore", path, f"--data-dir={host.data_dir}", *own, *host.flags]
-    subprocess.run(command, check=True, capture_output=True, timeout=WAIT_S)
 
 
 def grown(hosts):

@@ -4,7 +4,7 @@ import pytest
 
 from tests.harness.hosts import READY, VOTES, start_all
 from tests.harness.waiting_founder import HAS_MET, waiting_founder
-from tests.server.bootstrap.test_cluster_incarnations import restore, save
+from tests.server.bootstrap.restoring import restore, save
 
 pytestmark = pytest.mark.long
 
