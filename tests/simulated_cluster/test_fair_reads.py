@@ -108,8 +108,8 @@ class Readers(Scenario):
         reader = self.core.reader
         run_slice = reader._slice
 
-        def run(read: Read, steps: Steps[Any]) -> bool:
-            more = run_slice(read, steps)
+        def run(read: Read, steps: Steps[Any], **options: bool) -> bool:
+            more = run_slice(read, steps, **options)
             then()
             return more
 

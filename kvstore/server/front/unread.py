@@ -4,7 +4,8 @@ These are unary responses, and the lines of the JSON gateway. Unlike a gRPC stre
 cannot be sent piece by piece from the store (`server.unsent`). So further large reads wait.
 
 A client that has unread responses waits first, and can always free itself by reading. Other clients
-wait only at a higher limit. While one of them does, responses that nobody reads are aborted.
+wait only at a higher limit. While one of them does, responses that nobody reads are aborted. That
+takes seconds for each round, so the newest client goes first: it is the likeliest to be reading.
 """
 
 from __future__ import annotations
@@ -61,7 +62,7 @@ class UnreadResponses:
         self._responses: dict[Unread, None] = {}
         self._by_client: Counter[str] = Counter()
         self._review_at = 0.0
-        self._queue = asyncio.Lock()
+        self._waiting: dict[asyncio.Event, None] = {}
 
     def add(self, response: Unread) -> None:
         """Count a response until `discard`."""
@@ -96,15 +97,32 @@ class UnreadResponses:
         has_unread = client in self._by_client
         if self._clock() >= self._review_at:
             self._note_progress()
-        if not has_unread and self.total >= ALL_BYTES:
+        if not has_unread and self.is_full:
             self._abort_stalled()
         return self.total < (OWN_BYTES if has_unread else ALL_BYTES)
 
+    @property
+    def is_full(self) -> bool:
+        return self.total >= ALL_BYTES
+
     async def wait_for_room(self) -> None:
-        """Wait in one queue for all streams. A stream has at most one unread response."""
-        async with self._queue:
-            while not self.has_room(client=""):
-                await asyncio.sleep(REVIEW_S / 10)
+        """Wait until a stream, which has no unread response, may get one. The newest goes first."""
+        is_next = asyncio.Event()
+        waiting = self._waiting
+        waiting[is_next] = None
+        try:
+            while True:
+                if next(reversed(waiting)) is not is_next:
+                    is_next.clear()
+                    await is_next.wait()
+                elif self.has_room(client=""):
+                    return
+                else:
+                    await asyncio.sleep(REVIEW_S / 10)
+        finally:
+            del waiting[is_next]
+            if waiting:
+                next(reversed(waiting)).set()
 
     def _count(self, response: Unread, size: int) -> None:
         self.total += size - response.counted
@@ -126,7 +144,7 @@ class UnreadResponses:
 
     def _abort_stalled(self) -> None:
         """Abort responses until there is room. They are in the order of their last progress."""
-        while self.total >= ALL_BYTES:
+        while self.is_full:
             response = next(iter(self._responses))
             if self._clock() - response.progressed_at < STALL_S:
                 return

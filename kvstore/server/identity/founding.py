@@ -32,6 +32,9 @@ and it has no entry to lose. Three kinds of contact bind nobody:
 - A restored directory meets a cluster that would not admit it. It is meant to replace that one.
 - A first start is refused before it has created a directory (`bootstrap.join.check_new`).
 - A directory has an incarnation already, and may not give it up.
+
+A restored directory that the cluster would admit is bound, even if the same snapshot was restored
+again on purpose. Its fellows then need a majority without it, or it must be restored once more.
 """
 
 from __future__ import annotations

@@ -31,11 +31,13 @@ class Lanes(Generic[Item]):
             self._bytes + request_bytes + CALL_BYTES <= QUEUED_BYTES or client not in self.clients
         )
 
-    def add(self, client: str, item: Item, request_bytes: int) -> None:
+    def add(self, client: str, item: Item, request_bytes: int, *, first: bool = False) -> None:
+        """`first`: if the client has no lane yet, its lane is served next instead of last."""
         size = request_bytes + CALL_BYTES
         lane = self.clients.get(client)
         if lane is None:
             lane = self.clients[client] = OrderedDict()
+            self.clients.move_to_end(client, last=not first)
         lane[item] = size
         self._bytes += size
 

@@ -126,7 +126,8 @@ class Reader:
             return
         size = 0 if read.call is None else len(read.call.body) + read.parsed_bytes
         if read.call is None or lanes.has_capacity(read.client, size):
-            lanes.add(read.client, read, size)
+            is_first = lanes is self._awaiting_slot and self.unread.is_full
+            lanes.add(read.client, read, size, first=is_first)
             if read.call is not None:
                 read.call.on_cancel = partial(self._dequeue, read)
             (self._short if lanes is self._new else self._long).later()

@@ -1,5 +1,7 @@
 """Large unary responses that nobody reads are bounded for the whole member."""
 
+import asyncio
+
 from kvstore.server.front.unread import (
     ALL_BYTES,
     OWN_BYTES,
@@ -82,3 +84,24 @@ def test_small_responses_do_not_count():
     member = Member()
     member.respond("idle", SMALL_BYTES)
     assert member.unread.total == 0
+
+
+def test_the_newest_waiting_stream_gets_the_room_first():
+    async def scenario():
+        member = Member()
+        response = member.respond("idle", ALL_BYTES)
+        served = []
+
+        async def wait(number):
+            await member.unread.wait_for_room()
+            served.append(number)
+
+        tasks = [asyncio.create_task(wait(number)) for number in range(4)]
+        await asyncio.sleep(0)
+        tasks.pop().cancel()
+        assert served == []
+        member.unread.discard(response)
+        await asyncio.gather(*tasks)
+        assert served == [2, 1, 0]
+
+    asyncio.run(scenario())

@@ -17,7 +17,7 @@ from kvstore.server.front.calls import Call, Method, Plan
 from kvstore.server.front.connection import GrpcConnection
 from kvstore.server.front.unread import ALL_BYTES, SMALL_BYTES, Unread, UnreadResponses
 from kvstore.server.http2.head import HeadCache
-from kvstore.server.mvcc.steps import Steps
+from kvstore.server.mvcc.steps import Steps, in_one_slice
 from kvstore.server.rpc import lanes
 from kvstore.server.rpc.reader import (
     SLOTS,
@@ -197,5 +197,25 @@ def test_a_large_response_waits_while_too_many_are_unread_but_a_small_one_does_n
         desk.reader.unread.discard(unread)
         while len(responses) < 2:
             await desk.iterate()
+
+    asyncio.run(asyncio.wait_for(scenario(), WAIT_S))
+
+
+def test_the_newest_client_is_served_first_after_too_many_unread_responses():
+    async def scenario() -> None:
+        desk = Desk()
+        unread = Unread("idle", ALL_BYTES, lambda: 0, lambda: None)
+        desk.reader.unread = UnreadResponses(lambda: 0.0)
+        desk.reader.unread.add(unread)
+        responses = []
+        for number in range(3):
+            begin = partial(in_one_slice, partial(bytes, SMALL_BYTES + 1 + number))
+            call = Call(cast(Any, None), SimpleNamespace(peer=str(number)), 0)
+            read = Read(call, begin, responses.append, pytest.fail, lambda: False, is_unary=True)
+            desk.reader.start(read)
+        desk.reader.unread.discard(unread)
+        while len(responses) < 3:
+            await desk.iterate()
+        assert [len(each) - SMALL_BYTES - 1 for each in responses] == [2, 1, 0]
 
     asyncio.run(asyncio.wait_for(scenario(), WAIT_S))
