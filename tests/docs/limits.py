@@ -250,6 +250,27 @@ _GATEWAY: list[Row] = [
 ]
 # fmt: on
 
+_UNREAD_STREAMS = f"""
+## Unread streams
+
+A member has one budget of {size(unsent.LIMIT_BYTES)} for the watch events and RangeStream parts
+that it has not sent, however many streams it has. One revision counts at most
+{size(unsent.MAX_CHARGE_BYTES)}, even if it is larger. Clients that do not read can use the budget
+up, but nobody waits for it. A further response then stays in the store, and is read from there as
+its client takes it. Clients get the same responses as before, a little more slowly.
+[Performance](../performance.md#unread-streams) has the measured memory.
+
+A compaction can remove events that a stream has yet to send. The watch then gets a first part of
+its events, and is cancelled as compacted. There is one exception: if the stream has stopped within
+a revision for which the budget had no room, or between fragments, it fails with `Unavailable`. Go's
+client reports `Internal` there. Clients resume after either error, and then get the cancellation.
+
+Unary responses and the gateway's JSON cannot be sent from the store in pieces, so further large
+reads wait for them. A response that its client is reading counts at most
+{size(unread.PROGRESSING_BYTES)}, and is never aborted. Snapshots need no budget, because only a few
+run at once.
+"""
+
 _SECTIONS = {
     "Requests and data": _REQUESTS,
     "Queues": _QUEUES,
@@ -273,9 +294,10 @@ def _line(row: Row) -> str:
 def render() -> str:
     """Return the page."""
     header = "| Limit | Value | Flag | What a client sees at the limit |\n|:--|:--|:--|:--|\n"
-    return _INTRODUCTION + "".join(
+    tables = "".join(
         f"\n## {title}\n\n{header}{''.join(map(_line, rows))}" for title, rows in _SECTIONS.items()
     )
+    return _INTRODUCTION + tables + _UNREAD_STREAMS
 
 
 if __name__ == "__main__":
