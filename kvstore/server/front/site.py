@@ -193,7 +193,8 @@ class Site:
                 duplex = RpcDuplex(connection, stream, limit, plan.encoding)
                 Pipeline(self._router, Call(plan, duplex, 0), duplex).begin(timeout)
                 return
-            call = RpcStream(connection, stream, limit, plan.encoding)
+            call = RpcStream(stream, connection.peer, limit, plan.encoding)
+            call.common_name = connection.common_name
             call.task = self.run(self._serve_call(plan, call, timeout))
         else:
             exchange = Http2Exchange(stream, connection.peer, secure=secure)
