@@ -115,6 +115,8 @@ def merged(messages: Sequence[Message], events: Sequence[int]) -> list[Message]:
     Args:
         events: the number of events in each message.
     """
+    if events.count(0) >= len(events) - 1:
+        return list(messages)
     with_events = [each[-1] for each, count in zip(messages, events, strict=True) if count]
     if len(set(with_events)) == len(with_events):
         return list(messages)
