@@ -112,7 +112,7 @@ def test_without_a_leader_a_write_fails_definitely_and_stale_reads_work(start, c
     cluster = start()
     connect(cluster.endpoints).put("k", "old")
     cluster.kill(1, 2)
-    eventually(lambda: cluster.status(0).leader == 0)
+    eventually(lambda: "etcdserver: no leader" in cluster.status(0).errors)
     with pytest.raises(Unavailable, match="no leader"):
         connect(cluster.endpoints, timeout_s=2).put("k", "new")
     assert connect(cluster.endpoints).get("k", serializable=True).count == 1

@@ -85,10 +85,11 @@ def test_status_without_a_leader_is_local_and_says_so(tmp_path: Path) -> None:
             if i != survivor:
                 cluster.kill(i)
         wait_until(
-            lambda: cluster.client(survivor).status().leader == 0,
+            lambda: bool(cluster.client(survivor).status().errors),
             DEADLINE_SECONDS,
-            "the last member has no leader",
+            "the last member has given up waiting for a leader",
         )
+        assert cluster.client(survivor).status().leader == 0
         assert list(cluster.client(survivor).status().errors) == ["etcdserver: no leader"]
         for name, request in REQUESTS.items():
             answer = refused(cluster.client(survivor).call_that_needs_a_leader, name, request)
