@@ -63,7 +63,7 @@ help:
 	@echo "  make floods        a quiet client during floods; elections and stalls during bulk work"
 	@echo "  make leaks         memory after 5,000 and 50,000 calls or connections of each kind"
 	@echo "  make restart-memory  memory of a start, against that of running (ARGS='--limit 512')"
-	@echo "  make failover      outage after the leader is killed (ARGS='--kills 10')"
+	@echo "  make failover      outage and errors after the leader is killed (ARGS='--kills 10')"
 	@echo "  make rolling       failed calls during rolling restarts (ARGS='--restarts 100')"
 	@echo "  make test-large    maintenance under load with a million keys (needs root)"
 	@echo

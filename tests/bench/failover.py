@@ -1,11 +1,14 @@
 """`make failover`: what clients notice when the leader is killed, here and with real etcd.
 
-Each kill measures one of two things: whether an `etcdctl put` to all three members succeeds right
-after it, or the longest gap in acknowledgements for a client that writes to the two followers. That
-client starts a put every `INTERVAL_S` without waiting, because a put in flight at the kill may hang
-until its timeout.
+Each kill measures one of three things:
 
-Both clusters run all the time and alternate, so a busy moment of the machine hits both alike.
+- Whether an `etcdctl put` to all three members succeeds right after it.
+- The longest gap in acknowledgements for a client that writes to the two followers. That client
+  starts a put every `INTERVAL_S` without waiting, because a put in flight at the kill may hang
+  until its timeout.
+- Which streams end and which calls fail, for clients that require a leader (`failover_clients`).
+
+The clusters run all the time and alternate, so a busy moment of the machine hits all alike.
 """
 
 from __future__ import annotations
@@ -18,20 +21,25 @@ import signal
 import statistics
 import sys
 import time
+from collections import Counter
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field
+from functools import partial
 from itertools import pairwise
 
 import grpc
 
 from kvstore.testing.launch.processes import PROGRAM
+from tests.bench.failover_clients import OK, Clients, Outcomes
 from tests.bench.servers import BUILD, etcd_version, machine
 from tests.harness.client import AsyncClient
 from tests.harness.cluster import Cluster
 from tests.harness.etcdctl import distro_binary
+from tests.upgrade.versions import RELEASES, unpack
 
 PUTS = 20
 KILLS = 50
+ERRORS = 20
 INTERVAL_S = 0.01
 """Time between the starts of two writes, and so the resolution of an outage."""
 PUT_TIMEOUT_S = 10.0
@@ -50,6 +58,8 @@ class Results:
     """Whether each `etcdctl put` succeeded."""
     outages_s: list[float] = field(default_factory=list)
     """The longest time without an acknowledged write at each kill."""
+    outcomes: Outcomes = field(default_factory=Counter)
+    """How the streams and calls that require a leader ended."""
 
 
 class Writer:
@@ -134,6 +144,18 @@ def measure_put(cluster: Cluster, results: Results) -> str:
     return "etcdctl put succeeded" if results.puts[-1] else "etcdctl put failed"
 
 
+def measure_errors(cluster: Cluster, results: Results) -> str:
+    """Kill the leader under streams and calls that require a leader."""
+    leader = cluster.leader()
+
+    async def kill() -> Outcomes:
+        return await Clients(cluster.endpoints, leader).outcomes(lambda: cluster.kill(leader))
+
+    outcomes = asyncio.run(kill())
+    results.outcomes += outcomes
+    return f"{sum(count for (_, error), count in outcomes.items() if error != OK)} errors"
+
+
 def kill_alternately(
     clusters: dict[str, Cluster],
     results: dict[str, Results],
@@ -156,6 +178,11 @@ def table(results: dict[str, Results]) -> str:
         "without an acknowledged write, median": lambda r: _seconds(r, statistics.median),
         "without an acknowledged write, worst": lambda r: _seconds(r, max),
     }
+    outcomes = sum((each.outcomes for each in results.values()), Counter())
+    for kind in dict.fromkeys(kind for kind, _ in outcomes):
+        rows[f"{kind} that failed"] = partial(_failed, kind=kind)
+        for error in sorted(error for each, error in outcomes if each == kind and error != OK):
+            rows[f'{kind}: "{error}"'] = lambda r, key=(kind, error): str(r.outcomes[key])
     lines = [f"| | {' | '.join(results)} |", f"|:--|{'--:|' * len(results)}"]
     for name, cell in rows.items():
         lines.append(f"| {name} | {' | '.join(cell(each) for each in results.values())} |")
@@ -166,10 +193,17 @@ def _seconds(results: Results, of: Callable[[Sequence[float]], float]) -> str:
     return f"{of(results.outages_s):.2f} s" if results.outages_s else "-"
 
 
+def _failed(results: Results, kind: str) -> str:
+    total = sum(count for (each, _), count in results.outcomes.items() if each == kind)
+    return f"{total - results.outcomes[kind, OK]} of {total}"
+
+
 def parse(arguments: Sequence[str] | None) -> argparse.Namespace:
     parser = argparse.ArgumentParser(prog="failover", description=__doc__.splitlines()[0])
     parser.add_argument("--puts", type=int, default=PUTS, help="kills with a put (%(default)s)")
     parser.add_argument("--kills", type=int, default=KILLS, help="under writes (%(default)s)")
+    parser.add_argument("--errors", type=int, default=ERRORS, help="under streams (%(default)s)")
+    parser.add_argument("--release", choices=RELEASES, help="also measure this release of kvstore")
     parser.add_argument("--only", choices=["kvstore", "etcd"], help="measure one server alone")
     parser.add_argument("--etcd", default=distro_binary("etcd"), help="path of etcd's program")
     return parser.parse_args(arguments)
@@ -181,6 +215,8 @@ def main(arguments: Sequence[str] | None = None) -> int:
     programs = {"kvstore": PROGRAM, "etcd": (options.etcd,)}
     if options.only:
         programs = {options.only: programs[options.only]}
+    if options.release:
+        programs[options.release] = PROGRAM
     folder = BUILD / "failover"
     shutil.rmtree(folder, ignore_errors=True)
     with contextlib.ExitStack() as stack:
@@ -188,11 +224,16 @@ def main(arguments: Sequence[str] | None = None) -> int:
             name: stack.enter_context(Cluster(3, folder / name, program, token="failover"))
             for name, program in programs.items()
         }
+        if options.release:
+            release = unpack(options.release, folder.absolute() / "release")
+            for member in clusters[options.release].members:
+                release.give_to(member)
         for cluster in clusters.values():
             cluster.start()
         results = {name: Results() for name in clusters}
         kill_alternately(clusters, results, options.puts, measure_put)
         kill_alternately(clusters, results, options.kills, measure_outage)
+        kill_alternately(clusters, results, options.errors, measure_errors)
     about = machine()
     if "etcd" in programs:
         about["etcd"] = etcd_version(programs["etcd"])
