@@ -19,7 +19,8 @@ from kvstore.server.http2.sending import nothing
 from kvstore.server.scheduling.scheduler import Work
 
 if TYPE_CHECKING:
-    from kvstore.server.front.router import GrpcRouter, Pipe
+    from kvstore.server.front.requests import Pipe
+    from kvstore.server.front.router import GrpcRouter
 
 MAX_UNANSWERED: Final = 1000
 """Unanswered requests of one call after which no further ones are read."""

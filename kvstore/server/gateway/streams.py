@@ -105,7 +105,7 @@ class SingleRequest:
 
 
 class JsonStream:
-    """A streaming call as the router sees it (`router.Pipe`): one line for each response."""
+    """A streaming call as the router sees it (`requests.Pipe`): one line for each response."""
 
     def __init__(
         self,

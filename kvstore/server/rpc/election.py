@@ -17,7 +17,7 @@ from kvstore.api.errors import (
 )
 from kvstore.pb import election_pb2, kv_pb2, rpc_pb2
 from kvstore.server.front.calls import Call
-from kvstore.server.front.router import single_request
+from kvstore.server.front.requests import single_request
 from kvstore.server.mvcc.creation import created, first_created_steps
 from kvstore.server.mvcc.steps import Steps
 from kvstore.server.rpc.core import Core

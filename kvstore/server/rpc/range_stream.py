@@ -18,7 +18,7 @@ from kvstore.server.apply.checks import check_range_stream
 from kvstore.server.apply.operations import encode_range
 from kvstore.server.front.calls import Call
 from kvstore.server.front.messages import framed
-from kvstore.server.front.router import Requests, single_request
+from kvstore.server.front.requests import Requests, single_request
 from kvstore.server.mvcc.keyvalue import key_of, length_delimited
 from kvstore.server.mvcc.range import Part, Range, range_parts
 from kvstore.server.mvcc.steps import in_one_slice

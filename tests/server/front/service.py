@@ -26,7 +26,8 @@ from kvstore.pb import rpc_pb2
 from kvstore.server.front.calls import Call
 from kvstore.server.front.http import HttpRouter, health_routes, metrics_routes, status_routes
 from kvstore.server.front.listener import UNREAD_BYTES, Listener
-from kvstore.server.front.router import GrpcRouter, SendMessages, single_request
+from kvstore.server.front.requests import single_request
+from kvstore.server.front.router import GrpcRouter, SendMessages
 from kvstore.server.front.site import Limits, Site
 from kvstore.server.rpc.exposition import Spec, exposition
 from kvstore.server.rpc.metrics import GRPC_SPECS, grpc_metrics
