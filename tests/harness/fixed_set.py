@@ -40,6 +40,7 @@ LONG_TESTS = (
     "bench/repairs/conditions/test_slow_disks.py",
     "e2e/test_faults.py",
     "e2e/test_rolling_restart.py",
+    "e2e/test_watch_failover.py::test_etcdctl_sees_every_event_once",
     "scenarios/",
     "server/storage/",
     # Users' programs under faults.

@@ -167,3 +167,39 @@ def test_padding_has_the_size_asked_for_and_leaves_no_trace(size):
     padding = b"".join(encoding.padding(size))
     assert len(padding) == size
     assert WatchResponse.FromString(padding).SerializeToString() == b""
+
+
+def rewritten(used):
+    """Return a world whose last revision, 3, has a previous value."""
+    world = World()
+    world.put(b"k", VALUE)
+    world.put(b"k", VALUE)
+    world.hub.budget.used = used
+    return world
+
+
+def watch_with_previous(world):
+    client = world.client()
+    client.watch(b"k", start_revision=3, prev_kv=True)
+    world.catch_up()
+    return client
+
+
+def test_a_begun_event_is_not_continued_once_it_has_lost_its_previous_value():
+    world = rewritten(BEGUN_BYTES)
+    client = watch_with_previous(world)
+    client.pull(100)
+    world.compact(3)
+    with pytest.raises(EtcdError):
+        pull_all(world, client)
+
+
+def test_a_later_watcher_does_not_get_the_longer_event_that_an_earlier_one_keeps():
+    world = rewritten(WAITING_BYTES)
+    earlier = watch_with_previous(world)
+    earlier.pull(100)
+    world.compact(3)
+    [later_response] = pull_all(world, watch_with_previous(world))
+    [earlier_response] = pull_all(world, earlier)
+    assert not later_response.events[0].HasField("prev_kv")
+    assert earlier_response.events[0].prev_kv.value == VALUE
