@@ -22,7 +22,12 @@ from tests.bench.servers import fresh_cluster, machine, programs
 from tests.bench.workloads import BenchFailed
 from tests.harness import unread
 
-CLIENTS = {"grpcio": unread.GrpcioStreams, "go": unread.GoStreams, "frozen": unread.FrozenStreams}
+CLIENTS = {
+    "grpcio": unread.GrpcioStreams,
+    "go": unread.GoStreams,
+    "frozen": unread.FrozenStreams,
+    "gateway": unread.GatewayStreams,
+}
 METHODS = {
     "live": unread.WATCH,
     "past": unread.WATCH,
@@ -171,7 +176,7 @@ def measure(program, client, case, count, size):
         seconds = time_reader(cluster, size, writes)
         memory.wait_until_idle()
         seconds = max(seconds, time_reader(cluster, size, writes))
-        for number in (0, count - 1) if client != "frozen" else ():
+        for number in (0, count - 1) if hasattr(streams, "read") else ():
             if METHODS[case] == unread.WATCH:
                 last = FIRST_REVISION + writes - 1
                 read_revisions(streams, number, start_of(case, number, writes), last)
@@ -193,6 +198,8 @@ def main(arguments=None):
     print("\n| Client | Case | Streams | Value | Growth | Reader |\n|:--|:--|--:|--:|--:|--:|")
     cases = itertools.product(options.clients, options.cases, options.streams, options.sizes)
     for client, case, count, size in cases:
+        if client == "gateway" and METHODS[case] != unread.WATCH:
+            continue
         growth, seconds = measure(program, client, case, count, size)
         row = client, case, f"{count:,}", f"{size:,} B", f"{growth} MiB", f"{seconds:.2f} s"
         print(f"| {' | '.join(row)} |", flush=True)

@@ -11,7 +11,7 @@ import pytest
 from kvstore.client import Client
 from kvstore.client.credentials import TlsFiles
 from kvstore.pb import rpc_pb2
-from kvstore.server.front.unread import ALL_BYTES
+from kvstore.server.front.unread import ALL_BYTES, RESERVE_BYTES, RESERVE_SHARES
 from kvstore.server.gateway.streams import COPIES
 from kvstore.server.unsent import BEGUN_BYTES, WAITING_BYTES
 from kvstore.server.watch.producer import OVERTAKEN
@@ -47,6 +47,12 @@ def read_watch(streams, number=0):
     return rpc_pb2.WatchResponse.FromString(streams.read(number))
 
 
+def count_that_fit(size):
+    """Return how many unread responses of a size a member admits before such reads wait."""
+    limit = max(ALL_BYTES, ALL_BYTES + RESERVE_BYTES - RESERVE_SHARES * size)
+    return limit // size + 1
+
+
 class Member:
     """One member with `KEYS` small keys."""
 
@@ -64,6 +70,11 @@ class Member:
         options["credentials"] = self._credentials
         streams = unread.GrpcioStreams(self.endpoint, method, **options)
         return self._stack.enter_context(contextlib.closing(streams))
+
+    def read_range(self, request):
+        reader = self.streams(unread.RANGE, connections=1)
+        reader.open(request)
+        return rpc_pb2.RangeResponse.FromString(reader.read(0))
 
     def relay(self):
         relay = unread.StallingRelay(self.endpoint, after_bytes=100_000)
@@ -197,7 +208,7 @@ def test_etcdctl_then_resumes_and_reports_the_compaction(member):
 def test_a_gateway_watch_is_served_at_the_cost_of_those_that_nobody_reads(member, monkeypatch):
     monkeypatch.setattr("tests.harness.http_client.TIMEOUT_SECONDS", WAIT_S)
     member.use_up(WAITING_BYTES)
-    count = ALL_BYTES // (COPIES * sum(map(len, member.values))) + 1
+    count = count_that_fit(COPIES * sum(map(len, member.values)))
     idle = [member.gateway_watch() for _ in range(count)]
     member.wait_for_events(member.idle_count + 400 + count * KEYS)
     events = member.gateway_watch().result()["events"]
@@ -206,14 +217,28 @@ def test_a_gateway_watch_is_served_at_the_cost_of_those_that_nobody_reads(member
         idle[0].next()
 
 
-def test_a_large_range_is_served_at_the_cost_of_those_that_nobody_reads(member):
-    everything = rpc_pb2.RangeRequest(key=b"k/", range_end=b"k0")
+EVERYTHING = rpc_pb2.RangeRequest(key=b"k/", range_end=b"k0")
+
+
+@contextlib.contextmanager
+def unread_ranges(member):
     with contextlib.closing(unread.FrozenStreams(member.endpoint, unread.RANGE)) as frozen:
-        count = ALL_BYTES // sum(map(len, member.values)) + 1
-        for number in range(count):
-            frozen.open(everything)
-            member.wait_for(number + 1, "grpc_server_handled_total", grpc_method="Range")
-        reader = member.streams(unread.RANGE)
-        reader.open(everything)
-        assert len(rpc_pb2.RangeResponse.FromString(reader.read(0)).kvs) == KEYS
+        size = member.read_range(EVERYTHING).ByteSize()
+        for number in range(count_that_fit(size)):
+            frozen.open(EVERYTHING)
+            member.wait_for(number + 2, "grpc_server_handled_total", grpc_method="Range")
+        yield frozen
+
+
+def test_a_large_range_is_served_at_the_cost_of_those_that_nobody_reads(member):
+    with unread_ranges(member) as frozen:
+        assert len(member.read_range(EVERYTHING).kvs) == KEYS
         assert frozen.is_reset(0)
+
+
+@pytest.mark.parametrize("limit", [5, KEYS // 2])
+def test_a_smaller_range_is_served_beside_those_that_nobody_reads(member, limit):
+    with unread_ranges(member) as frozen:
+        request = rpc_pb2.RangeRequest(key=b"k/", range_end=b"k0", limit=limit)
+        assert len(member.read_range(request).kvs) == limit
+        assert not frozen.is_reset(0)

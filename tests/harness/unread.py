@@ -1,6 +1,7 @@
 """Clients that open many streams and do not read them."""
 
 import contextlib
+import http.client
 import os
 import select
 import socket
@@ -8,6 +9,7 @@ import subprocess
 import threading
 
 import grpc
+from google.protobuf.json_format import MessageToJson
 
 from kvstore.server.front.messages import framed
 from kvstore.server.http2 import frames
@@ -133,6 +135,24 @@ class FrozenStreams:
 
     def close(self):
         for connection in self._sockets:
+            connection.close()
+
+
+class GatewayStreams:
+    """Watches in JSON, each on an HTTP/1.1 connection that is never read."""
+
+    def __init__(self, endpoint, method):
+        assert method == WATCH
+        self._endpoint = endpoint
+        self._connections = []
+
+    def open(self, request):
+        connection = http.client.HTTPConnection(self._endpoint)
+        self._connections.append(connection)
+        connection.request("POST", "/v3/watch", MessageToJson(request))
+
+    def close(self):
+        for connection in self._connections:
             connection.close()
 
 

@@ -4,13 +4,18 @@ These are unary responses, and the lines of the JSON gateway. Unlike a gRPC stre
 cannot be sent piece by piece from the store (`server.unsent`). So further large reads wait.
 
 A client that has unread responses waits first, and can always free itself by reading. Other clients
-wait only at a higher limit. While one of them does, responses that nobody reads are aborted. That
-takes seconds for each round, so the newest client goes first: it is the likeliest to be reading.
+wait only at a higher limit, and not even there if their responses are small enough. While one of
+them waits, responses that nobody reads are aborted. That takes seconds for each round, so the
+newest client goes first: it is the likeliest to be reading.
+
+The trade-off: a response that its client is reading does not count, however slowly that goes. Only
+the port's limit bounds those (`listener.UNREAD_BYTES`).
 """
 
 from __future__ import annotations
 
 import asyncio
+import math
 from collections import Counter
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
@@ -24,11 +29,15 @@ OWN_BYTES: Final = 96 << 20
 """The total from which a client's large reads wait if it has unread responses itself."""
 ALL_BYTES: Final = 160 << 20
 """The total from which the large reads of all clients wait."""
+RESERVE_BYTES: Final = 64 << 20
+"""Room beyond `ALL_BYTES` for the smaller of these reads."""
+RESERVE_SHARES: Final = 8
+"""A response may take one such share of what is left of the reserve. So idle clients with responses
+of one size always leave room for smaller ones."""
 SMALL_BYTES: Final = 16 << 10
 """Size up to which a response neither counts nor waits."""
-PROGRESSING_BYTES: Final = 8 << 20
-"""Most that a response counts while its client reads it. A few slow downloads of large ranges must
-not stop all other clients."""
+FIRST_WINDOW_S: Final = 0.5
+"""How long a response's progress means nothing, seconds: even an idle client takes a window."""
 STALL_S: Final = 5.0
 """How long a client may take nothing of a response while others wait, seconds."""
 REVIEW_S: Final = 0.25
@@ -45,7 +54,7 @@ class Unread:
     abort: Callable[[], None]
     counted: int = 0
     was_left: int = 0
-    """At the last review. It begins at 0, because even a frozen client takes a first window."""
+    """What `left` returned at the last review, or 0 before the first."""
     progressed_at: float = 0.0
 
 
@@ -90,22 +99,26 @@ class UnreadResponses:
         finally:
             self.discard(response)
 
-    def has_room(self, client: str) -> bool:
+    def has_room(self, client: str, size: float = math.inf) -> bool:
         """Return whether a client may get a large response now. Who must wait asks again soon."""
-        if self.total < OWN_BYTES:
-            return True
-        has_unread = client in self._by_client
-        if self._clock() >= self._review_at:
+        if self._responses and self._clock() >= self._review_at:
             self._note_progress()
-        if not has_unread and self.is_full:
-            self._abort_stalled()
-        return self.total < (OWN_BYTES if has_unread else ALL_BYTES)
+        if client in self._by_client:
+            return self.total < OWN_BYTES
+        while not self._fits(size):
+            if not self._abort_stalled():
+                return False
+        return True
+
+    def _fits(self, size: float) -> bool:
+        left = ALL_BYTES + RESERVE_BYTES - self.total
+        return not self.is_full or size <= left / RESERVE_SHARES
 
     @property
     def is_full(self) -> bool:
         return self.total >= ALL_BYTES
 
-    async def wait_for_room(self) -> None:
+    async def wait_for_room(self, size: int) -> None:
         """Wait until a stream, which has no unread response, may get one. The newest goes first."""
         is_next = asyncio.Event()
         waiting = self._waiting
@@ -115,7 +128,7 @@ class UnreadResponses:
                 if next(reversed(waiting)) is not is_next:
                     is_next.clear()
                     await is_next.wait()
-                elif self.has_room(client=""):
+                elif self.has_room(client="", size=size):
                     return
                 else:
                     await asyncio.sleep(REVIEW_S / 10)
@@ -132,21 +145,23 @@ class UnreadResponses:
         now = self._clock()
         self._review_at = now + REVIEW_S
         for response in list(self._responses):
+            quiet_s = now - response.progressed_at
+            if not response.was_left and quiet_s < FIRST_WINDOW_S:
+                continue
             left = response.left()
-            is_progressing = left < response.was_left
-            response.was_left = left
-            if is_progressing:
+            if left < response.was_left:
                 response.progressed_at = now
-                self._count(response, min(response.size, PROGRESSING_BYTES))
+                self._count(response, 0)
                 self._responses[response] = self._responses.pop(response)
-            else:
+            elif quiet_s >= STALL_S:
                 self._count(response, response.size)
+            response.was_left = left
 
-    def _abort_stalled(self) -> None:
-        """Abort responses until there is room. They are in the order of their last progress."""
-        while self.is_full:
-            response = next(iter(self._responses))
-            if self._clock() - response.progressed_at < STALL_S:
-                return
-            self.discard(response)
-            response.abort()
+    def _abort_stalled(self) -> bool:
+        """Abort the response whose last progress is the oldest, if it has stalled. Return which."""
+        response = next(iter(self._responses))
+        if self._clock() - response.progressed_at < STALL_S:
+            return False
+        self.discard(response)
+        response.abort()
+        return True

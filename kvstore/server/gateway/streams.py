@@ -143,8 +143,7 @@ class JsonStream:
 
     async def _send_whole(self, producer: Producer) -> None:
         """Read a producer to its end, because JSON cannot be made from a part of a message."""
-        if producer.size > SMALL_BYTES:
-            await self._unread.wait_for_room()
+        await self._wait_for_room(producer.size)
         with self._unread.sending(self._exchange, COPIES * producer.size):
             pieces = []
             while not producer.is_done:
@@ -153,9 +152,19 @@ class JsonStream:
             if producer.error is None:
                 messages = unframed(b"".join(pieces))
                 del pieces
-                await self.send(messages)
+                await self._write_lines(messages)
 
     async def send(self, messages: Sequence[bytes]) -> None:
+        size = sum(map(len, messages))
+        await self._wait_for_room(size)
+        with self._unread.sending(self._exchange, COPIES * size):
+            await self._write_lines(messages)
+
+    async def _wait_for_room(self, size: int) -> None:
+        if size > SMALL_BYTES:
+            await self._unread.wait_for_room(COPIES * size)
+
+    async def _write_lines(self, messages: Sequence[bytes]) -> None:
         """Write each line as an HTTP chunk of its own: etcd3gw parses a chunk as one document."""
         lines = []
         for message in messages:

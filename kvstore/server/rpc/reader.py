@@ -12,6 +12,7 @@ in the same way while too many others are unread (`front.unread`).
 from __future__ import annotations
 
 import asyncio
+import math
 from collections import deque
 from collections.abc import Callable
 from dataclasses import dataclass
@@ -53,6 +54,10 @@ class Read:
     """Memory of the parsed request, if that is much more than its bytes."""
     is_unary: bool = False
     """Whether the result is the serialized response of a unary call."""
+    response_bytes: float = math.inf
+    """The size of a response that was discarded for lack of room."""
+    is_admitted: bool = False
+    """Whether its response is sent, whatever its size."""
 
     @property
     def client(self) -> str:
@@ -146,28 +151,34 @@ class Reader:
         if read.call is not None:
             read.call.on_cancel = None
         steps = read.begin()
-        if not self._slice(read, steps, may_wait=not waited):
+        read.is_admitted = waited
+        if not self._slice(read, steps):
             return
-        if waited or (self._has_slot(read) and not self._awaiting_slot.advance(self._has_slot)):
+        # Even without room for any size, a new read goes on, because its response may be small.
+        if waited or (self._has_slot(read, 0) and not self._awaiting_slot.advance(self._may_begin)):
+            read.is_admitted = waited or not self.unread.is_full
             self._running.append((read, steps, self.installs))
             self._long.later(served=True)
         else:
             steps.close()
             self._queue(self._awaiting_slot, read)
 
-    def _has_slot(self, read: Read) -> bool:
+    def _may_begin(self, read: Read) -> bool:
+        return self._has_slot(read, read.response_bytes)
+
+    def _has_slot(self, read: Read, response_bytes: float) -> bool:
         client = read.client
         return (
             len(self._running) < SLOTS
             and read.client_is_ready()
             and sum(other.client == client for other, _, _ in self._running) < SLOTS_PER_CLIENT
-            and (not read.is_unary or self.unread.has_room(client))
+            and (not read.is_unary or self.unread.has_room(client, response_bytes))
         )
 
-    def _slice(self, read: Read, steps: Steps[Any], *, may_wait: bool = False) -> bool:
+    def _slice(self, read: Read, steps: Steps[Any]) -> bool:
         """Run the next slice of a read. Returns whether it has more.
 
-        With `may_wait`, a large response without room is discarded, and the read waits for a slot.
+        Unless the read is admitted, a large response without room is discarded, and the read waits.
         """
         try:
             if not read.is_cancelled():
@@ -175,8 +186,9 @@ class Reader:
                 return True
             steps.close()  # unpins its revision
         except StopIteration as end:
-            is_large = read.is_unary and len(end.value) > SMALL_BYTES
-            if may_wait and is_large and not self.unread.has_room(read.client):
+            may_wait = read.is_unary and not read.is_admitted and len(end.value) > SMALL_BYTES
+            if may_wait and not self.unread.has_room(read.client, len(end.value)):
+                read.response_bytes = len(end.value)
                 self._queue(self._awaiting_slot, read)
             else:
                 read.done(end.value)
@@ -195,7 +207,7 @@ class Reader:
 
     def _continue_next(self) -> bool:
         """Start a long read in a free slot, or run the next slice of a running read."""
-        if self._awaiting_slot.advance(self._has_slot):
+        if self._awaiting_slot.advance(self._may_begin):
             self._begin(self._awaiting_slot.pop(), waited=True)
             return True
         if not self._running:

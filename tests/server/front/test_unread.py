@@ -2,9 +2,13 @@
 
 import asyncio
 
+import pytest
+
 from kvstore.server.front.unread import (
     ALL_BYTES,
+    FIRST_WINDOW_S,
     OWN_BYTES,
+    RESERVE_BYTES,
     REVIEW_S,
     SMALL_BYTES,
     STALL_S,
@@ -57,27 +61,54 @@ def test_stalled_responses_are_aborted_only_until_a_waiting_client_has_room():
     assert member.aborted == ["first", "second"]
 
 
-def test_a_slow_download_of_a_huge_response_is_not_aborted_and_stops_nobody():
-    member = Member()
-    member.respond("slow", 10 * ALL_BYTES)
+def begin_downloads(member, clients, size):
+    for client in clients:
+        member.respond(client, size)
+    member.now += FIRST_WINDOW_S
     assert not member.unread.has_room("other")
+
+
+def test_slow_downloads_are_not_aborted_and_stop_nobody_however_many_they_are():
+    member = Member()
+    clients = [f"slow {number}" for number in range(100)]
+    begin_downloads(member, clients, 10_000_000)
     for _ in range(10):
-        member.now += STALL_S
-        member.left["slow"] -= 1
+        member.now += REVIEW_S
+        for client in clients:
+            member.left[client] -= 1
+        assert member.unread.has_room("other")
+        member.now += STALL_S - 2 * REVIEW_S
         assert member.unread.has_room("other")
     assert member.aborted == []
 
 
+def test_taking_a_first_window_is_not_reading():
+    member = Member()
+    member.respond("idle", ALL_BYTES)
+    for _ in range(3):
+        assert not member.unread.has_room("other")
+        member.left["idle"] = ALL_BYTES // 2
+        member.now += REVIEW_S
+
+
 def test_a_download_that_has_stopped_counts_in_full_again():
     member = Member()
-    member.respond("stopped", ALL_BYTES)
-    assert not member.unread.has_room("other")
+    begin_downloads(member, ["stopped"], ALL_BYTES)
     member.now += REVIEW_S
     member.left["stopped"] -= 1
-    assert member.unread.has_room("other")
-    member.now += REVIEW_S
-    member.respond("new", OWN_BYTES)
-    assert not member.unread.has_room("other")
+    assert member.unread.has_room("stopped")
+    member.now += STALL_S
+    assert not member.unread.has_room("stopped")
+
+
+@pytest.mark.parametrize("size", [50_000, 1_000_000, 4_000_000, 10_000_000])
+def test_idle_clients_leave_room_for_responses_of_half_the_size_of_theirs(size):
+    member = Member()
+    while member.unread.has_room("next", size):
+        member.respond(f"idle {len(member.left)}", size)
+    assert member.unread.total < ALL_BYTES + RESERVE_BYTES
+    assert member.unread.has_room("other", size // 2)
+    assert member.aborted == []
 
 
 def test_small_responses_do_not_count():
@@ -93,7 +124,7 @@ def test_the_newest_waiting_stream_gets_the_room_first():
         served = []
 
         async def wait(number):
-            await member.unread.wait_for_room()
+            await member.unread.wait_for_room(ALL_BYTES)
             served.append(number)
 
         tasks = [asyncio.create_task(wait(number)) for number in range(4)]

@@ -15,7 +15,13 @@ from hypothesis import strategies as st
 from kvstore.api.errors import CONTEXT_DEADLINE_EXCEEDED, LEADER_CHANGED
 from kvstore.server.front.calls import Call, Method, Plan
 from kvstore.server.front.connection import GrpcConnection
-from kvstore.server.front.unread import ALL_BYTES, SMALL_BYTES, Unread, UnreadResponses
+from kvstore.server.front.unread import (
+    ALL_BYTES,
+    RESERVE_BYTES,
+    SMALL_BYTES,
+    Unread,
+    UnreadResponses,
+)
 from kvstore.server.http2.head import HeadCache
 from kvstore.server.mvcc.steps import Steps, in_one_slice
 from kvstore.server.rpc import lanes
@@ -176,24 +182,28 @@ def test_a_cancelled_read_frees_its_memory_while_others_wait_ahead_of_it(
 
 
 @pytest.mark.parametrize("slices", [1, 3])
-def test_a_large_response_waits_while_too_many_are_unread_but_a_small_one_does_not(slices):
-    def respond(size, slices):
-        yield from range(slices - 1)
+@pytest.mark.parametrize(("left", "small"), [(0, SMALL_BYTES), (800_000, 100_000)])
+def test_a_large_response_waits_while_too_many_are_unread_but_a_small_one_does_not(
+    slices, left, small
+):
+    def respond(size):
+        yield from range(slices - 1 if left or size > small else 0)
         return bytes(size)
 
     async def scenario() -> None:
         desk = Desk()
-        unread = Unread("idle", ALL_BYTES, lambda: 0, lambda: None)
+        unread = Unread("idle", ALL_BYTES + RESERVE_BYTES - left, lambda: 0, lambda: None)
         desk.reader.unread = UnreadResponses(lambda: 0.0)
         desk.reader.unread.add(unread)
         responses = []
-        for begin in (partial(respond, SMALL_BYTES + 1, slices), partial(respond, SMALL_BYTES, 1)):
-            call = Call(cast(Any, None), SimpleNamespace(peer="other"), 0)
+        for size in (small + 1, small):
+            begin = partial(respond, size)
+            call = Call(cast(Any, None), SimpleNamespace(peer=str(size)), 0)
             read = Read(call, begin, responses.append, pytest.fail, lambda: False, is_unary=True)
             desk.reader.start(read)
         for _ in range(20):
             await desk.iterate()
-        assert list(map(len, responses)) == [SMALL_BYTES]
+        assert list(map(len, responses)) == [small]
         desk.reader.unread.discard(unread)
         while len(responses) < 2:
             await desk.iterate()
@@ -204,7 +214,7 @@ def test_a_large_response_waits_while_too_many_are_unread_but_a_small_one_does_n
 def test_the_newest_client_is_served_first_after_too_many_unread_responses():
     async def scenario() -> None:
         desk = Desk()
-        unread = Unread("idle", ALL_BYTES, lambda: 0, lambda: None)
+        unread = Unread("idle", ALL_BYTES + RESERVE_BYTES, lambda: 0, lambda: None)
         desk.reader.unread = UnreadResponses(lambda: 0.0)
         desk.reader.unread.add(unread)
         responses = []
