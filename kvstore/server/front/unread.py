@@ -71,6 +71,7 @@ class UnreadResponses:
         self._responses: dict[Unread, None] = {}
         self._by_client: Counter[str] = Counter()
         self._review_at = 0.0
+        self._refused_at = -math.inf
         self._waiting: dict[asyncio.Event, None] = {}
 
     def add(self, response: Unread) -> None:
@@ -107,6 +108,7 @@ class UnreadResponses:
             return self.total < OWN_BYTES
         while not self._fits(size):
             if not self._abort_stalled():
+                self._refused_at = self._clock()
                 return False
         return True
 
@@ -117,6 +119,11 @@ class UnreadResponses:
     @property
     def is_full(self) -> bool:
         return self.total >= ALL_BYTES
+
+    @property
+    def has_waiters(self) -> bool:
+        """Whether clients have lately waited for others. Room comes and goes in each round."""
+        return self._clock() - self._refused_at < STALL_S
 
     async def wait_for_room(self, size: int) -> None:
         """Wait until a stream, which has no unread response, may get one. The newest goes first."""

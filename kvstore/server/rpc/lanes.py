@@ -31,13 +31,11 @@ class Lanes(Generic[Item]):
             self._bytes + request_bytes + CALL_BYTES <= QUEUED_BYTES or client not in self.clients
         )
 
-    def add(self, client: str, item: Item, request_bytes: int, *, first: bool = False) -> None:
-        """`first`: if the client has no lane yet, its lane is served next instead of last."""
+    def add(self, client: str, item: Item, request_bytes: int) -> None:
         size = request_bytes + CALL_BYTES
         lane = self.clients.get(client)
         if lane is None:
             lane = self.clients[client] = OrderedDict()
-            self.clients.move_to_end(client, last=not first)
         lane[item] = size
         self._bytes += size
 
@@ -56,6 +54,15 @@ class Lanes(Generic[Item]):
             if ready(next(iter(clients[client]))):
                 return True
             clients.move_to_end(client)
+        return False
+
+    def prefer(self, ready: Callable[[Item], bool], rank: Callable[[Item], int]) -> bool:
+        """Like `advance`, but choose the ready lane whose first item has the highest rank."""
+        firsts = {client: next(iter(lane)) for client, lane in self.clients.items()}
+        for client in sorted(firsts, key=lambda client: rank(firsts[client]), reverse=True):
+            if ready(firsts[client]):
+                self.clients.move_to_end(client, last=False)
+                return True
         return False
 
     def pop(self) -> Item:

@@ -12,10 +12,11 @@ in the same way while too many others are unread (`front.unread`).
 from __future__ import annotations
 
 import asyncio
+import itertools
 import math
 from collections import deque
 from collections.abc import Callable
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from functools import partial
 from typing import Any, Final, TypeVar
 
@@ -58,6 +59,8 @@ class Read:
     """The size of a response that was discarded for lack of room."""
     is_admitted: bool = False
     """Whether its response is sent, whatever its size."""
+    number: int = field(default_factory=itertools.count().__next__)
+    """Rises from read to read. A queue's order is not enough, because a read may skip the first."""
 
     @property
     def client(self) -> str:
@@ -131,8 +134,7 @@ class Reader:
             return
         size = 0 if read.call is None else len(read.call.body) + read.parsed_bytes
         if read.call is None or lanes.has_capacity(read.client, size):
-            is_first = lanes is self._awaiting_slot and self.unread.is_full
-            lanes.add(read.client, read, size, first=is_first)
+            lanes.add(read.client, read, size)
             if read.call is not None:
                 read.call.on_cancel = partial(self._dequeue, read)
             (self._short if lanes is self._new else self._long).later()
@@ -155,13 +157,21 @@ class Reader:
         if not self._slice(read, steps):
             return
         # Even without room for any size, a new read goes on, because its response may be small.
-        if waited or (self._has_slot(read, 0) and not self._awaiting_slot.advance(self._may_begin)):
+        if waited or (self._has_slot(read, 0) and not self._choose_waiting()):
             read.is_admitted = waited or not self.unread.is_full
             self._running.append((read, steps, self.installs))
             self._long.later(served=True)
         else:
             steps.close()
             self._queue(self._awaiting_slot, read)
+
+    def _choose_waiting(self) -> bool:
+        """Put the waiting read that gets the next slot first. Return False if none can begin."""
+        if len(self._running) >= SLOTS:
+            return False
+        if self.unread.has_waiters:
+            return self._awaiting_slot.prefer(self._may_begin, lambda read: read.number)
+        return self._awaiting_slot.advance(self._may_begin)
 
     def _may_begin(self, read: Read) -> bool:
         return self._has_slot(read, read.response_bytes)
@@ -207,7 +217,7 @@ class Reader:
 
     def _continue_next(self) -> bool:
         """Start a long read in a free slot, or run the next slice of a running read."""
-        if self._awaiting_slot.advance(self._may_begin):
+        if self._choose_waiting():
             self._begin(self._awaiting_slot.pop(), waited=True)
             return True
         if not self._running:

@@ -229,3 +229,48 @@ def test_the_newest_client_is_served_first_after_too_many_unread_responses():
         assert [len(each) - SMALL_BYTES - 1 for each in responses] == [2, 1, 0]
 
     asyncio.run(asyncio.wait_for(scenario(), WAIT_S))
+
+
+def test_the_newest_client_keeps_its_turn_while_a_smaller_response_passes_it():
+    async def scenario() -> None:
+        desk = Desk()
+        desk.reader.unread = UnreadResponses(lambda: 0.0)
+        most = Unread("idle", ALL_BYTES + RESERVE_BYTES - 400_000, lambda: 0, lambda: None)
+        rest = Unread("idle", 400_000, lambda: 0, lambda: None)
+        desk.reader.unread.add(most)
+        desk.reader.unread.add(rest)
+        responses = []
+        for size in (100_000, 20_000, 200_000):
+            begin = partial(in_one_slice, partial(bytes, size))
+            call = Call(cast(Any, None), SimpleNamespace(peer=str(size)), 0)
+            read = Read(call, begin, responses.append, pytest.fail, lambda: False, is_unary=True)
+            desk.reader.start(read)
+        for count, response in ((1, rest), (3, most)):
+            desk.reader.unread.discard(response)
+            while len(responses) < count:
+                await desk.iterate()
+        assert list(map(len, responses)) == [20_000, 200_000, 100_000]
+
+    asyncio.run(asyncio.wait_for(scenario(), WAIT_S))
+
+
+def test_the_newest_read_goes_first_even_if_older_ones_began_after_it():
+    async def scenario() -> None:
+        desk = Desk()
+        unread = Unread("idle", ALL_BYTES + RESERVE_BYTES, lambda: 0, lambda: None)
+        desk.reader.unread = UnreadResponses(lambda: 0.0)
+        desk.reader.unread.add(unread)
+        responses = []
+        reads = []
+        for size in (20_000, 30_000, 40_000):
+            begin = partial(in_one_slice, partial(bytes, size))
+            call = Call(cast(Any, None), SimpleNamespace(peer=str(size)), 0)
+            reads.append(Read(call, begin, responses.append, pytest.fail, bool, is_unary=True))
+        for position in (0, 2, 1):
+            desk.reader.start(reads[position])
+        desk.reader.unread.discard(unread)
+        while len(responses) < 3:
+            await desk.iterate()
+        assert list(map(len, responses)) == [40_000, 30_000, 20_000]
+
+    asyncio.run(asyncio.wait_for(scenario(), WAIT_S))
