@@ -33,8 +33,8 @@ T = TypeVar("T")
 
 MAX_LOGINS: Final = 4
 """Most logins per call. One may not suffice, as each change of users or roles invalidates JWTs."""
-_CHECK: Final = "grpc.health.v1.Health/Check"
-_CHECK_REQUEST: Final = health_pb2.HealthCheckRequest()
+CHECK: Final = "grpc.health.v1.Health/Check"
+CHECK_REQUEST: Final = health_pb2.HealthCheckRequest()
 _NEEDS_LEADER: Final = (("hasleader", "true"),)
 
 
@@ -153,7 +153,7 @@ class Connection:
                 if self.needs_login(error) and (logins := logins + 1) <= MAX_LOGINS:
                     self._drop_token(token)
                     continue
-                retries = retries or self._retries(began, timeout_s)
+                retries = retries or self._retries(began, timeout_s, policy)
                 if timed_out := error.code() is grpc.StatusCode.DEADLINE_EXCEEDED:
                     attempt_s *= 1.25
                     if sent and retries.time_left() <= MIN_ATTEMPT_S:
@@ -194,9 +194,10 @@ class Connection:
         self.require_open()  # only now, so that a concurrent `_close` finds the new one
         return self._for_finalizers[is_ending]
 
-    def _retries(self, began: float, timeout_s: float) -> Retries:
+    def _retries(self, began: float, timeout_s: float, policy: Policy) -> Retries:
         targets = [dialer.target for dialer in self._dialers]
-        return Retries(began, timeout_s, self.settings.dial_timeout_s, targets)
+        dial_timeout_s = timeout_s if policy.outlasts_dial_timeout else self.settings.dial_timeout_s
+        return Retries(began, timeout_s, dial_timeout_s, targets)
 
     async def _connect(self, dialer: Dialer, timeout_s: float) -> Member:
         self.require_open()
@@ -259,7 +260,7 @@ class Connection:
     async def check(self, member: Member, timeout_s: float) -> None:
         """Raise grpc.RpcError unless the member answers. A frozen one keeps its connections."""
         try:
-            await self.unary(_CHECK, _CHECK_REQUEST, member, (), timeout_s)
+            await self.unary(CHECK, CHECK_REQUEST, member, (), timeout_s)
         except grpc.RpcError as error:
             if self._has_alternatives:
                 learner = error.details() == NOT_SUPPORTED_FOR_LEARNER.message

@@ -14,6 +14,8 @@ class Policy(NamedTuple):
     """Whether the request may be sent again after an unknown outcome."""
     needs_leader: bool
     """Whether a leaderless member should refuse the request instead of waiting (GEN-12)."""
+    outlasts_dial_timeout: bool = False
+    """Whether the request's own timeout is also the time to wait for a server that is not up."""
 
 
 READ: Final = Policy(repeatable=True, needs_leader=True)
