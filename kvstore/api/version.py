@@ -14,6 +14,8 @@ and permissions, which changed in every release from 3.6.9 on. The cluster versi
 follows from the cluster level (`formats.LEVELS`)."""
 STORAGE_VERSION: Final = "3.6.0"
 """The storage version announced: `VERSION` with patch 0."""
+ETCDCTL_VERSION: Final = "3.5.30"
+"""The release of etcdctl whose output the commands have. Scripts choose columns by it."""
 
 _OWN_VERSION: Final = "0.11.0.dev0"
 """As in pyproject.toml. Asking `importlib.metadata` would slow down every member's start."""
@@ -36,6 +38,12 @@ def versions(cluster_version: str) -> dict[str, str]:
         "etcdcluster": cluster_version or "not_decided",
         "storage": STORAGE_VERSION,
     }
+
+
+def tool_version_lines(tool: str, version: str) -> str:
+    """Return the output of ``etcdctl version`` or ``etcdutl version``."""
+    api = version.rpartition(".")[0]
+    return f"{tool} version: {version}\nAPI version: {api}\n"
 
 
 def version_lines() -> str:

@@ -1,7 +1,7 @@
 """Parses and runs the commands that talk to a cluster like etcdctl's commands.
 
 Flags, variables (``ETCDCTL_ENDPOINTS`` ...), output and exit codes are etcdctl's, so scripts can
-use either program. docs/reference/command-details.md lists the differences.
+use either program. docs/reference/etcdctl.md lists the differences.
 """
 
 from __future__ import annotations
@@ -17,14 +17,16 @@ from google.protobuf.message import Message
 
 from kvstore.api.errors import AUTH_FAILED
 from kvstore.cli import field_output, output
+from kvstore.cli.commands import client_name, runs_as_etcdctl
 from kvstore.cli.connection import check_transport, connect, explain, settings_of
 from kvstore.cli.flag_parser import FlagParser
 from kvstore.cli.global_flags import add_flags
+from kvstore.cli.waiting import Waiting
 from kvstore.client import Client, ClientError, InvalidSetting, parse_endpoints
 from kvstore.client.channels import uses_tls
 from kvstore.client.endpoints import split_endpoints
 from kvstore.client.settings import Settings
-from kvstore.system.console import is_closed_pipe
+from kvstore.system.console import drop_unwritten, is_closed_pipe
 
 EXIT_ERROR: Final = 1
 EXIT_BAD_CONNECTION: Final = 2
@@ -59,6 +61,7 @@ class Invocation(contextlib.ExitStack):
         super().__init__()
         self.options, self.variables = options, variables
         self.words: list[str] = getattr(options, "words", [])
+        self._waiting = Waiting(getattr(options, "action_name", ""), options, variables)
 
     @cached_property
     def settings(self) -> Settings:
@@ -66,10 +69,32 @@ class Invocation(contextlib.ExitStack):
 
     @cached_property
     def client(self) -> Client:
+        """The client of all endpoints. Under the name etcdctl, this waits for the cluster."""
+        self.wait_for_cluster()
+        return self._shared_client
+
+    @cached_property
+    def _shared_client(self) -> Client:
         return self.client_of(self.options.endpoints)
 
+    def wait_for_cluster(self) -> None:
+        """Under the name etcdctl, wait for any of the endpoints as long as it would."""
+        self.check_login()
+        self._waiting.until_ready(self._shared_client, self.options.endpoints)
+
+    def check_login(self) -> None:
+        """Under the name etcdctl, log in before the command begins, or fail with its exit code."""
+        with failing_as(EXIT_BAD_CONNECTION, self.options.endpoints):
+            self._waiting.log_in(self._shared_client)
+
     def client_of(self, endpoints: str) -> Client:
+        """Return a new client. Call `wait_for` before its first request."""
         return self.enter_context(connect(self.settings, endpoints))
+
+    def wait_for(self, client: Client, endpoints: str) -> None:
+        """Under the name etcdctl, wait for one client's endpoints as long as it would."""
+        self._waiting.log_in(client)
+        self._waiting.until_ready(client, endpoints)
 
     def endpoints(self, *, all_members: bool) -> list[str]:
         """Return the given endpoints, or with `all_members` the advertised client URLs."""
@@ -122,6 +147,7 @@ class Action(NamedTuple):
         operand_count_error: the error for a wrong number of operands, where etcdctl's text matters.
         long_running: whether ``--command-timeout`` defaults to `global_flags.LONG_TIMEOUT`.
         formats: whether the command has ``--write-out`` and ``--hex``.
+        ignores_surplus: whether etcdctl ignores operands after the last one that it expects.
     """
 
     run: Callable[[Invocation], None]
@@ -131,6 +157,17 @@ class Action(NamedTuple):
     operand_count_error: str = ""
     long_running: bool = False
     formats: bool = True
+    ignores_surplus: bool = False
+
+    def without_surplus(self, words: list[str]) -> list[str]:
+        """Drop the operands that etcdctl would ignore, with a warning."""
+        most = len(self.operands.split())
+        if not self.ignores_surplus or len(words) <= most:
+            return words
+        wanted = self.operands or "none"
+        # Do not print them: they may be the rest of a secret that has lost its quotes.
+        sys.stderr.write(f"Warning: surplus arguments are ignored: this command takes {wanted}\n")
+        return words[:most]
 
     def check(self, name: str, words: Sequence[str]) -> None:
         """Raise BadArguments for a wrong number of operands."""
@@ -167,7 +204,7 @@ def parser_of(
     """Return the parser of a command, with subparsers if it has several actions."""
     if command in actions:
         return _define(FlagParser(allow_abbrev=False), command, actions[command], environment)
-    parser = FlagParser(prog=f"kvstore {command}", allow_abbrev=False)
+    parser = FlagParser(prog=f"{client_name()} {command}", allow_abbrev=False)
     subparsers = parser.add_subparsers(required=True, metavar="COMMAND", title="commands")
     for name, action in actions.items():
         first, _, second = name.partition(" ")
@@ -181,7 +218,8 @@ def parser_of(
 def _define(
     parser: FlagParser, name: str, action: Action, environment: Mapping[str, str]
 ) -> FlagParser:
-    parser.prog, parser.description = f"kvstore {name}", action.description
+    parser.prog = f"{client_name()} {name}"
+    parser.description = action.description
     parser.usage = f"%(prog)s [options] {action.operands}".rstrip()
     parser.set_defaults(action_name=name)
     parser.add_argument("words", nargs="*", help=argparse.SUPPRESS)
@@ -203,6 +241,8 @@ def main(
     """Run a command with the words after it, and return the exit code."""
     options = parser_of(command, actions, variables).read(words)
     name = options.action_name
+    if runs_as_etcdctl():
+        options.words = actions[name].without_surplus(options.words)
 
     def checked(call: Invocation) -> None:
         actions[name].check(name, call.words)
@@ -228,7 +268,7 @@ def run(
     except UnicodeEncodeError as error:
         return _fail(f"{error.object!r} is not UTF-8", EXIT_BAD_ARGUMENTS)
     except OSError as error:
-        output.drop_unwritten()
+        drop_unwritten()
         text = f"{error.filename}: {error.strerror}" if error.filename else str(error)
         return 0 if is_closed_pipe(error) else _fail(text, EXIT_ERROR)
     except KeyboardInterrupt:

@@ -124,6 +124,15 @@ def program_name() -> str:
     return os.path.basename(sys.argv[0])
 
 
+def runs_as_etcdctl() -> bool:
+    return program_name() == "etcdctl"
+
+
+def client_name() -> str:
+    """Return what usage texts and advice call this program."""
+    return "etcdctl" if runs_as_etcdctl() else "kvstore"
+
+
 def usage() -> str:
     lines = ["Usage: kvstore COMMAND [options]. COMMAND --help shows the options."]
     for heading, group in GROUPS.items():

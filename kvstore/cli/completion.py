@@ -12,14 +12,15 @@ from pathlib import Path
 import shtab
 
 from kvstore.cli import actions
-from kvstore.cli.commands import COMMANDS, program_name
+from kvstore.cli.commands import COMMANDS, client_name
 from kvstore.cli.parser import Parser
 from kvstore.server.flags.table import FLAGS, Kind, Status
+from kvstore.system.console import print_text
 
 
 def parser() -> Parser:
     parser = Parser(
-        prog="kvstore completion",
+        prog=f"{client_name()} completion",
         description="Print a script that completes commands and flags.",
         epilog='For bash or zsh, add eval "$(kvstore completion SHELL)" to its rc file. For'
         " fish, write it to ~/.config/fish/completions/kvstore.fish.",
@@ -61,13 +62,13 @@ def _enable_file_completion(parser: Parser) -> None:
 
 
 def main(arguments: Sequence[str]) -> int:
-    program = "etcdctl" if program_name() == "etcdctl" else "kvstore"
-    shell, root = parser().parse_args(arguments).shell, argparse.ArgumentParser(program)
+    shell = parser().parse_args(arguments).shell
+    root = argparse.ArgumentParser(client_name())
     commands = root.add_subparsers()
     for name, command in COMMANDS.items():
         commands.add_parser(name, help=command.summary)
         _enable_file_completion(subparser := parser_of(name))
         subparser.description = command.summary
         commands.choices[name] = subparser
-    print(shtab.complete(root, shell))
+    print_text(shtab.complete(root, shell) + "\n")
     return 0

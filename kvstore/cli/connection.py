@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import argparse
-import getpass
 import logging
 import os
 import sys
@@ -16,6 +15,7 @@ os.environ.setdefault("GRPC_VERBOSITY", "NONE")
 import grpc
 
 from kvstore.cli.global_flags import FLAGS
+from kvstore.cli.passwords import ask_password
 from kvstore.client import Client, InvalidSetting, OutcomeUnknown, never_sent, parse_endpoints
 from kvstore.client.channels import Options, uses_tls
 from kvstore.client.connecting import client_of
@@ -78,7 +78,7 @@ def _with_password(flags: ConnectionFlags, given: set[str]) -> ConnectionFlags:
     if colon or flags.password or not flags.user:
         return flags
     try:
-        return replace(flags, password=getpass.getpass())
+        return replace(flags, password=ask_password("Password: "))
     except EOFError:
         raise InvalidSetting("there is no password: pass --user NAME:PASSWORD") from None
 

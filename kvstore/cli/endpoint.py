@@ -37,8 +37,9 @@ _STATUS_HEADER: Final = (
 def _query_each(
     call: Invocation, query: Callable[[Client], T]
 ) -> list[tuple[str, T | ClientError]]:
-    def attempt(client: Client) -> T | ClientError:
+    def attempt(client: Client, endpoint: str) -> T | ClientError:
         try:
+            call.wait_for(client, endpoint)
             return query(client)
         except ClientError as error:
             return error
@@ -46,7 +47,8 @@ def _query_each(
     endpoints = call.endpoints(all_members=call.options.cluster)
     threads = ThreadPoolExecutor(max(len(endpoints), 1))
     call.callback(threads.shutdown)  # runs after the clients close, which ends their calls
-    return list(zip(endpoints, threads.map(attempt, map(call.client_of, endpoints)), strict=True))
+    results = threads.map(attempt, map(call.client_of, endpoints), endpoints)
+    return list(zip(endpoints, results, strict=True))
 
 
 def _reason(error: ClientError, endpoint: str) -> str:
@@ -57,6 +59,7 @@ def _collect_responses(
     call: Invocation, what: str, query: Callable[[Client], T]
 ) -> tuple[list[tuple[str, T]], bool]:
     """Report each failure. Return the responses, and whether all endpoints responded."""
+    call.check_login()
     results, responses = _query_each(call, query), []
     for endpoint, result in results:
         if isinstance(result, ClientError):
@@ -120,7 +123,11 @@ def _probe(client: Client) -> tuple[float, str]:
 def _health(call: Invocation) -> None:
     began, records, rows, lines = time.monotonic(), [], [], []
     fields: list[str] = []
-    for endpoint, result in _query_each(call, _probe):
+    try:
+        results = _query_each(call, _probe)
+    except Failed as failure:  # even a failed login means only that the cluster is unhealthy
+        raise Failed(str(failure)) from None
+    for endpoint, result in results:
         if isinstance(result, ClientError):
             took, error = duration(time.monotonic() - began), _reason(result, endpoint)
         else:
@@ -147,12 +154,14 @@ ACTIONS: Final = {
         "",
         "Check that each endpoint serves reads, and that no alarm is raised.",
         (CLUSTER,),
+        ignores_surplus=True,
     ),
     "endpoint status": Action(
         _status,
         "",
         "Print each endpoint's role, database size and position in the Raft log.",
         (CLUSTER,),
+        ignores_surplus=True,
     ),
     "endpoint hashkv": Action(
         _hash_kv,
@@ -161,5 +170,6 @@ ACTIONS: Final = {
         " be equal.",
         (CLUSTER, option("--rev", type=integer, default=0, text="hash up to this revision")),
         long_running=True,
+        ignores_surplus=True,
     ),
 }

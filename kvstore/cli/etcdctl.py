@@ -6,10 +6,11 @@ import sys
 from collections.abc import Callable, Sequence
 from typing import Final
 
-from kvstore.api.version import VERSION, own_version
+from kvstore.api.version import ETCDCTL_VERSION, own_version, tool_version_lines
 from kvstore.cli.commands import COMMANDS, IN_ETCDCTL, ONLY_IN_ETCDCTL
 from kvstore.cli.flag_parser import command_first, operand_positions
 from kvstore.cli.global_flags import SWITCHES, TAKE_VALUES
+from kvstore.system.console import print_text
 from kvstore.text.spelling import did_you_mean, meant
 
 EXIT_ERROR: Final = 1
@@ -27,8 +28,7 @@ def main(arguments: Sequence[str], run: Callable[[list[str]], int]) -> int:
     if words is None or words[0] in _NOT_PROVIDED:
         return _without_command(words or arguments)
     if words[0] == "version":
-        api = VERSION.rpartition(".")[0]
-        sys.stdout.write(f"etcdctl version: {VERSION}\nAPI version: {api}\n")
+        print_text(tool_version_lines("etcdctl", ETCDCTL_VERSION))
         return 0
     if words[0] == "help":
         return main([*words[1:], "--help"], run)
@@ -53,7 +53,7 @@ def _without_command(words: Sequence[str]) -> int:
     elif unknown:
         problem = f"unknown flag: {unknown[0]}"
     else:
-        sys.stdout.write(_usage())
+        print_text(_usage())
         return 0
     sys.stderr.write(f"Error: {problem}\nRun 'etcdctl --help' for usage.\n")
     return EXIT_ERROR

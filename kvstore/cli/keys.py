@@ -139,6 +139,7 @@ ACTIONS: Final = {
             PREV_KV,
         ),
         _PUT_NEEDS,
+        ignores_surplus=True,
     ),
     "get": Action(
         _get,
@@ -171,6 +172,7 @@ ACTIONS: Final = {
             *DECODE_FLAGS,
         ),
         f"get {RANGE_NEEDS}",
+        ignores_surplus=True,
     ),
     "del": Action(
         _delete,

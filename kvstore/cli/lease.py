@@ -121,6 +121,6 @@ ACTIONS: Final = {
         "Print the time that a lease has left.",
         (switch("--keys", text="also print the keys attached to the lease"),),
     ),
-    "lease list": Action(_list, "", "List all leases."),
+    "lease list": Action(_list, "", "List all leases.", ignores_surplus=True),
     "lease revoke": Action(_revoke, "ID", "End a lease, and delete its keys."),
 }

@@ -14,7 +14,7 @@ from collections.abc import Mapping, Sequence
 from functools import partial
 from typing import Final
 
-from kvstore.api.version import version_lines
+from kvstore.api.version import VERSION, tool_version_lines, version_lines
 from kvstore.cli import signals
 from kvstore.cli.commands import (
     COMMANDS,
@@ -24,9 +24,11 @@ from kvstore.cli.commands import (
     ONLY_IN_ETCDCTL,
     SYNONYMS,
     program_name,
+    runs_as_etcdctl,
     usage,
 )
 from kvstore.system import WINDOWS, needs_posix
+from kvstore.system.console import print_text, use_utf8
 from kvstore.text.connection_flags import unknown_variables
 from kvstore.text.spelling import did_you_mean, meant
 
@@ -135,8 +137,6 @@ def main(
     if arguments is None:  # run as a program, not called as a function
         collect_rarely()
         if WINDOWS:
-            from kvstore.system.console import use_utf8
-
             use_utf8()
     words = list(sys.argv[1:] if arguments is None else arguments)
     if arguments is not None:
@@ -147,11 +147,15 @@ def main(
 
         rename_process("etcd")  # launchers find their server with pidof or pgrep -f ^etcd
         return run(["server", *words])
-    if program_name() == "etcdctl":
+    if runs_as_etcdctl():
         from kvstore.cli import etcdctl
 
         return etcdctl.main(words, run)
-    return run(_command_first(words))
+    words = _command_first(words)
+    if program_name() == "etcdutl" and words[:1] == ["version"]:
+        print_text(tool_version_lines("etcdutl", VERSION))  # `snapshot status` has its output
+        return 0
+    return run(words)
 
 
 def _dispatch(words: list[str], environment: Mapping[str, str], *, as_program: bool) -> int:
@@ -173,10 +177,10 @@ def _dispatch(words: list[str], environment: Mapping[str, str], *, as_program: b
         signals.hold()
         os.execv(sys.executable, [sys.executable, *_JEPSEN, *words])
     if command in ("version", "--version", "-version") or words == ["-v"]:
-        sys.stdout.write(version_lines())
+        print_text(version_lines())
         return 0
     if command in ("help", "-h", "--help"):
-        sys.stdout.write(usage())
+        print_text(usage())
         return 0
     if command in NOT_HERE:
         sys.stderr.write(f"kvstore: {command} is not part of this program: {NOT_HERE[command]}\n")

@@ -6,6 +6,7 @@ import contextlib
 from typing import Final
 
 from kvstore.cli.actions import Action, BadArguments, Invocation, number, option, switch
+from kvstore.cli.commands import client_name
 from kvstore.cli.field_output import of_response
 from kvstore.cli.keys import CONSISTENCY
 from kvstore.cli.output import Table, as_lines, boolean, fields_of, quoted
@@ -18,7 +19,8 @@ def _id(call: Invocation) -> int:
     try:
         return number(call.words[0], "the member's ID", base=16, signed=False)
     except BadArguments as error:
-        raise BadArguments(f"{error}: kvstore member list shows it in the first column") from None
+        advice = f"{client_name()} member list shows it in the first column"
+        raise BadArguments(f"{error}: {advice}") from None
 
 
 def _peer_urls(call: Invocation) -> str:
@@ -99,6 +101,7 @@ def _move_leader(call: Invocation) -> None:
     """Send MoveLeader to the leader, looking among the given and then the advertised endpoints."""
     call.refuse_fields()
     target = _id(call)
+    call.wait_for_cluster()
     for all_members in (False, True):
         for client in map(call.client_of, call.endpoints(all_members=all_members)):
             status = None
@@ -116,7 +119,7 @@ _PEER_URLS: Final = option(
 )
 
 ACTIONS: Final = {
-    "member list": Action(_list, "", "List the members.", (CONSISTENCY,)),
+    "member list": Action(_list, "", "List the members.", (CONSISTENCY,), ignores_surplus=True),
     "member add": Action(
         _add,
         "NAME",

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import base64
 import json
-import os
 import sys
 import warnings
 from collections.abc import Sequence
@@ -12,8 +11,10 @@ from typing import Final, NamedTuple
 
 from google.protobuf.message import Message
 
+from kvstore.cli.commands import runs_as_etcdctl
 from kvstore.pb import rpc_pb2
 from kvstore.pb.fields import is_repeated
+from kvstore.system.console import print_text
 
 _ESCAPES: Final = dict(zip('\a\b\f\n\r\t\v\\"', 'abfnrtv\\"', strict=True))
 
@@ -31,17 +32,17 @@ def write(text: str | bytes) -> None:
     sys.stdout.buffer.flush()
 
 
+def write_extra(line: str) -> None:
+    """Print a line that etcdctl does not print. Under its name, use standard error."""
+    if runs_as_etcdctl():
+        sys.stderr.write(f"{line}\n")
+    else:
+        print_text(f"{line}\n")
+
+
 def ignore_unstarted_calls() -> None:
     """Silence "never awaited" warnings, which Ctrl-C causes just after a coroutine is created."""
     warnings.filterwarnings("ignore", "coroutine .* was never awaited", RuntimeWarning)
-
-
-def drop_unwritten() -> None:
-    """Discard output that cannot be written, so that the flush at exit does not fail again."""
-    try:
-        sys.stdout.flush()
-    except OSError:
-        os.dup2(os.open(os.devnull, os.O_WRONLY), sys.stdout.fileno())
 
 
 def as_json(record: object) -> str:

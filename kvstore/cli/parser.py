@@ -13,6 +13,7 @@ from itertools import takewhile
 from types import MappingProxyType
 from typing import Any, NoReturn
 
+from kvstore.system.console import print_text
 from kvstore.text.spelling import did_you_mean, meant
 
 
@@ -25,6 +26,12 @@ class Parser(argparse.ArgumentParser):
 
     def parse_known_args(self, args: Iterable[str] | None = None, namespace: Any = None) -> Any:
         return super().parse_known_args(self._remember(args), namespace)
+
+    def print_help(self, file: Any = None) -> None:
+        if file is None:
+            print_text(self.format_help())
+        else:
+            super().print_help(file)
 
     def error(self, message: str) -> NoReturn:
         """Print the usage and ``message``, suggest a flag for each unknown one, and exit with 2.

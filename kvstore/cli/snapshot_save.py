@@ -15,6 +15,7 @@ from typing import BinaryIO
 import grpc
 
 from kvstore.cli.connection import connect, settings_of
+from kvstore.cli.waiting import Waiting
 from kvstore.client import InvalidSetting, never_sent
 from kvstore.dashboard.monitor.silence import explain_silence
 from kvstore.server.snapshot.errors import SnapshotError
@@ -25,7 +26,7 @@ from kvstore.server.storage.durable import replace_durably
 from kvstore.system.files import sync_file
 
 
-def save(options: argparse.Namespace, progress: Progress = unreported) -> str:
+def save(options: argparse.Namespace, waiting: Waiting, progress: Progress = unreported) -> str:
     """Save a snapshot of one member; return its storage version, empty before etcd 3.6.
 
     Args:
@@ -47,7 +48,7 @@ def save(options: argparse.Namespace, progress: Progress = unreported) -> str:
     part = Path(name)
     try:
         with open(descriptor, "w+b") as file:
-            version = _fetch(options, file, progress)
+            version = _fetch(options, waiting, file, progress)
             sync_file(file.fileno())
         replace_durably(str(part), filename)
     finally:
@@ -66,12 +67,16 @@ def _check_replaceable(target: Path) -> None:
             raise SnapshotError(f"{target} is a member's database: choose another file name")
 
 
-def _fetch(options: argparse.Namespace, file: BinaryIO, progress: Progress) -> str:
+def _fetch(
+    options: argparse.Namespace, waiting: Waiting, file: BinaryIO, progress: Progress
+) -> str:
     endpoint = options.endpoints
     digest, last, size, version = hashlib.sha256(), b"", 0, ""
     with connect(settings_of(options)) as client:
         progress("Waiting for the snapshot", 0, 0)
         try:
+            waiting.log_in(client)
+            waiting.until_ready(client, endpoint)
             for response in client.snapshot():
                 # The digest is the stream's last 32 bytes, and does not cover itself.
                 last += response.blob

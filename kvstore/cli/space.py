@@ -43,10 +43,12 @@ def _compact(call: Invocation) -> None:
 def _defragment(call: Invocation) -> None:
     if call.options.data_dir:
         return _defragment_stopped(Path(call.options.data_dir))
+    call.check_login()
     failed = False
     for endpoint in call.endpoints(all_members=call.options.cluster):
         client = call.client_of(endpoint)
         try:
+            call.wait_for(client, endpoint)
             client.defragment(timeout_s=call.options.command_timeout)
         except ClientError as error:
             if call.options.cluster and error.details() == NOT_SUPPORTED_FOR_LEARNER.message:
@@ -73,7 +75,7 @@ def _defragment_stopped(data_dir: Path) -> None:
         before, after = defragment(data_dir)
     except (DataDirError, StorageError) as error:
         raise Failed(str(error)) from None
-    output.write(f"Defragmented {data_dir} from {before} to {after} bytes")
+    output.write_extra(f"Defragmented {data_dir} from {before} to {after} bytes")
 
 
 ACTIONS: Final = {
@@ -106,5 +108,6 @@ ACTIONS: Final = {
             ),
         ),
         long_running=True,
+        ignores_surplus=True,
     ),
 }

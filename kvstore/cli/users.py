@@ -2,15 +2,14 @@
 
 from __future__ import annotations
 
-import getpass
 import sys
-import warnings
 from collections.abc import Callable, Iterator
 from typing import Any, Final, get_args
 
 from kvstore.cli import output
 from kvstore.cli.actions import Action, BadArguments, Invocation, option, switch
 from kvstore.cli.keys import FROM_KEY, RANGE_FLAGS, key_range
+from kvstore.cli.passwords import ask_password
 from kvstore.client import Client, prefix_end
 from kvstore.client.users import Access
 from kvstore.pb.auth_pb2 import Permission
@@ -23,15 +22,12 @@ def _simple_command(method: Callable[..., object], text: str) -> Callable[[Invoc
 
 
 def _new_password(call: Invocation, name: str) -> str:
-    warnings.simplefilter("ignore", getpass.GetPassWarning)  # getpass prints its own warning
     try:
         if not call.options.interactive:
             password = again = sys.stdin.readline().rstrip("\r\n")
         else:
-            password = getpass.getpass(f"Password of {name}: ")
-            again = password and getpass.getpass(
-                f"Type password of {name} again for confirmation: "
-            )
+            password = ask_password(f"Password of {name}: ")
+            again = password and ask_password(f"Type password of {name} again for confirmation: ")
     except EOFError:
         raise BadArguments(
             "no password was entered; to pipe one, pass --interactive=false"
@@ -205,12 +201,14 @@ ACTIONS: Final = {
         "ROLE ACCESS KEY [RANGE_END]",
         "Give a role access to keys. ACCESS is read, write or readwrite.",
         RANGE_FLAGS,
+        ignores_surplus=True,
     ),
     "role revoke-permission": Action(
         _revoke_permission,
         "ROLE KEY [RANGE_END]",
         "Revoke a role's permission. The key or range must match the granted one exactly.",
         RANGE_FLAGS,
+        ignores_surplus=True,
     ),
     "role delete": Action(
         _simple_command(Client.delete_role, "Role {} deleted"), "NAME", "Delete a role."

@@ -6,7 +6,7 @@ import contextlib
 import signal
 import subprocess
 import sys
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from typing import Final
 
 from kvstore.cli import child
@@ -16,9 +16,11 @@ from kvstore.cli.actions import (
     BadArguments,
     Failed,
     Invocation,
+    failing_as,
     option,
     switch,
 )
+from kvstore.cli.commands import client_name, runs_as_etcdctl
 from kvstore.cli.field_output import of_response
 from kvstore.cli.global_flags import integer
 from kvstore.cli.key_output import DECODE_FLAGS, as_text, check_decoding, watch_record
@@ -53,16 +55,27 @@ def _keys_and_command(call: Invocation) -> tuple[list[str], list[str]]:
 def _watch(call: Invocation) -> None:
     options = call.options
     if options.interactive:
-        raise BadArguments("watch -i is not supported: run one kvstore watch for each range")
+        advice = f"run one {client_name()} watch for each range"
+        raise BadArguments(f"watch -i is not supported: {advice}")
     keys, command = _keys_and_command(call)
     fields = key_range(options, keys)
     check_decoding(options)
-    for response in call.client.watch(
+    responses = call.client.watch(
         **fields,
         start_revision=options.rev,
         prev_kv=options.prev_kv or options.decode,
         progress_notify=options.progress_notify,
-    ):
+    )
+    if not runs_as_etcdctl():
+        return _follow(call, responses, command)
+    with failing_as(EXIT_INTERRUPTED, options.endpoints):
+        return _follow(call, responses, command)
+
+
+def _follow(
+    call: Invocation, responses: Iterable[rpc_pb2.WatchResponse], command: Sequence[str]
+) -> None:
+    for response in responses:
         if not response.created or response.canceled:
             _show(call, response)
         if response.canceled:

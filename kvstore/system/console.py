@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import errno
 import io
+import os
 import sys
 
 from kvstore.system import WINDOWS
@@ -32,3 +33,21 @@ def is_closed_pipe(error: OSError) -> bool:
     """Return whether a write has failed because its reader has gone."""
     as_on_windows = WINDOWS and error.errno == errno.EINVAL and not error.filename
     return isinstance(error, BrokenPipeError) or as_on_windows
+
+
+def drop_unwritten() -> None:
+    """Discard output that cannot be written, so that the flush at exit does not fail again."""
+    try:
+        sys.stdout.flush()
+    except OSError:
+        os.dup2(os.open(os.devnull, os.O_WRONLY), sys.stdout.fileno())
+
+
+def print_text(text: str) -> None:
+    """Write to standard output. The reader may leave early, as ``head`` does."""
+    try:
+        print(text, end="", flush=True)
+    except OSError as error:
+        if not is_closed_pipe(error):
+            raise
+        drop_unwritten()

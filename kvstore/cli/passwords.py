@@ -1,0 +1,19 @@
+"""Asks the user for a password."""
+
+from __future__ import annotations
+
+import getpass
+import sys
+import warnings
+
+from kvstore.cli.commands import runs_as_etcdctl
+
+
+def ask_password(prompt: str) -> str:
+    """Read from the terminal, or from standard input if there is none. Raises EOFError."""
+    # etcdctl always reads standard input, so a script may pipe the password even on a terminal.
+    is_redirected = sys.stdin is not None and not sys.stdin.isatty()
+    if runs_as_etcdctl() and is_redirected and (line := sys.stdin.readline()):
+        return line.rstrip("\r\n")
+    warnings.simplefilter("ignore", getpass.GetPassWarning)  # getpass prints its own warning
+    return getpass.getpass(prompt)
