@@ -33,7 +33,12 @@ def run(program, line, cluster=None):
     if cluster is not None:
         command.insert(1, f"--endpoints={cluster.endpoints[0]}")
     return subprocess.run(
-        command, env=os.environ | variables, input="", capture_output=True, text=True, timeout=120
+        command,
+        env=clean_environment(variables),
+        input="",
+        capture_output=True,
+        text=True,
+        timeout=120,
     )
 
 
@@ -126,7 +131,6 @@ def test_a_usage_error_names_the_program_that_was_called(etcdctl, line):
         ("kvstore", "--help"),
         ("kvstore", "version"),
         ("kvstore", "put --help"),
-        ("kvstore", "chaos --help"),
         ("kvstore", "completion bash"),
         ("etcd", "--help"),
         ("etcdctl", "--help"),

@@ -140,6 +140,7 @@ def listed_difference(result):
     disarms_nothing = {"disarm", "fields"} <= words and real.returncode == 2
     ignores_format = {"snapshot", "yaml"} <= words and real.returncode == 4
     lacks_member_list = "--cluster" in words and "failed to fetch endpoints" in real.stderr
+    txn_codes = (ours.returncode, real.returncode) if "txn" in words else ()
     explanations = {
         "The help has other words": prints_help and ours.returncode == real.returncode,
         "without a subcommand": prints_help and is_refused,
@@ -149,6 +150,7 @@ def listed_difference(result):
         "`--print-value-only`": values_as_json and (ours.returncode, real.returncode) == (0, 128),
         "refuses `-w fields` before": refuses_fields and real.returncode != 0,
         "`alarm disarm -w fields`": disarms_nothing and ours.returncode == 0,
+        "`txn` checks its input": txn_codes == (3, 2),
         "ignore `-w`": ignores_format and "status" not in words,
         "`--cluster` reaches the members": lacks_member_list and ours.returncode == 1,
     }

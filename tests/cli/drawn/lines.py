@@ -20,6 +20,7 @@ WORDS = {
     "number": ("0", "1", "2", "5", "9999", "x"),
     "name": ("app", "app", "other", "nobody"),
     "range": ("<key>", "<key> --prefix", "<key> --from-key", "<key> <key>"),
+    "permitted": ("<key>", "<key> --prefix", "<key> --from-key", "a <key>"),
     "access": ("read", "write", "readwrite", "all"),
     "target": ("new.db", "new.db", "new.db", "no/folder.db", ""),
     "source": ("../old.db", "../old.db", "../old.db", "missing.db", ""),
@@ -101,8 +102,8 @@ TEMPLATES = (
     _patient("role add <name>"),
     _patient("role get <name>"),
     _patient("role list"),
-    _patient("role grant-permission <name> <access> <range>"),
-    _patient("role revoke-permission <name> <range>"),
+    _patient("role grant-permission <name> <access> <permitted>"),
+    _patient("role revoke-permission <name> <permitted>"),
     _patient("role delete <name>"),
 )
 
