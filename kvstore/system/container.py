@@ -14,8 +14,7 @@ IMAGE_VARIABLE: Final = "KVSTORE_IMAGE"
 SOCKET_DIRECTORY: Final = Path("/dev/shm")
 """Any user may write here, even in a read-only container."""
 
-_GENERATED_NAME: Final = re.compile(r"/volumes/[0-9a-f]{64}(/_data)?$")
-"""How Docker, Podman and containerd name a volume that only the image has asked for."""
+_GENERATED_NAME: Final = re.compile(r"/[0-9a-f]{64}/_data$|/volumes/[0-9a-f]{64}$")
 
 
 class Mount(NamedTuple):
@@ -23,26 +22,40 @@ class Mount(NamedTuple):
 
     target: Path
     source: str
+    file_system: str
+
+    @property
+    def looks_anonymous(self) -> bool:
+        """Whether an engine has evidently made this volume for one container.
+
+        False proves nothing: `source` depends on the engine and on the host's file systems.
+        """
+        return bool(_GENERATED_NAME.search(self.source))
+
+    @property
+    def is_in_memory(self) -> bool:
+        """Whether this is a tmpfs of its own, and not a directory in one of the host's."""
+        return self.file_system == "tmpfs" and self.source == "/"
 
 
 def in_image(environment: Mapping[str, str] = os.environ) -> bool:
     return bool(environment.get(IMAGE_VARIABLE))
 
 
-def is_on_users_volume(path: Path) -> bool:
-    """Return whether `path` is on a mount that the user has added, not an anonymous volume."""
+def mount_of(path: Path) -> Mount | None:
+    """Return the mount that holds `path`, or None if it is in the container's own layer."""
     above = [mount for mount in _mounts() if path.resolve().is_relative_to(mount.target)]
     # Of several mounts at one place, the last hides the others.
     nearest = max(reversed(above), key=lambda mount: len(mount.target.parts), default=None)
     if nearest is None or nearest.target == Path("/"):
-        return False
-    return not _GENERATED_NAME.search(nearest.source)
+        return None
+    return nearest
 
 
 def _mounts() -> list[Mount]:
-    lines = os.fsdecode(Path("/proc/self/mountinfo").read_bytes()).splitlines()
-    rows = [line.split(" ") for line in lines]
-    return [Mount(Path(_unescape(row[4])), row[3]) for row in rows]
+    lines = Path("/proc/self/mountinfo").read_bytes().splitlines()
+    rows = [os.fsdecode(line).split(" ") for line in lines]
+    return [Mount(Path(_unescape(row[4])), row[3], row[row.index("-") + 1]) for row in rows]
 
 
 def _unescape(field: str) -> str:

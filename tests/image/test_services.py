@@ -127,9 +127,52 @@ def test_data_is_still_found_once_the_service_runs_as_root(up):
     assert get(up(**service, user="root")) == "kept\n"
 
 
-def test_a_volume_at_our_own_path_wins_over_one_at_the_path_of_etcd(up, tmp_path):
-    up(volumes=["ours:/var/lib/kvstore", "other:/var/lib/etcd"]).wait_for()
-    assert (members(tmp_path / "ours"), members(tmp_path / "other")) == (["data"], [])
+def test_with_two_volumes_the_member_says_where_the_data_goes_and_its_advice_works(up):
+    volumes = ["ours:/var/lib/kvstore", "other:/var/lib/etcd"]
+    first = up(volumes=volumes)
+    put(first)
+    assert "the data goes to /var/lib/etcd/default.etcd, but" in first.log
+    assert "/var/lib/kvstore/data. To choose, pass --data-dir" in first.log
+    assert first.stop() == 0
+    copy = "cp -a /var/lib/etcd/default.etcd/. /var/lib/kvstore/data"
+    assert up(volumes=volumes, command=copy).exit_code() == 0
+    second = up(volumes=volumes, command="--data-dir=/var/lib/kvstore/data")
+    assert get(second) == "kept\n"
+    assert "To choose" not in second.log
+
+
+@pytest.mark.parametrize(
+    "service",
+    [
+        {"volumes": ["ours:/var/lib/kvstore", "./only-root:/var/lib/etcd"]},
+        {
+            "volumes": ["v:/var/lib/kvstore", "ours:/var/lib/kvstore/data", "other:/var/lib/etcd"],
+            "user": "root",
+        },
+    ],
+)
+def test_our_own_place_wins_if_etcds_is_not_writable_or_ours_is_surely_meant(up, tmp_path, service):
+    container = up(**service).wait_for()
+    assert members(tmp_path / "ours")
+    assert "the data goes to /var/lib/kvstore/data, but" in container.log
+
+
+def test_under_nerdctl_the_data_outlives_the_container(up):
+    def volumes(digit):
+        return [f"volumes/default/{digit * 64}/_data:/var/lib/kvstore", "mine:/var/lib/etcd"]
+
+    first = up(command="etcd", volumes=volumes("a"))
+    put(first)
+    assert first.stop() == 0
+    assert get(up(command="etcd", volumes=volumes("b"))) == "kept\n"
+
+
+def test_data_under_a_substitute_is_named_once_the_real_directory_is_mounted(up):
+    service = {"command": "etcd --data-dir=/mine", "volumes": ["ours:/var/lib/kvstore"]}
+    assert up(**service).wait_for().stop() == 0
+    service["volumes"].append("mine:/mine")
+    second = up(**service, user="root").wait_for()
+    assert "goes to /mine, but /var/lib/kvstore/rootfs/mine also holds" in second.log
 
 
 def test_data_in_an_anonymous_volume_is_not_abandoned_for_a_new_mount(up):
@@ -140,6 +183,7 @@ def test_data_in_an_anonymous_volume_is_not_abandoned_for_a_new_mount(up):
     second = up(volumes=[anonymous, "new:/var/lib/etcd"])
     assert get(second) == "kept\n"
     assert LOST in second.log
+    assert "may mean the volume that holds /var/lib/etcd/default.etcd" in second.log
 
 
 @pytest.mark.parametrize(

@@ -2,6 +2,9 @@
 
 A service that was written for etcd's image mounts its volume where that image keeps data. Writing
 anywhere else would lose the data with the container.
+
+The image declares a volume at `HOME`, so something is always mounted there, and no engine says
+whether it is the user's. A mount anywhere else can only be the user's, so a new member prefers it.
 """
 
 from __future__ import annotations
@@ -12,7 +15,7 @@ from pathlib import Path
 from typing import Final
 
 from kvstore.server.flags.values import Notice, Settings
-from kvstore.system.container import is_on_users_volume
+from kvstore.system.container import mount_of
 
 HOME: Final = Path("/var/lib/kvstore")
 """The image's volume and working directory."""
@@ -34,39 +37,87 @@ def without_default(environment: Mapping[str, str]) -> dict[str, str]:
 
 
 def choose(settings: Settings, environment: Mapping[str, str], *, as_etcd: bool) -> None:
-    """Set the data directory. Warn if it will be lost with the container."""
+    """Set the data directory. Warn if it will be lost, or if the service may mean another."""
     requested = Path(settings.data_dir)
     is_unset = not settings.values.get("data-dir")
     has_default = environment.get(_VARIABLE) == str(DEFAULT) and not settings.config_file
     usual = DEFAULT if is_unset and has_default else requested.absolute()
 
-    if is_on_users_volume(usual) or _has_data(usual):
-        chosen = usual
-    elif requested.is_absolute():
+    if requested.is_absolute():
         # Root could create it in the container's own layer, which is no more durable than HOME.
         substitute = HOME / "rootfs" / requested.relative_to("/")
         # Only etcd's services expect that to work. In ours, a wrong flag stays an error.
         is_from_etcd = as_etcd or environment.get(_VARIABLE) == settings.data_dir
         is_needed = _has_data(substitute) or (is_from_etcd and _needs_root(usual))
-        chosen = substitute if is_needed else usual
+        is_settled = _has_data(usual) or not _will_be_lost(usual)
+        chosen = substitute if is_needed and not is_settled else usual
+        plausible = [substitute] if _has_data(substitute) else []
     else:
         places = _places_of_etcd(requested, is_unset=is_unset, as_etcd=as_etcd)
-        mounted = list(filter(is_on_users_volume, places))
-        chosen = next(filter(_has_data, mounted), mounted[0] if mounted else usual)
+        mounted = [place for place in places if mount_of(place) not in (None, mount_of(usual))]
+        chosen = _best(usual, mounted)
+        plausible = [each for each in (usual, *mounted) if _has_data(each) or _may_last(each)]
 
     settings.values["data-dir"] = str(chosen)
     if chosen != usual:
         fields = {"data-dir": str(chosen), "instead-of": str(usual)}
         settings.notices.append(Notice("info", "chose another data directory", fields))
-    if not is_on_users_volume(chosen):
+    if _will_be_lost(chosen):
         settings.warn(
             f"the data in {chosen} will be lost with this container. To keep future data, mount a"
             f" volume at {HOME if usual.is_relative_to(HOME) else usual}"
         )
+    for other in plausible:
+        if other != chosen:
+            settings.warn(_how_to_choose(chosen, other, settings.config_file))
+
+
+def _best(usual: Path, mounted: list[Path]) -> Path:
+    """Choose between the image's own place and those of etcd's that the user has mounted."""
+    lasting = list(filter(_may_last, mounted))
+    for place in (usual, *lasting, *mounted):
+        if _has_data(place):
+            return place
+    writable = list(filter(_may_write, lasting))
+    if _will_be_lost(usual):
+        # If only root may write to the user's volume, the member exits and says what to do.
+        named = [place for place in mounted if not _will_be_lost(place)]
+        return [*writable, *named, *filter(_may_write, mounted), usual][0]
+    is_users_own = mount_of(usual) != mount_of(HOME)
+    return usual if is_users_own or not writable else writable[0]
+
+
+def _how_to_choose(chosen: Path, other: Path, config_file: str) -> str:
+    setting = f"set data-dir in {config_file} to" if config_file else "pass --data-dir with"
+    advice = f"To choose, {setting} one of these paths"
+    if _has_data(other):
+        return f"the data goes to {chosen}, but {other} also holds a member's data. {advice}"
+    return (
+        f"the data goes to {chosen}, but the service may mean the volume that holds {other}."
+        f" {advice}. Before you switch, stop the member and copy its data there, or it starts empty"
+    )
 
 
 def _has_data(directory: Path) -> bool:
     return os.path.exists(directory / "member")
+
+
+def _will_be_lost(directory: Path) -> bool:
+    mount = mount_of(directory)
+    return mount is None or mount.looks_anonymous
+
+
+def _may_last(directory: Path) -> bool:
+    mount = mount_of(directory)
+    return mount is not None and not mount.looks_anonymous and not mount.is_in_memory
+
+
+def _may_write(directory: Path) -> bool:
+    return os.access(_nearest_existing(directory), os.W_OK)
+
+
+def _nearest_existing(path: Path) -> Path:
+    return next(each for each in (path, *path.parents) if os.path.exists(each))
 
 
 def _places_of_etcd(relative: Path, *, is_unset: bool, as_etcd: bool) -> list[Path]:
@@ -82,6 +133,6 @@ def _needs_root(directory: Path) -> bool:
     """Return whether this user may write to `HOME`, but only root could create `directory`."""
     if os.path.exists(directory):
         return False
-    parent = next(each for each in directory.parents if os.path.exists(each))
+    parent = _nearest_existing(directory)
     is_read_only = os.statvfs(parent).f_flag & os.ST_RDONLY
     return not is_read_only and not os.access(parent, os.W_OK) and os.access(HOME, os.W_OK)
