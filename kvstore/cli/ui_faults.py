@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import argparse
+import re
 from collections.abc import Callable, Mapping
 from pathlib import Path
 from typing import TypeVar
@@ -12,7 +13,9 @@ from kvstore.cli.fault_options import Option
 from kvstore.cli.local_cluster import fault_socket
 from kvstore.dashboard.catalogue import Command, Faults, Field, Form
 from kvstore.dashboard.monitor.commands import shell_word
+from kvstore.testing.calls import rules
 from kvstore.testing.calls.proxy import OBSERVER
+from kvstore.testing.calls.reads import READ
 from kvstore.testing.kinds.catalogue import CATALOGUE, KINDS
 from kvstore.testing.kinds.kind import Requires
 from kvstore.text import quantities
@@ -37,7 +40,7 @@ def _form(name: str) -> Form:
         name=name,
         summary=fault_options.summary(fault),
         description=" ".join(fault_options.description(fault).split()),
-        fields=[_field(option) for option in fault_options.options_of(fault)],
+        fields=[_field(name, option) for option in fault_options.options_of(fault)],
         instant=kind.instant,
         needs_proxies=kind.requires is not Requires.NOTHING,
         on_calls=kind.requires is Requires.PROXY,
@@ -46,9 +49,14 @@ def _form(name: str) -> Form:
     )
 
 
-def _field(option: Option) -> Field:
+def _field(fault: str, option: Option) -> Field:
     text = option.help.strip()
-    text += " Separate several with spaces." if option.repeats else ""
+    if option.repeats:
+        text += (
+            " Separate groups with spaces."
+            if _is_group(option)
+            else " Separate several with commas or spaces."
+        )
     text += " Give its absolute path." if option.takes_file else ""
     return Field(
         name=option.name,
@@ -57,7 +65,22 @@ def _field(option: Option) -> Field:
         default="" if option.default is None else str(option.default),
         required=option.required,
         takes_members=option.takes_members,
+        choices=_choices(fault, option),
+        takes_several_choices=option.name == "method",
     )
+
+
+def _choices(fault: str, option: Option) -> list[str]:
+    if option.name == "method":
+        common = rules.WRITES | {"Range", READ}
+        return [*sorted(common), *sorted(rules.METHODS - common)]
+    if option.name == "error":
+        return list(rules.UNKNOWN_OUTCOMES if fault == "lose-answer" else rules.ERRORS)
+    return []
+
+
+def _is_group(option: Option) -> bool:
+    return option.metavar == "GROUP"
 
 
 def _label(option: Option) -> str:
@@ -96,7 +119,8 @@ def _parse(name: str, texts: Mapping[str, str], duration: str) -> Command:
 
 
 def _words(option: Option, text: str) -> list[str]:
-    label, words = _label(option), text.split() if option.repeats else [text] * bool(text)
+    label = _label(option)
+    words = _split(option, text)
     if option.required and not words:
         raise ValueError(f"{label}: this cannot be empty.")
     if "\0" in text:
@@ -104,6 +128,14 @@ def _words(option: Option, text: str) -> list[str]:
     if option.takes_file and not all(Path(word).is_absolute() for word in words):
         raise ValueError(f"{label}: give an absolute path, as the page has no working directory.")
     return words
+
+
+def _split(option: Option, text: str) -> list[str]:
+    if not option.repeats:
+        return [text] if text else []
+    if _is_group(option):  # a comma joins members, even with a space after it
+        return re.sub(r"\s*,\s*", ",", text).split()
+    return text.replace(",", " ").split()
 
 
 def _convert(label: str, parse: Callable[[str], T], word: str) -> T:

@@ -14,7 +14,13 @@ from kvstore.client.settings import Settings
 
 @dataclass(frozen=True, slots=True)
 class Field:
-    """One text input. `default` is the value that applies if it stays empty."""
+    """One input.
+
+    Attributes:
+        default: the value that applies if it stays empty.
+        choices: its possible values; empty for free text.
+        takes_several_choices: its text lists any number of `choices`, with commas between them.
+    """
 
     name: str
     label: str
@@ -22,6 +28,8 @@ class Field:
     default: str
     required: bool
     takes_members: bool
+    choices: Sequence[str]
+    takes_several_choices: bool
 
 
 @dataclass(frozen=True, slots=True)

@@ -39,6 +39,14 @@ async function act(kind, body) {
   load();
 }
 
+// The forms are far below the members and the probe, where a fault shows.
+function showEffect() {
+  const card = document.getElementById("faults");
+  card?.focus({preventScroll: true});
+  card?.scrollIntoView();
+  load();
+}
+
 function faultsByMember() {
   const stopped = app.cluster.members.filter((member) => !state.running.includes(member.name));
   const hitsMembers = (fault) => fault.name in DONE && (fault.name !== "partition" || fault.targets.length === 1); // a group is not cut off from itself
@@ -49,7 +57,7 @@ function faultsByMember() {
 function memberView(member, fault) {
   const role = roleOf(member, app.cluster);
   const offer = (label, kind, disabled) => button(label, () => act("fault", {name: kind, member: member.name}),
-    {class: "danger", disabled, "aria-disabled": acting && "true", "aria-label": `${label} ${member.name}`});
+    {class: "danger", disabled: disabled || acting, "aria-label": `${label} ${member.name}`});
   return h("li.row.spread", {key: member.name},
     h("span.row", h("b", name(member.name)), h("span.badge", {class: fault ? "fault" : toneOf(role)}, DONE[fault] ?? role)),
     h("span.row",
@@ -134,14 +142,14 @@ export function view() {
     alert(loading.error),
     h("div.overview.compact",
       h("div.card.centred", picture(app.cluster, state.cuts)),
-      h("section.card.stack", {"aria-label": "Faults", "aria-busy": String(acting)},
+      h("section.card.stack", {id: "faults", tabindex: -1, "aria-label": "Faults", "aria-busy": String(acting)},
         h("ul.stack", app.cluster.members.map((member) => memberView(member, faults.get(member.name)))),
         injectedView(),
         !state.links && h("p.dim", "Partitions need proxies. The command that adds them is below."),
         h("div.row.end", acting && h("span.dim", "Working…"),
-          button("Heal everything", () => act("fault", {name: "heal"}), {class: broken && "solid", "aria-disabled": acting && "true"})))),
+          button("Heal everything", () => act("fault", {name: "heal"}), {class: broken && "solid", disabled: acting})))),
     probeView(),
-    catalogueView(forms, state, load),
+    catalogueView(forms, state, showEffect),
     timelineView(),
   ];
 }

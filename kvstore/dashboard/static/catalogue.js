@@ -3,7 +3,7 @@
 import {app, call, notify} from "./api.js";
 import {draw, h} from "./dom.js";
 import {name} from "./text.js";
-import {command, dialog, field} from "./widgets.js";
+import {closeDialog, command, dialog, field} from "./widgets.js";
 
 const DURATION = {name: "duration", label: "Duration", default: "until healed", help: "Heal the fault after this time, such as 10s."};
 const PASSWORD = {name: "password", label: "Root's password", help: "Authentication is enabled, and this fault calls the cluster as root."};
@@ -15,16 +15,35 @@ function restartView(state) {
     command(state.start_command));
 }
 
+function menu(label, text, set, each, props) {
+  const option = (value) => h("option", {value, selected: value === (text || each.default), label: !value && "Choose one"}, value);
+  const values = each.default ? each.choices : ["", ...each.choices];
+  return h("label.field", h("span", label),
+    h("select", {onchange: (event) => set(event.target.value), required: each.required, ...props}, values.map(option)));
+}
+
+function checkboxes(label, text, set, each, props) {
+  const chosen = text.split(",");
+  const onchange = (event) => set([...event.currentTarget.querySelectorAll(":checked")].map((box) => box.name).join(","));
+  const box = (choice) => h("label", h("input", {type: "checkbox", name: choice, checked: chosen.includes(choice)}), choice);
+  return h("div.field", h("span", label),
+    h("div.checkboxes", {role: "group", "aria-label": label, onchange, ...props}, each.choices.map(box)));
+}
+
 function input(texts, each, props = {}) {
   const id = `help-${each.name}`;
-  const set = (text) => (texts[each.name] = text);
+  const label = each.required ? `${each.label} (required)` : each.label;
+  const text = texts[each.name] ?? "";
+  const set = (changed) => (texts[each.name] = changed);
+  const described = {"aria-describedby": id, ...props};
+  const chooser = each.takes_several_choices ? checkboxes : menu;
   return h("div",
-    field(each.required ? `${each.label} (required)` : each.label, texts[each.name] ?? "", set,
-      {placeholder: each.default, required: each.required, list: each.takes_members && "members", "aria-describedby": id, ...props}),
+    each.choices?.length ? chooser(label, text, set, each, described)
+      : field(label, text, set, {placeholder: each.default, required: each.required, list: each.takes_members && "members", ...described}),
     h("p.dim.help", {id}, each.help));
 }
 
-function openForm(form, state, reload) {
+function openForm(form, state, injected) {
   if (form.needs_proxies && !state.links) {
     dialog({title: form.name, body: () => [h("p", form.description), restartView(state)]});
     return;
@@ -51,13 +70,14 @@ function openForm(form, state, reload) {
   ];
   const confirm = async () => {
     notify((await call("fault", request)).output);
-    reload();
+    closeDialog(); // nothing behind an open dialog can take the focus
+    injected();
   };
   dialog({title: form.name, body, action: "Inject", confirm, danger: Boolean(form.discards)});
 }
 
-export function catalogueView(forms, state, reload) {
-  const offer = (form) => h("li", h("button", {type: "button", "aria-label": form.name, onclick: () => openForm(form, state, reload)},
+export function catalogueView(forms, state, injected) {
+  const offer = (form) => h("li", h("button", {type: "button", "aria-label": form.name, onclick: () => openForm(form, state, injected)},
     h("span.row", h("b", form.name),
       Boolean(form.discards) && h("span.badge.bad", "discards data"),
       form.needs_proxies && !state.links && h("span.badge", "needs --faults")),

@@ -7,7 +7,9 @@ import {bestFormat, formatted, name, visible} from "./text.js";
 
 const COMMAND_SHOWN = 2000;
 
-export const button = (label, onclick, props = {}) => h("button", {type: "button", onclick, ...props}, label);
+// The attribute `disabled` would drop the keyboard's focus from a button that has just been pressed.
+export const button = (label, onclick, {disabled = false, ...props} = {}) =>
+  h("button", {type: "button", onclick: disabled ? null : onclick, "aria-disabled": disabled && "true", ...props}, label);
 export const alert = (error) => error && h("p.note.bad", {role: "alert"}, visible(error.message ?? error));
 export const keyLink = (key, parameters = {}) => h("a", {href: address("keys", {key, ...parameters})}, name(key));
 

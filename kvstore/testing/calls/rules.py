@@ -75,6 +75,8 @@ WRITES: Final = frozenset(
     ("Put", "DeleteRange", "Txn", "LeaseGrant", "LeaseRevoke",
      "Lock", "Unlock", "Campaign", "Proclaim", "Resign")
 )  # fmt: skip
+METHODS: Final = frozenset(_SPELLINGS.values())
+"""All that `methods` can return."""
 
 
 def methods(text: str) -> frozenset[str]:

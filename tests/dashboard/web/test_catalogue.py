@@ -9,6 +9,7 @@ import pytest
 from playwright.sync_api import expect
 
 from kvstore.cli.local_cluster.fault_socket import Request, connect, send_request
+from kvstore.cli.ui_faults import faults_of
 from kvstore.client import Client, ClientError, Compacted, OutcomeUnknown
 from kvstore.testing.kinds.catalogue import CATALOGUE
 from kvstore.testing.launch.processes import wait_until
@@ -74,7 +75,11 @@ def fill_in(page, fault, **texts):
     page.get_by_label("All faults").get_by_role("button", name=fault, exact=True).click()
     form = page.get_by_role("dialog")
     for label, text in texts.items():
-        form.get_by_label(re.compile(f"^{label}")).fill(text)
+        field = form.get_by_label(re.compile(f"^{label}"))
+        if label == "Error":
+            field.select_option(text)
+        else:
+            field.fill(text)
     return form
 
 
@@ -135,6 +140,72 @@ def test_the_probe_tells_a_lost_answer_from_a_rejected_write(ui, visit):
     applied = probe()["applied_failures"]
     wait_until(lambda: probe()["applied_failures"] > applied + 5, WAIT_S, "more lost answers")
     assert probe()["lost"] == 0
+
+
+@pytest.mark.parametrize("width", [375, 1280])
+def test_after_a_form_the_members_and_the_way_to_heal_are_in_sight(ui, visit, width):
+    page = visit(ui, "break", viewport={"width": width, "height": 720})
+    inject(page, "fail-release", Prefix="unused/")
+    expect(page.get_by_label("Faults", exact=True)).to_be_focused()
+    for label in ("Kill infra1", "Heal everything", "Start the probe"):
+        expect(page.get_by_role("button", name=label)).to_be_in_viewport()
+
+
+def test_kill_keeps_the_keyboards_focus_and_does_not_act_twice(visit, tmp_path):
+    with one_member(tmp_path, "--ephemeral")[1] as ui:
+        page = visit(ui, "break")
+        kill = page.get_by_label("Kill infra1")
+        kill.press("Enter")
+        expect(page.locator(".banner")).to_contain_text("No member answers")
+        expect(page.get_by_text("Heal everything")).to_be_enabled()
+        expect(kill).to_be_disabled()
+        expect(kill).to_be_focused()
+        page.keyboard.press("Enter")
+        page.get_by_text("Heal everything").click()
+        expect(page.locator("footer code")).to_contain_text(" heal")
+        assert [entry["kind"] for entry in ui.call("faults")["timeline"]].count("fault") == 1
+
+
+def test_the_error_and_the_methods_are_chosen_and_not_typed(ui, visit):
+    page = visit(ui, "break")
+    form = fill_in(page, "fail", Prefix="a/")
+    form.get_by_role("button", name="Inject").click()
+    expect(form.locator("select:invalid")).to_be_focused()
+    form.get_by_label("Error").select_option("no-space")
+    for method in ("Put", "Range", "Txn"):
+        form.get_by_role("checkbox", name=method, exact=True).check()
+    form.get_by_role("checkbox", name="Range", exact=True).uncheck()
+    form.get_by_role("button", name="Inject").click()
+    expect(page.get_by_label("Injected faults")).to_contain_text("Put,Txn under 'a/' with no-space")
+    expect(fill_in(page, "fail-release").get_by_label("Error")).to_have_value("no-leader")
+
+
+def test_the_forms_offer_exactly_the_errors_and_methods_that_their_faults_accept(ui):
+    for form in ui.call("catalogue")["forms"]:
+        fields = {field["name"]: field for field in form["fields"]}
+        values = {"prefix": "unused/"}
+        if "delay_s" in fields:
+            values["delay_s"] = "1ms"
+        if "error" in fields:
+            refusal = ui.call("fault", 409, name=form["name"], values={"error": "none"})["error"]
+            assert refusal.strip().endswith(f"one of {', '.join(fields['error']['choices'])}")
+            values["error"] = "timeout"
+        if "method" in fields:
+            assert {"Put", "Range", "Read", "Watch"} <= set(fields["method"]["choices"])
+            values["method"] = ",".join(fields["method"]["choices"])
+            ui.call("fault", name=form["name"], values=values)
+
+
+@pytest.mark.parametrize(
+    ("name", "values", "words"),
+    [
+        ("kill", {"numbers": "infra1, infra2"}, ["infra1", "infra2"]),
+        ("kill", {"numbers": "infra1,infra2"}, ["infra1", "infra2"]),
+        ("partition", {"groups": "infra1, infra2 infra3"}, ["infra1,infra2", "infra3"]),
+    ],
+)
+def test_members_may_be_listed_with_commas_and_spaces(tmp_path, name, values, words):
+    assert faults_of(tmp_path).parse(name, values, "").words == words
 
 
 def test_a_fault_heals_after_its_duration(ui, visit):
