@@ -13,6 +13,7 @@ from pathlib import Path
 
 from kvstore.cli.local_cluster.ports import DEFAULT_BASE_PORT, client_ports
 from kvstore.testing.launch.processes import wait_until
+from tests.docs import shells
 from tests.docs.pages import OMITTED, ROOT, Block, Command, commands, shows
 from tests.harness.ports import free_base_port
 
@@ -43,8 +44,9 @@ class Terminal(contextlib.ExitStack):
     Its exit presses Ctrl-C on the commands that `follow` has left running.
     """
 
-    def __init__(self, directory: Path) -> None:
+    def __init__(self, directory: Path, shell: str = "bash") -> None:
         super().__init__()
+        self._shell = shell
         self.directory = directory
         for name in ("Makefile", "pyproject.toml", "tests", "docs"):
             (directory / name).symlink_to(ROOT / name)
@@ -108,13 +110,13 @@ class Terminal(contextlib.ExitStack):
         self._logs += 1
         log = self.directory / f"output-{self._logs}"
         with log.open("w") as output:
-            process = subprocess.Popen(
-                ["bash", "-c", f"exec {self.on_free_ports(command.text)}"],
+            process = shells.start(
+                self._shell,
+                f"exec {self.on_free_ports(command.text)}",
+                self.environment,
                 cwd=self.environment["PWD"],
-                env=self.environment,
                 stdout=output,
                 stderr=output,
-                start_new_session=True,
             )
         last = OMITTED + command.shown.strip(f"\n{OMITTED}").rpartition("\n")[2] + OMITTED
         try:
@@ -130,16 +132,12 @@ class Terminal(contextlib.ExitStack):
             process.wait(HANG_S)
 
     def _run(self, script: str) -> subprocess.CompletedProcess[str]:
-        done = subprocess.run(
-            ["bash", "-c", KEEP_STATE + self.on_free_ports(script)],
+        done = shells.run(
+            self._shell,
+            KEEP_STATE + self.on_free_ports(script),
+            self.environment,
             cwd=self.environment["PWD"],
-            env=self.environment,
-            stdin=subprocess.DEVNULL,
-            stdout=subprocess.PIPE,
-            stderr=subprocess.STDOUT,
-            encoding="utf-8",
-            timeout=HANG_S,
-            check=False,
+            timeout_s=HANG_S,
         )
         variables = (self.directory / "state").read_text().split("\0")[:-1]
         self.environment = dict(variable.split("=", 1) for variable in variables)

@@ -5,6 +5,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from tests.docs.pages import Block, Command, commands, shows
+from tests.docs.shells import SHELLS
 
 WORDS = st.lists(st.sampled_from(["put", "OK", "3", "(a|b)", "'13'", "*"]), min_size=1, max_size=12)
 
@@ -43,6 +44,7 @@ def test_a_command_may_span_lines_and_show_no_output():
 
 
 @pytest.mark.medium
+@pytest.mark.parametrize("shell", SHELLS)
 @pytest.mark.parametrize(
     "text", ["$ echo a\nb\n", "$ echo a; false\na\n", "$ echo Error: a\nError: a\n"]
 )
@@ -52,6 +54,7 @@ def test_wrong_output_or_an_exit_code_that_contradicts_it_is_noticed(terminal, t
 
 
 @pytest.mark.medium
+@pytest.mark.parametrize("shell", SHELLS)
 def test_a_command_has_the_variables_and_the_directory_of_the_one_before(terminal):
     text = "$ mkdir a; cd a; name=b\n$ touch $name\n$ ls ../a\nb\n"
     terminal.follow([Block("console", text)])

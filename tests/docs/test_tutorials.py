@@ -1,26 +1,32 @@
 """The pages for developers run as printed, and print what they show."""
 
 import html
+import json
 import shutil
+from pathlib import Path
 
 import pytest
 
-from tests.docs.pages import Block, Command, blocks, command, shows
-from tests.docs.terminal import READY
+from kvstore.testing.launch.processes import wait_until
+from tests.docs.pages import Block, blocks, command, shows
+from tests.docs.shells import SHELLS
+from tests.docs.terminal import HANG_S, READY
 
 pytestmark = pytest.mark.long
 needs_curl = pytest.mark.skipif(not shutil.which("curl"), reason="curl is not installed")
+in_each_shell = pytest.mark.parametrize("shell", SHELLS)
 
 CLUSTER = command("docs/local-cluster.md", "make cluster ARGS").edited(" ARGS=--faults", "")
 DRAWN = r"^ +[\d.]+ s  .*\n|(?<=touched it: ).*|(?<=repeat: kvstore chaos ).*|\d+ faults? of.*"
 """Matches the output about faults, which differ in each run of chaos."""
 
 
+@in_each_shell
 def test_the_readme_starts_a_cluster_that_survives_its_leader(terminal):
-    start, output, install, use, python, *_ = blocks("README.md")
-    terminal.run(Command(start.text.partition("#")[0], f"…{output.text}"))
+    """tests/package/test_install_lines.py runs the line that installs."""
+    _, start, use, python, *_ = blocks("README.md")
     # During the election, etcdctl may log a retry.
-    terminal.follow([install, use._replace(text=use.text.replace("\ngreeting", "\n…greeting"))])
+    terminal.follow([start, use._replace(text=use.text.replace("\ngreeting", "\n…greeting"))])
     terminal.follow([python])
 
 
@@ -63,6 +69,7 @@ def test_the_simulated_example_fails_and_is_fixed(terminal):
 
 
 @needs_curl
+@in_each_shell
 def test_the_commands_for_a_local_cluster_work(terminal):
     page = "docs/local-cluster.md"
     for heading in ("Start it", "Read and write", "Inject faults", "Repair it"):
@@ -71,9 +78,10 @@ def test_the_commands_for_a_local_cluster_work(terminal):
     terminal.follow(blocks(page, "Break links and calls"))
 
 
+@in_each_shell
 def test_the_commands_for_scripts_work(terminal):
     page = "docs/local-cluster.md"
-    one_command, makefile, _ = blocks(page, "Run one command on it")
+    one_command, makefile, *_ = blocks(page, "Run one command on it")
     terminal.callback(terminal.shell, "kvstore local --stop")
     terminal.follow([one_command, *blocks(page, "Run it in the background")])
     project = terminal.directory / "project"
@@ -109,6 +117,23 @@ def test_the_answers_on_disk_space_and_on_keeping_keys_hold(terminal):
         terminal.follow([save])
     terminal.follow(restore)
     assert terminal.shell("kvstore get greeting --print-value-only") == "kept\n"
+
+
+@in_each_shell
+def test_the_answers_for_scripts_hold(terminal):
+    page = "docs/faq.md"
+    terminal.follow(blocks(page, "How do I load keys before my command starts?"))
+    terminal.callback(terminal.shell, "kvstore local --stop")
+    terminal.follow(blocks(page, "How do later steps of a CI job get the variables?"))
+    listing = command(page, "ps -x")
+    terminal.run(listing)
+    described = json.loads(terminal.shell("kvstore local --json"))
+    listed = [line.split()[0] for line in terminal.shell(listing.text).splitlines()]
+    assert str(described["pid"]) in listed
+    data = Path(described["data_dir"], "infra1.etcd")
+    assert data.exists()
+    terminal.shell(f"kill {described['pid']}")
+    wait_until(lambda: not data.exists(), HANG_S, "a clean stop deletes the ephemeral data")
 
 
 def test_the_link_for_envtest_serves_with_envtests_flags(terminal):
