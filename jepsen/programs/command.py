@@ -31,6 +31,7 @@ from kvstore.testing.checks import patience
 from kvstore.testing.checks.verdict import Verdict
 from kvstore.testing.kinds.steps import Step, spell
 from kvstore.testing.kube.programs import ControlPlaneError
+from kvstore.testing.launch import placeholders
 from kvstore.testing.recording import file
 from kvstore.testing.recording.records import NS_PER_S, Validity
 from kvstore.testing.report import coverage, program
@@ -52,7 +53,7 @@ def require_programs(command: Sequence[str], **shell_commands: str | None) -> No
     if not command:
         raise UsageError("there is no command after --")
     name = command[0]
-    if "{copy}" not in name and shutil.which(name) is None:
+    if "copy" not in placeholders.names_in(name) and shutil.which(name) is None:
         hint = ""
         if os.path.isfile(name):
             hint = f"; run chmod +x {name}" if "/" in name else f"; write ./{name}"

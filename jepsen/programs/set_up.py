@@ -9,6 +9,7 @@ from jepsen.programs.copies import Copy
 from jepsen.programs.plan import Plan
 from jepsen.programs.processes import Processes
 from kvstore.testing.calls.proxy import PROGRAM
+from kvstore.testing.launch import placeholders
 
 
 async def run(plan: Plan, processes: Processes) -> tuple[Copy, str] | None:
@@ -30,7 +31,7 @@ def _subject(setup: Copy) -> str:
 
 def _commands(plan: Plan, processes: Processes) -> Iterator[Copy]:
     """Yield the setup commands. They get the program's ports, to write into its config file."""
-    if "{copy}" not in plan.setup:
+    if "copy" not in placeholders.names_in(plan.setup):
         yield processes.shell("setup", plan.setup, number=1, ports_of=PROGRAM)
         return
     for number, name in enumerate(plan.names, 1):

@@ -11,6 +11,7 @@ import re
 from collections.abc import Mapping, Sequence
 from typing import Final, NamedTuple
 
+from kvstore.testing.launch import placeholders
 from kvstore.testing.launch.environment import child_environment
 
 _HAS_ENDPOINTS_FLAG: Final = re.compile(r"\betcdctl\b.*--endpoints")
@@ -45,9 +46,7 @@ def connect(
         "urls": ",".join(addresses.urls),
         "copy": str(copy),
     }
-    words = list(command)
-    for placeholder, value in values.items():
-        words = [word.replace(f"{{{placeholder}}}", value) for word in words]
+    words = [placeholders.fill(word, values) for word in command]
     given = addresses.variables | {"KVSTORE_COPY": values["copy"], **more}
     environment = child_environment(given, under_test=True)
     if _HAS_ENDPOINTS_FLAG.search(" ".join(words)):
