@@ -8,7 +8,7 @@ import sys
 
 from kvstore.cli import signals
 from kvstore.cli.main import asks_for_help, collect_rarely
-from kvstore.system import WINDOWS, needs_posix
+from kvstore.system import WINDOWS, inherited, needs_posix
 from kvstore.system.console import use_utf8
 from kvstore.text.spelling import did_you_mean, meant
 
@@ -87,6 +87,7 @@ def main() -> int:
 
 def _until_interrupted() -> int:
     try:
+        inherited.reset_signals()
         return main()
     except KeyboardInterrupt:
         sys.stderr.write("\ninterrupted\n")
@@ -95,4 +96,5 @@ def _until_interrupted() -> int:
 
 if __name__ == "__main__":
     collect_rarely()
+    inherited.prepare_streams()
     sys.exit(signals.run_command(_until_interrupted, cleanup_s=None))  # unmounting can be slow

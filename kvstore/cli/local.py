@@ -6,7 +6,6 @@ This module has the options. `kvstore.cli.local_cluster` does the work.
 from __future__ import annotations
 
 import argparse
-import os
 import sys
 from collections.abc import Sequence
 from pathlib import Path
@@ -20,6 +19,7 @@ from kvstore.cli.local_cluster.member_flags import advice_for, attach_value, par
 from kvstore.cli.local_cluster.ports import DEFAULT_BASE_PORT, HOST, MAX_PORT, parse_client_address
 from kvstore.cli.parser import Parser
 from kvstore.server.flags.sources import parse_command_line
+from kvstore.system import inherited
 from kvstore.testing.kube.nodes import MAX_NODES
 
 DEFAULT_SIZE: Final = 3
@@ -211,17 +211,9 @@ def _dispatch(
     return run(options, arguments, launcher)
 
 
-def _open_closed_streams() -> None:
-    """Put /dev/null in place of a closed standard stream, or a socket might get its descriptor."""
-    for name, mode in (("stdin", "r"), ("stdout", "w"), ("stderr", "w")):
-        if getattr(sys, name) is None:
-            stream = open(os.devnull, mode)  # noqa: SIM115 (it stays open)
-            os.set_inheritable(stream.fileno(), True)
-            setattr(sys, name, stream)
-
-
 def main(arguments: Sequence[str]) -> int:
-    _open_closed_streams()
+    inherited.prepare_streams()
+    inherited.reset_signals()
     launcher = Launcher.inherited()
     is_for_eval = launcher is None and "--env" in _split_command(arguments)[0]
     code = 1

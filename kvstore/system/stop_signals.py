@@ -24,6 +24,16 @@ def on_signals(handler: Callable[[int], None], numbers: Iterable[int] = SIGNALS)
             signal.signal(number, old)
 
 
+@contextlib.contextmanager
+def blocking(numbers: Iterable[int]) -> Iterator[None]:
+    """Block signals in this thread, and for good in the threads and processes that it starts."""
+    old_mask = signal.pthread_sigmask(signal.SIG_BLOCK, numbers)
+    try:
+        yield
+    finally:
+        signal.pthread_sigmask(signal.SIG_SETMASK, old_mask)
+
+
 def stop_signals() -> list[signal.Signals]:
     """Return the signals to handle. An ignored SIGHUP, as under ``nohup``, must stay ignored."""
     handle_hup = hasattr(signal, "SIGHUP") and signal.getsignal(signal.SIGHUP) is not signal.SIG_IGN

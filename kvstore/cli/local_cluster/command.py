@@ -4,7 +4,7 @@ The command stays in the launcher's process group, so it has the terminal as if 
 started it. Each signal must reach it once, because a second Ctrl-C makes pytest and others skip
 their cleanup. Ctrl-C goes to the whole group, whereas ``kill PID`` goes to the launcher alone, and
 a signal handler cannot tell the two apart. So an idle process in the group serves as a *witness*:
-if it has died of the same signal, the command has got that too. Each signal has its own witness,
+if the same signal is pending there, the command has got that too. Each signal has its own witness,
 because several signals may arrive before the first is handled.
 """
 
@@ -23,13 +23,14 @@ from typing import Final
 
 from kvstore.cli.local_cluster.description import LOGIN_VARIABLES, Description
 from kvstore.system import procfs
-from kvstore.system.stop_signals import on_signals
+from kvstore.system.stop_signals import blocking, on_signals
 from kvstore.testing.launch.program import connect
 
 EXIT_CANNOT_RUN: Final = 126
 EXIT_NOT_FOUND: Final = 127
 """The exit codes of shells for the same mistakes."""
-_WITNESS: Final = ("/bin/sh", "-c", "ulimit -c 0; exec /bin/cat")
+_WITNESS: Final = "import os, signal; os.read(0, 1); print(*map(int, signal.sigpending()))"
+"""Prints the signals that it has got, once its input ends."""
 
 
 def handled_signals() -> list[int]:
@@ -75,7 +76,7 @@ def run_command(words: Sequence[str], cluster: Description, note_pid: Callable[[
 
 class _SignalRelay:
     def __init__(self) -> None:
-        self._witnesses = {number: _start_witness(number) for number in handled_signals()}
+        self._witnesses = {number: _start_witness() for number in handled_signals()}
         self._process: subprocess.Popen[bytes] | None = None
         self._early_signals: list[int] = []
         self._descendants: dict[int, list[int]] = {}
@@ -87,14 +88,15 @@ class _SignalRelay:
             process.send_signal(number)
 
     def pass_on(self, number: int) -> None:
-        witness, self._witnesses[number] = self._witnesses[number], _start_witness(number)
-        witness.communicate()  # without a signal, it exits with 0 at the end of its input
+        witness = self._witnesses[number]
+        self._witnesses[number] = _start_witness()
+        was_for_group = b"%d" % number in witness.communicate()[0].split()
         if self._process is None:
             self._early_signals.append(number)
             return
         with suppress(ProcessLookupError):
             is_in_group = os.getpgid(self._process.pid) == os.getpgrp()
-            if witness.returncode != -number or not is_in_group:
+            if not was_for_group or not is_in_group:
                 self._descendants[number] = procfs.descendants(self._process.pid)
                 self._process.send_signal(number)
 
@@ -110,12 +112,12 @@ class _SignalRelay:
             witness.communicate()
 
 
-def _start_witness(number: int) -> subprocess.Popen[bytes]:
-    """Start a process that dies of this signal, but of no other that is passed on."""
-    null = subprocess.DEVNULL
-    # The process inherits the mask, so the others are blocked from its first instruction on.
-    old_mask = signal.pthread_sigmask(signal.SIG_SETMASK, set(handled_signals()) - {number})
-    try:
-        return subprocess.Popen(_WITNESS, stdin=subprocess.PIPE, stdout=null, stderr=null)
-    finally:
-        signal.pthread_sigmask(signal.SIG_SETMASK, old_mask)
+def _start_witness() -> subprocess.Popen[bytes]:
+    # The process inherits the mask, so the signals are blocked from its first instruction on.
+    with blocking(handled_signals()):
+        return subprocess.Popen(
+            [sys.executable, "-I", "-S", "-c", _WITNESS],
+            stdin=subprocess.PIPE,
+            stdout=subprocess.PIPE,
+            stderr=subprocess.DEVNULL,
+        )

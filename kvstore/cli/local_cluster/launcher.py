@@ -27,6 +27,7 @@ from typing import Final, Self
 from kvstore.cli.local_cluster import questions
 from kvstore.cli.local_cluster.description import Description
 from kvstore.system import procfs
+from kvstore.system.inherited import stream_for_child
 
 SOCKET_VARIABLE: Final = "KVSTORE_LAUNCHER_FD"
 DETACHED_LOG: Final = "local.log"
@@ -45,7 +46,8 @@ class SupervisorProcess:
             self._process = subprocess.Popen(
                 [sys.executable, "-P", "-m", "kvstore", "local", *arguments],
                 stdin=None if may_ask else subprocess.DEVNULL,
-                stdout=_STDERR if prints_on_stderr else None,
+                stdout=stream_for_child(_STDERR if prints_on_stderr else _STDOUT),
+                stderr=stream_for_child(_STDERR),
                 env=os.environ | variables,
                 pass_fds=[theirs.fileno()],
                 start_new_session=True,
@@ -92,6 +94,8 @@ class Launcher:
         os.set_inheritable(descriptor, False)
         self._socket = socket.socket(fileno=descriptor)
         self._is_detached = False
+        if signal.getsignal(signal.SIGTERM) is signal.SIG_IGN:  # the caller's wish was not for us
+            signal.signal(signal.SIGTERM, signal.default_int_handler)
         threading.Thread(target=self._watch, name="launcher", daemon=True).start()
 
     @classmethod

@@ -21,6 +21,7 @@ from typing import Final
 
 from kvstore.system import procfs
 from kvstore.system.clock import monotonic
+from kvstore.system.inherited import keep_exit_codes
 from kvstore.system.posix import fcntl
 from kvstore.testing.launch.watchdog import WATCHDOG
 
@@ -43,6 +44,7 @@ class ProcessGroup(subprocess.Popen[bytes]):
         self._log_path = log_path.absolute()
         self._ended = False
         self._poll_lock = threading.RLock()
+        keep_exit_codes()
         with (
             log_path.open("ab") as log,
             subprocess.Popen(_PLACEHOLDER, stdin=subprocess.PIPE, process_group=0) as placeholder,

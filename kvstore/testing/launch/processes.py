@@ -23,6 +23,7 @@ from pathlib import Path
 from typing import Any, Final, NamedTuple, TypeVar
 
 from kvstore.system.clock import monotonic
+from kvstore.system.inherited import keep_exit_codes
 from kvstore.system.libc import remove_lmdb_semaphores
 from kvstore.system.ports import require_free
 from kvstore.testing.launch.environment import child_environment
@@ -83,6 +84,7 @@ def run_within(
 
     Raises subprocess.TimeoutExpired.
     """
+    keep_exit_codes()
     new_file = partial(tempfile.TemporaryFile, "w+", errors="replace")
     with new_file() as source, new_file() as output, new_file() as errors:
         source.write(stdin)

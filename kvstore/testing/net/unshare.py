@@ -19,6 +19,7 @@ from types import FrameType
 from typing import Final, NoReturn
 
 from kvstore.system import needs_linux
+from kvstore.system.inherited import keep_exit_codes
 from kvstore.system.libc import LIBC
 from kvstore.system.stop_signals import stop_signals
 from kvstore.testing.launch.no_proxy import PROXIES
@@ -43,6 +44,7 @@ def enter() -> None:
     _unshare(_CLONE_NEWNET | _CLONE_NEWPID | _CLONE_NEWNS)
     sys.stdout.flush()
     sys.stderr.flush()
+    keep_exit_codes()
     child = os.fork()
     if child:
         _wait_for_child(child)

@@ -9,6 +9,7 @@ from pathlib import Path
 
 from kvstore.client import Client, Tls
 from kvstore.testing import wait_until
+from kvstore.text.words import printable
 from tests.cli.local_process import ROOT
 from tests.cli.terminal import KVSTORE, clean_environment
 
@@ -44,7 +45,7 @@ class Project:
     def finish(self, process, given=None):
         out, err = process.communicate(given, timeout=WAIT_S)
         self._started.remove(process)
-        print("$", *process.args, f"\n{out}{err}")
+        print(printable(" ".join(map(str, ["$", *process.args, f"\n{out}{err}"]))))
         return subprocess.CompletedProcess(process.args, process.returncode, out, err)
 
     def run(self, *words, **options):
