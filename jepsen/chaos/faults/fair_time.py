@@ -9,7 +9,7 @@ from collections.abc import Callable
 from contextvars import ContextVar
 from typing import Final, Self
 
-from kvstore.system import procfs
+from kvstore.system import process_table
 from kvstore.testing import Cluster
 
 SAMPLE_S: Final = 0.5
@@ -52,5 +52,7 @@ class FairTime:
 
     def _weight(self) -> float:
         processes = [each.process for each in self._cluster.members if each.running]
-        weights = [BUSY_WEIGHT if procfs.is_busy(each.pid) else 1.0 for each in processes if each]
+        weights = [
+            BUSY_WEIGHT if process_table.is_busy(each.pid) else 1.0 for each in processes if each
+        ]
         return statistics.fmean(weights or [1.0])

@@ -6,6 +6,9 @@ their cleanup. Ctrl-C goes to the whole group, whereas ``kill PID`` goes to the 
 a signal handler cannot tell the two apart. So an idle process in the group serves as a *witness*:
 if the same signal is pending there, the command has got that too. Each signal has its own witness,
 because several signals may arrive before the first is handled.
+
+Where its descendants cannot be listed and it needs no terminal, the command gets a process group of
+its own instead, through which they can be ended.
 """
 
 from __future__ import annotations
@@ -22,7 +25,7 @@ from pathlib import Path
 from typing import Final
 
 from kvstore.cli.local_cluster.description import LOGIN_VARIABLES, Description
-from kvstore.system import procfs
+from kvstore.system import process_table
 from kvstore.system.stop_signals import blocking, on_signals
 from kvstore.testing.launch.program import connect
 
@@ -59,11 +62,14 @@ def run_command(words: Sequence[str], cluster: Description, note_pid: Callable[[
     login = {name: os.environ[name] for name in LOGIN_VARIABLES if name in os.environ}
     more = cluster.variables | login | {"PATH": _search_path()}
     command, environment = connect(words, cluster.addresses, more)
-    relay = _SignalRelay()
+    needs_group = not process_table.is_available() and not _has_controlling_terminal()
+    relay = _SignalRelay(has_own_group=needs_group)
     try:
         with on_signals(relay.pass_on, handled_signals()):
             # Other descriptors are the caller's gift to the command, such as make's job server.
-            process = subprocess.Popen(command, env=environment, close_fds=False)
+            process = subprocess.Popen(
+                command, env=environment, close_fds=False, process_group=0 if needs_group else None
+            )
             note_pid(process.pid)
             relay.attach(process)
             code = process.wait()
@@ -74,13 +80,22 @@ def run_command(words: Sequence[str], cluster: Description, note_pid: Callable[[
         relay.close()
 
 
+def _has_controlling_terminal() -> bool:
+    try:
+        os.close(os.open(os.ctermid(), os.O_RDONLY | os.O_NONBLOCK))
+    except OSError:
+        return False
+    return True
+
+
 class _SignalRelay:
-    def __init__(self) -> None:
+    def __init__(self, *, has_own_group: bool) -> None:
+        self._has_own_group = has_own_group
         self._witnesses = {number: _start_witness() for number in handled_signals()}
         self._process: subprocess.Popen[bytes] | None = None
         self._early_signals: list[int] = []
         self._descendants: dict[int, list[int]] = {}
-        """A signal that was passed on -> the command's descendants at that moment."""
+        """A signal that was passed on -> the command's descendants then, or its negated group."""
 
     def attach(self, process: subprocess.Popen[bytes]) -> None:
         self._process = process
@@ -94,10 +109,13 @@ class _SignalRelay:
         if self._process is None:
             self._early_signals.append(number)
             return
-        with suppress(ProcessLookupError):
-            is_in_group = os.getpgid(self._process.pid) == os.getpgrp()
-            if not was_for_group or not is_in_group:
-                self._descendants[number] = procfs.descendants(self._process.pid)
+        pid = self._process.pid
+        with suppress(ProcessLookupError, PermissionError):  # macOS refuses a group of zombies
+            if was_for_group and self._has_own_group:
+                os.killpg(pid, number)
+            elif not was_for_group or os.getpgid(pid) != os.getpgrp():
+                children = [-pid] if self._has_own_group else process_table.descendants(pid)
+                self._descendants[number] = children
                 self._process.send_signal(number)
 
     def end_orphans(self) -> None:

@@ -26,7 +26,7 @@ from typing import Final, Self
 
 from kvstore.cli.local_cluster import questions
 from kvstore.cli.local_cluster.description import Description
-from kvstore.system import procfs
+from kvstore.system import process_table
 from kvstore.system.inherited import stream_for_child
 
 SOCKET_VARIABLE: Final = "KVSTORE_LAUNCHER_FD"
@@ -127,7 +127,8 @@ class Launcher:
                 command = int(line)
         if self._is_detached:
             return
-        for pid in (command, *procfs.descendants(command)) if command else ():
+        # The negative number means the command's process group, if it has its own.
+        for pid in (command, -command, *process_table.descendants(command)) if command else ():
             with suppress(OSError):
                 os.kill(pid, signal.SIGKILL)
         os.kill(os.getpid(), signal.SIGTERM)

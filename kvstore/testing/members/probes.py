@@ -20,7 +20,7 @@ import grpc
 from kvstore.client import Rpcs
 from kvstore.client.timeouts import CallTimeout
 from kvstore.pb import rpc_pb2
-from kvstore.system import procfs
+from kvstore.system import process_table
 from kvstore.system.clock import monotonic
 from kvstore.system.ports import has_listener
 from kvstore.testing.access.admin import Metadata
@@ -84,7 +84,7 @@ def wait_until_serving(cluster: ClusterView, number: int, timeout_s: float) -> N
         if now - sampled_at < min(_SAMPLE_S, timeout_s):
             continue
         assert member.process is not None
-        weight = _BUSY_WEIGHT if procfs.is_busy(member.process.pid) else 1.0
+        weight = _BUSY_WEIGHT if process_table.is_busy(member.process.pid) else 1.0
         counted_s, sampled_at = counted_s + weight * (now - sampled_at), now
         if counted_s >= timeout_s:
             raise NotInTime(f"{member.name} did not serve within {now - began:.0f} s")

@@ -31,6 +31,16 @@ Client().put("cleanup", "the cluster still serves")
 sys.exit(3)
 """
 """A program that lists its signals, and that SIGUSR2 ends."""
+LACKS_PROGRAMS = """
+import os, sys
+def refuse(event, arguments):
+    if event in ("open", "os.listdir") and str(arguments[0]).startswith("/proc/"):
+        raise FileNotFoundError
+    if event == "subprocess.Popen" and os.path.basename(arguments[0]) in {}:
+        raise FileNotFoundError
+sys.addaudithook(refuse)
+"""
+"""A sitecustomize that takes away /proc and some programs."""
 TAKES_TERMINAL = """
 import fcntl, os, signal, sys, termios
 fcntl.ioctl(0, termios.TIOCSCTTY, 0)
@@ -147,6 +157,28 @@ def test_nothing_is_left_after_a_kill(project, kill, number):
     project.finish(launcher)
     wait_until(lambda: not any(map(runs, family)), WAIT_S, "all processes have ended")
     assert list(project.temporary.iterdir()) == []
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("has_ps", [True, False])
+@pytest.mark.parametrize(
+    ("kill", "number"),
+    [(os.kill, signal.SIGKILL), (os.kill, signal.SIGTERM), (os.killpg, signal.SIGTERM)],
+)
+def test_without_proc_the_children_of_a_command_end_with_it(project, has_ps, kill, number):
+    (project.path / "sitecustomize.py").write_text(LACKS_PROGRAMS.format(() if has_ps else ("ps",)))
+    project.environment["PYTHONPATH"] += f":{project.path}"
+    script = (
+        "trap 'echo > noted' USR1; sleep 600 >&- 2>&- & echo $! > child; until wait; do :; done"
+    )
+    words = ["local", *SMALL, "--ephemeral", "--", "sh", "-c", script]
+    launcher = project.start(*words, start_new_session=True)
+    child = int(project.wait_for_file("child"))
+    launcher.send_signal(signal.SIGUSR1)  # it is passed on once kvstore has noted the command
+    project.wait_for_file("noted")
+    kill(launcher.pid, number)
+    project.finish(launcher)
+    wait_until(lambda: not runs(child), WAIT_S, "the child has ended")
 
 
 @pytest.mark.long
