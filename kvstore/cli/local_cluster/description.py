@@ -5,8 +5,10 @@ from __future__ import annotations
 import json
 import os
 import shlex
-from dataclasses import asdict, dataclass
+from contextlib import suppress
+from dataclasses import asdict, dataclass, replace
 from enum import StrEnum
+from pathlib import Path
 from typing import Any, Final
 
 from kvstore.cli.local_cluster.errors import LocalError
@@ -57,6 +59,25 @@ class Description:
             return cls(**json.loads(text))
         except (TypeError, ValueError):
             raise LocalError("the cluster runs another version of kvstore") from None
+
+    def found_in(self, directory: Path) -> Description:
+        """Return the description with the paths of today, if the directory has been moved."""
+        with suppress(OSError):
+            if directory.samefile(self.data_dir):
+                return self
+        old = Path(os.path.abspath(self.data_dir))
+        new = directory.absolute()
+
+        def moved(value: str) -> str:
+            path = Path(os.path.normpath(value))
+            return str(new / path.relative_to(old)) if path.is_relative_to(old) else value
+
+        return replace(
+            self,
+            data_dir=str(new),
+            tls_files={name: moved(path) for name, path in self.tls_files.items()},
+            kubernetes={name: moved(value) for name, value in self.kubernetes.items()},
+        )
 
     @property
     def ports(self) -> list[int]:

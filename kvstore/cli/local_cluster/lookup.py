@@ -122,7 +122,7 @@ def describe(data_dir: Path, *, awaits_start: bool) -> Description | None:
     while (response := request(data_dir, "describe")) is not None:
         if response is not NO_RESPONSE:
             _require_understood(data_dir, response)
-            found = Description.decode(response.output)
+            found = Description.decode(response.output).found_in(data_dir)
             if found.phase == Phase.RUNNING or (found.phase == Phase.STARTING and not awaits_start):
                 return found
             if time.monotonic() > give_up_at:

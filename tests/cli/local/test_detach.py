@@ -10,6 +10,7 @@ import socket
 import pytest
 
 from kvstore.cli.local import main
+from kvstore.cli.local_cluster.description import Description, Phase
 from kvstore.cli.local_cluster.directory import require_only_ephemeral_data
 from kvstore.cli.local_cluster.errors import LocalError
 from kvstore.cli.local_cluster.options_file import write_options
@@ -187,3 +188,29 @@ def test_stopping_where_no_cluster_has_run_creates_nothing(tmp_path, monkeypatch
     assert main(["--stop", "--size=5", "--tls"]) == 0
     assert capsys.readouterr().out.startswith("Nothing to stop")
     assert os.listdir() == []
+
+
+@pytest.mark.long
+def test_env_and_json_follow_a_renamed_project_even_if_another_takes_its_name(project):
+    (before := project.path / "before").mkdir()
+    old = project.detach("--tls", cwd=before)
+    after = before.rename(project.path / "after")
+    expected = json.loads(json.dumps(old).replace(str(before), str(after)))
+    assert json.loads(project.run("local", "--json", cwd=after).stdout) == expected
+    (before / ".kvstore/tls").mkdir(parents=True)
+    assert project.detach("--tls", cwd=after) == expected
+    script = """
+        eval "$(kvstore local --env)"
+        cd /
+        kvstore fault restart infra1
+        kvstore put a b
+        kvstore fault nospace
+    """
+    assert project.shell(script, cwd=after).returncode == 0
+
+
+def test_the_files_of_kubernetes_move_with_the_directory_and_other_values_stay(tmp_path):
+    variables = {"KUBECONFIG": "/gone/../old/kubeconfig", "OTHER": "/older//file"}
+    started = Description(Phase.RUNNING, 1, "/gone/../old", [], {}, variables, None, {}, "")
+    moved = variables | {"KUBECONFIG": str(tmp_path / "kubeconfig")}
+    assert started.found_in(tmp_path).kubernetes == moved
