@@ -175,3 +175,8 @@ def test_the_command_that_simulates_the_server_ends_as_shown(terminal):
 
 def test_the_narrowed_command_finds_the_bug_in_etcds_elections_as_shown(terminal):
     terminal.follow(blocks("docs/test-a-cluster.md", "Narrow it down"))
+
+
+@pytest.mark.long
+def test_the_reference_shows_how_to_write_a_literal_placeholder(terminal):
+    terminal.follow(blocks("docs/reference/command-details.md", "Placeholders"))

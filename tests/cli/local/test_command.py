@@ -168,9 +168,7 @@ def test_nothing_is_left_after_a_kill(project, kill, number):
 def test_without_proc_the_children_of_a_command_end_with_it(project, has_ps, kill, number):
     (project.path / "sitecustomize.py").write_text(LACKS_PROGRAMS.format(() if has_ps else ("ps",)))
     project.environment["PYTHONPATH"] += f":{project.path}"
-    script = (
-        "trap 'echo > noted' USR1; sleep 600 >&- 2>&- & echo $! > child; until wait; do :; done"
-    )
+    script = "trap 'echo > noted' USR1; sleep 600 >&- 2>&- & echo $! > child; wait; wait"
     words = ["local", *SMALL, "--ephemeral", "--", "sh", "-c", script]
     launcher = project.start(*words, start_new_session=True)
     child = int(project.wait_for_file("child"))

@@ -46,7 +46,7 @@ def test_chaos_sees_a_program_fail_in_any_inherited_state(project):
     done = project.run("chaos", "--size=1", "--out=run", "--", "sh", "-c", script, program=caller)
     assert done.returncode == 1
     [report] = project.path.glob("run/**/report.html")
-    assert "exited with 7" in report.read_text()
+    assert "exited with code 7" in report.read_text()
 
 
 @pytest.mark.medium
