@@ -51,6 +51,11 @@ def fault(*words: str, code: int = 0) -> str:
     return printed.getvalue()
 
 
+def named() -> str:
+    """Return the line with which a fault names the default cluster."""
+    return f"Cluster: {Path('.kvstore/local').absolute()}\n"
+
+
 @contextlib.contextmanager
 def serving(*options: str, port: int = 0) -> Iterator[Local]:
     with local(Path.cwd(), *options, port=port) as cluster:
@@ -127,7 +132,9 @@ def test_faults_on_a_plain_cluster_prove_their_effect_or_fail() -> None:
         assert "(hit 1 lease)" in fault("expire-lease", "0000000000000010")
         assert not client.get(b"held").kvs
 
-        assert fault("pause", "leader", "--for", "200ms").startswith("Injected: pause infra1 (hit")
+        assert fault("pause", "leader", "--for", "200ms").startswith(
+            f"{named()}Injected: pause infra1 (hit"
+        )
         cluster.read_until(r"^Injected: pause infra1 \(hit 1 member\); heals after 0.2 s$")
         cluster.read_until("^Healed: pause infra1")
         fault("nospace", "--for=1h")
@@ -163,7 +170,7 @@ def test_a_cluster_outlives_the_kill_of_all_members_and_keeps_its_directory() ->
 def test_a_partition_and_a_lost_answer_reach_the_users_client() -> None:
     with serving("--faults") as cluster:
         old, _ = first_leader(cluster)
-        proof = fault("partition", "leader")
+        proof = fault("partition", "leader").removeprefix(named())
         assert re.fullmatch(rf"Injected: partition {old} \| \w+ \w+ \(hit [\d,]+ bytes\)\n", proof)
         new = cluster.read_until(LEADS)[1]
         assert new != old

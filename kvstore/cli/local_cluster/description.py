@@ -18,6 +18,8 @@ from kvstore.testing.launch.program import Addresses
 
 DIRECTORY_VARIABLE: Final = "KVSTORE_LOCAL_DIR"
 """Names the cluster for ``kvstore fault``, and for ``--env`` and ``--json``."""
+NOTE_VARIABLE: Final = "_KVSTORE_LOCAL_NOTE"
+"""Says that ``--env`` has set `DIRECTORY_VARIABLE`; see `disagreement`. It is not offered."""
 LOGIN_VARIABLES: Final = ("ETCDCTL_USER", "ETCDCTL_PASSWORD")
 """The user's own values stay, because only the user knows the passwords of a local cluster."""
 
@@ -92,9 +94,9 @@ class Description:
         """The variables that point clients and ``kvstore fault`` to the cluster."""
         return self.addresses.variables | self.kubernetes | {DIRECTORY_VARIABLE: self.data_dir}
 
-    def as_shell(self) -> str:
+    def as_shell(self, note: str) -> str:
         """Return the lines of ``--env``, for the shell that has started this process."""
-        exported = self.variables | exemptions(os.environ)
+        exported = self.variables | exemptions(os.environ) | ({NOTE_VARIABLE: note} if note else {})
         stale = (conflicting(exported) & os.environ.keys()) - {*exported, *LOGIN_VARIABLES}
         lines = [f"unset {name}\n" for name in sorted(stale)]
         lines += [f"export {name}={shlex.quote(value)}\n" for name, value in exported.items()]

@@ -361,7 +361,9 @@ def test_a_lagging_member_restarts_without_a_warning_while_the_others_stay_pause
     wait_until(lambda: Record(machine.data).last_seen.revision >= revision, WAIT_S, "it is noted")
     for name in ("infra1", "infra2"):
         machine.fault("pause", name)
-    assert machine.fault("restart", "infra3") == "Injected: restart infra3 (hit 1 member)\n"
+    assert machine.fault("restart", "infra3").endswith(
+        "/d\nInjected: restart infra3 (hit 1 member)\n"
+    )
     assert len(re.findall(r"pause infra\d +active", machine.fault("list"))) == 2
 
 
