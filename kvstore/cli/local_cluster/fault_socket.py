@@ -25,6 +25,8 @@ from dataclasses import asdict, dataclass, field
 from pathlib import Path
 from typing import Any, Final
 
+from kvstore.system.unix_socket import peer_pid
+
 SOCKET_FILE: Final = "fault.sock"
 FALLBACK_ROOT: Final = Path("/tmp")
 """Parent of the fallback sockets. It is not TMPDIR, which may differ between two shells."""
@@ -136,6 +138,19 @@ def connect(data_dir: Path) -> socket.socket:
         connection.settimeout(None)  # each fault has its own deadline
         stack.pop_all()
     return connection
+
+
+def listener_pid(data_dir: Path) -> int:
+    """Return the process that serves a directory's socket, even if it is suspended; else 0."""
+    with (
+        contextlib.suppress(OSError),
+        _address(socket_path(data_dir)) as address,
+        socket.socket(socket.AF_UNIX) as connection,
+    ):
+        connection.settimeout(GREETING_S)
+        connection.connect(address)
+        return peer_pid(connection)
+    return 0
 
 
 def send_request(

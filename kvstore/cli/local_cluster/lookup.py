@@ -8,6 +8,7 @@ job's own cluster has ended, its commands must not reach another one.
 from __future__ import annotations
 
 import os
+import signal
 import time
 from collections.abc import Iterator, Sequence
 from contextlib import suppress
@@ -22,6 +23,7 @@ from kvstore.cli.local_cluster.fault_socket import (
     Request,
     Response,
     connect,
+    listener_pid,
     send_request,
 )
 from kvstore.cli.local_cluster.options_file import is_locked
@@ -98,8 +100,11 @@ def _ask(data_dir: Path, name: str | None) -> Response | None:
     except PermissionError:
         raise LocalError(f"{data_dir}: only the user who started the cluster has access") from None
     except TimeoutError:
+        pid = listener_pid(data_dir)
+        advice = f"run:\n  kill -CONT {pid}" if pid else "run fg in its terminal"
         raise LocalError(
-            f"the cluster in {data_dir} has not answered for {GREETING_S:g} s. Is it suspended?"
+            f"the cluster in {data_dir} has not answered for {GREETING_S:g} s. If it is suspended,"
+            f" as after Ctrl-Z, {advice}"
         ) from None
 
 
@@ -143,6 +148,13 @@ def cluster_on(ports: Sequence[int], *, but: Path) -> Description | None:
             if found and not set(found.ports).isdisjoint(ports):
                 return found
     return None
+
+
+def resume(data_dir: Path) -> None:
+    """Let the process of a cluster go on, in case Ctrl-Z has suspended it."""
+    if pid := listener_pid(data_dir):
+        with suppress(OSError):
+            os.kill(pid, signal.SIGCONT)
 
 
 def stop(data_dir: Path) -> None:

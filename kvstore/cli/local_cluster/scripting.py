@@ -31,6 +31,7 @@ def stop(options: argparse.Namespace) -> int:
     if options.data_dir is None:
         _refuse_other_named_cluster(candidates)
     if data_dir := lookup.only_running(candidates):
+        lookup.resume(data_dir)
         if cluster := lookup.describe(data_dir, awaits_start=False):
             sys.stderr.write(cluster.failures)
             lookup.stop(data_dir)

@@ -10,6 +10,7 @@ import socket
 import pytest
 
 from kvstore.cli.local import main
+from kvstore.cli.local_cluster import fault_socket, lookup
 from kvstore.cli.local_cluster.description import Description, Phase
 from kvstore.cli.local_cluster.directory import require_only_ephemeral_data
 from kvstore.cli.local_cluster.errors import LocalError
@@ -214,3 +215,16 @@ def test_the_files_of_kubernetes_move_with_the_directory_and_other_values_stay(t
     started = Description(Phase.RUNNING, 1, "/gone/../old", [], {}, variables, None, {}, "")
     moved = variables | {"KUBECONFIG": str(tmp_path / "kubeconfig")}
     assert started.found_in(tmp_path).kubernetes == moved
+
+
+@pytest.mark.medium
+def test_a_suspended_cluster_is_named_by_its_pid_and_can_be_stopped(project, monkeypatch):
+    local = project.start("local", *SMALL)
+    assert any("Ctrl-C stops" in line for line in local.stdout)
+    local.send_signal(signal.SIGSTOP)
+    os.waitpid(local.pid, os.WUNTRACED)
+    monkeypatch.setattr(fault_socket, "GREETING_S", 0.1)
+    with pytest.raises(LocalError, match=f"\n  kill -CONT {local.pid}$"):
+        lookup.request(project.path / ".kvstore/local", None)
+    assert project.run("local", "--stop").stdout.startswith("Stopped")
+    assert project.finish(local).returncode == 0
