@@ -28,6 +28,7 @@ from kvstore.cli.local_cluster import questions
 from kvstore.cli.local_cluster.description import Description
 from kvstore.system import process_table
 from kvstore.system.inherited import stream_for_child
+from kvstore.system.stop_signals import blocking
 
 SOCKET_VARIABLE: Final = "KVSTORE_LAUNCHER_FD"
 DETACHED_LOG: Final = "local.log"
@@ -53,6 +54,8 @@ class SupervisorProcess:
                 start_new_session=True,
             )
         self._is_detached = False
+        self._is_needed = True
+        self._reporter: threading.Thread | None = None
 
     def wait_until_serving(self) -> Description | None:
         """Return the cluster, or None if the supervisor has exited without one."""
@@ -65,6 +68,22 @@ class SupervisorProcess:
         """Name the process that must not outlive the launcher; 0 for none."""
         with suppress(OSError):
             self._socket.sendall(b"%d\n" % pid)
+
+    def report_early_end(self) -> None:
+        """From now on, say so if the cluster ends before the ``with`` block does."""
+        self._reporter = threading.Thread(target=self._report_end, name="supervisor", daemon=True)
+        with blocking(signal.valid_signals()):  # they must wake the main thread
+            self._reporter.start()
+
+    def _report_end(self) -> None:
+        code = self._process.wait()
+        if code < 0 or self._is_needed:
+            how = f"was killed by signal {-code}" if code < 0 else "has ended"
+            with suppress(OSError):
+                sys.stderr.write(
+                    f"kvstore local: the command has lost its cluster: process {self._process.pid},"
+                    f" which ran the members, {how}\n"
+                )
 
     def detach(self) -> None:
         self._is_detached = True
@@ -82,8 +101,11 @@ class SupervisorProcess:
         return self
 
     def __exit__(self, *_: object) -> None:
+        self._is_needed = False
         self._socket.close()
-        if not self._is_detached:
+        if self._reporter:
+            self._reporter.join()
+        elif not self._is_detached:
             self._process.wait()
 
 

@@ -113,6 +113,7 @@ def launch(options: argparse.Namespace, arguments: Sequence[str]) -> int:
             _print_addresses(options, cluster, is_new_choice=True)
             code = 0
         elif cluster:
+            supervisor.report_early_end()
             try:
                 code = command.run_command(options.command, cluster, supervisor.note_command)
             except OSError as error:

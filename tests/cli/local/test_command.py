@@ -1,5 +1,6 @@
 """``kvstore local -- COMMAND``."""
 
+import json
 import os
 import pty
 import re
@@ -65,6 +66,7 @@ def test_the_command_has_the_streams_and_the_addresses_and_gives_the_exit_code(p
     faults = "Injected: pause infra1 (hit 1 member)\nHealed: pause infra1 (hit 1 member)\n"
     assert done.stdout == f"OK\nkey\n1\n{faults}"
     assert "Injected" not in done.stderr
+    assert "lost its cluster" not in done.stderr
     assert done.stderr.splitlines()[-1].startswith(str(project.temporary))
     assert not runs(re.search(r"(\d+) +leader", done.stderr)[1])
     assert [*project.path.iterdir(), *project.temporary.iterdir()] == []
@@ -177,6 +179,21 @@ def test_without_proc_the_children_of_a_command_end_with_it(project, has_ps, kil
     kill(launcher.pid, number)
     project.finish(launcher)
     wait_until(lambda: not runs(child), WAIT_S, "the child has ended")
+
+
+@pytest.mark.long
+@pytest.mark.parametrize(
+    ("number", "how"), [(signal.SIGKILL, "was killed by signal 9"), (signal.SIGTERM, "has ended")]
+)
+def test_a_command_that_loses_its_cluster_is_told_while_it_runs(project, number, how):
+    script = "echo > ready; read line; exit 7"
+    launcher = project.start("local", *SMALL, "--", "sh", "-c", script, stdin=subprocess.PIPE)
+    project.wait_for_file("ready")
+    pid = json.loads(project.run("local", "--json").stdout)["pid"]
+    os.kill(pid, number)
+    said = next(line for line in launcher.stderr if "lost its cluster" in line)
+    assert said.endswith(f"process {pid}, which ran the members, {how}\n")
+    assert project.finish(launcher, "\n").returncode == 7
 
 
 @pytest.mark.long
