@@ -10,6 +10,7 @@ from collections.abc import Mapping, Sequence
 from ipaddress import IPv4Address
 from typing import Final, TextIO
 
+from kvstore.cli.local_cluster.answers import ask
 from kvstore.cli.local_cluster.cluster import LocalCluster
 from kvstore.cli.local_cluster.description import Description
 from kvstore.cli.local_cluster.hints import fault_command, kvstore_command
@@ -74,6 +75,17 @@ def first_steps(cluster: LocalCluster, description: Description, *, is_detached:
     lines += [f"{fault_command(cluster.directory)} list"]
     heading = "Try it:" if is_detached else "Try it in another terminal:"
     return "".join([f"\n{heading}\n\n", *(f"  {line}\n" for line in lines), "\n"])
+
+
+def alarm_notice(cluster: LocalCluster) -> str:
+    """Say if NOSPACE has outlasted the last run, since the members look healthy all the same."""
+    answers = (ask(member, cluster.folder) for member in cluster.members if member.running)
+    if not any(answer and "NOSPACE" in answer.alarms for answer in answers):
+        return ""
+    return (
+        "The NOSPACE alarm is still raised, so puts fail. If a fault has raised it, or you have made"
+        f" room, clear it with the cluster's variables set:\n  {kvstore_command()} alarm disarm\n"
+    )
 
 
 def _exposure(cluster: LocalCluster) -> str:

@@ -31,7 +31,7 @@ from kvstore.cli.local_cluster.options_file import (
     require_same_options,
     write_options,
 )
-from kvstore.cli.local_cluster.output import Printer, first_steps, member_table
+from kvstore.cli.local_cluster.output import Printer, alarm_notice, first_steps, member_table
 from kvstore.cli.local_cluster.ports import (
     check_ports,
     client_ports,
@@ -313,7 +313,7 @@ class _Run:
         text = self._origin(cluster) + member_table(cluster, roles)
         if not options.command:
             text += first_steps(cluster, control.describe(), is_detached=options.detach)
-        self.say(text)
+        self.say(text if self._is_new else text + alarm_notice(cluster))
         if plane:
             self.say("Starting Kubernetes...\n")
             self.say(plane.start_and_greet())

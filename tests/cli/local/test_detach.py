@@ -3,6 +3,7 @@
 import contextlib
 import json
 import os
+import re
 import shutil
 import signal
 import socket
@@ -228,3 +229,16 @@ def test_a_suspended_cluster_is_named_by_its_pid_and_can_be_stopped(project, mon
         lookup.request(project.path / ".kvstore/local", None)
     assert project.run("local", "--stop").stdout.startswith("Stopped")
     assert project.finish(local).returncode == 0
+
+
+@pytest.mark.long
+def test_the_greeting_names_an_alarm_that_has_outlasted_the_last_run(project):
+    start = f"kvstore local {' '.join(SMALL)} --tls --"
+    killed = project.shell(f"{start} sh -c 'kvstore fault nospace && kvstore fault kill infra1'")
+    assert killed.returncode == 0
+    refused = project.shell(f"{start} kvstore put a b")
+    assert refused.returncode == 1
+    [advice] = re.findall("NOSPACE alarm is still raised.*\n  (.*)", refused.stderr)
+    assert project.shell(f"{start} {advice}").returncode == 0
+    cleared = project.shell(f"{start} kvstore put a b")
+    assert (cleared.returncode, "NOSPACE" in cleared.stderr) == (0, False)
