@@ -57,7 +57,7 @@ def run(options: argparse.Namespace, arguments: Sequence[str], launcher: Launche
     except (CertsError, ControlPlaneError, LocalError, OSError) as error:
         advice = ""
         if isinstance(error, Damaged) and not options.ephemeral:
-            advice = f". To go on with the newest data:\n  {repair_command(arguments)}"
+            advice = f".\nTo go on with the newest data:\n  {repair_command(arguments)}"
         elif isinstance(error, OSError):
             advice = directory.advice_for(error, cluster_run.data_dir)
         sys.stderr.write(f"kvstore local: {error}{advice}\n")

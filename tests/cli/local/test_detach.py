@@ -242,3 +242,24 @@ def test_the_greeting_names_an_alarm_that_has_outlasted_the_last_run(project):
     assert project.shell(f"{start} {advice}").returncode == 0
     cleared = project.shell(f"{start} kvstore put a b")
     assert (cleared.returncode, "NOSPACE" in cleared.stderr) == (0, False)
+
+
+@pytest.mark.long
+def test_a_start_after_the_data_was_removed_says_one_thing_in_each_line(project):
+    cluster = project.detach("--size=2")
+    with client_of(cluster) as client:
+        client.put("a", "b")
+    os.kill(cluster["pid"], signal.SIGSTOP)  # or it might write there meanwhile
+    shutil.rmtree(project.path / ".kvstore")
+    os.kill(cluster["pid"], signal.SIGCONT)
+    wait_until(lambda: not runs(cluster["pid"]), WAIT_S, "the cluster has ended")
+    *reasons, advice = project.run("local", *SMALL, "--size=2", "--detach").stderr.splitlines()
+    assert reasons == [
+        "kvstore local: the cluster has no quorum, because infra1 lost its directory while it ran.",
+        "infra2 lost its directory while it ran.",
+        "The newest data is in *.rescued-*. To go on without it, move that away.",
+        "To go on with the newest data:",
+    ]
+    assert project.shell(advice).returncode == 0
+    with client_of(project.detach("--size=2")) as client:
+        assert client.value("a") == "b"

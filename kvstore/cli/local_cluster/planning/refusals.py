@@ -57,11 +57,12 @@ def failure(found: Diagnosis) -> Refuse | None:
 def no_plain_start(found: Diagnosis) -> Refuse:
     reasons = [*found.findings, *later_entries(found, found.newest)]
     reasons += [f"{label(info)} does not answer" for info in found.silent_voters()]
-    if isinstance(found.newest, Directory) and found.newest.is_rescued:
-        reasons.append("the newest data is in *.rescued-* (move it away to go on without it)")
-    because = " and ".join(reasons) or "its members lack the newest data, or refuse each other"
+    reasons = reasons or ["its members lack the newest data, or refuse each other"]
     what = "no local member serves" if found.serving else "the cluster has no quorum"
-    damaged = Refuse(f"{what}, because {because}", needs_repair=True)
+    sentences = [f"{what}, because {reasons[0]}", *reasons[1:]]
+    if isinstance(found.newest, Directory) and found.newest.is_rescued:
+        sentences.append("The newest data is in *.rescued-*. To go on without it, move that away")
+    damaged = Refuse(".\n".join(sentences), needs_repair=True)
     return failure(found) or (None if found.serving else split(found)) or damaged
 
 
