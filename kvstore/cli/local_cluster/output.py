@@ -16,7 +16,7 @@ from kvstore.cli.local_cluster.description import Description
 from kvstore.cli.local_cluster.hints import fault_command, kvstore_command
 from kvstore.cli.local_cluster.ports import HOST
 from kvstore.testing.launch.no_proxy import exemptions
-from kvstore.testing.launch.processes import Member
+from kvstore.testing.launch.processes import START_S, Member
 from kvstore.text.table import table
 
 _COLOURS: Final = ("36", "33", "35", "32", "34", "31", "96", "93", "95")
@@ -77,14 +77,17 @@ def first_steps(cluster: LocalCluster, description: Description, *, is_detached:
     return "".join([f"\n{heading}\n\n", *(f"  {line}\n" for line in lines), "\n"])
 
 
-def alarm_notice(cluster: LocalCluster) -> str:
+def alarm_notice(cluster: LocalCluster, roles: Sequence[str]) -> str:
     """Say if NOSPACE has outlasted the last run, since the members look healthy all the same."""
-    answers = (ask(member, cluster.folder) for member in cluster.members if member.running)
-    if not any(answer and "NOSPACE" in answer.alarms for answer in answers):
+    by_role = dict(zip(roles, cluster.members, strict=True))
+    serving = by_role.get("leader") or by_role.get("follower")
+    answer = ask(serving, cluster.folder, START_S) if serving else None
+    if answer is None or "NOSPACE" not in answer.alarms:
         return ""
     return (
-        "The NOSPACE alarm is still raised, so puts fail. If a fault has raised it, or you have made"
-        f" room, clear it with the cluster's variables set:\n  {kvstore_command()} alarm disarm\n"
+        "The NOSPACE alarm is still raised, so puts fail. If a fault has raised it, or you have"
+        " made room, clear it from a shell that has the cluster's variables:\n"
+        f"  {kvstore_command()} alarm disarm\n"
     )
 
 

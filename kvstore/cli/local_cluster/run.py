@@ -313,7 +313,7 @@ class _Run:
         text = self._origin(cluster) + member_table(cluster, roles)
         if not options.command:
             text += first_steps(cluster, control.describe(), is_detached=options.detach)
-        self.say(text if self._is_new else text + alarm_notice(cluster))
+        self.say(text if self._is_new else text + alarm_notice(cluster, roles))
         if plane:
             self.say("Starting Kubernetes...\n")
             self.say(plane.start_and_greet())
