@@ -26,6 +26,7 @@ from typing import Final
 
 from kvstore.cli.local_cluster.description import LOGIN_VARIABLES, NOTE_VARIABLE, Description
 from kvstore.system import process_table
+from kvstore.system.inherited import stream_for_child
 from kvstore.system.stop_signals import blocking, on_signals
 from kvstore.testing.launch.program import connect
 
@@ -69,7 +70,13 @@ def run_command(words: Sequence[str], cluster: Description, note_pid: Callable[[
         with on_signals(relay.pass_on, handled_signals()):
             # Other descriptors are the caller's gift to the command, such as make's job server.
             process = subprocess.Popen(
-                command, env=environment, close_fds=False, process_group=0 if needs_group else None
+                command,
+                stdin=stream_for_child(0),
+                stdout=stream_for_child(1),
+                stderr=stream_for_child(2),
+                env=environment,
+                close_fds=False,
+                process_group=0 if needs_group else None,
             )
             note_pid(process.pid)
             relay.attach(process)

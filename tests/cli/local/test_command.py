@@ -187,12 +187,14 @@ def test_without_proc_the_children_of_a_command_end_with_it(project, has_ps, kil
 )
 def test_a_command_that_loses_its_cluster_is_told_while_it_runs(project, number, how):
     script = "echo > ready; read line; exit 7"
-    launcher = project.start("local", *SMALL, "--", "sh", "-c", script, stdin=subprocess.PIPE)
+    words = ["local", *SMALL, "--", "sh", "-c", script]
+    with (errors := project.path / "errors").open("w") as file:
+        launcher = project.start(*words, stdin=subprocess.PIPE, stderr=file)
     project.wait_for_file("ready")
     pid = json.loads(project.run("local", "--json").stdout)["pid"]
     os.kill(pid, number)
-    said = next(line for line in launcher.stderr if "lost its cluster" in line)
-    assert said.endswith(f"process {pid}, which ran the members, {how}\n")
+    expected = f"lost its cluster: process {pid}, which ran the members, {how}\n"
+    wait_until(lambda: expected in errors.read_text(), WAIT_S, "kvstore says so")
     assert project.finish(launcher, "\n").returncode == 7
 
 

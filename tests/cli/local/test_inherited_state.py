@@ -18,6 +18,7 @@ STARTS_CLUSTER = """
 import pathlib, sys
 from kvstore.testing import Cluster
 with Cluster(1, pathlib.Path("data")) as cluster:
+    cluster.start()
     cluster.members[0].kill()
     sys.exit(-cluster.members[0].wait_exit())
 """
@@ -67,7 +68,9 @@ print(run_within(["/bin/sh", "-c", "exit 7"], 300, {}).returncode)"""
 
 @pytest.mark.medium
 def test_a_signal_reaches_the_command_although_the_caller_has_blocked_it(project):
-    script = "import signal; print(signal.pthread_sigmask(0, ()), flush=True); input()"
+    script = (
+        "import signal; print(signal.pthread_sigmask(signal.SIG_BLOCK, ()), flush=True); input()"
+    )
     words = ["local", *SMALL, "--ephemeral", "--", sys.executable, "-c", script]
     source, sink = os.pipe()
     with open(source) as keyboard, open(sink, "w"):
