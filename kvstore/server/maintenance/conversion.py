@@ -11,7 +11,6 @@ from typing import Any, Final
 
 from kvstore.api.errors import Code, EtcdError, Status
 from kvstore.server.snapshot.convert import OPENED
-from kvstore.system.inherited import keep_exit_codes
 
 log = logging.getLogger("snapshot")
 
@@ -31,7 +30,6 @@ class Conversion:
 
         `path` must open `source` in the new process, because LMDB takes no descriptor.
         """
-        keep_exit_codes()
         try:
             process = await asyncio.create_subprocess_exec(
                 sys.executable,

@@ -17,7 +17,6 @@ from multiprocessing.connection import Connection, Pipe, wait
 from multiprocessing.process import BaseProcess
 from typing import Final, NoReturn
 
-from kvstore.system.inherited import keep_exit_codes
 from kvstore.testing.simulation import covered
 from kvstore.testing.simulation.event_loop import SimulationError
 from kvstore.testing.simulation.tally import Result
@@ -86,7 +85,6 @@ def _receive(worker: Connection) -> Result | str:
 
 
 def _fork(test: Test, children: dict[Connection, BaseProcess]) -> Connection:
-    keep_exit_codes()
     ours, theirs = Pipe()
     arguments = (test, theirs, [ours, *children], covered.current())
     child = get_context("fork").Process(target=_serve, args=arguments)
