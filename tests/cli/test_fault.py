@@ -307,14 +307,14 @@ def test_a_killed_local_leaves_no_member_and_its_socket_does_not_block_the_next(
     assert Path(".kvstore/local", SOCKET_FILE).is_socket()
     assert "no cluster runs" in fault("heal", code=1)
     with serving("--size=1", port=port):
-        assert fault("heal") == "No fault was active.\n"
+        assert fault("heal") == f"{named()}No fault was active.\n"
 
 
 @pytest.mark.long
 def test_a_file_in_the_place_of_the_socket_is_kept_and_faults_arrive(tmp_path: Path) -> None:
     (tmp_path / SOCKET_FILE).write_text("mine")
     with serving("--size=1", "--data-dir=.") as cluster:
-        assert fault("--data-dir=.", "heal") == "No fault was active.\n"
+        assert fault("--data-dir=.", "heal") == f"Cluster: {Path.cwd()}\nNo fault was active.\n"
         cluster.process.terminate()
         assert cluster.end() == 0
     assert (tmp_path / SOCKET_FILE).read_text() == "mine"

@@ -182,7 +182,7 @@ def test_healing_with_a_taken_port_names_only_that(project):
     project.run("fault", "kill", "infra1")
     with socket.create_server(("127.0.0.1", port + 1)):
         failed = project.run("fault", "heal")
-    heading, cause = failed.stderr.splitlines()
+    _, heading, cause = failed.stderr.splitlines()
     assert heading == "kvstore fault: heal: infra1 ended before it served"
     assert re.search(f"(?i){port + 1}.*address already in use", cause)
 

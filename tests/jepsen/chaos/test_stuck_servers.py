@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import os
 import signal
 import subprocess
 import sys
@@ -22,7 +23,7 @@ from jepsen.chaos.recorder import Recorder
 from jepsen.chaos.runner import Plan, Result, run
 from jepsen.chaos.throttle import Throttle
 from jepsen.verdict import Verdict
-from kvstore.system import procfs
+from kvstore.system import process_table, procfs
 from kvstore.testing import Cluster, NotInTime, wait_until
 from kvstore.testing.members import membership
 from kvstore.testing.recording.records import Fault, Validity
@@ -117,6 +118,18 @@ def test_a_change_gets_ten_times_as_long_while_the_members_wait_for_a_processor(
         with pytest.raises(ChangeStuck, match="the change completes; gave up after"):
             changes.complete(cluster, times_out)
         assert time.monotonic() - began >= 10 * membership.CHANGE_S
+
+
+@pytest.mark.medium
+def test_time_counts_less_on_an_overloaded_machine_that_lists_no_processes(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    with Cluster(1, tmp_path, links=False) as cluster, monkeypatch.context() as lacking:
+        cluster.start()
+        lacking.setattr(procfs, "_read", lambda path: "")
+        lacking.setattr(process_table, "_rows", list)
+        lacking.setattr(os, "getloadavg", lambda: (1e6, 0, 0))
+        assert fair_time.FairTime(cluster)._weight() == fair_time.BUSY_WEIGHT
 
 
 @pytest.mark.skipif(not procfs.mounted(), reason="it needs /proc")

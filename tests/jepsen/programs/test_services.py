@@ -47,6 +47,15 @@ def test_the_setup_seeds_data_and_writes_a_config_file_that_faults_then_apply_to
 
 
 @pytest.mark.long
+def test_a_setup_with_its_own_variable_named_copy_runs_once_and_keeps_it(tmp_path):
+    setup = f"copy=mine; echo ${{copy}} >> {shlex.quote(str(tmp_path / 'config'))}"
+    options = ["--copies=2", "--setup", setup, "--steps=fail@1", "--check=true"]
+    code, output = run(tmp_path, WRITER, *options)
+    assert code == 0, output
+    assert (tmp_path / "config").read_text() == "mine\n"
+
+
+@pytest.mark.long
 def test_a_setup_with_the_number_of_a_copy_runs_for_each(tmp_path):
     config = shlex.quote(str(tmp_path / "config"))
     options = ["--copies=2", "--setup", f"echo {{endpoints}} > {config}{{copy}}", "--steps=fail@1"]
