@@ -81,8 +81,9 @@ def test_on_a_terminal_the_user_decides(projects, answer, expected):
         script = f"{MOVES_ON}; kvstore fault expire-lease"
         _, hit = projects.script(script, stdin=terminal, stderr=terminal)
         assert hit == expected
+        os.write(terminal, b"THE END")
         shown = b""
-        while b"[y/N]" not in shown:
+        while b"THE END" not in shown:
             shown += os.read(keyboard, 4096)
     assert f"Run it on the cluster in {projects.first['data_dir']}?" in shown.decode()
 
