@@ -7,6 +7,7 @@ import sys
 
 import pytest
 
+from kvstore.system.process_table import descendants
 from kvstore.testing import wait_until
 from tests.cli.local.project import SMALL, WAIT_S
 from tests.cli.terminal import KVSTORE
@@ -84,7 +85,7 @@ def test_a_signal_reaches_the_command_although_the_caller_has_blocked_it(project
 def test_a_killed_start_leaves_no_cluster_although_the_caller_ignores_sigterm(project):
     caller = after("signal.signal(signal.SIGTERM, signal.SIG_IGN)")
     launcher = project.start("local", *SMALL, "--", "sleep", "600", program=caller)
-    wait_until((project.path / ".kvstore").exists, WAIT_S, "the supervisor has started")
+    wait_until(lambda: bool(descendants(launcher.pid)), WAIT_S, "the supervisor has started")
     launcher.kill()
     project.finish(launcher)  # the supervisor holds its output
     assert project.run("local", "--json").returncode == 1
