@@ -36,7 +36,6 @@ PAGES = [
     for path in DOCUMENTS
     if re.search(r"^```(sh|console)$", path.read_text(), re.MULTILINE)
 ]
-PAGES.remove("docs/performance.md")  # its blocks still have comments
 
 
 def pasted(page):
