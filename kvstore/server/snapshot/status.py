@@ -39,8 +39,6 @@ class Status:
     """Size of the database in bytes, without what follows it in the file."""
     version: str
     """etcd's storage version ("3.6.0"); empty for files of etcd 3.5 and older."""
-    entries: int
-    """Number of pairs in all buckets, which etcdctl 3.5 reports as the number of keys."""
 
 
 def status(database: Database) -> Status:
@@ -50,7 +48,6 @@ def status(database: Database) -> Status:
         SnapshotError: it is damaged, or not a database of etcd.
     """
     checksum, revision, version = 0, 0, b""
-    entries = 0
     live: set[bytes] = set()
     try:
         check(database)
@@ -61,7 +58,6 @@ def status(database: Database) -> Status:
                     raise BoltDamaged(page.number, f"there is a bucket inside bucket {name!r}")
                 joined = b"".join([part for key, value, _ in elements for part in (key, value)])
                 checksum = google_crc32c.extend(checksum, joined)
-                entries += len(elements)
                 if name == schema.KEY:
                     revision = _update_live_keys(elements, live, revision)
             if name == schema.META:
@@ -75,7 +71,6 @@ def status(database: Database) -> Status:
         len(live),
         meta.high_water * meta.page_bytes,
         version.decode() if _VERSION.fullmatch(version) else "",
-        entries,
     )
 
 
@@ -95,15 +90,14 @@ def own_status(tables: Readable) -> Status:
 
     Raises CorruptBackend, SnapshotError.
     """
-    checksum = revision = entries = 0
+    checksum = revision = 0
     live: set[bytes] = set()
 
     def summed(name: bytes, pairs: Iterable[Pair]) -> Iterator[Pair]:
-        nonlocal checksum, revision, entries
+        nonlocal checksum, revision
         checksum = google_crc32c.extend(checksum, name)
         for key, value in pairs:
             checksum = google_crc32c.extend(checksum, key + value)
-            entries += 1
             if name == schema.KEY:
                 revision = _update_live_keys([(key, value, 0)], live, revision)
             yield key, value
@@ -111,7 +105,7 @@ def own_status(tables: Readable) -> Status:
     writer = BoltWriter(_NullFile())
     for name, pairs in sorted(buckets(tables).items()):
         writer.bucket(name, summed(name, pairs))
-    return Status(checksum, revision, len(live), writer.finish(), STORAGE_VERSION, entries)
+    return Status(checksum, revision, len(live), writer.finish(), STORAGE_VERSION)
 
 
 def _update_live_keys(elements: list[LeafElement], live: set[bytes], revision: int) -> int:

@@ -33,7 +33,11 @@ _DRIFTING = {
         r'"Took" : .*': "TOOK",
         r'(false\|TOOK\||"error":"|"Error" : )[^"|\n]+': r"\1FAILURE",
     },
-    "snapshot status": {r',"version":"[\d.]*"': ""},
+    "snapshot status": {
+        r',"version":"[\d.]*"': "",
+        # kvstore counts the live keys, as every release has.
+        r'(?m)(^\w+, \d+, |^\|\w+\|\d+\||"totalKey":|"Keys" : )\d+': r"\g<1>0",
+    },
     # etcdctl's lock leaves its lease behind, so keep only the prepared leases, in any order.
     "lease list": {
         r"found \d+ leases": "found leases",
