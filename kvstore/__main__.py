@@ -11,6 +11,10 @@ def main() -> int:
     if hasattr(signal, "pthread_sigmask"):
         signal.pthread_sigmask(signal.SIG_BLOCK, (signal.SIGINT, signal.SIGTERM))
     _leave_ascii()
+    if None in (sys.stdin, sys.stdout, sys.stderr):
+        from kvstore.system.inherited import prepare_streams
+
+        prepare_streams()
     from kvstore.cli.main import main as run
 
     return run()

@@ -9,6 +9,7 @@ from collections.abc import Mapping, Sequence
 from typing import Final
 
 from kvstore.system.console import decode_word
+from kvstore.system.inherited import keep_exit_codes
 
 CHECK_S: Final = 0.2
 """Time between two checks for signals while a command runs."""
@@ -17,6 +18,7 @@ CHECK_S: Final = 0.2
 def start(command: Sequence[str], variables: Mapping[str, bytes]) -> subprocess.Popen[bytes]:
     """Start a command with extra environment variables and no standard input. Raises OSError."""
     decoded = {name: decode_word(value) for name, value in variables.items()}
+    keep_exit_codes()
     return subprocess.Popen(command, stdin=subprocess.DEVNULL, env=os.environ | decoded)
 
 

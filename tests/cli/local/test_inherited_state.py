@@ -2,6 +2,7 @@
 
 import itertools
 import os
+import shlex
 import signal
 import sys
 
@@ -99,6 +100,14 @@ def test_a_command_and_its_faults_work_with_closed_streams(project, closed):
     words = ["local", *SMALL, "--ephemeral", "--", "sh", "-c", script]
     assert project.run(*words, program=after(*closing(closed))).returncode == 7
     assert "NOSPACE" in (project.path / "alarms").read_text()
+
+
+@pytest.mark.long
+def test_the_clients_commands_keep_exit_codes_and_work_with_closed_streams(project):
+    lock = [*after(IGNORES_SIGCHLD), "lock", "a", "--", "sh", "-c", "exit 7"]
+    script = f"kvstore put a b <&- >&- 2>&- && kvstore alarm list 2>&- && {shlex.join(lock)}"
+    done = project.run("local", *SMALL, "--ephemeral", "--", "sh", "-c", script)
+    assert done.returncode == 7, done.stderr
 
 
 @pytest.mark.long
