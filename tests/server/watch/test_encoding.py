@@ -115,4 +115,4 @@ def test_each_fragment_holds_as_many_events_as_stay_below_the_limit():
 
 def test_merging_with_a_count_missing_fails_instead_of_dropping_a_response():
     with pytest.raises(ValueError, match="shorter"):
-        encoding.merged([message_of(WatchResponse())] * 2, [0])
+        encoding.merged([message_of(WatchResponse())] * 3, [1, 1])
