@@ -10,6 +10,7 @@ from typing import Final, NoReturn, TypeVar
 
 from kvstore.cli import actions, keys, output
 from kvstore.cli.actions import EXIT_INVALID_INPUT, Action, BadArguments, Failed, Invocation
+from kvstore.cli.commands import runs_as_etcdctl
 from kvstore.cli.flag_parser import FlagParser, completed
 from kvstore.cli.key_output import as_text
 from kvstore.pb.rpc_pb2 import Compare, RequestOp, TxnRequest
@@ -115,6 +116,8 @@ def _section(call: Invocation, title: str, parse: Callable[[str], T]) -> Iterato
 
 
 def _txn(call: Invocation) -> None:
+    if runs_as_etcdctl():
+        _ = call.settings  # a piped password comes before the transaction
     request = TxnRequest(
         compare=list(_section(call, "compares", _compare)),
         success=list(_section(call, "success requests (get, put, del)", _request)),

@@ -2,14 +2,13 @@
 
 from __future__ import annotations
 
-import sys
 from collections.abc import Callable, Iterator
 from typing import Any, Final, get_args
 
 from kvstore.cli import output
 from kvstore.cli.actions import Action, BadArguments, Invocation, option, switch
 from kvstore.cli.keys import FROM_KEY, RANGE_FLAGS, key_range
-from kvstore.cli.passwords import ask_password
+from kvstore.cli.passwords import ask_password, read_line
 from kvstore.client import Client, prefix_end
 from kvstore.client.users import Access
 from kvstore.pb.auth_pb2 import Permission
@@ -24,7 +23,7 @@ def _simple_command(method: Callable[..., object], text: str) -> Callable[[Invoc
 def _new_password(call: Invocation, name: str) -> str:
     try:
         if not call.options.interactive:
-            password = again = sys.stdin.readline().rstrip("\r\n")
+            password = again = read_line().rstrip("\r\n")
         else:
             password = ask_password(f"Password of {name}: ")
             again = password and ask_password(f"Type password of {name} again for confirmation: ")

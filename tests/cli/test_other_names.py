@@ -173,6 +173,31 @@ def test_a_piped_password_is_read_without_a_warning_of_python(tmp_path, name, ha
     assert "GetPassWarning" not in done.stderr
 
 
+@pytest.mark.medium
+def test_each_command_of_a_script_takes_only_its_own_line_of_a_pipe(tmp_path):
+    with Cluster(1, tmp_path / "data") as cluster:
+        cluster.start()
+        script = f"""
+            e() {{ {link(tmp_path, "etcdctl")} {" ".join(PATIENT)} "$@"; }}
+            set -e
+            e user add root --interactive=false
+            e user add ann --interactive=false
+            e auth enable
+            e --user ann user get ann
+            e --user root txn
+        """
+        done = subprocess.run(
+            ["sh", "-c", script],
+            input="secret\nother\nother\nsecret\n\nput a 1\n\n\n",
+            capture_output=True,
+            text=True,
+            env=clean_environment() | {"ETCDCTL_ENDPOINTS": cluster.endpoints[0]},
+            timeout=HANGS_S,
+        )
+    assert done.returncode == 0, done.stderr
+    assert done.stdout.endswith("SUCCESS\n\nOK\n")
+
+
 def unlisted(results):
     """Describe each difference that the manual does not explain."""
     page = (ROOT / "docs/reference/etcdctl.md").read_text()
