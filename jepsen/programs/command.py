@@ -32,6 +32,7 @@ from kvstore.testing.checks.verdict import Verdict
 from kvstore.testing.kinds.steps import Step, spell
 from kvstore.testing.kube.programs import ControlPlaneError
 from kvstore.testing.launch import placeholders
+from kvstore.testing.launch.program import warning_for
 from kvstore.testing.recording import file
 from kvstore.testing.recording.records import NS_PER_S, Validity
 from kvstore.testing.report import coverage, program
@@ -121,6 +122,8 @@ def execute(invocation: Invocation) -> Validity:
     try:
         with Progress(sys.stdout) as progress:
             progress.say(f"seed {plan.seed}, in {directory}")
+            if warning := warning_for(invocation.command):
+                progress.say(warning)
             if options.repeats and plan.steps is None and not plan.named_faults:
                 progress.say(OTHER_FAULTS)
             outcome = run_trial(plan, progress)

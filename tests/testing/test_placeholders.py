@@ -8,7 +8,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from kvstore.testing.launch.placeholders import names_in
-from kvstore.testing.launch.program import Addresses, connect
+from kvstore.testing.launch.program import Addresses, connect, warning_for
 
 VALUES = {"endpoints": "127.0.0.1:1", "urls": "http://127.0.0.1:1", "copy": "1"}
 NAMES = st.sampled_from(sorted(VALUES))
@@ -86,3 +86,18 @@ def test_a_shell_prints_its_own_variable_and_a_literal_placeholder():
     script = filled(r"endpoints={endpoints}; echo ${endpoints} \{endpoints\}")
     printed = subprocess.check_output(["sh", "-c", script], text=True)
     assert printed == "127.0.0.1:1 {endpoints}\n"
+
+
+@pytest.mark.parametrize(
+    ("command", "warns"),
+    [
+        (["sh", "-c", "etcdctl put a 1; app --endpoints={endpoints}"], True),
+        (["sh", "-c", "etcdctl --endpoints={endpoints} put a 1 && pytest"], True),
+        (["sh", "-c", "etcdctl --endpoints=$ETCDCTL_ENDPOINTS put a 1"], True),
+        (["sh", "-c", "etcdctl --endpoints={endpoints} put a 1;"], False),
+        (["sh", "-c", "etcdctl put a 1 && pytest"], False),
+        (["etcdctl", "--endpoints={endpoints}", "put", "a", "1;2"], False),
+    ],
+)
+def test_a_script_is_warned_if_one_of_its_commands_gets_no_address(command, warns):
+    assert ("127.0.0.1:2379" in warning_for(command)) == warns
