@@ -1,4 +1,4 @@
-"""Notices that `DIRECTORY_VARIABLE` and the working directory mean different running clusters.
+"""Notices that `DIRECTORY_VARIABLE` and the working directory mean different clusters.
 
 The variable wins. But ``eval "$(kvstore local --env)"`` leaves it in a shell that later moves on to
 another project, where nobody means it. So ``--env`` also exports a *note*: the directory, and the
@@ -20,22 +20,26 @@ from kvstore.cli.local_cluster.errors import LocalError
 
 
 class Disagreement(NamedTuple):
-    """The directory that the variable names, and those of the folder's running clusters."""
+    """The directory that the variable names, and those of the folder's own clusters."""
 
     named: Path
     rivals: list[Path]
+    are_running: bool
 
     @property
     def warning(self) -> str:
         places = " and ".join(map(str, self.rivals))
+        how = f"add {_flags(self.rivals)}"
+        if not self.are_running:
+            how = f"start it, and {how}"
         return (
             f"Warning: {DIRECTORY_VARIABLE} selects the cluster in {self.named}, but this folder"
-            f" has its own in {places}. To use that, add {_flags(self.rivals)}\n"
+            f" has its own in {places}. To use that, {how}\n"
         )
 
     @property
     def choices(self) -> str:
-        return _flags([self.named, *self.rivals])
+        return _flags([self.named, *self.rivals] if self.are_running else [self.named])
 
     @property
     def is_intended(self) -> bool:
@@ -48,9 +52,11 @@ class Disagreement(NamedTuple):
 def find(given: Path | None) -> Disagreement | None:
     """Return the disagreement, unless ``--data-dir`` settles it. The named cluster must run."""
     named = None if given else lookup.named_directory(None)
-    if named and (rivals := _rivals(named)):
-        return Disagreement(named, rivals)
-    return None
+    if not named or not (rivals := _rivals(named)):
+        return None
+    found = Disagreement(named, rivals, are_running=_runs(rivals[0]))
+    # Old data in the folder is no reason to doubt a variable that was set on purpose.
+    return found if found.are_running or not found.is_intended else None
 
 
 def note_for(data_dir: Path) -> str:
@@ -63,11 +69,15 @@ def _note(data_dir: Path, rivals: list[Path]) -> str:
 
 
 def _rivals(data_dir: Path) -> list[Path]:
-    """Return the running clusters that this folder means, unless `data_dir` is one of them."""
+    """Return the clusters that this folder means, unless `data_dir` is one of them.
+
+    These are the nearest running ones, or else the nearest that have data.
+    """
     with suppress(FileNotFoundError):  # the working directory was removed
-        for candidates in lookup.default_directories():
-            if running := [path.absolute() for path in candidates if _runs(path)]:
-                return [] if any(map(data_dir.samefile, running)) else running
+        for is_cluster in (_runs, os.path.isdir):
+            for candidates in lookup.default_directories():
+                if found := [path.absolute() for path in candidates if is_cluster(path)]:
+                    return [] if any(map(data_dir.samefile, found)) else found
     return []
 
 

@@ -64,6 +64,20 @@ def test_a_variable_that_eval_has_left_behind_discards_no_data(projects, script)
 
 
 @pytest.mark.long
+def test_a_project_whose_own_cluster_is_stopped_is_guarded_too(projects):
+    in_third = "mkdir -p ../third/.kvstore/local; cd ../third"
+    refused, hit = projects.script(f"{MOVES_ON}; {in_third}; kvstore fault expire-lease")
+    assert (refused.returncode, hit) == (1, [])
+    flag = refused.stderr.rpartition("Add ")[2].strip()
+    assert projects.script(f"{MOVES_ON}; {in_third}; kvstore fault expire-lease {flag}")[1] == [
+        "first"
+    ]
+    on_purpose = f"KVSTORE_LOCAL_DIR={projects.first['data_dir']} kvstore fault expire-lease"
+    done, hit = projects.script(f"{in_third}; {on_purpose}")
+    assert ("Warning" in done.stderr, hit) == (False, ["first"])
+
+
+@pytest.mark.long
 def test_each_flag_that_the_refusal_offers_hits_its_cluster_without_a_warning(projects):
     refused, _ = projects.script(f"{MOVES_ON}; kvstore fault expire-lease")
     flags = refused.stderr.rpartition("Add ")[2].strip().split(" or ")
