@@ -15,7 +15,8 @@ def read_line() -> str:
     source = getattr(sys.stdin, "buffer", None)
     if not isinstance(source, io.BufferedReader):
         return sys.stdin.readline()
-    return source.raw.readline().decode(sys.stdin.encoding, sys.stdin.errors or "strict")
+    line: bytes = source.raw.readline()
+    return line.decode(sys.stdin.encoding, sys.stdin.errors or "strict")
 
 
 def ask_password(prompt: str) -> str:

@@ -71,10 +71,15 @@ def _note(data_dir: Path, rivals: list[Path]) -> str:
 def _rivals(data_dir: Path) -> list[Path]:
     """Return the clusters that this folder means, unless `data_dir` is one of them.
 
-    These are the nearest running ones, or else the nearest that have data.
+    These are the nearest running ones, or else the nearest of another project that have data.
     """
+
+    def is_stopped_elsewhere(path: Path) -> bool:
+        project = path.resolve().parent.parent
+        return os.path.isdir(path) and not data_dir.resolve().is_relative_to(project)
+
     with suppress(FileNotFoundError):  # the working directory was removed
-        for is_cluster in (_runs, os.path.isdir):
+        for is_cluster in (_runs, is_stopped_elsewhere):
             for candidates in lookup.default_directories():
                 if found := [path.absolute() for path in candidates if is_cluster(path)]:
                     return [] if any(map(data_dir.samefile, found)) else found

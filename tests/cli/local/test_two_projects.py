@@ -72,9 +72,16 @@ def test_a_project_whose_own_cluster_is_stopped_is_guarded_too(projects):
     assert projects.script(f"{MOVES_ON}; {in_third}; kvstore fault expire-lease {flag}")[1] == [
         "first"
     ]
-    on_purpose = f"KVSTORE_LOCAL_DIR={projects.first['data_dir']} kvstore fault expire-lease"
+    variable = f"KVSTORE_LOCAL_DIR={shlex.quote(projects.first['data_dir'])}"
+    on_purpose = f"{variable} kvstore fault expire-lease"
     done, hit = projects.script(f"{in_third}; {on_purpose}")
     assert ("Warning" in done.stderr, hit) == (False, ["first"])
+
+
+@pytest.mark.long
+def test_old_data_in_a_folder_above_both_projects_causes_no_question(projects):
+    script = "mkdir -p ../.kvstore/local ../elsewhere; cd ../elsewhere; kvstore fault expire-lease"
+    assert projects.script(f"{MOVES_ON}; {script}")[1] == ["first"]
 
 
 @pytest.mark.long
