@@ -53,14 +53,16 @@ def wrapped(text, wrappers):
     return text
 
 
-@given(st.sampled_from(OWN_PYTHON), NAMES, WRAPPERS)
+@pytest.mark.parametrize("code", OWN_PYTHON)
+@given(name=NAMES, wrappers=WRAPPERS)
 def test_a_field_for_which_python_has_a_value_stays_text(code, name, wrappers):
     word = wrapped(code.replace("NAME", name), wrappers)
     assert filled(word) == word
     assert not names_in(word)
 
 
-@given(st.sampled_from(NEEDS_FILLING), NAMES, WRAPPERS)
+@pytest.mark.parametrize("code", NEEDS_FILLING)
+@given(name=NAMES, wrappers=WRAPPERS)
 def test_code_without_a_value_of_its_own_gets_the_placeholder_filled_in(code, name, wrappers):
     word = wrapped(code.replace("NAME", name), wrappers)
     assert filled(word) == word.replace(f"{{{name}}}", VALUES[name])

@@ -84,7 +84,9 @@ def _variables(nodes: list[ast.AST]) -> set[str]:
         match node:
             case ast.Assign([ast.Name(name) as target], value):
                 strings = (each for each in ast.walk(value) if isinstance(each, ast.JoinedStr))
-                if any(_offsets(string.values, {name}) for string in strings):
+                # A shell's ``copy={copy}`` is valid Python too.
+                is_placeholder = isinstance(value, ast.Name) and _MARK.fullmatch(value.id)
+                if is_placeholder or any(_offsets(string.values, {name}) for string in strings):
                     circular.add(target)
             case ast.Name(name, ast.Store()) if node not in circular:
                 names.add(name)
