@@ -220,6 +220,7 @@ class Waiters:
             await self._propose_with_retry(Kind.LEASE_REVOKE, revoke.SerializeToString())
             return
         await self._outcome(waiter)
+        await asyncio.sleep(0)  # a write that has only just ended is recorded by a callback
         if await self._removable(waiter):
             delete = rpc_pb2.DeleteRangeRequest(key=waiter.key)
             unchanged = rpc_pb2.Compare(
