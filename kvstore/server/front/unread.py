@@ -54,7 +54,7 @@ class Unread:
     abort: Callable[[], None]
     counted: int = 0
     was_left: int = 0
-    """What `left` returned at the last review, or 0 before the first."""
+    """The unsent bytes at the last review. It is 0 until the first review."""
     progressed_at: float = 0.0
 
 
@@ -156,13 +156,18 @@ class UnreadResponses:
             if not response.was_left and quiet_s < FIRST_WINDOW_S:
                 continue
             left = response.left()
-            if left < response.was_left:
-                response.progressed_at = now
+            if not response.was_left:  # nobody knows yet whether its client has been reading
+                self._restart_stall(response, now)
+            elif left < response.was_left:
+                self._restart_stall(response, now)
                 self._count(response, 0)
-                self._responses[response] = self._responses.pop(response)
             elif quiet_s >= STALL_S:
                 self._count(response, response.size)
             response.was_left = left
+
+    def _restart_stall(self, response: Unread, now: float) -> None:
+        response.progressed_at = now
+        self._responses[response] = self._responses.pop(response)
 
     def _abort_stalled(self) -> bool:
         """Abort the response whose last progress is the oldest, if it has stalled. Return which."""

@@ -54,6 +54,8 @@ def test_stalled_responses_are_aborted_only_until_a_waiting_client_has_room():
     member = Member()
     for client in ("first", "second", "third"):
         member.respond(client, ALL_BYTES // 2)
+    member.now += FIRST_WINDOW_S
+    assert not member.unread.has_room("other")
     member.now += STALL_S - 0.1
     assert not member.unread.has_room("other")
     member.now += 0.1
@@ -79,6 +81,28 @@ def test_slow_downloads_are_not_aborted_and_stop_nobody_however_many_they_are():
         assert member.unread.has_room("other")
         member.now += STALL_S - 2 * REVIEW_S
         assert member.unread.has_room("other")
+    assert member.aborted == []
+
+
+def test_a_download_that_nobody_has_looked_at_yet_is_not_taken_for_stalled():
+    member = Member()
+    member.respond("slow", 10 * ALL_BYTES)
+    member.now += 10 * STALL_S
+    member.left["slow"] //= 2
+    assert not member.unread.has_room("other")
+    member.now += REVIEW_S
+    member.left["slow"] -= 1
+    assert member.unread.has_room("other")
+    assert member.aborted == []
+
+
+def test_a_response_that_the_member_is_still_preparing_is_not_aborted():
+    member = Member()
+    member.respond("gateway", ALL_BYTES)
+    member.left["gateway"] = 0
+    for _ in range(3):
+        member.now += STALL_S
+        assert not member.unread.has_room("other")
     assert member.aborted == []
 
 
