@@ -217,6 +217,20 @@ def test_a_gateway_watch_is_served_at_the_cost_of_those_that_nobody_reads(member
         idle[0].next()
 
 
+def test_gateway_watches_count_as_unread_even_while_the_budget_for_events_has_room(
+    member, monkeypatch
+):
+    monkeypatch.setattr("tests.harness.http_client.TIMEOUT_SECONDS", WAIT_S)
+    size = sum(map(len, member.values))
+    count = count_that_fit(COPIES * size)
+    assert count * size < WAITING_BYTES
+    idle = [member.gateway_watch() for _ in range(count)]
+    member.wait_for_events(count * KEYS)
+    assert len(member.gateway_watch().result()["events"]) == KEYS
+    with pytest.raises((ConnectionError, http.client.IncompleteRead, AssertionError)):
+        list(map(LineStream.next, idle))
+
+
 EVERYTHING = rpc_pb2.RangeRequest(key=b"k/", range_end=b"k0")
 
 

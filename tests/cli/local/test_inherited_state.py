@@ -111,6 +111,16 @@ def test_the_clients_commands_keep_exit_codes_and_work_with_closed_streams(proje
 
 
 @pytest.mark.long
+def test_a_script_without_the_variable_is_warned_and_the_advice_works(project):
+    link = "ln -sf $(command -v kvstore) etcdctl"
+    flag = "--endpoints={endpoints}"
+    script = f"{link}; ./etcdctl {flag} put a b; kvstore {flag} get a"
+    done = project.run("local", *SMALL, "--ephemeral", "--", "sh", "-c", script)
+    assert "Give {endpoints} to each of its clients" in done.stderr
+    assert done.stdout == "OK\na\nb\n"
+
+
+@pytest.mark.long
 def test_a_strict_umask_reaches_the_command_and_does_not_disturb_tls(project):
     words = ["local", *SMALL, "--tls", "--", "sh", "-c", "kvstore put a b && umask"]
     assert project.run(*words, umask=0o077).stdout == "OK\n0077\n"

@@ -23,7 +23,7 @@ from kvstore.server.front.unread import (
     UnreadResponses,
 )
 from kvstore.server.http2.head import HeadCache
-from kvstore.server.mvcc.steps import Steps, in_one_slice
+from kvstore.server.mvcc.steps import Steps
 from kvstore.server.rpc import lanes
 from kvstore.server.rpc.reader import (
     SLOTS,
@@ -181,96 +181,74 @@ def test_a_cancelled_read_frees_its_memory_while_others_wait_ahead_of_it(
     asyncio.run(scenario())
 
 
+class CrowdedDesk(Desk):
+    """A reader whose member has unread responses of these sizes, in `idle`."""
+
+    def __init__(self, *sizes):
+        super().__init__()
+        self.unread = self.reader.unread = UnreadResponses(lambda: 0.0)
+        self.idle = [Unread("idle", size, lambda: 0, lambda: None) for size in sizes]
+        for response in self.idle:
+            self.unread.add(response)
+        self.served = []
+
+    def new_read(self, size, slices=1):
+        def respond():
+            yield from range(slices - 1)
+            return bytes(size)
+
+        def done(response):
+            self.served.append(len(response))
+
+        call = Call(cast(Any, None), SimpleNamespace(peer=str(size)), 0)
+        return Read(call, respond, done, pytest.fail, lambda: False, is_unary=True)
+
+    async def free(self, position, until_served):
+        self.unread.discard(self.idle[position])
+        while len(self.served) < until_served:
+            await self.iterate()
+
+
+FULL_BYTES = ALL_BYTES + RESERVE_BYTES
+
+
 @pytest.mark.parametrize("slices", [1, 3])
 @pytest.mark.parametrize(("left", "small"), [(0, SMALL_BYTES), (800_000, 100_000)])
 def test_a_large_response_waits_while_too_many_are_unread_but_a_small_one_does_not(
     slices, left, small
 ):
-    def respond(size):
-        yield from range(slices - 1 if left or size > small else 0)
-        return bytes(size)
-
     async def scenario() -> None:
-        desk = Desk()
-        unread = Unread("idle", ALL_BYTES + RESERVE_BYTES - left, lambda: 0, lambda: None)
-        desk.reader.unread = UnreadResponses(lambda: 0.0)
-        desk.reader.unread.add(unread)
-        responses = []
-        for size in (small + 1, small):
-            begin = partial(respond, size)
-            call = Call(cast(Any, None), SimpleNamespace(peer=str(size)), 0)
-            read = Read(call, begin, responses.append, pytest.fail, lambda: False, is_unary=True)
-            desk.reader.start(read)
+        desk = CrowdedDesk(FULL_BYTES - left)
+        desk.reader.start(desk.new_read(small + 1, slices))
+        desk.reader.start(desk.new_read(small, slices if left else 1))
         for _ in range(20):
             await desk.iterate()
-        assert list(map(len, responses)) == [small]
-        desk.reader.unread.discard(unread)
-        while len(responses) < 2:
-            await desk.iterate()
+        assert desk.served == [small]
+        await desk.free(0, until_served=2)
 
     asyncio.run(asyncio.wait_for(scenario(), WAIT_S))
 
 
-def test_the_newest_client_is_served_first_after_too_many_unread_responses():
+@pytest.mark.parametrize("order_of_starts", [(0, 1, 2), (0, 2, 1)])
+def test_the_newest_read_is_served_first_after_too_many_unread_responses(order_of_starts):
     async def scenario() -> None:
-        desk = Desk()
-        unread = Unread("idle", ALL_BYTES + RESERVE_BYTES, lambda: 0, lambda: None)
-        desk.reader.unread = UnreadResponses(lambda: 0.0)
-        desk.reader.unread.add(unread)
-        responses = []
-        for number in range(3):
-            begin = partial(in_one_slice, partial(bytes, SMALL_BYTES + 1 + number))
-            call = Call(cast(Any, None), SimpleNamespace(peer=str(number)), 0)
-            read = Read(call, begin, responses.append, pytest.fail, lambda: False, is_unary=True)
-            desk.reader.start(read)
-        desk.reader.unread.discard(unread)
-        while len(responses) < 3:
-            await desk.iterate()
-        assert [len(each) - SMALL_BYTES - 1 for each in responses] == [2, 1, 0]
+        desk = CrowdedDesk(FULL_BYTES)
+        reads = [desk.new_read(size) for size in (20_000, 30_000, 40_000)]
+        for position in order_of_starts:
+            desk.reader.start(reads[position])
+        await desk.free(0, until_served=3)
+        assert desk.served == [40_000, 30_000, 20_000]
 
     asyncio.run(asyncio.wait_for(scenario(), WAIT_S))
 
 
 def test_the_newest_client_keeps_its_turn_while_a_smaller_response_passes_it():
     async def scenario() -> None:
-        desk = Desk()
-        desk.reader.unread = UnreadResponses(lambda: 0.0)
-        most = Unread("idle", ALL_BYTES + RESERVE_BYTES - 400_000, lambda: 0, lambda: None)
-        rest = Unread("idle", 400_000, lambda: 0, lambda: None)
-        desk.reader.unread.add(most)
-        desk.reader.unread.add(rest)
-        responses = []
+        desk = CrowdedDesk(400_000, FULL_BYTES - 400_000)
         for size in (100_000, 20_000, 200_000):
-            begin = partial(in_one_slice, partial(bytes, size))
-            call = Call(cast(Any, None), SimpleNamespace(peer=str(size)), 0)
-            read = Read(call, begin, responses.append, pytest.fail, lambda: False, is_unary=True)
-            desk.reader.start(read)
-        for count, response in ((1, rest), (3, most)):
-            desk.reader.unread.discard(response)
-            while len(responses) < count:
-                await desk.iterate()
-        assert list(map(len, responses)) == [20_000, 200_000, 100_000]
-
-    asyncio.run(asyncio.wait_for(scenario(), WAIT_S))
-
-
-def test_the_newest_read_goes_first_even_if_older_ones_began_after_it():
-    async def scenario() -> None:
-        desk = Desk()
-        unread = Unread("idle", ALL_BYTES + RESERVE_BYTES, lambda: 0, lambda: None)
-        desk.reader.unread = UnreadResponses(lambda: 0.0)
-        desk.reader.unread.add(unread)
-        responses = []
-        reads = []
-        for size in (20_000, 30_000, 40_000):
-            begin = partial(in_one_slice, partial(bytes, size))
-            call = Call(cast(Any, None), SimpleNamespace(peer=str(size)), 0)
-            reads.append(Read(call, begin, responses.append, pytest.fail, bool, is_unary=True))
-        for position in (0, 2, 1):
-            desk.reader.start(reads[position])
-        desk.reader.unread.discard(unread)
-        while len(responses) < 3:
-            await desk.iterate()
-        assert list(map(len, responses)) == [40_000, 30_000, 20_000]
+            desk.reader.start(desk.new_read(size))
+        await desk.free(0, until_served=1)
+        await desk.free(1, until_served=3)
+        assert desk.served == [20_000, 200_000, 100_000]
 
     asyncio.run(asyncio.wait_for(scenario(), WAIT_S))
