@@ -29,7 +29,7 @@ source() { record source "$@"; }
 cd() { record cd "$@"; }
 """
 FILES = ("backup.db", "certs/server.crt", "certs/peer.crt")
-"""What blocks read or match, and an earlier block has made."""
+"""Files that some blocks need. In the manual, an earlier block creates them."""
 PROGRAM_BY_PATH = re.compile(r"^(?:\w+=\S+ )*(?:~/)?([\w.][\w.-]*/[\w./-]+) ", re.MULTILINE)
 PAGES = [
     str(path.relative_to(ROOT))

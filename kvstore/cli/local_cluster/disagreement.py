@@ -55,7 +55,7 @@ def find(given: Path | None) -> Disagreement | None:
     if not named or not (rivals := _rivals(named)):
         return None
     found = Disagreement(named, rivals, are_running=_runs(rivals[0]))
-    # Old data in the folder is no reason to doubt a variable that was set on purpose.
+    # If the user has set the variable on purpose, a stopped cluster causes no warning.
     return found if found.are_running or not found.is_intended else None
 
 
