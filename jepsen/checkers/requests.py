@@ -40,6 +40,8 @@ KINDS: Final[dict[str, Any]] = {
     "grant": rpc_pb2.LeaseGrantRequest,
     "revoke": rpc_pb2.LeaseRevokeRequest,
 }
+NAMED_KEYS: Final = 3
+"""Most keys that the description of a difference names."""
 FUTURE: Final = 1 << 50
 """A revision that no run reaches."""
 TTL_S: Final = 120
@@ -55,16 +57,27 @@ _JUDGED_ELSEWHERE: Final = (
 and the oracles in a simulated one."""
 
 
-def to_json(value: Any) -> Any:
-    """Return a message as a JSON value, without headers and without the fields that are not set."""
+def to_json(value: Any, *, keys_only: bool = True) -> Any:
+    """Return a message as a JSON value, without headers and without the fields that are not set.
+
+    Args:
+        keys_only: the message may answer such a read. Keys without a value then lose their lease,
+            on which etcd's versions differ (RNG-23).
+    """
     if isinstance(value, Message):
-        fields = {f.name: to_json(each) for f, each in value.ListFields() if f.name != "header"}
-        if isinstance(value, KeyValue) and not value.value:
-            fields.pop("lease", None)  # with keys_only, etcd's versions differ (RNG-23)
+        fields = {
+            field.name: to_json(each, keys_only=keys_only)
+            for field, each in value.ListFields()
+            if field.name != "header"
+        }
+        if keys_only and isinstance(value, KeyValue) and not value.value:
+            fields.pop("lease", None)
         return fields
     if isinstance(value, bytes):
         return value.decode("latin-1")
-    return value if isinstance(value, int | str) else [*map(to_json, value)]
+    if isinstance(value, int | str):
+        return value
+    return [to_json(each, keys_only=keys_only) for each in value]
 
 
 def _from_json(value: Any) -> Any:
@@ -185,6 +198,8 @@ def _is_beyond_the_model(op: Op) -> bool:
 def difference(got: Any, expected: Any, path: str) -> str:
     """Describe the first field in which two unequal messages differ."""
     if isinstance(got, dict) and isinstance(expected, dict):
+        if keys := _other_keys(got.get("kvs", []), expected.get("kvs", [])):
+            return f"got {path}.kvs {keys}"
         names = ("succeeded", "count", *expected, *got)  # likely causes come first
         name = next(name for name in names if got.get(name) != expected.get(name))
         return difference(got.get(name), expected.get(name), f"{path}.{name}")
@@ -192,6 +207,23 @@ def difference(got: Any, expected: Any, path: str) -> str:
         index = next(index for index, each in enumerate(got) if each != expected[index])
         return difference(got[index], expected[index], f"{path}[{index}]")
     return f"got {got or 'nothing'!s:.200} as {path}, instead of {expected or 'nothing'!s:.200}"
+
+
+def _other_keys(got: list[Any], expected: list[Any]) -> str:
+    """Name the keys that only one of two lists has, as a phrase; "" if there are none."""
+    got_keys = {each.get("key", "") for each in got}
+    expected_keys = {each.get("key", "") for each in expected}
+    phrases = []
+    if missing := expected_keys - got_keys:
+        phrases.append(f"without {_some_keys(missing)}")
+    if extra := got_keys - expected_keys:
+        phrases.append(f"with {_some_keys(extra)}, which it must not have")
+    return ", and ".join(phrases)
+
+
+def _some_keys(keys: set[str]) -> str:
+    named = ", ".join(repr(key[:40]) for key in sorted(keys)[:NAMED_KEYS])
+    return f"{named} and {len(keys) - NAMED_KEYS} more" if len(keys) > NAMED_KEYS else named
 
 
 def check_requests(ops: Iterable[Op]) -> Verdict:

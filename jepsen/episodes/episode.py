@@ -151,7 +151,8 @@ class Episode:
         except Violation as violation:
             if script is faults.no_fault:
                 raise
-            raise Violation(outcomes.CHANGED, str(violation), violation.rpc) from None
+            violation.kind = outcomes.CHANGED
+            raise
 
     def _clean_up(self) -> None:
         """Use the state once more, and take it apart with checked requests."""

@@ -176,7 +176,7 @@ def lag(session: Session, victim: int, random: Random) -> Iterator[None]:
     else:
         _reconnect(session, victim)
     if lagging.snapshots_received(cluster, victim) > (0 if is_down else received):
-        session.steps[-1] += ", and gets a snapshot"
+        session.steps[-1] = f"{session.steps[-1]}, and gets a snapshot"
 
 
 def _kill_at_snapshot(session: Session, victim: int, random: Random) -> None:

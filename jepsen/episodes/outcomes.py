@@ -3,9 +3,12 @@
 from __future__ import annotations
 
 import re
+from collections.abc import Collection
 from typing import Any, Final
 
 from google.protobuf import text_format
+
+from jepsen.episodes.steps import Subject
 
 WRONG_ANSWER: Final = "wrong answer"
 WRONGLY_ACCEPTED: Final = "wrongly accepted"
@@ -13,6 +16,7 @@ WRONGLY_REFUSED: Final = "wrongly refused"
 APPLIED: Final = "refused but applied"
 CHANGED: Final = "changed by a fault"
 NO_ANSWER: Final = "no answer"
+NO_EXPIRY: Final = "lease did not expire"
 MEMBER_ENDED: Final = "member ended"
 CRASH: Final = "crash in the log"
 NO_RECOVERY: Final = "no recovery"
@@ -27,12 +31,16 @@ class Violation(Exception):
     Attributes:
         kind: one of the constants above.
         rpc: the call that has shown it, if one did.
+        subjects: the keys, users, roles or leases about which the server is wrong, if known.
     """
 
-    def __init__(self, kind: str, text: str, rpc: str = "") -> None:
+    def __init__(
+        self, kind: str, text: str, rpc: str = "", subjects: Collection[Subject] = ()
+    ) -> None:
         super().__init__(text)
         self.kind = kind
         self.rpc = rpc
+        self.subjects = subjects
 
 
 class Unanswered(Exception):
@@ -40,12 +48,14 @@ class Unanswered(Exception):
 
     Attributes:
         is_steady: the leader has stayed, and answers another call promptly.
+        kind: the kind of finding that it is if it repeats.
     """
 
-    def __init__(self, rpc: str, text: str, *, is_steady: bool) -> None:
+    def __init__(self, rpc: str, text: str, *, is_steady: bool, kind: str = NO_ANSWER) -> None:
         super().__init__(text)
         self.rpc = rpc
         self.is_steady = is_steady
+        self.kind = kind
 
 
 class Stopped(Exception):

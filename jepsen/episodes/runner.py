@@ -23,7 +23,7 @@ import grpc
 from jepsen.chaos import tuning
 from jepsen.chaos.final_checks import crash_in
 from jepsen.chaos.nemesis import NotStarted, start_cluster
-from jepsen.episodes import faults, outcomes
+from jepsen.episodes import faults, outcomes, steps
 from jepsen.episodes.episode import Episode
 from jepsen.episodes.model.state import Limits
 from jepsen.episodes.outcomes import Stopped, Unanswered, Violation
@@ -40,8 +40,6 @@ EXTRA_S: Final = 60.0
 """Longest extension while an RPC has only failed, or no episode with a fault has ended."""
 STEPS: Final = "steps.txt"
 """The file that lists all changes and faults of a failed episode."""
-_SHOWN_STEPS: Final = 12
-_SHOWN_OF_SET_UP: Final = 4
 
 
 @dataclass(frozen=True, slots=True)
@@ -234,22 +232,18 @@ class _Run:
         if self._failures[violation.kind, violation.rpc] > 1:
             return
         self._kept.add(session.cluster.directory)
-        steps = session.steps
-        first = len(steps) - _SHOWN_OF_SET_UP if episode.focus is None else episode.focus
-        shown = steps[max(first, 0) :]
-        if len(shown) > 2 * _SHOWN_STEPS:
-            left_out = f"… {count(len(shown) - 2 * _SHOWN_STEPS, 'more request')}"
-            shown[_SHOWN_STEPS:-_SHOWN_STEPS] = [left_out]
-        elapsed_s, set_up = time.monotonic() - self._began, count(max(first, 0), "request")
-        intro = f"at {elapsed_s:.1f} s, in episode {number}, after {set_up} of its set-up"
-        lines = [str(violation), intro + (" and:" if shown else ""), *(f"  {s}" for s in shown)]
+        title, shown = steps.excerpt(session.steps, episode.focus, violation.subjects)
+        intro = f"in episode {number}, {title}"
+        lines = [str(violation), f"{intro}:" if shown else intro, *(f"  {s}" for s in shown)]
         with contextlib.suppress(OSError):  # a full disk must not cost the finding
-            (session.cluster.directory / STEPS).write_text("\n".join([*steps, ""]), "utf-8")
+            listed = "".join(f"{step}\n" for step in session.steps)
+            (session.cluster.directory / STEPS).write_text(listed, "utf-8")
         lines.append(f"logs, data and {STEPS}: {session.cluster.directory}")
         finding = Finding(violation.kind, "\n".join(lines), episode=number)
         self._findings.append(finding)
         if command := self._narrow(finding):
             lines.append(f"narrow: {command}")
+        elapsed_s = time.monotonic() - self._began
         lines[0] = f"{elapsed_s:7.1f} s  FOUND {violation.kind}: {lines[0]}"
         self._say(("\n" + " " * 11).join(lines))
 
@@ -276,7 +270,7 @@ class _Run:
         self._say(f"{time.monotonic() - self._began:7.1f} s  {summary}")
         untested = "" if self._findings else self._untested()
         validity = Validity.UNKNOWN if untested else Validity.VALID
-        note = "" if self._findings else count(len(self._passed), "episode")
+        note = count(len(self._passed) + self._failures.total(), "episode")
         verdict = Verdict(CHECKER, validity, checked, note=untested or note)
         verdict.add(self._findings)
         return verdict
@@ -297,7 +291,7 @@ def _as_violation(
     if isinstance(error, Unanswered):
         has_repeated = earlier is not None and earlier.rpc == error.rpc and error.is_steady
         text = f"{error}, on two clusters"
-        return Violation(outcomes.NO_ANSWER, text, error.rpc) if has_repeated else None
+        return Violation(error.kind, text, error.rpc) if has_repeated else None
     if isinstance(error, faults.Unavailable | grpc.RpcError | OSError):
         return None
     raise error

@@ -15,7 +15,7 @@ from jepsen.chaos import tuning
 from jepsen.chaos.faults.base import RECOVERY_S, runs_kvstore
 from jepsen.checkers.explanations import by_fault
 from jepsen.checkers.requests import difference, to_json
-from jepsen.episodes import outcomes, transport
+from jepsen.episodes import outcomes, steps, transport
 from jepsen.episodes.model import RULES, access, keys, queues
 from jepsen.episodes.model.rule import Refused, Wrong
 from jepsen.episodes.model.state import Limits, State, User
@@ -108,7 +108,7 @@ class Session:
 
     Attributes:
         absent: the members that a fault has taken away.
-        steps: one line for each fault and each request other than a read, to show in a finding.
+        steps: each fault and each request other than a read, to show in a finding.
         ended_tokens: tokens whose user was deleted or has a new password.
         last_writer: the member that got the last request other than a read.
     """
@@ -121,7 +121,7 @@ class Session:
         self.tally = tally
         self.stop = stop
         self.absent: set[int] = set()
-        self.steps: list[str] = []
+        self.steps: list[steps.Step] = []
         self.ended_tokens: list[str] = []
         self.last_writer = 0
         self.has_range_stream = True
@@ -228,7 +228,8 @@ class Session:
         if not is_read:
             self._current, self.last_writer = {member}, member
             refusal = f', refused with "{answer.message}"' if isinstance(answer, Status) else ""
-            self.steps.append(self.describe(route, rpc, request, caller) + refusal)
+            text = self.describe(route, rpc, request, caller) + refusal
+            self.steps.append(steps.Sent(text, request, is_refused=bool(refusal)))
         if isinstance(answer, Status) and (
             self._is_unanswered(rpc, answer) or self.has_stale_token(caller, answer.message)
         ):
@@ -240,7 +241,15 @@ class Session:
             return self._check(route, rpc, request, caller, answer)
         except Violation as violation:
             text = f"{self.describe(route, rpc, request, caller)} {violation}"
-            raise Violation(violation.kind, text, rpc) from None
+            subjects = violation.subjects or self.subjects_of(request, caller)
+            raise Violation(violation.kind, text, rpc, subjects) from None
+
+    def subjects_of(self, request: Any, caller: str) -> set[steps.Subject]:
+        """Return what a wrong answer to a request is probably about, if it lists no wrong item."""
+        if self.state.auth.enabled and caller not in ("", ROOT):
+            return {caller}
+        is_about_a_range = getattr(request, "range_end", b"")
+        return set() if is_about_a_range else steps.named_in(request)
 
     def has_stale_token(self, caller: str, error: str) -> bool:
         """Return whether an error asks a user to log in again, as after a long pause."""
@@ -361,10 +370,15 @@ class Session:
             raise Violation(outcomes.WRONG_ANSWER, str(wrong)) from None
         if expected is not response and hasattr(expected, "header"):
             expected.header.MergeFrom(response.header)
-        # The first test is quick. The second ignores the headers inside a transaction.
-        if response != expected and to_json(response) != to_json(expected):
-            text = difference(to_json(response), to_json(expected), "response")
-            raise Violation(outcomes.WRONG_ANSWER, text)
+        if response == expected:
+            return
+        # As JSON, the responses lack the headers inside a transaction.
+        keys_only = any(getattr(part, "keys_only", False) for part in keys.parts(request))
+        got = to_json(response, keys_only=keys_only)
+        wanted = to_json(expected, keys_only=keys_only)
+        if got != wanted:
+            text = difference(got, wanted, "response")
+            raise Violation(outcomes.WRONG_ANSWER, text, rpc, steps.differing(response, expected))
 
     def check_header(self, member: int, rpc: str, header: Any) -> None:
         """Check a header's fields. Only some RPCs must have them (GEN-01, GEN-04, GEN-05)."""
@@ -379,13 +393,14 @@ class Session:
                 text = f"got {got} as header.{name}, instead of {value}"
                 raise Violation(outcomes.WRONG_ANSWER, text)
 
-    def give_up(self, rpc: str, text: str) -> NoReturn:
+    def give_up(self, rpc: str, text: str, kind: str = outcomes.NO_ANSWER) -> NoReturn:
         """Raise `Unanswered`, or MemberEnded if that is why no answer came."""
         self._current.clear()
         began = time.monotonic()
         self.catch_up(*self.present)
         is_prompt = time.monotonic() - began < probes.PROBE_TIMEOUT_S
-        raise Unanswered(rpc, text, is_steady=is_prompt and 0 < self._term == self._current_term())
+        is_steady = is_prompt and 0 < self._term == self._current_term()
+        raise Unanswered(rpc, text, is_steady=is_steady, kind=kind)
 
     def _current_term(self) -> int:
         with contextlib.suppress(grpc.RpcError):

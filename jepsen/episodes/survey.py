@@ -74,10 +74,10 @@ def await_expiries(session: Session) -> None:
                 text = (
                     f"a lease with a TTL of {lease.ttl_s} s did not expire {_LATE_S:g} s after it"
                 )
-                session.give_up("expiry", text)
+                session.give_up("expiry", text, outcomes.NO_EXPIRY)
         if (lived_s := time.monotonic() - lease.renewed_at) < lease.ttl_s:
             text = f"a lease with a TTL of {lease.ttl_s} s was gone after {lived_s:.1f} s"
-            raise Violation(outcomes.WRONG_ANSWER, text)
+            raise Violation(outcomes.WRONG_ANSWER, text, subjects=[lease_id])
         leases.end_lease(session.state, lease_id)
         session.steps.append(f"the lease {lease_id} expires")
         session.after_fault()

@@ -8,12 +8,13 @@ import json
 import queue
 import socket
 import threading
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from typing import Any, Final, NamedTuple
 
 import grpc
 from google.protobuf import json_format
 
+from jepsen.episodes.outcomes import WRONG_ANSWER, Violation
 from kvstore.api.errors import Code, EtcdError, Status
 from kvstore.api.rpcs import find_rpc
 from kvstore.client import Rpcs
@@ -57,14 +58,28 @@ def send(route: Route, rpc: str, request: Any) -> Any:
         if rpc == "Maintenance/Snapshot":
             return SnapshotResponse(blob=b"".join(part.blob for part in responses))
         if rpc == "KV/RangeStream":
-            merged = RangeResponse()
-            for part in responses:
-                merged.MergeFrom(part.range_response)
-            return merged
+            return merge_parts([part.range_response for part in responses])
         for first in responses:
             return first
         # etcd ends an Observe in this way if its own read fails.
         raise EtcdError(Status(Code.UNAVAILABLE, "the stream ended without a response"))
+
+
+def merge_parts(parts: Sequence[RangeResponse]) -> RangeResponse:
+    """Return the union of a RangeStream's parts. Raises `Violation` for a wrong one (RST-03)."""
+    merged = RangeResponse()
+    for number, part in enumerate(parts, 1):
+        has_totals = part.HasField("header") or part.more or part.count
+        problem = ""
+        if number < len(parts) and has_totals:
+            problem = "has a header, more or count, but is not the last"
+        elif len(parts) > 1 and not part.kvs:
+            problem = "has no key"
+        if problem:
+            text = f"part {number} of {len(parts)} of a RangeStream {problem}"
+            raise Violation(WRONG_ANSWER, text, "KV/RangeStream")
+        merged.MergeFrom(part)
+    return merged
 
 
 def _call(route: Route, rpc: str, request: Any, stack: contextlib.ExitStack) -> Iterator[Any]:

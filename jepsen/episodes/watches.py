@@ -9,6 +9,7 @@ from dataclasses import dataclass, field
 from typing import Any, Final, NoReturn
 
 from jepsen.chaos.client import PROGRESS
+from jepsen.chaos.faults.base import runs_kvstore
 from jepsen.checkers.model import contains
 from jepsen.checkers.requests import difference, to_json
 from jepsen.episodes import outcomes
@@ -40,6 +41,7 @@ class _Watch:
         due: the events that have happened, and that it has not got yet.
         seen: how many of the store's events `due` has taken into account.
         reached: the revision up to which the server has shown that the watch is complete.
+        last_header: the header's revision in its last response with events.
     """
 
     request: WatchCreateRequest
@@ -48,6 +50,7 @@ class _Watch:
     due: list[Event] = field(default_factory=list)
     seen: int = 0
     reached: int = 0
+    last_header: int = 0
     is_cancelling: bool = False
 
     def wants(self, event: Event) -> bool:
@@ -217,20 +220,44 @@ class Watches:
                 continue
             if due is None or _name(event) != _name(due):
                 instead = f"instead of {_name(due)}" if due else "which it must not get"
-                self._fail(outcomes.WRONG_ANSWER, watch.request, f"got {_name(event)}, {instead}")
-            expected = to_json(due)
+                self._fail(
+                    outcomes.WRONG_ANSWER,
+                    watch.request,
+                    f"got {_name(event)}, {instead}",
+                    due or event,
+                )
+            expected = to_json(due, keys_only=False)
             is_gone = due.kv.mod_revision <= compact_revision and not event.HasField("prev_kv")
             if is_gone or not watch.request.prev_kv:  # WCH-28
                 expected.pop("prev_kv", None)
-            if to_json(event) != expected:
-                text = f"{difference(to_json(event), expected, 'event')}, in {_name(due)}"
-                self._fail(outcomes.WRONG_ANSWER, watch.request, text)
+            if (got := to_json(event, keys_only=False)) != expected:
+                text = f"{difference(got, expected, 'event')}, in {_name(due)}"
+                self._fail(outcomes.WRONG_ANSWER, watch.request, text, due)
         del watch.due[: len(response.events)]
         watch.reached = response.events[-1].kv.mod_revision
         is_fragment = response.fragment and watch.request.fragment
         if watch.due and watch.due[0].kv.mod_revision == watch.reached and not is_fragment:
             text = f"got only a part of revision {watch.reached}, without {_name(watch.due[0])}"
+            self._fail(outcomes.WRONG_ANSWER, watch.request, text, watch.due[0])
+        if not is_fragment:
+            self._check_header(watch, response.header.revision)
+
+    def _check_header(self, watch: _Watch, revision: int) -> None:
+        """Check the header of a response with events, from which some clients resume (WCH-24)."""
+        problem = ""
+        if revision < watch.reached:
+            problem = f"before its last event, at revision {watch.reached}"
+        elif revision > self._session.state.store.revision:
+            problem = "which does not exist"
+        elif runs_kvstore(self._session.cluster):  # the parts of etcd's backlogs share a header
+            if watch.due and watch.due[0].kv.mod_revision <= revision:
+                problem = f"without {_name(watch.due[0])}"
+            elif revision <= watch.last_header:
+                problem = f"after events with {watch.last_header}"
+        if problem:
+            text = f"got events with the header revision {revision}, {problem}"
             self._fail(outcomes.WRONG_ANSWER, watch.request, text)
+        watch.last_header = revision
 
     def _take_progress(self, watch: _Watch, revision: int) -> None:
         problem = ""
@@ -244,7 +271,7 @@ class Watches:
             problem = "which does not exist"
         if problem:
             text = f"was told of progress to revision {revision}, {problem}"
-            self._fail(outcomes.WRONG_ANSWER, watch.request, text)
+            self._fail(outcomes.WRONG_ANSWER, watch.request, text, next(iter(watch.due), None))
         watch.reached = revision
 
     def _take_cancellation(self, watch: _Watch, response: Any) -> None:
@@ -258,8 +285,12 @@ class Watches:
     def _describe(self, request: WatchCreateRequest) -> str:
         return self._session.describe(self._route, RPC, request, self._caller)
 
-    def _fail(self, kind: str, request: WatchCreateRequest, text: str) -> NoReturn:
-        raise Violation(kind, f"{self._describe(request)} {text}", RPC)
+    def _fail(
+        self, kind: str, request: WatchCreateRequest, text: str, event: Event | None = None
+    ) -> NoReturn:
+        """Raise a `Violation`. `event`: the one that is missing or wrong, if it is about one."""
+        subjects = {event.kv.key} if event else self._session.subjects_of(request, self._caller)
+        raise Violation(kind, f"{self._describe(request)} {text}", RPC, subjects)
 
 
 def _name(event: Event) -> str:

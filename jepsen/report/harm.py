@@ -60,6 +60,7 @@ _KINDS: Final = {
         "granted after its lease ended",
         "guard ignored",
         "key was not released",
+        "lease did not expire",
         "lease ended early",
         "lease ended late",
         "lease revived",

@@ -8,7 +8,7 @@ from typing import Any
 import pytest
 
 from jepsen.checkers.leases import NS_PER_S
-from jepsen.checkers.requests import FUTURE, REQUESTS, check_requests, to_json
+from jepsen.checkers.requests import FUTURE, REQUESTS, check_requests, difference, to_json
 from jepsen.history import Op, Outcome
 from jepsen.sim.plan import Plan
 from jepsen.sim.simulator import run
@@ -155,8 +155,17 @@ def test_no_read_is_answered_below_a_compaction_that_was_known_before(proof):
     assert kinds(replace(proof, end=9 * NS_PER_S), read(5, revision=3)) == []
 
 
-def test_the_lease_of_a_key_without_its_value_is_not_compared():
+def test_the_lease_of_a_key_without_a_value_is_left_out_only_for_a_read_of_keys():
     assert to_json(KeyValue(key=b"a", lease=7)) == A
+    assert to_json(KeyValue(key=b"a", lease=7), keys_only=False) == {**A, "lease": 7}
+
+
+def test_a_difference_names_the_keys_that_only_one_list_has():
+    got = {"count": 5, "kvs": [{"key": key} for key in "bcdef"]}
+    expected = {"count": 2, "kvs": [{"key": key} for key in "ab"]}
+    assert difference(got, expected, "response") == (
+        "got response.kvs without 'a', and with 'c', 'd', 'e' and 1 more, which it must not have"
+    )
 
 
 def test_a_history_without_a_response_proves_nothing():
