@@ -52,6 +52,8 @@ class Verdict:
     """Why the result is unknown, or what was left out."""
     found: int = 0
     """Number of all findings if some were dropped, else 0."""
+    shortfall: str = ""
+    """The work that a default run owes and has not done, as a clause. It changes no validity."""
 
     def add(self, findings: Iterable[Finding]) -> None:
         """Add findings. Any finding makes the verdict INVALID."""

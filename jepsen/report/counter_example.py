@@ -25,7 +25,8 @@ def draw(finding: Finding) -> str:
     message = f'<p class="dim">{text(finding.kind)}: {text(finding.text)}</p>'
     ops = sorted(finding.ops[-MAX_OPS:], key=lambda op: op.start)
     if not ops:
-        return f"<pre>{text(finding.text)}</pre>"
+        lines = "\n".join(map(text, finding.text.splitlines()))  # each line has its own limit
+        return f"<pre>{lines}</pre>"
     axis = Timeline(ops[0].start, max(op.end for op in ops))
     rows = "".join(_row(op, axis, wrong=op is finding.wrong) for op in ops)
     omitted = len(finding.ops) - len(ops)

@@ -92,13 +92,11 @@ def sentence(verdicts: Sequence[Verdict], records: Sequence[Record] | None = Non
     """Return the run's verdict and its main reason as one sentence."""
     validity = worst(verdicts)
     if validity is Validity.VALID:
-        episodes = [verdict.note for verdict in verdicts if verdict.checker == "episodes"]
-        parts = (
-            episodes
-            if records is None or (episodes and not records)
-            else [*episodes, tried(records)]
-        )
-        during = f" in {' at rest, and in '.join(parts)}" if parts else ""
+        work = all_tried(verdicts, records)
+        during = f" in {work}" if work else ""
+        shortfall = "; ".join(verdict.shortfall for verdict in verdicts if verdict.shortfall)
+        if shortfall:
+            return f"Valid: every check passed{during}, but the run is incomplete: {shortfall}."
         return f"Valid: every check passed{during}."
     if validity is Validity.UNKNOWN:
         undecided = [verdict for verdict in verdicts if verdict.validity is Validity.UNKNOWN]
@@ -115,6 +113,15 @@ def skipped(records: Sequence[Record]) -> str:
     """Return a sentence that names the rules that were not applied, or "" if all were."""
     rules = "; ".join(skipped_rules(records))
     return rules and f"Not checked, because etcd does not promise them: {rules}."
+
+
+def all_tried(verdicts: Sequence[Verdict], records: Sequence[Record] | None) -> str:
+    """Describe the episodes and the rounds of a run, as a phrase; "" if neither is known."""
+    decided = (verdict for verdict in verdicts if verdict.validity is not Validity.UNKNOWN)
+    episodes = [v.note for v in decided if v.checker == "episodes" and v.note]
+    has_rounds = records is not None and (records or not episodes)
+    rounds = [tried(records or ())] if has_rounds else []
+    return " at rest, and in ".join([*episodes, *rounds])
 
 
 def tried(records: Sequence[Record]) -> str:

@@ -62,7 +62,8 @@ def render(
         "Faults": page.faults(faults, left_out or {}, glossary.fault),
         "Repeat this run": page.command(command) + page.facts(facts),
     }
-    tried = "" if validity is Validity.VALID else f"<p>Tried: {headline.tried(records)}.</p>"
+    work = text(headline.all_tried(verdicts, records))
+    tried = "" if validity is Validity.VALID else f"<p>Tried: {work}.</p>"
     if skipped := headline.skipped(records):
         tried += f"<p>{text(skipped)}</p>"
     sentence = headline.sentence(verdicts, records)

@@ -11,7 +11,7 @@ from jepsen.report import glossary, headline
 from jepsen.report.headline import Similar
 from jepsen.verdict import Finding, Verdict, worst
 from kvstore.testing.recording.records import Validity
-from kvstore.text.words import printable
+from kvstore.text.words import count, printable
 
 _PREFIXES: Final = {
     Validity.VALID: "",
@@ -44,13 +44,24 @@ def summary(
         checked = f"{verdict.checked or '-':>8} checked"
         lines.append(f"{verdict.checker:14} {verdict.validity:8} {checked}{meaning}{note}")
         for group in groups:
-            if group.checker == verdict.checker and group.findings[0] in verdict.findings:
+            is_own = group.checker == verdict.checker and group.findings[0] in verdict.findings
+            if is_own and not group.may_follow:
                 lines += _group(group, records or (), narrow)
-    notes = [*notes, headline.skipped(records or ())]
+    notes = [_consequences(groups), *notes, headline.skipped(records or ())]
     lines = ["", *lines, ""] if lines else [""]
     lines += [textwrap.fill(note, 100, break_on_hyphens=False) for note in notes if note]
     lines += [headline.sentence(verdicts, records), worst(verdicts).upper()]
     return printable("\n".join(lines)) + "\n"
+
+
+def _consequences(groups: Sequence[Similar]) -> str:
+    """Count the findings that may only follow from another, which the report alone shows."""
+    following = [group for group in groups if group.may_follow]
+    if not following:
+        return ""
+    findings = count(sum(len(group.findings) for group in following), "finding")
+    checks = ", ".join(dict.fromkeys(group.checker for group in following))
+    return f"Not shown: {findings} of {checks}, which {headline.MAY_FOLLOW}."
 
 
 def _group(
@@ -60,6 +71,6 @@ def _group(
     more = f" (and {len(others)} similar)" if others else ""
     yield f"    {headline.explain(first)}{more}"
     details = [*first.text.splitlines()[1:], group.describe(records) if records else ""]
-    if not group.may_follow and (command := narrow(first)):
+    if command := narrow(first):
         details.append(f"narrow: {command}")
     yield from (f"        {line}" for line in details if line)

@@ -20,10 +20,11 @@ def printed(verdict):
     return summary(verdicts, FAULTS, narrow=lambda finding: finding.kind)
 
 
-def test_a_difference_between_members_leads_and_its_consequences_are_marked():
+def test_a_difference_between_members_leads_and_its_consequences_are_only_counted():
     text = printed(lost_at(21))
     assert "Invalid: members differ: after kill." in text
-    assert "at 21.0 s, after kill m1 (20.0 s); it may follow from the difference" in text
+    assert "Not shown: 1 finding of durability, which may follow from the difference" in text
+    assert "at 21.0 s" not in text
     assert "between 19.0 s and 22.0 s, after kill m1 (20.0 s)" in text
     assert "narrow: members differ" in text
     assert "narrow: lost" not in text
