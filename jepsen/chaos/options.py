@@ -51,8 +51,9 @@ def add(parser: argparse.ArgumentParser) -> None:
         type=quantities.seconds,
         default=SECONDS,
         help=f"how long to inject faults (default: at least {SECONDS} for a program,"
-        f" {KUBERNETES_S} with --kubernetes, and {SERVER_S} for a server test, which gives half"
-        " of that to episodes unless you pass --faults or --workloads)",
+        f" {KUBERNETES_S} with --kubernetes, and {SERVER_S} for a server test, which then goes on"
+        " until it has done the work that it owes). A server test gives half of the time to"
+        " episodes, unless you pass --faults or --workloads",
     )
     parser.add_argument(
         "--size",
@@ -182,6 +183,7 @@ def complete(parser: argparse.ArgumentParser, options: argparse.Namespace) -> No
     choose_times(options, IN_EVERY_RUN, SERVER_S, SERVER_FAULT_S)
     if options.seconds >= SERVER_S and not options.every_fault:
         options.owed = [name for name in options.faults if name in IN_EVERY_RUN]
+    options.owes_work = not (is_chosen or options.has_seconds)
     options.episodes_s = 0.0 if is_chosen else EPISODE_SHARE * options.seconds
 
 

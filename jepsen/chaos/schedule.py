@@ -6,11 +6,12 @@ cluster must be whole again, so a correct server survives any schedule.
 
 from __future__ import annotations
 
+import math
 from collections.abc import Collection, Iterator, Sequence
 from random import Random
 from typing import Final
 
-from jepsen.chaos.faults import STAND_INS
+from jepsen.chaos.faults import HARM_A_DISK, STAND_INS
 from jepsen.chaos.faults.base import Fault, Resource
 
 Round = list[type[Fault]]
@@ -22,6 +23,10 @@ _OVERLAP_SHARES: Final = {
 }
 """Share of the rounds that get a further fault on a resource, if it is free. With more, clients
 would rarely get an answer, and only answers can be wrong."""
+SEEDS: Final = 10
+"""So many consecutive seeds together are dealt every kind of fault."""
+MIN_DEALT: Final = 3
+"""The fewest kinds that a seed is dealt, beside one that harms a disk."""
 
 
 def possible(required: Collection[str], kinds: Sequence[type[Fault]]) -> set[str]:
@@ -29,6 +34,25 @@ def possible(required: Collection[str], kinds: Sequence[type[Fault]]) -> set[str
     names = {kind.name for kind in kinds}
     choices = ([n for n in (name, *STAND_INS.get(name, ())) if n in names] for name in required)
     return {choice[0] for choice in choices if choice}
+
+
+def dealt(seed: int, kinds: Sequence[type[Fault]], required: Collection[str]) -> list[str]:
+    """Return the faults that a default run owes beside the `required` ones.
+
+    Each seed continues in a fixed order where the previous one has stopped. Independent draws would
+    leave some kinds out for dozens of runs.
+    """
+    names = sorted(kind.name for kind in kinds if kind.name not in required)
+    Random("deal").shuffle(names)  # mixes the families
+    on_disks = [name for name in names if name in HARM_A_DISK]
+    others = [name for name in names if name not in HARM_A_DISK]
+    share = max(MIN_DEALT, math.ceil(len(others) / SEEDS))
+    return [*_deal(on_disks, seed, 1), *_deal(others, seed, share)]
+
+
+def _deal(names: Sequence[str], seed: int, share: int) -> list[str]:
+    positions = range(seed * share, seed * share + min(share, len(names)))
+    return [names[position % len(names)] for position in positions]
 
 
 def rounds(

@@ -92,6 +92,7 @@ def _run_once(invocation: Invocation, seed: int, directory: Path) -> Validity:
         episodes_s=options.episodes_s,
         episode=options.episode,
         episode_flags=(*tuning.flags(help_text, options.flags, at_rest=True), *options.flags),
+        owes_work=options.owes_work,
     )
     command, report = invocation.repeat(seed=seed, until_failure=None), directory / REPORT
     try:

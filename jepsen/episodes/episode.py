@@ -32,8 +32,7 @@ _MAX_HISTORY_BYTES: Final = 100_000
 
 def fault_of(seed: int, number: int, size: int) -> faults.Kind:
     """Return an episode's fault. Consecutive episodes go through all kinds, by their weights."""
-    possible = [kind for kind in faults.KINDS if size >= 3 or not kind.needs_three]
-    kinds = [kind for kind in possible for _ in range(kind.weight)]
+    kinds = [kind for kind in faults.possible(size) for _ in range(kind.weight)]
     passes, position = divmod(number - 1, len(kinds))
     Random(f"{seed}/faults/{passes}").shuffle(kinds)
     return kinds[position]

@@ -311,3 +311,8 @@ SEND_REQUESTS: Final = (move_leader, new_member, restore)
 SEQUELS: Final[dict[Script, float]] = {no_fault: 0.3, move_leader: 0.45, kill: 0.25}
 """The faults that may hit the victim after the survey, with their probabilities. A member answers
 for leases only as the leader, and only a restart shows the contents of its files."""
+
+
+def possible(size: int) -> list[Kind]:
+    """Return the kinds of fault that a cluster of this size survives."""
+    return [kind for kind in KINDS if size >= 3 or not kind.needs_three]

@@ -1,4 +1,4 @@
-"""Runs episodes until the time is up, and prints each finding when it happens.
+"""Runs episodes until the time is up and the owed ones are done, and prints each finding at once.
 
 An episode mostly waits for starts and elections, so several clusters run side by side. A cluster is
 replaced after a finding, so no finding follows from another, and after a call without an answer.
@@ -24,7 +24,7 @@ from jepsen.chaos import tuning
 from jepsen.chaos.final_checks import crash_in
 from jepsen.chaos.nemesis import NotStarted, start_cluster
 from jepsen.episodes import faults, outcomes, steps
-from jepsen.episodes.episode import Episode
+from jepsen.episodes.episode import Episode, fault_of
 from jepsen.episodes.model.state import Limits
 from jepsen.episodes.outcomes import Stopped, Unanswered, Violation
 from jepsen.episodes.session import Session, Tally
@@ -38,6 +38,10 @@ CHECKER: Final = "episodes"
 CLUSTERS: Final = 3
 EXTRA_S: Final = 60.0
 """Longest extension while an RPC has only failed, or no episode with a fault has ended."""
+OWED_S: Final = 300.0
+"""Longest extension for the episodes that a run owes."""
+MIN_OWED: Final = 2
+"""A run that owes episodes owes each kind of fault this often, or as often as its weight says."""
 STEPS: Final = "steps.txt"
 """The file that lists all changes and faults of a failed episode."""
 
@@ -51,6 +55,7 @@ class Settings:
         cluster_options: arguments of `Cluster`, such as the program and TLS.
         variants: further flags for each of the `CLUSTERS` that run side by side.
         has_users: whether episodes enable authentication.
+        owes_episodes: whether to go on after `seconds` until each fault has had its episodes.
     """
 
     seed: int
@@ -62,6 +67,7 @@ class Settings:
     variants: Sequence[tuple[str, ...]] = ((),) * CLUSTERS
     has_users: bool = False
     only: int | None = None
+    owes_episodes: bool = False
 
 
 def obstacle(flags: tuple[str, ...]) -> str:
@@ -132,6 +138,8 @@ class _Run:
         """The fault of each episode that has passed."""
         self._abandoned: list[str] = []
         """Why each episode without a result has none."""
+        self._impossible: set[str] = set()
+        """The faults that cannot be injected here."""
 
     def run(self) -> Verdict:
         only = self._settings.only
@@ -152,9 +160,30 @@ class _Run:
         return self._verdict()
 
     def _is_over(self) -> bool:
-        late_s = time.monotonic() - self._began - self._settings.seconds
-        is_decided = self._findings or not self._untested()
-        return self._stop.is_set() or late_s >= (0 if is_decided else EXTRA_S)
+        extra_s = 0.0
+        if self._owed():
+            extra_s = OWED_S
+        elif not self._findings and self._untested():
+            extra_s = EXTRA_S
+        return self._stop.is_set() or self._late_s() >= extra_s
+
+    def _late_s(self) -> float:
+        return time.monotonic() - self._began - self._settings.seconds
+
+    def _owed(self) -> list[str]:
+        """Return the faults that need more episodes. After a finding, the verdict needs none."""
+        if self._findings or not self._settings.owes_episodes:
+            return []
+        passed = Counter(self._passed[:])
+        kinds = faults.possible(self._settings.size)
+        lacking = [kind.name for kind in kinds if passed[kind.name] < max(MIN_OWED, kind.weight)]
+        return [name for name in lacking if name not in self._impossible]
+
+    def _skips(self, number: int) -> bool:
+        """Return whether an episode would only delay those that are owed."""
+        owed = self._owed()
+        fault = fault_of(self._settings.seed, number, self._settings.size)
+        return self._late_s() >= 0 and bool(owed) and fault.name not in owed
 
     def _run_all(self, numbers: Iterable[int]) -> None:
         """Run episodes one after another, on one cluster for as long as it is sound."""
@@ -163,6 +192,8 @@ class _Run:
             for number in numbers:
                 if self._is_over() and not self._settings.only:
                     return
+                if self._skips(number):
+                    continue
                 earlier: Unanswered | None = None
                 for _ in range(2):  # a call without an answer is a finding only if that repeats
                     try:
@@ -220,6 +251,8 @@ class _Run:
                 with self._reporting:
                     self._report(violation, session, episode, number)
                 return violation
+            if isinstance(error, faults.Unavailable):
+                self._impossible.add(episode.fault.name)
             self._abandoned.append(f"episode {number}: {_cause(error)}")
             return error
         self._passed.append(episode.fault.name)
@@ -272,6 +305,8 @@ class _Run:
         validity = Validity.UNKNOWN if untested else Validity.VALID
         note = count(len(self._passed) + self._failures.total(), "episode")
         verdict = Verdict(CHECKER, validity, checked, note=untested or note)
+        if owed := self._owed():
+            verdict.shortfall = f"time ran out before enough episodes of {', '.join(owed)}"
         verdict.add(self._findings)
         return verdict
 

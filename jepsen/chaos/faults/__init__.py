@@ -102,6 +102,11 @@ IN_EVERY_RUN = (
     "replace-failing",
 )
 """The faults that every run of the default length includes. It draws others as time allows."""
+HARM_A_DISK = ("full-disk", "torn-log", "damaged-backend", "damaged-log")
+"""A default run includes one of these."""
+RACES = ("kill-in-defragment", "kill-in-compact", "kill-in-change")
+"""The aimed faults that take little time. A default run repeats them, because each try hits
+another moment of the work."""
 
 PROGRAM_MIX = defaults(Mix.PROGRAM)
 """The default mix for a command: the whole catalogue except rollback, which discards data."""

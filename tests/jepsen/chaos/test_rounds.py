@@ -5,6 +5,7 @@ import json
 import os
 import sys
 import threading
+from collections import Counter
 from dataclasses import replace
 from random import Random
 
@@ -331,3 +332,31 @@ def test_after_an_outage_a_run_is_not_extended_for_its_required_faults(tmp_path,
     result = run(replace(plan, directory=tmp_path))
     assert "no recovery" in kinds_of_findings(result)
     assert len(effects(result)) == 1
+
+
+def own_fault(monkeypatch, name, effect):
+    """Put a fault that does nothing in the place of one of the catalogue."""
+
+    class Own(Fault):
+        def begin(self):
+            return Done([], effect=effect)
+
+        def end(self, done):
+            pass
+
+    Own.name = name
+    monkeypatch.setitem(FAULTS, name, Own)
+    return name
+
+
+def test_a_default_run_repeats_races_injects_dealt_faults_and_names_those_that_missed(
+    tmp_path, monkeypatch
+):
+    race = own_fault(monkeypatch, "kill-in-compact", effect=1)
+    faults = race, own_fault(monkeypatch, "torn-log", 1), own_fault(monkeypatch, "kill", 0)
+    times = {"seconds": 0, "fault_s": 0, "pause_s": 0}
+    plan = Plan(1, (), faults, size=1, required=(race,), directory=tmp_path, **times)
+    result = run(replace(plan, owes_work=True))
+    assert Counter(name for name, _ in effects(result)) == {race: 4, "torn-log": 1, "kill": 3}
+    assert "these faults had no effect: kill" in [each.shortfall for each in result.verdicts]
+    assert effects(run(replace(plan, directory=tmp_path / "timed"))) == [(race, True)]

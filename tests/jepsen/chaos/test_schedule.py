@@ -6,9 +6,9 @@ from random import Random
 import pytest
 
 from jepsen.chaos import tuning
-from jepsen.chaos.faults import FAULTS, IN_EVERY_RUN, Fault
+from jepsen.chaos.faults import FAULTS, HARM_A_DISK, IN_EVERY_RUN, Fault
 from jepsen.chaos.faults.base import Resource
-from jepsen.chaos.schedule import possible, rounds
+from jepsen.chaos.schedule import dealt, possible, rounds
 from jepsen.cli.arguments import parse
 
 KINDS = list(FAULTS.values())
@@ -63,6 +63,25 @@ def test_a_callers_own_fault_comes_alone_and_so_do_all_without_overlap():
 )
 def test_the_options_say_which_faults_must_come(words, required):
     assert set(parse(words)[1].owed) == set(required)
+
+
+@pytest.mark.parametrize(
+    "words", [[], ["--every-fault"], ["--seconds=90"], ["--faults=kill"], ["--workloads=set"]]
+)
+def test_only_a_run_without_a_chosen_time_or_subject_owes_further_work(words):
+    assert parse(words)[1].owes_work == (words in ([], ["--every-fault"]))
+
+
+def test_any_ten_consecutive_seeds_are_dealt_every_kind_that_the_machine_has():
+    for number in range(200):
+        random = Random(number)
+        kinds = random.sample(KINDS, len(KINDS) - number % 20)
+        first = random.randrange(-100, 10**7)
+        hands = [dealt(seed, kinds, IN_EVERY_RUN) for seed in range(first, first + 10)]
+        assert {name for hand in hands for name in hand} == names([kinds]) - {*IN_EVERY_RUN}
+        for hand in hands:
+            assert len({*hand} - {*HARM_A_DISK}) == 3
+            assert len({*hand} & {*HARM_A_DISK}) == min(1, len(names([kinds]) & {*HARM_A_DISK}))
 
 
 def test_a_disk_fault_is_required_even_where_syncs_cannot_be_changed():

@@ -4,6 +4,7 @@ import os
 import re
 import shlex
 import signal
+from collections import Counter
 from itertools import count
 from pathlib import Path
 
@@ -13,7 +14,7 @@ from jepsen.episodes import faults, outcomes, runner
 from jepsen.episodes.draws.base import Kind
 from jepsen.episodes.episode import Episode, fault_of
 from jepsen.episodes.outcomes import Unanswered, Violation
-from jepsen.report import harm
+from jepsen.report import harm, headline
 from kvstore.testing import wait_until
 from kvstore.testing.recording.records import Validity
 from tests.harness.etcdctl import distro_binary
@@ -193,6 +194,39 @@ def test_a_run_in_which_a_call_never_succeeded_is_unknown(tmp_path, monkeypatch)
 
     verdict, _ = run_instead_of_an_episode(tmp_path, monkeypatch, send_in_vain, only=1)
     assert (verdict.validity, "KV/Put" in verdict.note) == (Validity.UNKNOWN, True)
+
+
+@pytest.mark.medium
+def test_a_run_whose_time_is_up_goes_on_until_each_fault_has_had_two_episodes(
+    tmp_path, monkeypatch
+):
+    ran = []
+
+    def run(episode):
+        if episode.fault.script is faults.restore:
+            raise faults.Unavailable("etcdutl is missing")
+        ran.append(episode.fault.name)
+
+    verdict, _ = run_instead_of_an_episode(tmp_path, monkeypatch, run, owes_episodes=True)
+    assert {*ran} == {kind.name for kind in faults.possible(1)} - {"restore"}
+    assert min(Counter(ran).values()) >= 2
+    assert (verdict.validity, verdict.shortfall) == (Validity.VALID, "")
+
+
+@pytest.mark.medium
+def test_the_verdicts_line_names_the_owed_episodes_for_which_time_ran_out(tmp_path, monkeypatch):
+    def run(episode):
+        if episode.fault.script is faults.kill:
+            raise Unanswered("KV/Put", "Put timed out", is_steady=False)
+
+    def late_s(run):
+        return runner.OWED_S if run._owed() == ["kill"] else 0
+
+    monkeypatch.setattr(runner._Run, "_late_s", late_s)
+    verdict, _ = run_instead_of_an_episode(tmp_path, monkeypatch, run, owes_episodes=True)
+    assert headline.sentence([verdict]).endswith(
+        "but the run is incomplete: time ran out before enough episodes of kill."
+    )
 
 
 @pytest.mark.medium
