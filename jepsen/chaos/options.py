@@ -68,7 +68,7 @@ def add(parser: argparse.ArgumentParser) -> None:
     parser.add_argument(
         "--rate",
         type=above_zero,
-        help="operations per second for each client (default: 10, rising to 50 as you select"
+        help="operations per second for each client (default: about 10, rising to 50 as you select"
         " fewer workloads)",
     )
     parser.add_argument(

@@ -26,7 +26,7 @@ from kvstore.text.words import count, printable
 
 NARROW_S: Final = 30
 """Length of a run that looks for one finding."""
-_NEED_COMPACTIONS: Final = {"watch", "kube", "requests"}
+_NEED_COMPACTIONS: Final = {"watch", "kube", "requests", "ranges"}
 """Workloads that react to compactions, and make none themselves."""
 TERMS: Final = """\
 the summary has one line for each check (on a terminal, not for valid ones):

@@ -28,6 +28,7 @@ CHECKS: Final = {
     "lease": "no lease ended early or came back",
     "lock": "a client that had lost its lock could no longer write",
     "kube": "guarded writes and list-and-watch caches worked as Kubernetes needs them",
+    "ranges": "large lists, deletions and watches showed one revision, while others wrote",
     "burst": "each put in a burst of large values was applied exactly once",
     "expiry": "leases that nobody renewed expired on time",
     "lock-service": "Lock was granted only to the oldest live waiter, at rising revisions",

@@ -118,6 +118,7 @@ _KINDS: Final = {
         "went back",
         "wrong answer",
         "wrong cache",
+        "wrong events",
         "wrong is_create",
         "wrong list",
         "wrong prev_kv",

@@ -23,7 +23,7 @@ PAUSED_MEMBER_CHANCE: Final = 0.2
 """Chance that a client may pick a paused member. Its request may then run long after it gave up."""
 SHARED: Final = ("register", "register", "append", "set", "bank", "watch", "lease", "lock", "kube")
 """The real-process workloads that a seed draws from. The module `bursts` replaces ``burst``."""
-OPT_IN_WORKLOADS: Final = ("watchers", "requests", "keepalive", "metadata")
+OPT_IN_WORKLOADS: Final = ("watchers", "requests", "keepalive", "metadata", "ranges")
 """Workloads that only ``--workload`` selects. Drawing them would change the runs of saved seeds."""
 LONG_RUN_WORKLOADS: Final = ("register", "append", "set", "bank")
 """The workloads that suit runs of days, since they have no timeouts of a few seconds."""

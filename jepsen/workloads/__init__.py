@@ -12,6 +12,7 @@ from jepsen.workloads.kube import Kube
 from jepsen.workloads.leases import Lease, Lock
 from jepsen.workloads.metadata import Metadata
 from jepsen.workloads.queues import Election, LockService
+from jepsen.workloads.ranges import Ranges
 from jepsen.workloads.register import Register
 from jepsen.workloads.requests import Requests
 from jepsen.workloads.sets import Bank, Set
@@ -23,7 +24,7 @@ WORKLOADS: dict[str, type[Workload]] = {
     kind.name: kind
     for kind in (
         Register, Append, Set, Bank, Watch, Lease, Lock, Kube, Burst, Expiry, LockService, Election,
-        Watchers, Requests, KeepAlive, Metadata,
+        Watchers, Requests, KeepAlive, Metadata, Ranges,
     )
 }  # fmt: skip
 ALL_WORKLOADS: Mapping[str, type[Workload]] = ChainMap({Users.name: Users}, WORKLOADS)

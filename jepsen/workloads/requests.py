@@ -13,16 +13,13 @@ from functools import partial
 from random import Random
 from typing import Any, Final
 
-import grpc
-
-from jepsen.chaos.client import TIMEOUT_S, Connection, Failed, failed
+from jepsen.chaos.client import Connection
 from jepsen.chaos.recorder import Recorder, blank
 from jepsen.checkers.requests import KINDS, REQUESTS, check_requests, to_json
 from jepsen.history import Op, Outcome
 from jepsen.verdict import Verdict
 from jepsen.workloads.base import Workload
 from jepsen.workloads.request_draws import Draws, Request
-from kvstore.pb.rpc_pb2 import RangeRequest, RangeResponse
 
 CHANGES: Final = 25
 """The number of changes after which a prefix becomes read-only."""
@@ -112,26 +109,9 @@ class Requests(Workload):
 
 async def _send(connection: Connection, request: Any, op: Op) -> None:
     if op.f == "stream":
-        response = await _stream(connection, request)
+        response = await connection.range_stream(request)
     else:
         response = await connection.send(op.f, request)
     op.result = [response.header.revision, to_json(response)]
     if not op.value.get("serializable"):
         op.revision = response.header.revision
-
-
-async def _stream(connection: Connection, request: RangeRequest) -> RangeResponse:
-    """Return the merged parts of a RangeStream, which equal the response of Range (RST-03)."""
-    merged = RangeResponse()
-    call = await connection.open("KV/RangeStream", request)
-    try:
-        async with asyncio.timeout(TIMEOUT_S):
-            async for part in call:
-                merged.MergeFrom(part.range_response)
-    except grpc.RpcError as error:
-        raise failed(error) from None
-    except TimeoutError:
-        raise Failed(Outcome.INFO, "the stream timed out") from None
-    finally:
-        call.cancel()
-    return merged

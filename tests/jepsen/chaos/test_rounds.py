@@ -32,6 +32,7 @@ from kvstore.testing.recording.records import Validity
 from tests.harness.etcdctl import distro_binary
 from tests.harness.linux import only_on_linux
 from tests.jepsen.commands import chaos_here
+from tests.jepsen.episodes import planted
 
 pytestmark = pytest.mark.medium
 
@@ -360,3 +361,15 @@ def test_a_default_run_repeats_races_injects_dealt_faults_and_names_those_that_m
     assert Counter(name for name, _ in effects(result)) == {race: 4, "torn-log": 1, "kill": 3}
     assert "these faults had no effect: kill" in [each.shortfall for each in result.verdicts]
     assert effects(run(replace(plan, directory=tmp_path / "timed"))) == [(race, True)]
+
+
+@pytest.mark.long
+def test_the_large_ranges_show_a_write_between_two_slices_of_a_read(tmp_path):
+    server = planted.program(planted.later_slices_see_writes)
+
+    def findings(seed):
+        directory = tmp_path / str(seed)
+        plan = Plan(seed, ("ranges",), (), size=1, seconds=10, program=server, directory=directory)
+        return kinds_of_findings(run(plan))
+
+    assert next(filter(None, map(findings, range(10))), None) == {"wrong list"}

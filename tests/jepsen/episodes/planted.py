@@ -1,10 +1,11 @@
-"""Members with a bug of etcd that the next write would mend: ``planted.py NAME <flags>``."""
+"""Members with a bug that only one part of chaos can find: ``planted.py NAME <flags>``."""
 
 import sys
 
 from jepsen.mutants.registry import Patches
 from kvstore.cli.main import main
 from kvstore.server.auth.store import AuthStore
+from kvstore.server.mvcc import range as reads
 from kvstore.server.mvcc.store import Store
 
 
@@ -44,6 +45,22 @@ def permissions_stay_cached(patches):
         cached = dict(store.permissions._known)
         original(store, backend)
         store.permissions._known.update(cached)
+
+
+def later_slices_see_writes(patches):
+    """A read of the newest revision moves on with the store between two slices."""
+
+    class Newest(int):
+        pass
+
+    @patches.around(reads, "_in_order")
+    def in_order(original, store, request, start, end, at, budget):
+        at = Newest(at) if at == store.newest else at
+        return original(store, request, start, end, at, budget)
+
+    @patches.around(reads, "keys_at")
+    def keys_at(original, store, start, end, at, limit):
+        return original(store, start, end, store.newest if type(at) is Newest else at, limit)
 
 
 if __name__ == "__main__":
