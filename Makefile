@@ -34,7 +34,7 @@ unexport PYTHONDONTWRITEBYTECODE
 help:
 	@echo "Use:"
 	@echo "  make cluster       run three members on this machine until Ctrl-C (ARGS='--size 5 --ephemeral')"
-	@echo "  make chaos         test a cluster under faults, in two minutes (ARGS=--every-fault)"
+	@echo "  make chaos         test a cluster under faults, in three minutes (ARGS=--every-fault)"
 	@echo "  make tools         install etcdctl and the test tools into .venv/bin"
 	@echo "  make clean         remove .venv, build and caches"
 	@echo

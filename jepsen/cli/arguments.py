@@ -61,7 +61,7 @@ def parser() -> argparse.ArgumentParser:
         description="""\
 examples:
   kvstore chaos
-      test the server itself, in two minutes
+      test the server itself, in three minutes
   kvstore chaos -- ./my-test.sh
       test a program that checks its own results and exits
   kvstore chaos --strict --supervised --base-port 2379 -- ./my-service
