@@ -9,6 +9,8 @@ SEED = 589944989
 """Taken from `secrets` once the list was settled. A changed list needs a new seed."""
 SIZES = {1: 20, 2: 10}
 """Draw -> its number of bugs."""
+INVENTED = 3
+"""The draw whose bugs are invented. The seed plays no part in it."""
 
 
 def numbers_in(table: str) -> list[str]:

@@ -9,8 +9,9 @@ from dataclasses import dataclass
 from typing import NoReturn
 
 from jepsen.mutants.registry import Patches
+from tests.bench.chaos.fixes.draw import INVENTED
 
-TOPICS = ("users", "watches", "requests", "storage", "members")
+TOPICS = ("users", "watches", "requests", "storage", "members", "invented")
 PANIC_EXIT = 2
 
 Plant = Callable[[Patches], None]
@@ -18,10 +19,10 @@ Plant = Callable[[Patches], None]
 
 @dataclass(frozen=True, slots=True)
 class Bug:
-    """A bug that etcd has fixed, planted in our server.
+    """A bug that is planted in our server. Either etcd has fixed it, or it is invented.
 
     Attributes:
-        number: its key in candidates.tsv.
+        number: its key in candidates.tsv, or "" for an invented bug.
         users, tls: whether chaos needs ``--user`` or ``--tls`` for it.
     """
 
@@ -47,6 +48,11 @@ def bug(
         return plant
 
     return register
+
+
+def invented(plant: Plant) -> Plant:
+    """Register the function as a bug that does not come from etcd's changelogs."""
+    return bug("", draw=INVENTED)(plant)
 
 
 def bugs() -> dict[str, Bug]:

@@ -17,7 +17,7 @@ from threading import Event, Lock
 from typing import NamedTuple
 
 from jepsen.commands import end
-from tests.bench.chaos.fixes.draw import SIZES
+from tests.bench.chaos.fixes.draw import INVENTED, SIZES
 from tests.bench.chaos.fixes.registry import Bug, bugs
 from tests.bench.chaos.fixes.server import ROOT, write_wrapper
 
@@ -123,7 +123,7 @@ def measure(bug: Bug, options: argparse.Namespace, cancelled: Event) -> Outcome:
 
 def main(arguments: Sequence[str]) -> None:
     parser = argparse.ArgumentParser("python -m tests.bench.chaos.fixes", description=__doc__)
-    parser.add_argument("--draw", type=int, choices=SIZES, required=True)
+    parser.add_argument("--draw", type=int, choices=[*SIZES, INVENTED], required=True)
     parser.add_argument("--jobs", type=int, default=1, help="runs at the same time")
     parser.add_argument("--seed", type=int, default=secrets.randbelow(10**7), help="of every run")
     parser.add_argument("--only", action="append", metavar="NAME", help="may be repeated")

@@ -19,6 +19,10 @@ def test_the_planted_bugs_are_those_that_the_seed_draws(number):
     assert len(planted) == draw.SIZES[number]
 
 
+def test_the_invented_draw_has_ten_bugs_without_a_number_from_etcd():
+    assert [bug.number for bug in bugs().values() if bug.draw == draw.INVENTED] == [""] * 10
+
+
 def test_only_bugs_of_users_or_tls_get_those_options():
     for bug in bugs().values():
         arguments = runner.chaos_arguments(bug, Path("server"), 1, Path("out"))

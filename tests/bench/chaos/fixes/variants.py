@@ -8,17 +8,22 @@ from __future__ import annotations
 import os
 import signal
 import sys
+from threading import Event
 from typing import Any
 
 from jepsen.mutants.registry import Patches
 from kvstore.server.lease.lessor import Lessor
 from kvstore.server.main.snapshots import MemberSnapshots
+from kvstore.server.storage.backend.contract import LEASES
+from kvstore.server.storage.backend.lmdb import LmdbBackend
 from kvstore.server.storage.backend.pack import PackedFile
 from kvstore.server.storage.wal.log import Wal
 from tests.bench.chaos.fixes import server
 
 CHECKPOINT_S = 20
 LOST_BYTES = 4096
+HOLDING = "holding the commit of a lease"
+HOLD_S = 60
 
 
 def _kill(*_: Any) -> None:
@@ -50,6 +55,23 @@ def with_frequent_checkpoints(patch: Patches) -> None:
     @patch.around(Lessor, "__init__")
     def initialise(original: Any, *arguments: Any, **options: Any) -> None:
         original(*arguments, **options | {"checkpoint_interval_s": CHECKPOINT_S})
+
+
+def committing_a_lease_until_it_is_revoked(patch: Patches) -> None:
+    revoked = Event()
+
+    @patch.around(LmdbBackend, "_write")
+    def write(original: Any, backend: LmdbBackend, frozen: Any) -> None:
+        if frozen[LEASES]:
+            os.write(2, f"{HOLDING}\n".encode())
+            revoked.wait(HOLD_S)
+        original(backend, frozen)
+
+    @patch.around(Lessor, "revoke")
+    def revoke(original: Any, lessor: Lessor, lease_id: int) -> Any:
+        keys = original(lessor, lease_id)
+        revoked.set()
+        return keys
 
 
 if __name__ == "__main__":
