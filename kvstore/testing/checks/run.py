@@ -46,7 +46,12 @@ class Read(NamedTuple):
 
 
 class Holding(NamedTuple):
-    """A watch or a leased key. A key's `last_used` is the last renewal of its lease, or 0."""
+    """A watch or a leased key.
+
+    Attributes:
+        last_used: for a key, the last renewal of its lease, or 0.
+        is_taken: the watch broke, or the key's lease expired. Its process did not end it.
+    """
 
     kind: str
     span: Span
@@ -55,6 +60,7 @@ class Holding(NamedTuple):
     end: int
     last_used: int
     call: Call | None
+    is_taken: bool
 
     @property
     def patterns(self) -> frozenset[siblings.Pattern]:
@@ -66,6 +72,10 @@ class Holding(NamedTuple):
     def words(self) -> str:
         """Its name for use in a sentence, without an article."""
         return f"{'watch on' if self.kind == WATCHES else 'key'} {keys_words(*self.span)}"
+
+    def is_in_use(self, time: int) -> bool:
+        """Return whether it exists at a time. For a key, its lease must also be renewed again."""
+        return self.start <= time <= min(self.end, self.last_used)
 
     def resembles(self, other: Holding) -> bool:
         return not self.patterns.isdisjoint(other.patterns)
@@ -112,13 +122,15 @@ class RecordedCopy:
         return self.calls[low:high]
 
     def watch_holding(self, watch: Watch, stream: Call) -> Holding:
-        return Holding(WATCHES, watch.span, self, watch.start, watch.end, watch.end, stream)
+        end = watch.end
+        return Holding(WATCHES, watch.span, self, watch.start, end, end, stream, watch.broken)
 
     def key_holding(self, key: LeasedKey) -> Holding:
         """Return a key's `Holding`. If it expired, it ends when the process could have noticed."""
         lease, end = key.binding.lease, key.end
         renewal = self.renewals[lease][-1][0] if lease in self.renewals else None
-        if key.last and key.last.expired and (last := renewal or self.grants.get(lease)):
+        has_expired = bool(key.last and key.last.expired)
+        if has_expired and (last := renewal or self.grants.get(lease)):
             # Clients renew a lease after at most half of its TTL.
             notified, next_renewal = (
                 self.notified_at(lease),
@@ -126,7 +138,8 @@ class RecordedCopy:
             )
             end = max(end, next_renewal if notified == NEVER else notified)
         last_used = renewal.time if renewal else 0
-        return Holding(KEYS, Span(key.binding.key), self, key.start, end, last_used, key.call)
+        span = Span(key.binding.key)
+        return Holding(KEYS, span, self, key.start, end, last_used, key.call, has_expired)
 
     def notified_at(self, lease: int) -> int:
         """Return when the server first told the process that a lease had ended, or NEVER."""

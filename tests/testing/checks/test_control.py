@@ -2,6 +2,7 @@
 
 import asyncio
 import contextlib
+import itertools
 
 import pytest
 
@@ -9,15 +10,17 @@ from kvstore.client import Key, Put
 from kvstore.testing import Simulation, simulate
 from kvstore.testing.simulation.control import WithoutFaults
 from kvstore.testing.simulation.trial import CheckFailed
-from tests.testing.simulation.misuse import producer, reader, serve, until_lost
+from tests.testing.simulation.misuse import forever, producer, reader, serve, until_lost
 
 pytestmark = pytest.mark.medium
 
 
-def failure(service, option, fault=lambda sim: sim.expire_lease(prefix="session"), patience_s=4):
+def failure(
+    service, option, fault=lambda sim: sim.expire_lease(prefix="session"), patience_s=4, deny=()
+):
     """Return the text of a strict test's failure, or ""."""
 
-    @simulate(seeds=[1], strict=True, patience_s=patience_s)
+    @simulate(seeds=[1], strict=True, deny=deny, patience_s=patience_s)
     async def test(sim):
         sim.spawn("producer", producer)
         sim.spawn("reader", reader)
@@ -71,6 +74,93 @@ def test_a_recovery_must_end_with_as_much_as_a_run_without_faults(
 
     text = failure(service, None)
     assert (f"error {check}: " in text and counts in text) if check else not text, text
+
+
+def failure_after_two_faults(service, last_fault):
+    """Return the text of the failure, or "", if another fault comes long after a session's end."""
+
+    @simulate(seeds=[1], strict=True, patience_s=4)
+    async def test(sim):
+        sim.spawn("web", serve, service, None)
+        await asyncio.sleep(2.5)
+        sim.expire_lease(prefix="session")
+        await asyncio.sleep(15)
+        assert getattr(sim, last_fault)().hits
+
+    try:
+        test()
+    except CheckFailed as failed:
+        return " ".join(" ".join(failed.__notes__).split())
+    return ""
+
+
+LAST_FAULTS = pytest.mark.parametrize(
+    ("hold", "last_fault", "check"),
+    [
+        (watch, "cut_watch", "watch-leaked"),
+        (watch, "compact_watch", "watch-leaked"),
+        (register, "expire_lease", "lock-kept"),
+    ],
+)
+
+
+@LAST_FAULTS
+def test_a_leak_is_found_although_the_last_fault_restarts_or_removes_it(hold, last_fault, check):
+    async def service(etcd, _):
+        tasks = []
+        for number in itertools.count():
+            tasks.append(asyncio.create_task(hold(etcd, number)))
+            await session(etcd)
+
+    assert f"error {check}: " in failure_after_two_faults(service, last_fault)
+
+
+@LAST_FAULTS
+def test_a_surplus_that_the_process_gives_up_later_is_no_leak(hold, last_fault, check):
+    async def service(etcd, _):
+        tasks = []
+        for number in itertools.count():
+            tasks.append(asyncio.create_task(hold(etcd, number)))
+            await session(etcd)
+            asyncio.get_running_loop().call_later(9, tasks[-1].cancel)
+
+    assert f"error {check}: " not in failure_after_two_faults(service, last_fault)
+
+
+def test_a_key_that_is_left_to_expire_is_no_leak():
+    async def renew(etcd, lease):
+        await forever(lambda _: etcd.renew_lease(lease), 1)
+
+    async def service(etcd, _):
+        async with etcd.register("services/main", "up", ttl=3):
+            for number in itertools.count():
+                lease = await etcd.grant_lease(10)
+                await etcd.put(f"services/{number}", "up", lease=lease.ID)
+                renewing = asyncio.create_task(renew(etcd, lease.ID))
+                await session(etcd)
+                renewing.cancel()
+
+    assert "lock-kept" not in failure_after_two_faults(service, "expire_lease")
+
+
+def test_a_run_waits_for_a_leak_that_is_younger_than_the_patience():
+    async def service(etcd, _):
+        first = asyncio.create_task(watch(etcd, 1))
+        await session(etcd)
+        await asyncio.gather(first, watch(etcd, 2), session(etcd))
+
+    assert "error watch-leaked: " in failure(service, None, patience_s=12)
+
+
+@pytest.mark.parametrize(("value", "is_blamed"), [("", True), ("failed", False)])
+def test_a_key_is_not_restored_by_the_same_value_without_a_lease(value, is_blamed):
+    async def service(etcd, _):
+        await session(etcd)
+        await etcd.put("session", value)
+        await asyncio.Event().wait()
+
+    text = failure(service, None, deny=["key-not-restored"])
+    assert ("the key will outlive the process" in text) == is_blamed, text
 
 
 @pytest.mark.parametrize("hold", [watch, register])

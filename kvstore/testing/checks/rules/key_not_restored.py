@@ -1,7 +1,8 @@
 """A process lost a key because a lease that it had been renewing expired. Nobody wrote the key
 again in time, and the process did not replace it with another leased key whose name differs in
-one segment. A strict run also counts the leased keys at the end, to find keys that a process
-abandoned after an error.
+one segment. A strict run also counts the leased keys, to find those that a process abandoned after
+an error. It reports them if they are missing at the end, or came back late and only after another
+fault.
 
 Not every key must be restored: a process may have held it for a single job, of any length. If the
 check is denied, the finding is an error whenever the control run keeps more similar keys. Otherwise
@@ -12,6 +13,9 @@ the control run must also release none of them, and one of these must be true:
   missing. That means that a plain Put wrote it, and its owner has neither revoked the lease nor
   begun other work.
 
+The check warns if the process writes the same value again, but without a lease, because that key
+will outlive the process. It accepts any other write, which may be the result of a job.
+
 The check ignores the keys of a process that has stepped down as leader. It also ignores a
 ZooKeeper-style directory marker, such as `/services` above the leased key `/services/a`.
 
@@ -21,16 +25,17 @@ steps until they succeed. In kvstore's client, `register` does this for keys oth
 
 from __future__ import annotations
 
-from bisect import bisect_right
+from bisect import bisect_left, bisect_right
 from collections.abc import Iterator
 from typing import Final
 
-from kvstore.testing.checks import control
+from kvstore.testing.checks import control, counts
 from kvstore.testing.checks.finding import Finding, Level
 from kvstore.testing.checks.leased_keys import LeasedKey
 from kvstore.testing.checks.patience import REACTION_NS
 from kvstore.testing.checks.run import KEYS, Holding, RecordedCopy, Run, when
 from kvstore.testing.checks.spans import NEVER
+from kvstore.testing.recording.key_history import Version
 from kvstore.text.words import duration, quoted
 
 LEVEL: Final = Level.ERROR
@@ -41,9 +46,9 @@ def find(run: Run) -> Iterator[Finding]:
         for leased in run.leased_keys[copy]:
             if leased.last and leased.last.expired and leased.end <= copy.end:
                 yield from filter(None, [_judge(run, copy, leased)])
-    for finding in control.lost(run, KEYS):
+    for finding in counts.lost(run, KEYS):
         if (lost := finding.suspect) and run.has_all_events(lost.end, finding.certain_at):
-            is_taken = run.history.versions[lost.span.key][-1].change.value is not None
+            is_taken = _version_at(run, lost.span.key, finding.certain_at).change.value is not None
             if not (is_taken or _is_placeholder(run, lost) or _retries(lost, finding.certain_at)):
                 yield finding
 
@@ -56,7 +61,9 @@ def _judge(run: Run, copy: RecordedCopy, leased: LeasedKey) -> Finding | None:
     may_yet_renew = copy.end - REACTION_NS < lost.end < gone.time + control.permanent_ns(run)
     if not (lost.last_used or may_yet_renew) or not run.has_all_events(gone.time, due):
         return None
-    if leased.rewritten <= due or _has_replacement(run, leased, lost, due):
+    if leased.rewritten <= due:
+        return _without_lease(run, copy, leased, due)
+    if _has_replacement(run, leased, lost, due):
         return None
     notified = copy.notified_at(binding.lease)
     if _retries(lost, due) or run.has_stepped_down(lost, due) or _is_placeholder(run, lost):
@@ -77,6 +84,36 @@ def _judge(run: Run, copy: RecordedCopy, leased: LeasedKey) -> Finding | None:
         fault=fault,
         suspect=lost,
     )
+
+
+def _without_lease(run: Run, copy: RecordedCopy, leased: LeasedKey, due: int) -> Finding | None:
+    """Warn if a process has restored a key's value, but has left it without a lease."""
+    assert leased.last is not None
+    key, gone = leased.binding.key, leased.last.change
+    versions = run.history.versions[key]
+    lost = versions[bisect_left(versions, gone.revision, key=lambda v: v.change.revision) - 1]
+    latest = _version_at(run, key, due)
+    is_unleased_copy = latest.change.value == lost.change.value and not latest.change.lease
+    if not is_unleased_copy or latest.call not in copy.calls_between(lost.change.time, due):
+        return None
+    fault = run.causes.of_expiry(copy.process, gone.time)
+    return Finding(
+        level=Level.WARNING,
+        who=copy.process.name,
+        time=gone.time,
+        certain_at=due,
+        text=f"The key {quoted(key)} of {copy.who} went with its lease at revision {gone.revision},"
+        f" {when(gone.time, fault)}. It wrote the key again at revision {latest.change.revision},"
+        " but without a lease, so the key will outlive the process.",
+        calls=list(filter(None, [leased.call, latest.call])),
+        keys=[key],
+        fault=fault,
+    )
+
+
+def _version_at(run: Run, key: bytes, time: int) -> Version:
+    versions = run.history.versions[key]
+    return versions[bisect_right(versions, time, key=lambda each: each.change.time) - 1]
 
 
 def _retries(lost: Holding, due: int) -> bool:

@@ -4,7 +4,8 @@ when a registration or lock request fails, and the process retries with a new le
 
 If a plain Put wrote the key and its name does not end in the lease ID, the key may be ordinary
 data, so the finding is only a warning. A strict run also counts the keys whose leases are still
-being renewed at the end, and reports a count that is higher than in the control run.
+being renewed, and reports a count that is higher than in the control run. It counts them at the
+same times as `watch-leaked` counts watches.
 
 Repeat a release until it succeeds, or stop renewing the lease so that it expires. Do the same after
 a failed attempt to register or to take a lock, which may have left a key.
@@ -19,7 +20,7 @@ from dataclasses import dataclass, field
 from itertools import pairwise
 from typing import Final, NamedTuple
 
-from kvstore.testing.checks import control
+from kvstore.testing.checks import counts
 from kvstore.testing.checks.finding import Finding, Level
 from kvstore.testing.checks.leased_keys import LeasedKey
 from kvstore.testing.checks.run import KEYS, RecordedCopy, Run, when
@@ -64,7 +65,7 @@ def find(run: Run) -> Iterator[Finding]:
             findings = (_judge(run, copy, leased, calls[leased], each) for each in failures)
             if finding := next(filter(None, findings), None):
                 yield finding
-    yield from control.left_over(run, KEYS)
+    yield from counts.left_over(run, KEYS)
 
 
 def _judge(
@@ -151,7 +152,9 @@ class _Index:
             return
         calls = self.calls[leased]
         if operation.action is Action.DELETE:
-            calls.releases.append(call)
+            # A Txn that took its other branch has not tried to release this key.
+            if not call.answered or operation in call.operations():
+                calls.releases.append(call)
         elif operation.lease == leased.binding.lease:
             # A key that is named after the lease is the caller's own, so the caller reuses it.
             holds_key = key != leased.binding.lock or operation in call.operations()
