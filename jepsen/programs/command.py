@@ -28,6 +28,7 @@ from jepsen.programs.processes import CHECK
 from jepsen.programs.references import Comparison
 from jepsen.report import html
 from kvstore.testing.checks import patience
+from kvstore.testing.checks.spans import NEVER
 from kvstore.testing.checks.verdict import Verdict
 from kvstore.testing.kinds.steps import Step, spell
 from kvstore.testing.kube.programs import ControlPlaneError
@@ -206,21 +207,20 @@ def _with_fewest(run: ProgramRun, verdict: Verdict, shrunk: Shrunk) -> str:
 def _report(
     invocation: Invocation, plan: Plan, outcome: Outcome, verdict: Verdict, sentence: str
 ) -> ProgramRun:
-    steps = [step for step, _ in outcome.steps]
-    lists_steps = 0 < len(steps) <= MAX_SPELLED and not plan.sweeps
-    overrides = {"steps": spell(steps)} if lists_steps else {}
     sentence, stricter = printable(sentence, 2000), ""
     if verdict.validity is Validity.VALID and (doubt := verdict.doubt):
-        sentence += f" {printable(doubt.text)} To fail on that:"
+        sentence += f" {printable(doubt.text)}"
         denied = ",".join(dict.fromkeys([*(invocation.options.deny or ()), *doubt.checks]))
-        stricter = invocation.repeat(deny=denied, shrink=None, **overrides)
+        losses = (each.first.certain_at for each in verdict.found if each.first.doubt)
+        steps = _steps_option(plan, outcome, until=min(losses, default=NEVER))
+        stricter = invocation.repeat(deny=denied, shrink=None, **steps)
     return ProgramRun(
         recording=outcome.recording,
         validity=verdict.validity,
         sentence=sentence,
         stricter=stricter,
         program=shlex.join(invocation.command),
-        repeat=invocation.repeat(shrink=None, **overrides),
+        repeat=invocation.repeat(shrink=None, **_steps_option(plan, outcome)),
         found=verdict.found,
         coverage=outcome.coverage,
         shows_values=plan.shows_values,
@@ -229,6 +229,13 @@ def _report(
         left_out=outcome.left_out,
         explain=lambda name: (outcome.catalogue[name].__doc__ or "").partition("\n")[0],
     )
+
+
+def _steps_option(plan: Plan, outcome: Outcome, until: int = NEVER) -> dict[str, str]:
+    """Return the --steps that repeat the faults up to a time, or nothing if the seed must do."""
+    steps = [step for step, fault in outcome.steps if fault.start <= until]
+    lists_steps = 0 < len(steps) <= MAX_SPELLED and not plan.sweeps
+    return {"steps": spell(steps)} if lists_steps else {}
 
 
 def _save(run: ProgramRun, directory: Path, progress: Progress) -> None:
@@ -263,9 +270,12 @@ def _summary(run: ProgramRun, outcome: Outcome, report: Path) -> str:
             f"  calls: {report}#{anchor}",
             f"  fix: {found.advice}",
         ]
+    if run.found:
+        lines.append("")
+    lines.append(printable(run.sentence))
+    if run.stricter:
+        lines.append(f"To fail on that: {run.stricter}")
     lines += [
-        *[""] * bool(run.found),
-        printable(run.verdict_line),
         *map(printable, run.notes),
         f"report: {report}",
         f"repeat: {run.repeat}",

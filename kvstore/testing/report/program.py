@@ -69,9 +69,11 @@ def render(run: ProgramRun) -> str:
         "Facts": page.facts({"program": run.program, **run.facts}),
     }
     notes = [f"<p>{text(note)}</p>" for note in run.notes]
+    if run.stricter:
+        notes.insert(0, f"<p>To fail on that:</p>{page.command(run.stricter)}")
     parts = [*notes, f'<p class="dim">{_totals(recording)}</p>', *page.sections(sections)]
     title = f"Chaos: {run.program}"
-    return page.document(title, run.validity, run.verdict_line, parts, caveat=_caveat(run))
+    return page.document(title, run.validity, run.sentence, parts, caveat=_caveat(run))
 
 
 def _caveat(run: ProgramRun) -> str:

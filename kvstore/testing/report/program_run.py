@@ -28,7 +28,7 @@ class ProgramRun:
 
     Attributes:
         sentence: the verdict, as printed in the terminal.
-        stricter: the command with which `sentence` ends if it states a doubt.
+        stricter: if `sentence` names a loss, the command that fails on it.
         program, repeat: the command under test, and the command that repeats the run.
         keys: the keys that a failure is about, besides the keys of the findings.
         strict_option: how the user makes the checks' errors fail a run.
@@ -54,10 +54,6 @@ class ProgramRun:
     facts: Mapping[str, str] = field(default_factory=dict)
     left_out: Mapping[str, str] = field(default_factory=dict)
     explain: Explain = lambda _: ""
-
-    @property
-    def verdict_line(self) -> str:
-        return f"{self.sentence} {self.stricter}" if self.stricter else self.sentence
 
 
 def by_anchor(found: Sequence[Found]) -> dict[str, Found]:

@@ -149,23 +149,25 @@ def test_a_control_run_decides_whether_a_lost_watch_is_an_error(tmp_path, watch,
 
 
 @pytest.mark.medium
-def test_a_pass_with_a_loss_ends_its_verdict_with_a_command_that_fails(tmp_path):
+def test_a_pass_with_a_loss_follows_its_verdict_with_a_command_that_fails(tmp_path):
     script = "while :; do etcdctl put b 1; sleep 1; done & etcdctl watch a; wait"
-    options = [*QUICK, "--strict", "--patience=3", "--steps=compact-watch@1", "--user=app:s3cret"]
+    steps = "--steps=compact-watch@1,delay@2"
+    options = [*QUICK, "--strict", "--patience=3", steps, "--user=app:s3cret"]
     code, output = chaos_here(tmp_path / "first", *options, "--", "sh", "-c", script)
     [(doubt, command)] = re.findall(
-        r"(?m)^Valid: the program passed, with \d+ calls under 1 fault of 1 kind\. (But .*)"
-        r" To fail on that: kvstore chaos (.*)",
+        r"(?m)^Valid: the program passed, with \d+ calls under \d faults? of \d kinds?\. (But .*)"
+        r"\nTo fail on that: kvstore chaos (.*)",
         output,
     )
     assert code == 0
     assert doubt.startswith('But the program lost its watch on "a" for good. That is a bug unless')
     report = (tmp_path / "first" / "report.html").read_text()
-    assert re.search(r'class="verdict caveat">Valid: .* for good.*--deny=watch-abandoned', report)
+    assert re.search(r'class="verdict caveat">Valid: .* for good', report)
+    assert re.search(r"To fail on that:.*--deny=watch-abandoned", report)
     assert "s3cret" not in report
     code, output = chaos_here(tmp_path / "second", *shlex.split(command))
     assert (code, "Invalid: the checks found watch-abandoned" in output) == (1, True), output
-    assert "--allow watch-abandoned, and do not name it in --deny" in output
+    assert "pass --strict, and do not deny watch-abandoned." in output
 
 
 def test_denying_a_check_makes_a_run_strict():
