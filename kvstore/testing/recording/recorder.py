@@ -91,7 +91,12 @@ class Recorder:
         healing: int | None,
     ) -> Recording:
         """Return the run so far. Each process gets the calls that are listed under its name."""
-        unassigned = dict(calls)
+        # Time has passed since `calls` was taken, but its open watches must not seem to end.
+        end = self.now()
+        unassigned = {
+            caller: [_frozen(call, end) if call.code == OPEN else call for call in own]
+            for caller, own in calls.items()
+        }
         callers = [replace(each, calls=unassigned.pop(each.name, ())) for each in processes]
         # The remaining calls came through the advertised ports, so their copy is unknown.
         callers += [Process(ANY_COPY, rest, role=Role.SHARED) for rest in unassigned.values()]
@@ -104,7 +109,7 @@ class Recorder:
             reach={fault.name: reach(fault.name) for fault in faults},
             samples=samples,
             healing=healing,
-            end=self.now(),
+            end=end,
             whole_from=max(self._whole_from, first_change),
         )
 
