@@ -151,11 +151,10 @@ def test_a_control_run_decides_whether_a_lost_watch_is_an_error(tmp_path, watch,
 @pytest.mark.medium
 def test_a_pass_with_a_loss_follows_its_verdict_with_a_command_that_fails(tmp_path):
     script = "while :; do etcdctl put b 1; sleep 1; done & etcdctl watch a; wait"
-    steps = "--steps=compact-watch@1,delay@2"
-    options = [*QUICK, "--strict", "--patience=3", steps, "--user=app:s3cret"]
+    options = [*QUICK, "--strict", "--patience=3", "--steps=compact-watch@1", "--user=app:s3cret"]
     code, output = chaos_here(tmp_path / "first", *options, "--", "sh", "-c", script)
     [(doubt, command)] = re.findall(
-        r"(?m)^Valid: the program passed, with \d+ calls under \d faults? of \d kinds?\. (But .*)"
+        r"(?m)^Valid: the program passed, with \d+ calls under 1 fault of 1 kind\. (But .*)"
         r"\nTo fail on that: kvstore chaos (.*)",
         output,
     )
