@@ -4,14 +4,18 @@ import re
 import shlex
 import sys
 from itertools import islice, pairwise
+from types import SimpleNamespace
 
 import pytest
 
 from jepsen.chaos.faults import PROGRAM_MIX
 from jepsen.cli import arguments
 from jepsen.programs import schedule, shrink
+from jepsen.programs.command import _steps_option
 from kvstore.testing.checks.verdict import judge
 from kvstore.testing.kinds.catalogue import KINDS
+from kvstore.testing.kinds.steps import Step
+from kvstore.testing.recording.records import Fault
 from tests.harness.recordings import load
 from tests.jepsen.commands import chaos_here
 
@@ -167,6 +171,15 @@ def test_a_pass_with_a_loss_follows_its_verdict_with_a_command_that_fails(tmp_pa
     code, output = chaos_here(tmp_path / "second", *shlex.split(command))
     assert (code, "Invalid: the checks found watch-abandoned" in output) == (1, True), output
     assert "pass --strict, and do not deny watch-abandoned." in output
+
+
+def test_the_command_that_fails_on_a_loss_leaves_out_the_faults_after_it():
+    faults = [Fault("fail", [], 10, 15), Fault("cut-watch", [], 20, 20), Fault("delay", [], 30, 35)]
+    steps = [(Step(number, each.name), each) for number, each in enumerate(faults, 1)]
+    plan = SimpleNamespace(sweeps=False)
+    outcome = SimpleNamespace(steps=steps)
+    assert _steps_option(plan, outcome, until=25) == {"steps": "fail@1,cut-watch@2"}
+    assert _steps_option(plan, outcome) == {"steps": "fail@1,cut-watch@2,delay@3"}
 
 
 def test_denying_a_check_makes_a_run_strict():
