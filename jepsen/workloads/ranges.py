@@ -208,12 +208,24 @@ async def _send_list(connection: Connection, op: Op) -> None:
     if form == "stream":
         response = listed = await connection.range_stream(request)
     elif form == "txn":
-        response = await connection.call("txn", success=[{"request_range": request}])
-        listed = response.responses[0].response_range
+        response = listed = await _list_in_halves(connection, span, revision)
     else:
         response = listed = await connection.send("range", request)
     op.revision = response.header.revision
     op.result = [listed.count, _runs(_by_key(form, listed.kvs))]
+
+
+async def _list_in_halves(connection: Connection, span: Sequence[int], revision: int) -> Any:
+    """Read `span` with two ranges of one transaction, which must both show the same instant."""
+    middle = sum(span) // 2
+    halves = ([span[0], middle], [middle, span[1]])
+    reads = [{"request_range": {**_range(half), "revision": revision}} for half in halves]
+    response = await connection.call("txn", success=reads)
+    joined = rpc_pb2.RangeResponse(header=response.header)
+    for each in response.responses:
+        joined.kvs.extend(each.response_range.kvs)
+        joined.count += each.response_range.count
+    return joined
 
 
 def _by_key(form: str, kvs: Sequence[Any]) -> Iterable[Any]:
