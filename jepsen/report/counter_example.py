@@ -16,7 +16,8 @@ from kvstore.text.words import count, duration
 MAX_OPS: Final = 40
 """Operations shown for a finding: the last ones, which include the wrong response."""
 MAX_VALUE: Final = 120
-_WATCHES: Final = ("watch", "watch_cache")
+_WATCH_WORKLOADS: Final = ("watch", "watchers", "kube")
+"""Their watches have the format of `checkers.watch`. Other workloads have formats of their own."""
 STYLES: Final = {Outcome.OK: "ok", Outcome.FAIL: "failed", Outcome.INFO: "unknown"}
 
 
@@ -53,17 +54,25 @@ def _row(op: Op, axis: Timeline, *, wrong: bool) -> str:
     )
 
 
+def _is_watch(op: Op) -> bool:
+    return op.workload in _WATCH_WORKLOADS and op.f in ("watch", "watch_cache")
+
+
 def _request(op: Op) -> str:
     if op.workload == "register" and op.f == "cas":
         return f"change {op.key} from {_value(op.value[0])} to {_value(op.value[1])}"
-    if op.f in _WATCHES:
+    if _is_watch(op):
         return f"watch {op.key} from revision {op.value[0]}"
-    value = "" if op.value is None else f"{'= ' * (op.f in ('write', 'put'))}{_value(op.value)}"
-    return " ".join(filter(None, (op.f, op.key or f"({op.workload})", value)))
+    words = [op.f, op.key or f"({op.workload})"]
+    if op.value is not None:
+        if op.f in ("write", "put"):
+            words.append("=")
+        words.append(_value(op.value))
+    return " ".join(words)
 
 
 def _response(op: Op) -> str:
-    if op.f in _WATCHES and op.result is not None:
+    if _is_watch(op) and op.result is not None:
         revisions = [event[0] for _, events in op.result for event in events]
         span = f" of revisions {min(revisions)} to {max(revisions)}" if revisions else ""
         return count(len(revisions), "event") + span

@@ -19,6 +19,8 @@ from jepsen.chaos.runner import HISTORY, Plan, run
 from jepsen.cli.chaos import parser, summary
 from jepsen.commands import end
 from jepsen.history import CallCount, CallError, Op, Outcome
+from jepsen.report import counter_example
+from jepsen.verdict import Finding
 from jepsen.workloads import WORKLOADS
 from kvstore.testing.recording.records import Fault, Sample, Validity
 from tests.harness.etcdctl import distro_binary
@@ -50,6 +52,8 @@ def test_under_all_faults_and_all_workloads_every_promise_is_kept(tmp_path: Path
 
     ops = [record for record in result.records if isinstance(record, Op)]
     assert {op.workload for op in ops if op.outcome is Outcome.OK} == set(WORKLOADS)
+    for op in {(op.workload, op.f, op.outcome): op for op in ops}.values():
+        assert "wrong answer" in counter_example.draw(Finding("any kind", "", [op]))
     judged = {verdict.checker for verdict in result.verdicts}
     assert judged >= {"recovery", "hashes", "logs", "worth", "monotonic", "durability"}
     assert judged >= set(WORKLOADS) - {"register"} | {"linearizable", "revisions"}

@@ -112,6 +112,11 @@ def test_a_counter_example_is_drawn_with_its_operations() -> None:
     assert "<x>" not in page
 
 
+def test_a_watch_of_a_large_range_is_drawn_although_it_has_another_format() -> None:
+    bad = Op(3, "ranges", "watch", "ranges/", 7, 5, 9, Outcome.OK, [[[0, 2, 8]]])
+    assert "watch ranges/ 7" in made(Validity.INVALID, [Finding("lost event", "text", [bad])])
+
+
 def test_intervals_count_each_operation_once() -> None:
     ops = serve_registers(Random(2), 200)
     cut = intervals(ops, max(op.end for op in ops) / 1e9, 7)
