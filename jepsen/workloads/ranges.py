@@ -40,11 +40,13 @@ FORMS: Final = ("whole", "descending", "by-revision", "keys", "count", "stream",
 PAST_SHARE: Final = 0.3
 RECENT: Final = 300
 """Lists of the past, and watches, begin at the revision of one of this many recent writes."""
-WATCH_S: Final = (1.0, 8.0)
+WATCH_S: Final = (0.5, 4.0)
 RETRY_S: Final = 0.5
 LAST_READ_S: Final = 30.0
+WATCHES: Final = 3
+"""They begin together at different revisions, so that a server can let them catch up as a group."""
 _WATCHER: Final = 3000
-"""The client number of the watcher."""
+"""The client number of the first watcher."""
 _UNKNOWN: Final = -1
 """The number of a key, or the tag of a value, that nobody has written."""
 
@@ -132,10 +134,14 @@ class Ranges(Workload):
     async def _watch_forever(self, connections: Sequence[Connection]) -> None:
         while True:
             connection = self.random.choice(connections)
-            start = self.random.choice(self._recent)
-            op = blank(_WATCHER, self.name, "watch", PREFIX, start, connection.name)
-            await self.recorder.op(op, partial(_watch, connection, self.random.uniform(*WATCH_S)))
+            clients = range(_WATCHER, _WATCHER + WATCHES)
+            await asyncio.gather(*(self._watch_once(client, connection) for client in clients))
             await asyncio.sleep(RETRY_S)
+
+    async def _watch_once(self, client: int, connection: Connection) -> None:
+        start = self.random.choice(self._recent)
+        op = blank(client, self.name, "watch", PREFIX, start, connection.name)
+        await self.recorder.op(op, partial(_watch, connection, self.random.uniform(*WATCH_S)))
 
     async def end(self, connections: Sequence[Connection]) -> None:
         await self.stop()
