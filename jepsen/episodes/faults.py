@@ -24,6 +24,10 @@ from kvstore.testing.members import membership, probes
 
 Script: TypeAlias = Callable[[Session, int, Random], Iterator[None]]
 _BATCH: Final = 500
+_NO_CHANGE: Final = rpc_pb2.AlarmRequest(action="DEACTIVATE", memberID=1, alarm=rpc_pb2.NOSPACE)
+"""A request that goes through the log, changes nothing, and is not refused under any alarm."""
+_UNCOMMITTED_S: Final = 0.5
+"""The timeout of requests to a leader that is cut off. The others need as long to replace it."""
 _POLL_S: Final = 0.1
 _FILE_POLL_S: Final = 0.001
 _RECEIPT_S: Final = 3.0
@@ -128,9 +132,20 @@ def isolate(session: Session, victim: int, random: Random) -> Iterator[None]:
 def _cut_off(session: Session, victim: int) -> None:
     session.steps.append(f"a partition cuts off {_name(session, victim)}")
     session.catch_up(victim)
-    session.cluster.partition([victim])
+    if victim == session.leader():
+        _cut_off_with_uncommitted_entries(session, victim)
+    else:
+        session.cluster.partition([victim])
     session.absent.add(victim)
     session.after_fault()
+
+
+def _cut_off_with_uncommitted_entries(session: Session, leader: int) -> None:
+    """End the leader's log with entries that the next leader's entries or snapshot must replace."""
+    send = starter(session.cluster, leader, "Maintenance/Alarm", _UNCOMMITTED_S)
+    session.cluster.partition([leader])
+    for call in [send(_NO_CHANGE) for _ in range(_BATCH)]:
+        call.exception()
 
 
 def _heal(session: Session, victim: int) -> None:
@@ -193,12 +208,10 @@ def _kill_at_snapshot(session: Session, victim: int, random: Random) -> None:
 
 
 def _fill_log(session: Session, entries: int) -> None:
-    """Append entries that change nothing, and that no alarm refuses."""
     leader = session.leader()
     send = starter(session.cluster, leader, "Maintenance/Alarm", transport.CALL_S)
-    request = rpc_pb2.AlarmRequest(action="DEACTIVATE", memberID=1, alarm=rpc_pb2.NOSPACE)
     for done in range(0, entries, _BATCH):
-        for call in [send(request) for _ in range(min(_BATCH, entries - done))]:
+        for call in [send(_NO_CHANGE) for _ in range(min(_BATCH, entries - done))]:
             call.exception()
 
 
@@ -301,7 +314,7 @@ KINDS: Final = (
     Kind(terminate, 1),
     Kind(move_leader, 1, on_leader=0.0),
     Kind(isolate, 1, on_leader=1.0, needs_three=True),
-    Kind(lag, 5, on_leader=0.2, needs_three=True),
+    Kind(lag, 5, needs_three=True),
     Kind(new_member, 2, on_leader=0.2, needs_three=True, changes_members=True),
     Kind(restore, 1, changes_members=True),
     Kind(force_new_cluster, 1, on_leader=0.0, needs_three=True),

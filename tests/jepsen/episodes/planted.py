@@ -7,6 +7,7 @@ from kvstore.cli.main import main
 from kvstore.server.auth.store import AuthStore
 from kvstore.server.mvcc import range as reads
 from kvstore.server.mvcc.store import Store
+from raft import MessageKind, raft
 
 
 def program(bug):
@@ -45,6 +46,16 @@ def permissions_stay_cached(patches):
         cached = dict(store.permissions._known)
         original(store, backend)
         store.permissions._known.update(cached)
+
+
+def snapshot_matches_any_term(patches):
+    """A member whose log reaches a snapshot's index commits that log, whatever its terms are."""
+
+    @patches.around_item(raft._TERMED, MessageKind.SNAPSHOT)
+    def handle_snapshot(original, member, message):
+        if own_term := member.log.term_at(message.snapshot.index):
+            message.snapshot = message.snapshot._replace(term=own_term)
+        original(member, message)
 
 
 def later_slices_see_writes(patches):

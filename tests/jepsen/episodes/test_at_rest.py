@@ -9,7 +9,7 @@ from jepsen.chaos.faults import lagging
 from jepsen.episodes import faults
 from jepsen.episodes.outcomes import Violation
 from jepsen.episodes.survey import survey
-from kvstore.testing.launch.processes import PROGRAM
+from kvstore.testing.launch.processes import PROGRAM, NotInTime
 from tests.jepsen.episodes import planted
 from tests.jepsen.episodes.sessions import new_session
 
@@ -59,6 +59,15 @@ def revoke_a_permission_during_a_lag(directory, program):
         return session
 
 
+def write_while_the_former_leader_lags(directory, program):
+    with new_session(directory, 3, program) as session:
+        victim = session.cluster.leader()
+        with fault(faults.lag, session, victim):
+            session.call(session.present[0], "KV/Put", {"key": b"a"})
+        survey(session, [victim], [b"a"])
+        return session
+
+
 @pytest.mark.parametrize(
     ("bug", "story", "symptom"),
     [
@@ -72,7 +81,22 @@ def test_a_survey_finds_a_bug_that_the_next_write_would_mend(bug, story, symptom
         story(tmp_path, planted.program(bug))
 
 
-@pytest.mark.parametrize("story", [delete_compact_and_restart, revoke_a_permission_during_a_lag])
+def test_a_lag_of_the_leader_finds_a_snapshot_that_does_not_replace_its_log(tmp_path, monkeypatch):
+    """The planted member commits entries that the others lack, and never serves again."""
+    monkeypatch.setattr("jepsen.episodes.session.RECOVERY_S", 10.0)
+    program = planted.program(planted.snapshot_matches_any_term)
+    with pytest.raises(NotInTime, match="did not serve"):
+        write_while_the_former_leader_lags(tmp_path, program)
+
+
+@pytest.mark.parametrize(
+    "story",
+    [
+        delete_compact_and_restart,
+        revoke_a_permission_during_a_lag,
+        write_while_the_former_leader_lags,
+    ],
+)
 def test_a_survey_passes_the_same_server_without_the_bug(story, tmp_path):
     tally = story(tmp_path, PROGRAM).tally
     assert tally.served["KV/Range"] and not tally.unanswered
