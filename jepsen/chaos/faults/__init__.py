@@ -104,7 +104,7 @@ IN_EVERY_RUN = (
 """The faults that every run of the default length includes. It draws others as time allows."""
 HARM_A_DISK = ("full-disk", "torn-log", "damaged-backend", "damaged-log")
 """A default run includes one of these."""
-RACES = ("kill-in-defragment", "kill-in-compact", "kill-in-change")
+RACES = ("kill-in-defragment", "kill-in-compact", "kill-in-change", "wake-leader")
 """The aimed faults that take little time. A default run repeats them, because each try hits
 another moment of the work."""
 

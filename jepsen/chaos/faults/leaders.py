@@ -7,10 +7,13 @@ import time
 from itertools import permutations
 from typing import Final
 
-from jepsen.chaos.faults.base import LEADER_S, RECOVERY_S, Done, Resource, fewer_than_three
+import grpc
+
+from jepsen.chaos.faults.base import LEADER_S, RECOVERY_S, Done, Resource, fewer_than_three, starter
 from jepsen.chaos.faults.links import LinkFault, cannot_delay, cut, slow
 from jepsen.chaos.faults.syncs import STALL_S, SyncFault
 from jepsen.verdict import Finding
+from kvstore.pb import rpc_pb2
 from kvstore.testing import Cluster, Link, NotInTime, wait_until
 from kvstore.testing.members import probes
 
@@ -21,6 +24,8 @@ LEADERS: Final = 4
 VOTE_DELAY_S: Final = 0.04
 STEP_S: Final = (0.05, 0.3)
 """Shortest and longest time between two steps of `WakeLeader`."""
+REELECTED_SHARE: Final = 0.5
+_KEY: Final = b"chaos/wake-leader"
 
 
 class _LeaderFault(LinkFault):
@@ -66,12 +71,15 @@ class StallLeader(_LeaderFault, SyncFault):
 
 
 class WakeLeader(_LeaderFault):
-    """Pause the leader until it is replaced. Then deliver the delayed messages, link by link."""
+    """Pause the leader until it is replaced. Then read from it, and heal its links one by one."""
 
     name = "wake-leader"
 
     def change(self) -> Done:
+        if self.random.random() < REELECTED_SHARE:
+            self._reelect(self.leader())
         self._leader = self.leader()
+        self._begin_read = starter(self.cluster, self._leader, "KV/Range", LEADER_S)
         self._pairs = self.around(self._leader)
         self.random.shuffle(self._pairs)
         if not cannot_delay(self.cluster):  # so that messages are in flight at the pause
@@ -83,11 +91,37 @@ class WakeLeader(_LeaderFault):
         return Done(self.names([self._leader]))
 
     def end(self, done: Done) -> None:
+        written = self._write_to_the_majority()
+        read = self._begin_read(rpc_pb2.RangeRequest(key=_KEY))
         self.cluster.resume(self._leader)
         for pair in self.random.sample(self._pairs, len(self._pairs)):
             self._sleep_between_steps()
             self.set_links([pair], Link.heal)
         super().end(done)
+        if read.exception() or not written:
+            return
+        done.checked = 1
+        if not any(kv.mod_revision >= written for kv in read.result().kvs):
+            name = self.cluster.members[self._leader].name
+            text = f"the deposed leader {name} missed the acknowledged write of revision {written}"
+            done.findings.append(Finding("stale read", text))
+
+    def _reelect(self, leader: int) -> None:
+        """Move the leadership away and back, so that state of an earlier term can be left over."""
+        other = self.random.choice([i for i in self.cluster.numbers if i != leader])
+        with contextlib.suppress(grpc.RpcError, NotInTime):
+            for source, target in ((leader, other), (other, leader)):
+                target_id = self.cluster.status(target).header.member_id
+                request = rpc_pb2.MoveLeaderRequest(targetID=target_id)
+                self.cluster._admin.call(source, "Maintenance/MoveLeader", request, LEADER_S)
+
+    def _write_to_the_majority(self) -> int:
+        """Return the revision of the write, or 0 if it has failed."""
+        other = self.random.choice([i for i in self.cluster.numbers if i != self._leader])
+        with contextlib.suppress(grpc.RpcError, NotInTime):
+            request = rpc_pb2.PutRequest(key=_KEY)
+            return int(self.cluster._admin.call(other, "KV/Put", request, LEADER_S).header.revision)
+        return 0
 
     def _sleep_between_steps(self) -> None:
         time.sleep(self.random.uniform(*STEP_S))

@@ -68,6 +68,14 @@ def test_an_aimed_fault_hits_and_a_correct_server_survives_it(name, tmp_path):
 
 
 @pytest.mark.long
+@ON_LINUX
+def test_wake_leader_itself_finds_a_leader_that_reads_without_a_quorum(tmp_path):
+    server = program("reads-without-a-read-index")
+    plan = Plan(1, (), ("wake-leader",), program=server, directory=tmp_path, in_order=True)
+    assert "stale read" in kinds_of_findings(run(plan))
+
+
+@pytest.mark.long
 def test_a_follower_is_cut_off_for_longer_if_the_election_timeout_is_longer(tmp_path):
     flags = (*QUICK, "--election-timeout=4000")
     result = run_in_order(tmp_path, "defragment-in-snapshot", flags=flags)
