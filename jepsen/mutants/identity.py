@@ -32,8 +32,8 @@ ALONE: Final = "nobody serves beside its cluster"
 HARMLESS: Final = "a join does no harm"
 
 
-def during(*episodes: str, members: int = 3) -> Sim:
-    return Sim(members=members, mistakes=episodes)
+def during(*mistakes: str, members: int = 3) -> Sim:
+    return Sim(members=members, mistakes=mistakes)
 
 
 ONCE_ALONE: Final = during("first-member-alone")

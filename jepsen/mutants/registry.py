@@ -134,7 +134,7 @@ class Sim:
     pre_vote: bool = True
     """Raft's pre-vote. Without it, many more candidates compete in one term."""
     mistakes: tuple[str, ...] = ()
-    """Episodes of `jepsen.sim.mistakes`. If set, only `members` and `seeds` also apply."""
+    """Names from `jepsen.sim.mistakes`. If set, only `members` and `seeds` also apply."""
     seeds: int = 300
     """Maximum number of seeds."""
     contenders: int = 0

@@ -23,7 +23,7 @@ from jepsen.sim import ledger
 from jepsen.sim.clients import OPT_IN_WORKLOADS, SHARED
 from jepsen.sim.days import simulation_of
 from jepsen.sim.faults import KINDS
-from jepsen.sim.mistakes.run import EPISODES, Mistakes
+from jepsen.sim.mistakes.run import MISTAKES, Mistakes
 from jepsen.sim.plan import CHAOS_S, Plan
 from jepsen.sim.shrink import Failed, shrink
 from jepsen.sim.simulator import Outcome, Simulation
@@ -116,13 +116,13 @@ def parser() -> argparse.ArgumentParser:
         "--mistakes",
         action="store_true",
         help="an operator's mistakes, through the real start and join code; --without and --skip"
-        " then name episodes, and of the other settings of a run only --members counts",
+        " then name mistakes, and of the other settings of a run only --members counts",
     )
     parser.add_argument(
         "--without",
         type=_kinds,
         default=frozenset(),
-        help=f"{', '.join(KINDS)}; with --mistakes: {', '.join(EPISODES)}",
+        help=f"{', '.join(KINDS)}; with --mistakes: {', '.join(MISTAKES)}",
     )
     parser.add_argument("--skip", type=_numbers, default=frozenset(), help="faults, by number")
     parser.add_argument(
@@ -149,7 +149,7 @@ def parser() -> argparse.ArgumentParser:
 
 def _kinds(text: str) -> frozenset[str]:
     kinds = frozenset(filter(None, text.split(",")))
-    if unknown := sorted(kinds - {*KINDS, *EPISODES, "heal"}):
+    if unknown := sorted(kinds - {*KINDS, *MISTAKES, "heal"}):
         raise argparse.ArgumentTypeError(f"no kind of fault: {', '.join(unknown)}")
     return kinds
 

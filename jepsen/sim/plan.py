@@ -53,7 +53,7 @@ class Plan:
     seed. The run is the same either way."""
     mistakes: bool = False
     """Whether it is a run of `jepsen.sim.mistakes`. Only `members`, `without` and `skip` count
-    there, and the last two name episodes."""
+    there, and the last two name mistakes."""
     contenders: int = -1
     """Clients of the Lock service, and as many of the Election service; -1: drawn if `clients` is
     drawn, except in a run of days."""

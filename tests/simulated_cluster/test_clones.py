@@ -6,7 +6,7 @@ import pytest
 
 from jepsen.sim import cli
 from jepsen.sim.mistakes import upkeep
-from jepsen.sim.mistakes.run import EPISODES, Mistakes
+from jepsen.sim.mistakes.run import MISTAKES, Mistakes
 from jepsen.sim.mistakes.site import PATIENCE_S
 from jepsen.sim.plan import Plan
 from kvstore.pb import rpc_pb2
@@ -22,12 +22,12 @@ NOTICED_S = 2 * (PEER_TIMEOUT_S + HEAD_START_S)
 
 @pytest.fixture(params=rest_long(range(2)))
 def run(request, monkeypatch):
-    def run(episode, members):
-        others, later = frozenset(EPISODES), frozenset({2, 3})
-        monkeypatch.setitem(EPISODES, "own", episode)
+    def run(mistake, members):
+        others, later = frozenset(MISTAKES), frozenset({2, 3})
+        monkeypatch.setitem(MISTAKES, "own", mistake)
         plan = Plan(request.param, members=members, without=others, skip=later, mistakes=True)
         with cli.batch_mode():
-            assert Mistakes(plan).run().counts["episode: own"]
+            assert Mistakes(plan).run().counts["mistake: own"]
 
     return run
 
@@ -52,7 +52,7 @@ async def show_a_clone(site, original, witness):
 
 
 def test_an_original_that_has_returned_keeps_its_id_when_it_restarts(run):
-    async def episode(site):
+    async def mistake(site):
         witness, original, leader = leader_last(site)
         clone = await show_a_clone(site, original, witness)
         clone.kill()
@@ -69,12 +69,12 @@ def test_an_original_that_has_returned_keeps_its_id_when_it_restarts(run):
 
         await site.settle()
 
-    run(episode, members=3)
+    run(mistake, members=3)
 
 
 @pytest.mark.parametrize("clone_stops", rest_long([False, True]))
 def test_an_id_that_was_granted_among_four_voters_makes_no_quorum_among_three(run, clone_stops):
-    async def episode(site):
+    async def mistake(site):
         witness, original, fourth, leader = leader_last(site)
         clone = await show_a_clone(site, original, witness)
         if clone_stops:
@@ -95,4 +95,4 @@ def test_an_id_that_was_granted_among_four_voters_makes_no_quorum_among_three(ru
 
         assert not await site.read(witness)
 
-    run(episode, members=4)
+    run(mistake, members=4)

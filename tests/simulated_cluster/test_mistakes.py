@@ -12,15 +12,15 @@ import pytest
 
 from jepsen.sim import cli, ledger
 from jepsen.sim.mistakes.refusals import REFUSALS
-from jepsen.sim.mistakes.run import DRAWN_APART, EPISODES
+from jepsen.sim.mistakes.run import DRAWN_APART, MISTAKES
 from jepsen.sim.plan import Plan
 
 
 def run(seed: int, only: str = "") -> Counter[str]:
-    """Run a seed, or one episode of a kind on three members. Return what happened."""
+    """Run a seed, or one mistake of a kind on three members. Return what happened."""
     plan = Plan(seed, mistakes=True)
     if only:
-        without = frozenset(EPISODES) - {only}
+        without = frozenset(MISTAKES) - {only}
         plan = Plan(seed, members=3, without=without, skip=frozenset({2, 3}), mistakes=True)
     with cli.batch_mode():
         ran = cli.run_one(plan)
@@ -71,21 +71,21 @@ def test_a_follower_with_an_overwritten_incarnation_accepts_the_original_as_lead
     assert run(3, "copy-elsewhere")["refused: claim not committed"]
 
 
-def test_an_episode_that_is_drawn_apart_changes_no_run_that_leaves_it_out(monkeypatch) -> None:
+def test_a_mistake_that_is_drawn_apart_changes_no_run_that_leaves_it_out(monkeypatch) -> None:
     before = run(0, "join")
-    monkeypatch.setitem(EPISODES, "new", EPISODES["restore"])
+    monkeypatch.setitem(MISTAKES, "new", MISTAKES["restore"])
     monkeypatch.setattr("jepsen.sim.mistakes.run.DRAWN_APART", (*DRAWN_APART, "new"))
     assert run(0, "join") == before
 
 
 @pytest.mark.long
 def test_every_mistake_is_made_and_every_refusal_is_reached() -> None:
-    counts = sum((run(seed, kind) for kind in EPISODES for seed in range(4)), Counter[str]())
+    counts = sum((run(seed, kind) for kind in MISTAKES for seed in range(4)), Counter[str]())
     for seed in range(4, 20):  # only some rollbacks fork the log
         if not counts["refused: another branch"]:
             counts += run(seed, "any-rollback")
     expected = {
-        *(f"episode: {kind}" for kind in EPISODES),
+        *(f"mistake: {kind}" for kind in MISTAKES),
         *(f"refused: {name}" for name in REFUSALS),
         *(f"fault: {fault}" for fault in ("kill", "pause", "partition")),
         "start killed at a step",

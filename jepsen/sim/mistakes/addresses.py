@@ -1,13 +1,13 @@
-"""Episodes in which several members restart, or are cloned, with different peer URLs."""
+"""Mistakes in which several members restart, or are cloned, with different peer URLs."""
 
 from __future__ import annotations
 
 import asyncio
 
 from jepsen.sim.mistakes import advice, upkeep
-from jepsen.sim.mistakes.episodes import MISTAKE_S, grow_to
 from jepsen.sim.mistakes.host import Host
 from jepsen.sim.mistakes.site import Site, initial_cluster, set_flags
+from jepsen.sim.mistakes.wrong_starts import MISTAKE_S, grow_to
 from kvstore.testing.world.loop import Violation
 
 

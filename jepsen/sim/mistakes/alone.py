@@ -1,14 +1,14 @@
-"""Episodes in which a member wrongly believes that it is the cluster's only member."""
+"""Mistakes in which a member wrongly believes that it is the cluster's only member."""
 
 from __future__ import annotations
 
 import asyncio
 
 from jepsen.sim.mistakes import upkeep
-from jepsen.sim.mistakes.episodes import MISTAKE_S, grow_to, plan_new_cluster
 from jepsen.sim.mistakes.host import Host
 from jepsen.sim.mistakes.site import Site, initial_cluster, set_flags
 from jepsen.sim.mistakes.truth import ClusterIncarnation
+from jepsen.sim.mistakes.wrong_starts import MISTAKE_S, grow_to, plan_new_cluster
 from kvstore.server.sockets import PEER_TIMEOUT_S
 from kvstore.testing.world.loop import Violation
 

@@ -1,4 +1,4 @@
-"""An episode in which founders that their cluster has yet to admit meet members on empty disks."""
+"""A mistake in which founders that their cluster has yet to admit meet members on empty disks."""
 
 from __future__ import annotations
 
@@ -7,10 +7,10 @@ from collections.abc import Callable, Sequence
 from functools import partial
 from typing import Final
 
-from jepsen.sim.mistakes.episodes import MISTAKE_S, plan_new_cluster
 from jepsen.sim.mistakes.host import Host
 from jepsen.sim.mistakes.site import PATIENCE_S, Site
 from jepsen.sim.mistakes.truth import ClusterIncarnation
+from jepsen.sim.mistakes.wrong_starts import MISTAKE_S, plan_new_cluster
 from kvstore.server.identity.founding import PLEDGE_S
 from kvstore.server.identity.values import Identity
 from kvstore.testing.world.loop import Violation

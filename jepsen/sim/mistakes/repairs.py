@@ -6,9 +6,9 @@ import asyncio
 from functools import partial
 
 from jepsen.sim.mistakes import upkeep
-from jepsen.sim.mistakes.episodes import MISTAKE_S, grow_to
 from jepsen.sim.mistakes.host import Host
 from jepsen.sim.mistakes.site import Site, initial_cluster, set_flags
+from jepsen.sim.mistakes.wrong_starts import MISTAKE_S, grow_to
 from kvstore.pb import rpc_pb2
 from raft import CONF_CHANGE, Message
 

@@ -1,4 +1,4 @@
-"""An episode that rolls data directories back, and repairs as the members' logs advise."""
+"""A mistake that rolls data directories back, and repairs as the members' logs advise."""
 
 from __future__ import annotations
 
@@ -6,10 +6,10 @@ import asyncio
 from typing import Final
 
 from jepsen.sim.mistakes import advice, upkeep
-from jepsen.sim.mistakes.episodes import MISTAKE_S, grow_to, plan_new_cluster
 from jepsen.sim.mistakes.host import Host
 from jepsen.sim.mistakes.site import Site
 from jepsen.sim.mistakes.truth import Directory
+from jepsen.sim.mistakes.wrong_starts import MISTAKE_S, grow_to, plan_new_cluster
 from kvstore.pb import rpc_pb2
 
 CLONE_EVERY_S: Final = 0.5

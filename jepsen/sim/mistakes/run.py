@@ -1,4 +1,4 @@
-"""One run with mistakes: bootstrap a cluster, then run some episodes under client load."""
+"""One run with mistakes: bootstrap a cluster, then make some mistakes under client load."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ from pathlib import Path
 from tempfile import TemporaryDirectory
 from typing import Any, Final
 
-from jepsen.sim.mistakes import addresses, alone, episodes, founders, repairs, rollbacks, upkeep
+from jepsen.sim.mistakes import addresses, alone, founders, repairs, rollbacks, upkeep, wrong_starts
 from jepsen.sim.mistakes.network import Hosts
 from jepsen.sim.mistakes.site import Site
 from jepsen.sim.mistakes.start import simulated_starts
@@ -19,42 +19,43 @@ from kvstore.system.files import memory_directory
 from kvstore.testing.world.aio import new_event_loop
 from kvstore.testing.world.loop import Loop, Process, Violation
 
-EPISODES: Final[dict[str, Callable[[Site], Awaitable[None]]]] = {
-    episode.__name__.replace("_", "-"): episode
-    for episode in (
+MISTAKES: Final[dict[str, Callable[[Site], Awaitable[None]]]] = {
+    mistake.__name__.replace("_", "-"): mistake
+    for mistake in (
         upkeep.join,
         upkeep.member_add,
         upkeep.member_update,
         upkeep.restore,
-        episodes.empty_disks,
-        episodes.lost_disk,
-        episodes.early_empty_disks,
-        episodes.command_twice,
-        episodes.founder_twice,
-        episodes.wrong_url,
-        episodes.small_quota,
-        episodes.wrong_endpoint,
-        episodes.living_name,
-        episodes.copy_elsewhere,
-        episodes.original_returns,
-        episodes.copy_beside,
-        episodes.rollback,
-        episodes.partial_restore,
-        episodes.forced_cluster,
+        wrong_starts.empty_disks,
+        wrong_starts.lost_disk,
+        wrong_starts.early_empty_disks,
+        wrong_starts.command_twice,
+        wrong_starts.founder_twice,
+        wrong_starts.wrong_url,
+        wrong_starts.small_quota,
+        wrong_starts.wrong_endpoint,
+        wrong_starts.living_name,
+        wrong_starts.copy_elsewhere,
+        wrong_starts.original_returns,
+        wrong_starts.copy_beside,
+        wrong_starts.rollback,
+        wrong_starts.partial_restore,
+        wrong_starts.forced_cluster,
         rollbacks.any_rollback,
         addresses.new_addresses,
         addresses.cloned_majority,
-        episodes.failed_join,
+        wrong_starts.failed_join,
         alone.first_member_alone,
         alone.forced_needlessly,
         repairs.second_newcomer,
         founders.waiting_founder,
     )
 }
+"""The catalogue, by name. It includes the correct maintenance of `upkeep`."""
 DRAWN_APART: Final = ("waiting-founder",)
-"""Episodes whose turn comes from a random stream of their own. Add each new one here: a longer list
+"""Mistakes whose turn comes from a random stream of their own. Add each new one here: a longer list
 to shuffle would change the course of every saved seed."""
-EPISODES_IN_A_RUN: Final = 3
+MISTAKES_IN_A_RUN: Final = 3
 CLIENTS: Final = 2
 LONGEST_S: Final = 3600.0
 """Virtual time after which a run counts as hanging."""
@@ -71,10 +72,10 @@ class Mistakes:
         self._hosts = Hosts(self.loop)
         self._site = Site(self.loop, self._hosts, self._truth, "first", plan.stream("founding"))
         self._aio = new_event_loop(self.loop, Process(), "operator")
-        self._episodes = 0
+        self._mistakes_drawn = 0
 
     def run(self) -> Outcome:
-        """Run the episodes. Raises Violation for a broken invariant or a member's exception."""
+        """Make the mistakes. Raises Violation for a broken invariant or a member's exception."""
         with self._folder, simulated_starts(self.plan.stream("tokens")):
             try:
                 for number in range(CLIENTS):
@@ -100,7 +101,7 @@ class Mistakes:
             0,
             dict(sorted(self._truth.counts.items())),
             self.loop.trace_hash(),
-            self._episodes,
+            self._mistakes_drawn,
         )
 
     def _spawn(self, work: Any) -> asyncio.Task[None]:
@@ -113,17 +114,19 @@ class Mistakes:
         size = site.random.choice((1, 2, 3, 3, 3, 3, 4, 5))
         upkeep.plan_founding(site, [site.new_host() for _ in range(plan.members or size)])
         await upkeep.found(site)
-        for number in range(1, EPISODES_IN_A_RUN + 1):
-            self._episodes, site.random = number, plan.stream(f"episode {number}")
+        for number in range(1, MISTAKES_IN_A_RUN + 1):
+            self._mistakes_drawn = number
+            # Saved seeds depend on the word "episode" here, and their digests on it in the trace.
+            site.random = plan.stream(f"episode {number}")
             kinds = self._draw_kinds(number)
             if kinds and number not in plan.skip:
                 self.loop.trace(f"episode {number}: {kinds[0]}")
-                self._truth.count(f"episode: {kinds[0]}")
-                await EPISODES[kinds[0]](site)
+                self._truth.count(f"mistake: {kinds[0]}")
+                await MISTAKES[kinds[0]](site)
 
     def _draw_kinds(self, number: int) -> list[str]:
-        """Return the kinds that the plan allows for an episode, in a random order."""
-        kinds = self._site.shuffled([kind for kind in EPISODES if kind not in DRAWN_APART])
+        """Return the kinds that the plan allows for a mistake, in a random order."""
+        kinds = self._site.shuffled([kind for kind in MISTAKES if kind not in DRAWN_APART])
         for kind in DRAWN_APART:
             kinds.insert(self.plan.stream(f"{kind} {number}").randint(0, len(kinds)), kind)
         return [kind for kind in kinds if kind not in self.plan.without]

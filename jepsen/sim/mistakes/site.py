@@ -41,7 +41,7 @@ class Site:
 
     Attributes:
         members: the hosts that should be serving.
-        random: the random stream of the current episode.
+        random: the random stream of the current mistake.
     """
 
     def __init__(

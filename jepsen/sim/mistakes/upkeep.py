@@ -1,4 +1,4 @@
-"""Episodes of correct maintenance. Each must end with every member serving."""
+"""Correct maintenance. Each procedure must end with every member serving."""
 
 from __future__ import annotations
 

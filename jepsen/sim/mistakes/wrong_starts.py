@@ -1,4 +1,4 @@
-"""Episodes (scenarios) that make an operator's mistake, undo it, and expect recovery."""
+"""Mistakes that start a member on a wrong disk or with wrong flags, and are then undone."""
 
 from __future__ import annotations
 
