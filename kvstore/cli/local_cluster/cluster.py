@@ -17,6 +17,7 @@ from typing import Final
 from kvstore.cli.local_cluster import causes, swap
 from kvstore.cli.local_cluster.answers import ask
 from kvstore.cli.local_cluster.errors import Damaged, LocalError
+from kvstore.cli.local_cluster.fact_gathering import Attempts, is_refused, quick_facts, signal_all
 from kvstore.cli.local_cluster.git import ignore_directory
 from kvstore.cli.local_cluster.layout import LocalLayout, client_hosts
 from kvstore.cli.local_cluster.logs import log_size
@@ -36,7 +37,6 @@ from kvstore.cli.local_cluster.ports import HOST
 from kvstore.cli.local_cluster.record import Record
 from kvstore.cli.local_cluster.rescue import OpenFiles, rescued
 from kvstore.cli.local_cluster.startup import start_members
-from kvstore.cli.local_cluster.survey import Attempts, is_refused, quick_survey, signal_all
 from kvstore.server.main.reports import Status
 from kvstore.system.ports import has_listener
 from kvstore.testing.access.certs import Folder
@@ -155,7 +155,7 @@ class LocalCluster(Cluster):
         chosen = self.resolve(*numbers) or [i for i in self.numbers if not self.members[i].running]
         members = [self.members[number] for number in chosen]
         self.rescue()
-        found = Diagnosis(quick_survey(self, Attempts()))
+        found = Diagnosis(quick_facts(self, Attempts()))
         if may_go_back(found):
             start_members(self)  # it lets the newest data win, and warns of a loss
         else:
@@ -217,7 +217,7 @@ class LocalCluster(Cluster):
         # Any other exit says nothing about the directory, which may be fit for the next start.
         blaming = (Status.DAMAGED, Status.REMOVED)
         exited = {name for name, pipe in self.reports.items() if pipe.status in blaming}
-        return Diagnosis(quick_survey(self, Attempts(started=exited)))
+        return Diagnosis(quick_facts(self, Attempts(started=exited)))
 
     def cause(self, member: Member) -> str:
         """Return why a member has ended or waits, as indented lines; "" if somebody stopped it."""

@@ -11,10 +11,10 @@ from typing import Final
 from kvstore.cli.local_cluster.answers import serves
 from kvstore.cli.local_cluster.cluster import LocalCluster
 from kvstore.cli.local_cluster.description import Description, Phase
+from kvstore.cli.local_cluster.fact_gathering import ELECTION_S
 from kvstore.cli.local_cluster.fault_socket import Request, Response
 from kvstore.cli.local_cluster.hints import fault_command
 from kvstore.cli.local_cluster.kubernetes import LocalControlPlane
-from kvstore.cli.local_cluster.survey import ELECTION_S
 from kvstore.testing.launch.processes import NotInTime, wait_until
 from kvstore.testing.members.probes import PROBE_TIMEOUT_S
 

@@ -18,6 +18,7 @@ import grpc
 from kvstore.api import errors
 from kvstore.cli.local_cluster.cluster import LocalCluster
 from kvstore.cli.local_cluster.errors import LocalError
+from kvstore.cli.local_cluster.fact_gathering import signal_all
 from kvstore.cli.local_cluster.fault_socket import Caller, Request, Response
 from kvstore.cli.local_cluster.hints import fault_command, kvstore_command
 from kvstore.cli.local_cluster.options_file import as_flags, stored_flags
@@ -25,7 +26,6 @@ from kvstore.cli.local_cluster.planning.facts import is_quorum, label
 from kvstore.cli.local_cluster.planning.steps import dropping
 from kvstore.cli.local_cluster.repair import repair
 from kvstore.cli.local_cluster.repair_options import RepairOptions
-from kvstore.cli.local_cluster.survey import signal_all
 from kvstore.testing.access.rpc_errors import needs_login
 from kvstore.testing.clusters.member_faults import start_again
 from kvstore.testing.faults.injection import HIT_S, FaultMissed, FaultUnavailable, Injection

@@ -1,6 +1,6 @@
 """Brings all members back after their directories were removed, damaged or mixed up.
 
-A repair looks (`survey`), decides (`plan`), and then takes one step, until all members serve.
+A repair looks (`fact_gathering`), decides (`plan`), and then takes one step, until all members serve.
 """
 
 from __future__ import annotations
@@ -16,6 +16,7 @@ from kvstore.cli.local_cluster import swap
 from kvstore.cli.local_cluster.answers import listens
 from kvstore.cli.local_cluster.cluster import LocalCluster
 from kvstore.cli.local_cluster.errors import LocalError
+from kvstore.cli.local_cluster.fact_gathering import Attempts, gather_facts
 from kvstore.cli.local_cluster.planning.diagnosis import Diagnosis
 from kvstore.cli.local_cluster.planning.facts import Facts, LastSeen, label
 from kvstore.cli.local_cluster.planning.plan import plan_repair
@@ -34,7 +35,6 @@ from kvstore.cli.local_cluster.rejoin import rejoin
 from kvstore.cli.local_cluster.repair_options import RepairOptions
 from kvstore.cli.local_cluster.rescue import rescued
 from kvstore.cli.local_cluster.startup import MAX_STEPS, UNSTEADY, resume, start
-from kvstore.cli.local_cluster.survey import Attempts, survey
 from kvstore.testing.access.certs import AUTHORITY, PEER, SERVER
 from kvstore.testing.access.security import ROOT
 from kvstore.testing.launch.processes import NotInTime
@@ -78,7 +78,7 @@ class _Repair:
     def run(self) -> None:
         cluster = self._cluster
         for _ in range(MAX_STEPS):
-            with survey(cluster, self._attempts, for_repair=True) as facts:
+            with gather_facts(cluster, self._attempts, for_repair=True) as facts:
                 cluster.raise_if_stopping()
                 plan = plan_repair(replace(facts, gone=self._gone(facts)))
                 self._say_once([f"{finding}.\n" for finding in plan.findings])

@@ -10,12 +10,12 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 from kvstore.cli.local_cluster import swap
 from kvstore.cli.local_cluster.answers import ask, serves
 from kvstore.cli.local_cluster.errors import Damaged, LocalError
+from kvstore.cli.local_cluster.fact_gathering import POLL_S, Attempts, gather_facts, is_refused
 from kvstore.cli.local_cluster.member_data import OVERWRITTEN
 from kvstore.cli.local_cluster.planning.diagnosis import Diagnosis
 from kvstore.cli.local_cluster.planning.plan import plan_start
 from kvstore.cli.local_cluster.planning.steps import Done, Refuse, Start, warnings_of
 from kvstore.cli.local_cluster.record import missing_writes
-from kvstore.cli.local_cluster.survey import POLL_S, Attempts, is_refused, survey
 from kvstore.testing.launch.processes import Member
 from kvstore.testing.members.probes import PROBE_TIMEOUT_S
 
@@ -52,7 +52,7 @@ def start_members(cluster: LocalCluster, on_poll: Callable[[], object] | None = 
     resume(cluster)
     attempts = Attempts()
     for _ in range(MAX_STEPS):
-        with survey(cluster, attempts, for_repair=False) as facts:
+        with gather_facts(cluster, attempts, for_repair=False) as facts:
             plan = plan_start(facts)
         cluster.raise_if_stopping()
         match step := plan.step:

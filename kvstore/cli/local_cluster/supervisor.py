@@ -20,6 +20,7 @@ from kvstore.cli.local_cluster.cluster import LocalCluster
 from kvstore.cli.local_cluster.control import Control
 from kvstore.cli.local_cluster.dashboard import LocalDashboard
 from kvstore.cli.local_cluster.errors import Damaged, LocalError
+from kvstore.cli.local_cluster.fact_gathering import POLL_S, is_refused, signal_all
 from kvstore.cli.local_cluster.fault_socket import Caller, FaultServer, Request, Response
 from kvstore.cli.local_cluster.faults import LocalFaults
 from kvstore.cli.local_cluster.hints import fault_command, repair_command
@@ -32,7 +33,6 @@ from kvstore.cli.local_cluster.repair import repair
 from kvstore.cli.local_cluster.repair_options import RepairOptions
 from kvstore.cli.local_cluster.rescue import rescued
 from kvstore.cli.local_cluster.startup import start_members
-from kvstore.cli.local_cluster.survey import POLL_S, is_refused, signal_all
 from kvstore.system.stop_signals import stop_signals
 from kvstore.testing.launch.processes import Member
 from kvstore.testing.members import probes

@@ -13,8 +13,8 @@ from kvstore.client.credentials import TlsFiles
 from kvstore.client.settings import Settings
 from kvstore.dashboard.monitor.comparison import Replica, compare
 from kvstore.dashboard.monitor.member import MemberMonitor
+from kvstore.dashboard.monitor.poll_responses import PollResponses, Response
 from kvstore.dashboard.monitor.state import ClusterState, Comparison
-from kvstore.dashboard.monitor.survey import Response, Survey
 
 FRESH_S: Final = 0.3
 """How long a polled state is reused for other callers, seconds."""
@@ -60,7 +60,7 @@ class ClusterMonitor:
                 return state
             await _refresh([*self._given, *self._discovered.values()])
             await _refresh(await self._discover())
-            state, now = self._survey().combined(self._comparison), monotonic()
+            state, now = self._responses().combined(self._comparison), monotonic()
             if self._last and 0 < self._last.revision <= state.revision:
                 state.writes_per_s = (state.revision - self._last.revision) / (now - self._last_at)
             self._last, self._last_at = state, now
@@ -69,7 +69,9 @@ class ClusterMonitor:
     async def compare(self) -> ClusterState:
         """Compare the data of the members that answered the last poll, and cache the result."""
         monitors = {m.url: m for m in [*self._given, *self._discovered.values()]}
-        replicas = [Replica(each, monitors[each.endpoint]) for each in self._survey().comparable()]
+        replicas = [
+            Replica(each, monitors[each.endpoint]) for each in self._responses().comparable()
+        ]
         serving = [m.state for m in monitors.values() if m.state and m.state.serves]
         if serving and all(state.login_error for state in serving):
             # Each call would try a slow login again.
@@ -81,7 +83,7 @@ class ClusterMonitor:
         self._compare_at = monotonic() + (COMPARE_S if agreed else RECOMPARE_S)
         self._comparison = comparison
         rate = self._last.writes_per_s if self._last else None
-        return replace(self._survey().combined(comparison), writes_per_s=rate)
+        return replace(self._responses().combined(comparison), writes_per_s=rate)
 
     def compare_if_due(self) -> None:
         """Start a comparison in the background, unless one is running or recent."""
@@ -98,16 +100,18 @@ class ClusterMonitor:
     def _monitor(self, endpoint: Endpoint) -> MemberMonitor:
         return MemberMonitor(endpoint, self._settings, self._timeout_s)
 
-    def _survey(self) -> Survey:
+    def _responses(self) -> PollResponses:
         given, discovered = (
             [Response(m.state, m.members, m.members_are_fresh) for m in monitors if m.state]
             for monitors in (self._given, self._discovered.values())
         )
-        return Survey(given, discovered, secure=self._given[0].url.startswith(("https:", "unixs:")))
+        return PollResponses(
+            given, discovered, secure=self._given[0].url.startswith(("https:", "unixs:"))
+        )
 
     async def _discover(self) -> list[MemberMonitor]:
         """Monitor the members that no given endpoint covers; return the new monitors."""
-        urls = self._survey().uncovered()
+        urls = self._responses().uncovered()
         for url in self._discovered.keys() - urls.keys():
             await self._discovered.pop(url).close()
         new = {url: self._monitor(urls[url]) for url in urls if url not in self._discovered}

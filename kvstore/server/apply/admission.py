@@ -12,7 +12,7 @@ from typing import NamedTuple
 from kvstore.api import errors
 from kvstore.api.errors import EtcdError
 from kvstore.pb.rpc_pb2 import TxnRequest
-from kvstore.server.apply.checks import survey_txn
+from kvstore.server.apply.checks import analyze_txn
 from kvstore.server.apply.simple import SimpleTxn
 from kvstore.server.apply.work import count_keys
 from kvstore.server.mvcc.index import KeyIndex
@@ -39,7 +39,7 @@ def admit_txn(request: TxnRequest, index: KeyIndex, max_ops: int, max_keys: int)
     Raises:
         EtcdError: the errors of `check_txn`; otherwise TOO_MANY_KEYS.
     """
-    read_only, serializable, operations, intervals = survey_txn(request, max_ops)
+    read_only, serializable, operations, intervals = analyze_txn(request, max_ops)
     # Skip the count if the limit cannot be reached even when every interval covers all keys.
     if (
         intervals

@@ -79,10 +79,10 @@ def check_txn(request: TxnRequest, max_txn_ops: int = MAX_TXN_OPS) -> None:
         EtcdError: TOO_MANY_OPS, EMPTY_KEY, KEY_NOT_FOUND (an operation without a request),
             DUPLICATE_KEY, and the errors of the checks for single operations.
     """
-    survey_txn(request, max_txn_ops)
+    analyze_txn(request, max_txn_ops)
 
 
-def survey_txn(request: TxnRequest, max_txn_ops: int) -> tuple[bool, bool, int, int]:
+def analyze_txn(request: TxnRequest, max_txn_ops: int) -> tuple[bool, bool, int, int]:
     """Check a transaction as `check_txn` does, and return its properties.
 
     Returns:

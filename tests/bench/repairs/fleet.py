@@ -85,7 +85,7 @@ class Fleet:
             with contextlib.suppress(ProcessLookupError):
                 resource.prlimit(process.pid, resource.RLIMIT_FSIZE, (1, 1))
 
-    def survey(self) -> dict[int, MemberList]:
+    def read_lists(self) -> dict[int, MemberList]:
         """Look for the leader, and return the lists of the members that answer."""
         responses = {i: listed for i in sorted(self.active) if (listed := self.read_list(i))}
         self.lists |= responses

@@ -59,11 +59,11 @@ def await_recovery(fleet: Fleet, steps: list[str]) -> Outcome:
     supervisor = _Supervisor(fleet)
     began = last_progress = time.monotonic()
     serving_since: float | None = None
-    lists = fleet.survey()
+    lists = fleet.read_lists()
     while True:
         supervisor.start_members()
         missing = _missing_keys(fleet)
-        previous, lists = lists, fleet.survey()
+        previous, lists = lists, fleet.read_lists()
         quorum = _quorum(fleet, lists)
         is_starting = bool(fleet.running - supervisor.exited - lists.keys())
         now = time.monotonic()

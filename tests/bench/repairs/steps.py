@@ -64,7 +64,7 @@ def _via(fleet: Fleet, step: Step) -> int:
 def _put(fleet: Fleet, step: Step, key: str) -> str:
     with contextlib.suppress(NotInTime):
         wait_until(lambda: fleet.put(_via(fleet, step), key), PUT_S, "a put succeeds", POLL_S)
-    fleet.survey()
+    fleet.read_lists()
     return f"{'ok' if key in fleet.acknowledged else 'failed'}, last leader m{fleet.leader}"
 
 

@@ -46,6 +46,6 @@ def _found(fleet: Fleet, procedure: Procedure) -> None:
         fleet.launch(number)
     fleet.cluster.wait_ready(*founders, timeout_s=FOUNDING_S)
     wait_until(partial(fleet.put, 0, "founded"), FOUNDING_S, "the first put succeeds", POLL_S)
-    wait_until(lambda: len(fleet.survey()) == len(founders), FOUNDING_S, "all list the members")
+    wait_until(lambda: len(fleet.read_lists()) == len(founders), FOUNDING_S, "all list the members")
     if procedure.strict and procedure.founders > 1:
         time.sleep(SETTLE_S)

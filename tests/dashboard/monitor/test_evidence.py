@@ -8,9 +8,9 @@ import pytest
 from hypothesis import example, given
 from hypothesis import strategies as st
 
+from kvstore.dashboard.monitor.poll_responses import PollResponses, Response
 from kvstore.dashboard.monitor.silence import REFUSED, TIMED_OUT
 from kvstore.dashboard.monitor.state import Comparison, MemberState
-from kvstore.dashboard.monitor.survey import Response, Survey
 from kvstore.pb import rpc_pb2
 
 CALLS = frozenset({"read", "status", "list", "compare"})
@@ -90,11 +90,11 @@ class Truth:
     def seen(self, withheld=None, error=TIMED_OUT):
         """Return the state that a client sees which does not get these answers of each member."""
         withheld = {id_: (withheld or {}).get(id_, set()) for id_ in self.ids}
-        survey = Survey([self.answer(id_, withheld[id_], error) for id_ in self.ids], [])
-        compared = [m.id for m in survey.comparable() if "compare" not in withheld[m.id]]
+        responses = PollResponses([self.answer(id_, withheld[id_], error) for id_ in self.ids], [])
+        compared = [m.id for m in responses.comparable() if "compare" not in withheld[m.id]]
         groups = [[i for i in compared if (i in self.other_data) == odd] for odd in (False, True)]
         groups = sorted(groups, key=len, reverse=True) if all(groups) else []
-        return survey.combined(Comparison("hash" if compared else "none", 7, compared, groups))
+        return responses.combined(Comparison("hash" if compared else "none", 7, compared, groups))
 
 
 @st.composite
@@ -201,7 +201,7 @@ def test_a_peer_that_etcd_lists_as_connected_is_down_only_if_it_was_asked_and_ha
     survivor = truth.answer("a", withheld | {"list"} if asked == "b" else withheld, "no leader")
     survivor.state.is_kvstore = False
     silent = [truth.answer(id_, ALL, error) for id_ in asked]
-    assert kinds(Survey([survivor, *silent], []).combined(Comparison()))[0] == kind
+    assert kinds(PollResponses([survivor, *silent], []).combined(Comparison()))[0] == kind
 
 
 @pytest.mark.parametrize("says_that_it_waits", [False, True])
@@ -210,7 +210,7 @@ def test_a_member_on_another_branch_is_replaced_only_if_it_says_that_it_waits(sa
     a, b = (truth.answer(id_, set(), TIMED_OUT) for id_ in "ab")
     c = truth.answer("c", CALLS if says_that_it_waits else ALL, TIMED_OUT)
     a.state.refused_peers, c.state.waiting = [("c", "branch")], [("c", "branch")] * c.state.answers
-    state = Survey([a, b, c], []).combined(Comparison())
+    state = PollResponses([a, b, c], []).combined(Comparison())
     assert (kinds(state), "--join-replace" in discarding(state)) == (["branch"], says_that_it_waits)
 
 
@@ -224,14 +224,14 @@ def test_an_unstarted_member_is_removed_only_if_the_others_say_that_it_is_not_co
     answers = [Truth("abc", down=frozenset(down)).answer(i, withheld, TIMED_OUT) for i in "ab"]
     for response in answers:
         response.members[2] = rpc_pb2.Member(ID=0xC)
-    state = Survey(answers, []).combined(Comparison())
+    state = PollResponses(answers, []).combined(Comparison())
     assert (kinds(state), "member remove c" in discarding(state)) == (["unstarted"], removes)
 
 
 def test_a_member_that_waits_beside_a_quorum_does_not_pass_for_a_healthy_cluster():
     response = Truth("abc", cuts=frozenset({"ac", "bc"})).answer("c", CALLS, TIMED_OUT)
     response.state.others_serve = True
-    state = Survey([response], []).combined(Comparison())
+    state = PollResponses([response], []).combined(Comparison())
     assert (kinds(state), discarding(state)) == (["unknown"], set())
 
 
@@ -248,6 +248,6 @@ def test_a_provisional_voter_counts_half_and_may_have_the_newest_data(voters, is
     truth = Truth(voters, down=frozenset("c"), electing=True, newest_first="bacd")
     answers = [truth.answer(id_, set(), TIMED_OUT) for id_ in voters]
     answers[0].state.waiting = [("b", "provisional")]
-    state = Survey(answers, []).combined(Comparison("none", 7, [], []))
+    state = PollResponses(answers, []).combined(Comparison("none", 7, [], []))
     assert state.quorum_lost == is_lost == ("b has the newest data" in discarding(state))
     assert any("b has only half a vote" in problem.text for problem in state.problems)

@@ -1,4 +1,4 @@
-"""The facts that `survey` gathers. They are the only input of `diagnosis` and `plan`."""
+"""The facts that `fact_gathering` gathers. They are the only input of `diagnosis` and `plan`."""
 
 from __future__ import annotations
 

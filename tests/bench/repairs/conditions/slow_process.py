@@ -36,7 +36,7 @@ class SlowProcess:
             self._signal(signal.SIGCONT)
 
     def _signal(self, number: int) -> bool:
-        # `Member.signal` takes milliseconds, and would hide the member from `Fleet.survey`.
+        # `Member.signal` takes milliseconds, and would hide the member from `Fleet.read_lists`.
         process = self._member.process
         if process is not None and process.poll() is None:
             with contextlib.suppress(ProcessLookupError):

@@ -64,7 +64,7 @@ class _Trial:
         with contextlib.closing(Clients(self._fleet, timeout_s)) as clients:
             if event is not Event.FOUND:
                 time.sleep(timeout_s)  # a server may react only once a request has timed out
-                self._fleet.survey()
+                self._fleet.read_lists()
             served_after_s = self._await_service(clients, founders)
             if not clients.missing:
                 self._require_effects(founders, has_served=served_after_s is not None)

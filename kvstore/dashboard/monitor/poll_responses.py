@@ -36,7 +36,7 @@ class Response(NamedTuple):
         return self.fresh and self.state.serves and not self.state.learner
 
 
-class Survey:
+class PollResponses:
     """The responses of one poll. The first given endpoint with a member list sets the cluster
     id."""
 

@@ -6,8 +6,8 @@ import pytest
 
 from kvstore.dashboard.monitor.member import take_metrics
 from kvstore.dashboard.monitor.metrics import Metrics
+from kvstore.dashboard.monitor.poll_responses import CONNECT_S, PollResponses, Response
 from kvstore.dashboard.monitor.state import Comparison, MemberState
-from kvstore.dashboard.monitor.survey import CONNECT_S, Response, Survey
 from kvstore.pb import rpc_pb2
 
 REAL, STRAY = "00000000000000aa", "00000000000000bb"
@@ -49,7 +49,7 @@ def unreachable(id_):
 
 
 def combined(*given):
-    return Survey(given, []).combined(Comparison())
+    return PollResponses(given, []).combined(Comparison())
 
 
 def kinds(state):
@@ -69,22 +69,22 @@ def test_a_member_of_another_history_is_reported_once_and_does_not_count_as_serv
         response("a", refused("b", "history"), history=STRAY, listed="a", peers="", revision=99),
         response("c", refused("a", "history"), peers="b"),
     ]
-    state = Survey(answers[:given], answers[given:]).combined(Comparison())
+    state = PollResponses(answers[:given], answers[given:]).combined(Comparison())
     assert state.summary == "2 of 3 members serve; ma has another history."
     assert (kinds(state), state.leader, state.revision) == (["history"], "", 7)
     assert f"{STRAY} on ma at http://a:1." in state.problems[0].text
-    assert [member.id for member in Survey(answers, []).comparable()] == ["b", "c"]
+    assert [member.id for member in PollResponses(answers, []).comparable()] == ["b", "c"]
 
 
 def test_of_two_histories_with_one_response_each_the_larger_cluster_is_shown():
     stray = response("a", "etcd_server_proposals_applied_total 99", history=STRAY, listed="a")
-    assert list(Survey([stray, response("b")], []).uncovered()) == ["http://c:1"]
+    assert list(PollResponses([stray, response("b")], []).uncovered()) == ["http://c:1"]
 
 
 def test_an_endpoint_of_another_history_and_the_member_with_its_id_do_not_hide_each_other():
     given = [response("a", history=STRAY, listed="a", endpoint="http://x:1"), response("b")]
-    assert list(Survey(given, []).uncovered()) == ["http://a:1", "http://c:1"]
-    state = Survey(given, [response("a"), response("c")]).combined(Comparison())
+    assert list(PollResponses(given, []).uncovered()) == ["http://a:1", "http://c:1"]
+    state = PollResponses(given, [response("a"), response("c")]).combined(Comparison())
     assert kinds(state) == ["history"]
     assert f"{STRAY} on ma at http://x:1." in state.problems[0].text
     assert state.members[0].endpoint == "http://a:1"
@@ -93,7 +93,7 @@ def test_an_endpoint_of_another_history_and_the_member_with_its_id_do_not_hide_e
 
 def test_a_member_that_was_restored_with_new_ids_is_not_taken_for_silent():
     restored = response("d", history=STRAY, listed="d", endpoint="http://c:1", cluster_id="2")
-    state = Survey([response("a")], [response("b"), restored]).combined(Comparison())
+    state = PollResponses([response("a")], [response("b"), restored]).combined(Comparison())
     assert kinds(state) == ["history"]
     assert state.summary == "2 of 3 members serve; ma leads; mc has another history."
 

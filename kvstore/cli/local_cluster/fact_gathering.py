@@ -55,13 +55,13 @@ class Attempts:
     unusable_databases: set[str] = field(default_factory=set)
 
 
-def quick_survey(cluster: LocalCluster, attempts: Attempts) -> Facts:
+def quick_facts(cluster: LocalCluster, attempts: Attempts) -> Facts:
     """Return the facts that need neither a wait nor a pause of any member."""
     return _gather(cluster, attempts, patience_s=0, verify=False)
 
 
 @contextmanager
-def survey(cluster: LocalCluster, attempts: Attempts, *, for_repair: bool) -> Iterator[Facts]:
+def gather_facts(cluster: LocalCluster, attempts: Attempts, *, for_repair: bool) -> Iterator[Facts]:
     """Yield all facts. Unless a quorum serves, members are paused meanwhile, to keep them true."""
     cluster.watch_directories()
     facts = _gather(cluster, attempts, ELECTION_S, verify=for_repair)
