@@ -9,7 +9,7 @@ from typing import Final
 
 from jepsen.episodes import faults, outcomes
 from jepsen.episodes.draws import KINDS, leases, operations, users, watches
-from jepsen.episodes.draws.base import Draws, Kind
+from jepsen.episodes.draws.base import Draws, RequestKind
 from jepsen.episodes.model.state import EVERYTHING
 from jepsen.episodes.outcomes import Violation
 from jepsen.episodes.session import Session
@@ -30,7 +30,7 @@ _MAX_HISTORY_BYTES: Final = 100_000
 """A longer history is compacted after its episode, since every later survey would read it."""
 
 
-def fault_of(seed: int, number: int, size: int) -> faults.Kind:
+def fault_of(seed: int, number: int, size: int) -> faults.FaultKind:
     """Return an episode's fault. Consecutive episodes go through all kinds, by their weights."""
     kinds = [kind for kind in faults.possible(size) for _ in range(kind.weight)]
     passes, position = divmod(number - 1, len(kinds))
@@ -66,7 +66,7 @@ class Episode:
         try:
             victim = self._draw_victim()
             if self.fault.script is faults.lag and self._random.random() < _MISSES_ALL:
-                missed = [Kind("set-up", lambda _: self._set_up(), 1)]
+                missed = [RequestKind("set-up", lambda _: self._set_up(), 1)]
             else:
                 missed = []
                 self._set_up()
@@ -118,7 +118,7 @@ class Episode:
             if self._random.random() > _ALARM_LASTS:
                 operations.disarm(self._next_draws())
 
-    def _few_requests(self) -> list[Kind]:
+    def _few_requests(self) -> list[RequestKind]:
         """Draw the last requests before the fault. Those that tidy up the store come last."""
         random = self._random
         changes = [kind for kind in self._kinds if kind.is_change]
@@ -132,7 +132,7 @@ class Episode:
         # An expiry changes the state at an unknown time, so no request may follow it.
         return [k for k in chosen if k.weight] + [k for k in chosen if not k.weight][:1]
 
-    def _inject(self, script: faults.Script, victim: int, requests: Sequence[Kind]) -> None:
+    def _inject(self, script: faults.Script, victim: int, requests: Sequence[RequestKind]) -> None:
         """Inject a fault around the requests, and read every member; without any, the victim."""
         session, random = self._session, Random(self._random.random())
         with contextlib.contextmanager(script)(session, victim, random):

@@ -271,7 +271,7 @@ def force_new_cluster(session: Session, victim: int, random: Random) -> Iterator
         _start(session)
 
 
-class Kind(NamedTuple):
+class FaultKind(NamedTuple):
     """A kind of fault.
 
     Attributes:
@@ -292,19 +292,19 @@ class Kind(NamedTuple):
         return self.script.__name__.replace("_", "-")
 
 
-NO_FAULT: Final = Kind(no_fault, 4)
+NO_FAULT: Final = FaultKind(no_fault, 4)
 KINDS: Final = (
     NO_FAULT,
-    Kind(kill, 1),
-    Kind(kill_all, 2),
-    Kind(interrupt_start, 2),
-    Kind(terminate, 1),
-    Kind(move_leader, 1, on_leader=0.0),
-    Kind(isolate, 1, on_leader=1.0, needs_three=True),
-    Kind(lag, 5, on_leader=0.2, needs_three=True),
-    Kind(new_member, 2, on_leader=0.2, needs_three=True, changes_members=True),
-    Kind(restore, 1, changes_members=True),
-    Kind(force_new_cluster, 1, on_leader=0.0, needs_three=True),
+    FaultKind(kill, 1),
+    FaultKind(kill_all, 2),
+    FaultKind(interrupt_start, 2),
+    FaultKind(terminate, 1),
+    FaultKind(move_leader, 1, on_leader=0.0),
+    FaultKind(isolate, 1, on_leader=1.0, needs_three=True),
+    FaultKind(lag, 5, on_leader=0.2, needs_three=True),
+    FaultKind(new_member, 2, on_leader=0.2, needs_three=True, changes_members=True),
+    FaultKind(restore, 1, changes_members=True),
+    FaultKind(force_new_cluster, 1, on_leader=0.0, needs_three=True),
 )
 SEND_REQUESTS: Final = (move_leader, new_member, restore)
 """The faults that send checked requests, and so cannot overlap the expiry of a lease."""
@@ -313,6 +313,6 @@ SEQUELS: Final[dict[Script, float]] = {no_fault: 0.3, move_leader: 0.45, kill: 0
 for leases only as the leader, and only a restart shows the contents of its files."""
 
 
-def possible(size: int) -> list[Kind]:
+def possible(size: int) -> list[FaultKind]:
     """Return the kinds of fault that a cluster of this size survives."""
     return [kind for kind in KINDS if size >= 3 or not kind.needs_three]

@@ -19,7 +19,7 @@ from jepsen.checkers.requests import KINDS, REQUESTS, check_requests, to_json
 from jepsen.history import Op, Outcome
 from jepsen.verdict import Verdict
 from jepsen.workloads.base import Workload
-from jepsen.workloads.request_draws import Draws, Request
+from jepsen.workloads.request_draws import PrefixDraws, Request
 
 CHANGES: Final = 25
 """The number of changes after which a prefix becomes read-only."""
@@ -39,8 +39,8 @@ class Requests(Workload):
 
     def __init__(self, recorder: Recorder, random: Random) -> None:
         super().__init__(recorder, random)
-        self._active: list[Draws] = []
-        self._read_only: list[Draws] = []
+        self._active: list[PrefixDraws] = []
+        self._read_only: list[PrefixDraws] = []
         self._has_streams = True
         self._mixes = True
 
@@ -58,7 +58,7 @@ class Requests(Workload):
             await self._request(client, connection, draws, draws.read())
         else:
             if not self._active:
-                self._active.append(Draws(self.random, mixes=self._mixes))
+                self._active.append(PrefixDraws(self.random, mixes=self._mixes))
             draws = self._active.pop()
             await self._request(client, connection, draws, draws.request())
         if draws.state.known:
@@ -66,7 +66,7 @@ class Requests(Workload):
             self._read_only.sort(key=lambda each: each.state.changes[-1])
 
     async def end(self, connections: Sequence[Connection]) -> None:
-        async def finish(client: int, draws: Draws) -> None:
+        async def finish(client: int, draws: PrefixDraws) -> None:
             for lease in [*draws.state.leases]:
                 connection = self.random.choice(connections)
                 await self._request(client, connection, draws, ("revoke", {"ID": lease}))
@@ -79,7 +79,7 @@ class Requests(Workload):
     def judge(self, ops: Sequence[Op]) -> list[Verdict]:
         return [check_requests(ops)]
 
-    async def _clear(self, client: int, connection: Connection, draws: Draws) -> bool:
+    async def _clear(self, client: int, connection: Connection, draws: PrefixDraws) -> bool:
         """Revoke one lease, or delete the keys if none is left. Return True once deleted."""
         send = partial(self._request, client, connection, draws)
         if not draws.state.leases:
@@ -90,7 +90,7 @@ class Requests(Workload):
         return False
 
     async def _request(
-        self, client: int, connection: Connection, draws: Draws, drawn: Request
+        self, client: int, connection: Connection, draws: PrefixDraws, drawn: Request
     ) -> bool:
         """Send a request unless the state is unknown. Returns whether it succeeded."""
         if not draws.state.known:

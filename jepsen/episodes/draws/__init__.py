@@ -5,9 +5,9 @@ from __future__ import annotations
 from typing import Final
 
 from jepsen.episodes.draws import keys, leases, operations, queues, users, watches
-from jepsen.episodes.draws.base import Kind
+from jepsen.episodes.draws.base import RequestKind
 
-KINDS: Final[tuple[Kind, ...]] = (
+KINDS: Final[tuple[RequestKind, ...]] = (
     *keys.KINDS,
     *leases.KINDS,
     *operations.KINDS,

@@ -109,7 +109,7 @@ class Draws:
         return self.session.call(member, rpc, fields, caller=caller, as_json=as_json)
 
 
-class Kind(NamedTuple):
+class RequestKind(NamedTuple):
     """A kind of request.
 
     Attributes:

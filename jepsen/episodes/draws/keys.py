@@ -6,7 +6,7 @@ from types import SimpleNamespace
 from typing import Any, Final
 
 from jepsen.episodes import outcomes
-from jepsen.episodes.draws.base import OTHERS, Draws, Fields, Kind
+from jepsen.episodes.draws.base import OTHERS, Draws, Fields, RequestKind
 from jepsen.episodes.model.state import EVERYTHING, NEVER_COMPACTED
 from jepsen.episodes.outcomes import Violation
 from jepsen.workloads import request_draws
@@ -21,7 +21,7 @@ _MANY: Final = 1100
 """More than the 1,000 keys or revisions that etcd handles in one batch."""
 
 
-class _Requests(request_draws.Draws):
+class _Requests(request_draws.PrefixDraws):
     """The draws of the workload ``requests``, for an episode's keys, ranges and revisions."""
 
     def __init__(self, draws: Draws) -> None:
@@ -184,13 +184,13 @@ def _many(draws: Draws) -> None:
 
 
 KINDS: Final = (
-    Kind("put", _put, 10),
-    Kind("delete", _delete, 3),
-    Kind("transaction", _transaction, 12),
-    Kind("compaction", compact, 2),
-    Kind("large", _large, 0.15),
-    Kind("many", _many, 0.08),
-    Kind("read", _read, 10, is_change=False),
-    Kind("malformed", _malformed, 3, is_change=False),
-    Kind("most-operations", _most_operations, 0.5, is_change=False),
+    RequestKind("put", _put, 10),
+    RequestKind("delete", _delete, 3),
+    RequestKind("transaction", _transaction, 12),
+    RequestKind("compaction", compact, 2),
+    RequestKind("large", _large, 0.15),
+    RequestKind("many", _many, 0.08),
+    RequestKind("read", _read, 10, is_change=False),
+    RequestKind("malformed", _malformed, 3, is_change=False),
+    RequestKind("most-operations", _most_operations, 0.5, is_change=False),
 )

@@ -5,7 +5,7 @@ from __future__ import annotations
 import contextlib
 from typing import Final
 
-from jepsen.episodes.draws.base import Draws, Kind
+from jepsen.episodes.draws.base import Draws, RequestKind
 from jepsen.episodes.model.leases import LONG_TTL_S, MAX_TTL_S
 from jepsen.episodes.outcomes import Unanswered, Violation
 from kvstore.pb.rpc_pb2 import CORRUPT
@@ -68,9 +68,9 @@ def expire(draws: Draws) -> None:
 
 
 KINDS: Final = (
-    Kind("grant", grant, 4),
-    Kind("attach", _attach, 2),
-    Kind("revoke", _revoke, 1.5),
-    Kind("expiry", expire, 0),
-    Kind("lease-query", _ask, 5, is_change=False),
+    RequestKind("grant", grant, 4),
+    RequestKind("attach", _attach, 2),
+    RequestKind("revoke", _revoke, 1.5),
+    RequestKind("expiry", expire, 0),
+    RequestKind("lease-query", _ask, 5, is_change=False),
 )

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Final
 
-from jepsen.episodes.draws.base import Draws, Fields, Kind
+from jepsen.episodes.draws.base import Draws, Fields, RequestKind
 from kvstore.pb import rpc_pb2
 from kvstore.testing import Cluster
 
@@ -94,11 +94,11 @@ def _ask(draws: Draws) -> None:
     draws.send(*draws.pick(choices), others=0.5)
 
 
-LEARNER: Final = Kind("learner", _change_learner, 1.2)
+LEARNER: Final = RequestKind("learner", _change_learner, 1.2)
 KINDS: Final = (
     LEARNER,
-    Kind("alarm", _alarm, 1),
-    Kind("defragmentation", defragment, 0.3),
-    Kind("impossible-change", _impossible_change, 2, is_change=False),
-    Kind("status", _ask, 3, is_change=False),
+    RequestKind("alarm", _alarm, 1),
+    RequestKind("defragmentation", defragment, 0.3),
+    RequestKind("impossible-change", _impossible_change, 2, is_change=False),
+    RequestKind("status", _ask, 3, is_change=False),
 )

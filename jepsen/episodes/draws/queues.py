@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import Final
 
 from jepsen.episodes.draws import leases
-from jepsen.episodes.draws.base import Draws, Fields, Kind
+from jepsen.episodes.draws.base import Draws, Fields, RequestKind
 from jepsen.episodes.model.queues import ELECTION, LOCK
 from kvstore.pb.kv_pb2 import KeyValue
 
@@ -51,4 +51,4 @@ def _election(draws: Draws) -> None:
         draws.send(ELECTION + "Observe", {"name": _ELECTION_NAME}, others=0)
 
 
-KINDS: Final = (Kind("lock", _lock, 1.5), Kind("election", _election, 3))
+KINDS: Final = (RequestKind("lock", _lock, 1.5), RequestKind("election", _election, 3))

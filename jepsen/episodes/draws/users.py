@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import Final
 
 from jepsen.episodes.draws import leases
-from jepsen.episodes.draws.base import Draws, Fields, Kind
+from jepsen.episodes.draws.base import Draws, Fields, RequestKind
 from jepsen.episodes.model import RULES, access, queues
 from jepsen.episodes.model.leases import LONG_TTL_S
 from jepsen.episodes.session import UNKNOWN_TOKEN
@@ -163,13 +163,13 @@ def _try_everything(draws: Draws) -> None:
 
 
 KINDS: Final = (
-    Kind("user", _change_user, 1),
-    Kind("password", _change_password, 1),
-    Kind("role", _change_role, 0.7),
-    Kind("role-of-user", _assign_role, 1.5),
-    Kind("permission", _change_permission, 2.5),
-    Kind("authentication", _switch, 0.5),
-    Kind("user-query", _ask, 2, is_change=False),
-    Kind("outsider", _try_everything, 0.6, is_change=False),
-    Kind("login", _log_in, 2, is_change=False),
+    RequestKind("user", _change_user, 1),
+    RequestKind("password", _change_password, 1),
+    RequestKind("role", _change_role, 0.7),
+    RequestKind("role-of-user", _assign_role, 1.5),
+    RequestKind("permission", _change_permission, 2.5),
+    RequestKind("authentication", _switch, 0.5),
+    RequestKind("user-query", _ask, 2, is_change=False),
+    RequestKind("outsider", _try_everything, 0.6, is_change=False),
+    RequestKind("login", _log_in, 2, is_change=False),
 )

@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import Final
 
 from jepsen.chaos.faults.base import runs_kvstore
-from jepsen.episodes.draws.base import Draws, Fields, Kind
+from jepsen.episodes.draws.base import Draws, Fields, RequestKind
 from jepsen.episodes.session import UNKNOWN_TOKEN
 from jepsen.episodes.watches import Watches
 
@@ -37,4 +37,4 @@ def watch(draws: Draws, member: int | None = None) -> None:
         draws.session.steps.append(watches.create(**_fields(draws)))
 
 
-KINDS: Final = (Kind("watch", watch, 3),)
+KINDS: Final = (RequestKind("watch", watch, 3),)

@@ -11,7 +11,7 @@ from pathlib import Path
 import pytest
 
 from jepsen.episodes import faults, outcomes, runner
-from jepsen.episodes.draws.base import Kind
+from jepsen.episodes.draws.base import RequestKind
 from jepsen.episodes.episode import Episode, fault_of
 from jepsen.episodes.outcomes import Unanswered, Violation
 from jepsen.report import harm, headline
@@ -153,7 +153,7 @@ def test_episodes_run_in_a_network_namespace_too(tmp_path):
 @pytest.mark.medium
 def test_a_crash_is_a_finding_even_if_the_fault_would_start_the_member_again(tmp_path, monkeypatch):
     def crash_before_a_kill(episode):
-        crash = Kind("crash", lambda draws: draws.session.cluster.members[0].kill(), 0)
+        crash = RequestKind("crash", lambda draws: draws.session.cluster.members[0].kill(), 0)
         episode._inject(faults.kill_all, 0, [crash])
 
     verdict, _ = run_instead_of_an_episode(tmp_path, monkeypatch, crash_before_a_kill, only=1)

@@ -58,7 +58,7 @@ def test_id_zero_must_be_picked_before_it_comes_here() -> None:
     assert_raises(errors.LEASE_NOT_FOUND, new_lessor().grant, 0, 60, 0.0)
 
 
-class Draws:
+class ScriptedRandom:
     """Gives out prepared numbers."""
 
     def __init__(self, *numbers: int) -> None:
@@ -72,8 +72,8 @@ def test_a_picked_id_is_positive_and_not_in_use() -> None:
     """LSE-01."""
     lessor = new_lessor()
     lessor.grant(7, 60, 0.0)
-    assert lessor.pick_id(Draws(0, 7, 8)) == 8
-    assert lessor.pick_id(Draws(1)) == 1
+    assert lessor.pick_id(ScriptedRandom(0, 7, 8)) == 8
+    assert lessor.pick_id(ScriptedRandom(1)) == 1
     assert max(lessor.pick_id(random.Random(seed)) for seed in range(20)).bit_length() == 63
 
 
