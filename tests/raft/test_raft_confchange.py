@@ -109,17 +109,19 @@ def test_a_demoted_voter_is_a_learner_once_the_joint_configuration_is_left() -> 
 
 
 @pytest.mark.parametrize(
-    ("conf", "item"),
+    ("conf", "item", "error"),
     [
-        (ConfState((1,)), change((REMOVE, 1))),
-        (ConfState((1,)), change((LEARNER, 1))),
-        (ConfState((1, 2)), change((REMOVE, 1), (REMOVE, 2))),
-        (ConfState((1, 2)), ConfChange()),
-        (ConfState((1, 2), (1,)), change((VOTER, 3))),
+        (ConfState((1,)), change((REMOVE, 1)), "no voter would remain"),
+        (ConfState((1,)), change((LEARNER, 1)), "no voter would remain"),
+        (ConfState((1, 2)), change((REMOVE, 1), (REMOVE, 2)), "no voter would remain"),
+        (ConfState((1, 2)), ConfChange(), "the configuration is not joint"),
+        (ConfState((1, 2), (1,)), change((VOTER, 3)), "the configuration is joint"),
     ],
 )
-def test_a_change_that_does_not_fit_is_an_error(conf: ConfState, item: ConfChange) -> None:
-    with pytest.raises(ConfChangeError, match=r"no voter|joint"):
+def test_a_change_that_does_not_fit_is_an_error(
+    conf: ConfState, item: ConfChange, error: str
+) -> None:
+    with pytest.raises(ConfChangeError, match=f"^{error}$"):
         confchange.changed(conf, item)
 
 
