@@ -1,6 +1,6 @@
 """Brings all members back after their directories were removed, damaged or mixed up.
 
-A repair looks (`fact_gathering`), decides (`plan`), and then takes one step, until all members serve.
+A repair gathers facts, decides (`plan`), and then takes one step, until all members serve.
 """
 
 from __future__ import annotations
