@@ -79,7 +79,7 @@ class ProgramLoop(SimEventLoop):
         self.incarnation = incarnation = incarnation or Incarnation(loop, name, pid)
         incarnation.loops.append(self)
         self.state, self.random_source, self.thread = (
-            incarnation.state,
+            incarnation.scheduling,
             incarnation.random_source,
             incarnation.main_thread,
         )
@@ -94,11 +94,11 @@ class ProgramLoop(SimEventLoop):
     @property
     def owner(self) -> Any:
         """The `Process` that owns this loop, or None for the simulation's own loops."""
-        return self.incarnation.owner
+        return self.incarnation.process
 
     @owner.setter
     def owner(self, process: Any) -> None:
-        self.incarnation.owner = process
+        self.incarnation.process = process
 
     def fail(self, error: BaseException) -> None:
         """End the run with an error of this loop's code."""
@@ -106,7 +106,7 @@ class ProgramLoop(SimEventLoop):
             (self.owner or self.world).fail(error)
 
     def enter(self, work: Callable[[], T]) -> T:
-        if self.incarnation.owner is None:
+        if self.incarnation.process is None:
             return SimEventLoop.enter(self, work)
         hooks = sys.get_asyncgen_hooks()
         sys.set_asyncgen_hooks(None, self._close_generator)

@@ -1,4 +1,9 @@
-"""The state that the threads and event loops of a process share, from its start to its end."""
+"""The state that the threads and event loops of a simulated process share.
+
+A process that the test restarts is still the same `Process`, but has lost its memory. So whatever
+the operating system would discard at an exit lives in an `Incarnation`, and each start makes a new
+one.
+"""
 
 from __future__ import annotations
 
@@ -7,10 +12,12 @@ from random import Random
 from typing import TYPE_CHECKING, Any, Final, TypeVar
 
 from kvstore.testing.simulation.unretrieved import Failures
-from kvstore.testing.world.loop import Loop, Process
+from kvstore.testing.world.loop import Loop
+from kvstore.testing.world.loop import Process as SchedulingState
 
 if TYPE_CHECKING:
     from kvstore.testing.simulation.event_loop import ProgramLoop
+    from kvstore.testing.simulation.process import Process
 
 T = TypeVar("T")
 
@@ -22,14 +29,16 @@ class Thread:
     """The identity of a simulated thread.
 
     Attributes:
-        number: 0 for the main thread.
-        event_loop: what `asyncio.set_event_loop` has set.
+        number: its position in the order of creation; 0 for the main thread.
+        event_loop: the loop that the thread has passed to `asyncio.set_event_loop`.
         thread_object: its `threading.Thread`, once the program has asked for that.
-        locals: its attributes of each `threading.local`, by that object's id.
+        locals: maps the id of each `threading.local` to that object and this thread's attributes.
     """
 
     def __init__(self, incarnation: Incarnation, name: str) -> None:
-        self.incarnation, self.name, self.number = incarnation, name, incarnation.threads_made
+        self.incarnation = incarnation
+        self.name = name
+        self.number = incarnation.threads_made
         incarnation.threads_made += 1
         self.event_loop: Any = None
         self.thread_object: Any = None
@@ -37,23 +46,27 @@ class Thread:
 
 
 class Incarnation:
-    """One run of a process, from its start to its exit or kill.
+    """One run of a process, from its start until it exits or is killed.
 
     Attributes:
-        owner: the `Process`; None for the simulation's own loops.
+        process: the user's process that runs; None for the simulation's own loops.
+        scheduling: tells the simulation's event queue to defer this run's events during a pause,
+            and to drop them after its end.
+        random_source: the source of all its randomness, derived from the seed.
         loops: its event loops that are open or still have tasks, oldest first.
-        greenlets: the live greenlets of its threads and blocked loops.
-        run_in_greenlet: runs the callbacks of its loops once it has threads; see `stalls`.
-        killed: it was ended by force, so none of its code may run again.
+        greenlets: the live greenlets of its threads and blocked loops, as an ordered set.
+        failures: the exceptions of its tasks and futures that it has not retrieved.
+        run_in_greenlet: runs a loop's callbacks so that they can block; see `stalls`. None until
+            the process starts a thread.
+        killed: whether it was ended by force, so that none of its code may run again.
         on_exit: callbacks that release what the kernel would release at exit.
-        on_teardown: callbacks that remove files and other leftovers at the end of the run.
+        on_teardown: callbacks that remove files and other leftovers when the simulation ends.
     """
 
     def __init__(self, world: Loop, name: str, pid: int) -> None:
-        self.state = Process()
-        self.owner: Any = None
+        self.process: Process | None = None
+        self.scheduling = SchedulingState()
         self.random_source = Random(f"{world.seed}/{name}/{pid}")
-        self._timed_at, self._timers_from = -1.0, 0.0
         self.loops: list[ProgramLoop] = []
         self.greenlets: dict[Any, None] = {}
         self.failures = Failures(world)
@@ -64,27 +77,37 @@ class Incarnation:
         self.on_exit: list[Callable[[], None]] = []
         self.on_teardown: list[Callable[[], None]] = []
         self._singletons: dict[object, Any] = {}
+        self._last_timer_set_at = -1.0
+        self._timers_start_at = 0.0
 
     def lateness_s(self, now: float) -> float:
-        """Return a new timer's lateness. Timers of equal length keep their order, as in asyncio."""
-        if now != self._timed_at:
-            self._timed_at = now
-            self._timers_from = max(
-                self._timers_from, now + self.random_source.random() * MAX_LATENESS_S
-            )
-        return self._timers_from - now
+        """Return the random time to add to a timer that is set at `now`.
 
-    def singleton(self, kind: Callable[[Incarnation], T]) -> T:
-        """Return this incarnation's only instance of a class, and make it if there is none."""
-        instance: T | None = self._singletons.get(kind)
+        Timers of equal length must fire in the order in which they were set, as in asyncio. So all
+        timers of one instant start counting together, and never before those of an earlier instant.
+        """
+        if now != self._last_timer_set_at:
+            self._last_timer_set_at = now
+            drawn_start = now + self.random_source.random() * MAX_LATENESS_S
+            self._timers_start_at = max(self._timers_start_at, drawn_start)
+        return self._timers_start_at - now
+
+    def singleton(self, cls: Callable[[Incarnation], T]) -> T:
+        """Return this incarnation's only instance of a class, creating it on first use.
+
+        Other modules keep their state of a process this way, such as its open files and locks.
+        """
+        instance: T | None = self._singletons.get(cls)
         if instance is None:
-            instance = self._singletons[kind] = kind(self)
+            instance = cls(self)
+            self._singletons[cls] = instance
         return instance
 
     def tasks(self) -> list[Any]:
+        """Return the unfinished tasks of all its loops."""
         return [task for loop in self.loops for task in loop.tasks]
 
     def exit(self) -> None:
         """Release the process's locks and files."""
-        for free in self.on_exit:
-            free()
+        for release in self.on_exit:
+            release()
