@@ -219,10 +219,10 @@ def test_the_verdicts_line_names_the_owed_episodes_for_which_time_ran_out(tmp_pa
         if episode.fault.script is faults.kill:
             raise Unanswered("KV/Put", "Put timed out", is_steady=False)
 
-    def late_s(run):
+    def overtime_s(run):
         return runner.OWED_S if run._owed() == ["kill"] else 0
 
-    monkeypatch.setattr(runner._Run, "_late_s", late_s)
+    monkeypatch.setattr(runner._Run, "_overtime_s", overtime_s)
     verdict, _ = run_instead_of_an_episode(tmp_path, monkeypatch, run, owes_episodes=True)
     assert headline.sentence([verdict]).endswith(
         "but the run is incomplete: time ran out before enough episodes of kill."
