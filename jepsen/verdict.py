@@ -60,13 +60,15 @@ class Verdict:
         for finding in findings:
             self.validity = Validity.INVALID
             self.findings.append(finding)
-            self.found += bool(self.found)
+            if self.found:
+                self.found += 1
 
     @property
     def summary(self) -> str:
         """The note and the number of findings."""
         total = max(self.found, len(self.findings))
-        words = f"{total} finding{'s' * (total > 1)}" if total else ""
+        noun = "findings" if total > 1 else "finding"
+        words = f"{total} {noun}" if total else ""
         if total > len(self.findings):
             words += f", the first {len(self.findings)} shown"
         return "; ".join(filter(None, (self.note, words)))

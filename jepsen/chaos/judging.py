@@ -42,10 +42,12 @@ def worth(records: Sequence[Record], workloads: Sequence[Workload]) -> Verdict:
     for fault in faults:
         effects[fault.name] += fault.effect
     missed = sorted({fault.name for fault in faults if not effects[fault.name]})
-    note = "; ".join(
-        [f"too few operations succeeded: {', '.join(idle)}"] * bool(idle)
-        + [f"faults without any effect: {', '.join(missed)}"] * bool(missed)
-    )
+    doubts = []
+    if idle:
+        doubts.append(f"too few operations succeeded: {', '.join(idle)}")
+    if missed:
+        doubts.append(f"faults without any effect: {', '.join(missed)}")
+    note = "; ".join(doubts)
     # Tolerate a miss if the kind was injected only once, or is known to miss on some machines.
     must_hit = {fault.name for fault in faults if injections[fault.name] > 1 and not fault.may_miss}
     too_many_missed = not must_hit.isdisjoint(missed) or len(missed) > MAX_MISSED_SHARE * len(

@@ -47,7 +47,7 @@ def token_flags(seed: int, given: Sequence[str], directory: Path) -> tuple[str, 
 
 def describe(tls: bool, user: str, flags: Sequence[str]) -> str:
     """Return a line about the cluster's security, or "" if it has none."""
-    parts = ["mutual TLS for clients and peers"] * tls
+    parts = ["mutual TLS for clients and peers"] if tls else []
     if login := client_login(user):
         is_jwt = (tuning.setting("auth-token", flags) or "").startswith("jwt")
         parts.append(f"clients log in as {login[0]}, with {'JWT' if is_jwt else 'simple tokens'}")

@@ -61,7 +61,8 @@ def execute(invocation: Invocation) -> Validity:
             return validity
         if validity is Validity.VALID:  # the members' data would fill the disk
             shutil.rmtree(directory / "members", ignore_errors=True)
-        unknown_runs += validity is Validity.UNKNOWN
+        if validity is Validity.UNKNOWN:
+            unknown_runs += 1
         print(f"\nNo failure in {count(number, 'run')} ({unknown_runs} unknown).\n")
         if number == options.until_failure:
             break

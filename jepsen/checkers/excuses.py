@@ -25,6 +25,9 @@ def skipped_rules(records: Iterable[Record]) -> list[str]:
     """Return the rules that the checkers do not apply to this history."""
     ops = [record for record in records if isinstance(record, Op)]
     watches = (op for op in ops if op.workload == watchers.CHECKER and op.f == "watch")
-    excuses_watches = any(not details_of(op).is_kvstore for op in watches)
-    excuses_reads = any(op.f == LOCAL_READ for op in ops)
-    return [*_OF_WATCHES * excuses_watches, *_OF_READS * excuses_reads]
+    skipped: list[str] = []
+    if any(not details_of(op).is_kvstore for op in watches):
+        skipped += _OF_WATCHES
+    if any(op.f == LOCAL_READ for op in ops):
+        skipped += _OF_READS
+    return skipped

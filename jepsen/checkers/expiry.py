@@ -63,7 +63,8 @@ def _check(abandon: Op, probes: Sequence[Op]) -> Finding | None:
             return Finding("lease ended early", text, [abandon, probe])
         late_s = (probe.start - abandon.end) / NS_PER_S - ttl
         steady = steady and probe.end - previous.end <= STEADY_S * NS_PER_S
-        overdue_probes += late_s > 0
+        if late_s > 0:
+            overdue_probes += 1
         late = late_s > scale * LATE_S if steady else overdue_probes > scale * LATE_PROBES
         probes_by_term[probe_term] += 1
         if probe_term != term:

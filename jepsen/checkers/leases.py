@@ -150,6 +150,7 @@ def _overlapping_holders(ops: list[Op]) -> int:
     intervals.sort()
     overlaps, busy_until = 0, -1
     for start, end in intervals:
-        overlaps += start < busy_until
+        if start < busy_until:
+            overlaps += 1
         busy_until = max(busy_until, end)
     return overlaps

@@ -166,7 +166,8 @@ class Prefix:
             expected = {}
         else:
             expected = to_json(model.execute(request))
-        if not serializable and revision < self.revision + bool(model.written):
+        lowest = self.revision + 1 if model.written else self.revision
+        if not serializable and revision < lowest:
             text = f"was answered at revision {revision}, after an answer at {self.revision}"
             return self._finding("stale answer", op, text)
         if response != expected:

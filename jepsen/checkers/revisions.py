@@ -157,7 +157,7 @@ def real_time(ops: Iterable[Op], writes: Callable[[Op], bool]) -> list[Finding]:
             ended = heapq.heappop(running)[2]
             if newest is None or ended.revision > newest.revision:
                 newest = ended
-        if newest is not None and op.revision < newest.revision + writes(op):
+        if newest is not None and op.revision < newest.revision + (1 if writes(op) else 0):
             text = (
                 f"an operation was answered at revision {op.revision}, although it began after an"
                 f" answer at revision {newest.revision}"

@@ -57,11 +57,13 @@ def check_users(ops: Sequence[Op]) -> Verdict:
         relevant = [each for each in revocations[op.key] if {*each.value[1]} & {*rights}]
         earlier = [each for each in relevant if each.outcome is Outcome.OK and each.end < op.start]
         if earlier:
-            seen["revoked"] += op.f == "use" and op.result != STALE
+            if op.f == "use" and op.result != STALE:
+                seen["revoked"] += 1
             if op.result == SERVED:
                 findings.append(_served_after(earlier[0], op))
         elif all(op.end < each.start for each in relevant) and op.result != STALE:
-            seen["valid"] += op.f == "use"
+            if op.f == "use":
+                seen["valid"] += 1
             if op.result == DENIED:
                 text = f"{op.key}'s {request} was denied, although nobody had revoked that right"
                 findings.append(Finding(VALID_DENIED, text, [op]))

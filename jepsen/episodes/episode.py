@@ -128,7 +128,8 @@ class Episode:
         chosen = [random.choice(subset) for _ in range(random.randint(1, 5))]
         by_name = {kind.name: kind for kind in changes}
         for name, share in (("delete", 0.3), ("compaction", 0.4), ("defragmentation", 0.2)):
-            chosen += [by_name[name]] * (random.random() < share)
+            if random.random() < share:
+                chosen.append(by_name[name])
         # An expiry changes the state at an unknown time, so no request may follow it.
         return [k for k in chosen if k.weight] + [k for k in chosen if not k.weight][:1]
 

@@ -234,7 +234,8 @@ class Session:
             self._is_unanswered(rpc, answer) or self.has_stale_token(caller, answer.message)
         ):
             is_allowed = access.is_allowed(self.state, caller, rpc, request)
-            self.tally.unanswered[rpc] += bool(is_allowed and not self._due_refusals(rpc, request))
+            if is_allowed and not self._due_refusals(rpc, request):
+                self.tally.unanswered[rpc] += 1
             failure = f'failed with {answer.code.name} "{answer.message}"'
             self.give_up(rpc, f"{self.describe(route, rpc, request, caller)} {failure}")
         try:
@@ -260,7 +261,9 @@ class Session:
         if self.state.auth.enabled and caller != ROOT:
             nobody = "with an invalid token" if route.token else "without a token"
             words.append(f"from {caller}" if caller else nobody)
-        return " ".join(words + ["as JSON"] * route.as_json)
+        if route.as_json:
+            words.append("as JSON")
+        return " ".join(words)
 
     def _prepare(self, route: Route, rpc: str, caller: str) -> Route:
         if self.stop.is_set():

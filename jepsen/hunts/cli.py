@@ -152,7 +152,8 @@ def table(results: Iterable[Result]) -> str:
 def _counts(results: Iterable[Result], servers: Sequence[str]) -> str:
     counts = dict.fromkeys(servers, 0)
     for result in results:
-        counts[result.server] += result.outcome is Outcome.FOUND
+        if result.outcome is Outcome.FOUND:
+            counts[result.server] += 1
     return "Found: " + ", ".join(f"{number} in {server}" for server, number in counts.items())
 
 

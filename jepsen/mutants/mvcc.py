@@ -49,7 +49,9 @@ def compaction_drops_a_deletion_at_its_revision(patch: Patches) -> None:
     @patch.around(KeyRecord, "droppable")
     def droppable(original: Any, self: KeyRecord, revision: int) -> int:
         count = int(original(self, revision))
-        return count + (count < len(self.revisions) and self.revisions[count] == revision << 1 | 1)
+        if count < len(self.revisions) and self.revisions[count] == revision << 1 | 1:
+            return count + 1
+        return count
 
 
 @mutant("reads below the compaction fail", "RNG-10", *RESPONSES)
@@ -122,7 +124,7 @@ def count_leaves_out_the_last_key(patch: Patches) -> None:
     @patch.around(KeyIndex, "count_live")
     def count(original: Any, self: KeyIndex, start: bytes, end: Any) -> int:
         found = int(original(self, start, end))
-        return found - (found > 3)
+        return found - 1 if found > 3 else found
 
 
 @mutant("a count at an old revision is that revision's", "RNG-13", *RESPONSES)

@@ -115,7 +115,9 @@ def a_restart_goes_on_with_the_last_life(patch: Patches) -> None:
 def header_revision_lags(patch: Patches) -> None:
     @patch.around(HeaderEncoder, "encode")
     def encode(original: Any, self: HeaderEncoder, revision: int, term: EntryTerm) -> bytes:
-        return bytes(original(self, revision - (revision % 16 == 0), term))
+        if revision % 16 == 0:
+            revision -= 1
+        return bytes(original(self, revision, term))
 
 
 @mutant("a refusal depends on the replicated state alone", "RFT-11, scenario 33", *STATES,

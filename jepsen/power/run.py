@@ -123,7 +123,8 @@ class _Cutter:
                 self._report(Kind.NOT_RECOVERED, f"around cut {number + 1}: {error}")
                 break
             self.report.cuts += 1
-            self.report.of_all += cuts_all
+            if cuts_all:
+                self.report.of_all += 1
             try:
                 lost = await self._lost()
             except Failed as failure:

@@ -35,7 +35,7 @@ async def wait_for_exits(run: Run, seconds: float, *, is_reference: bool = False
         copy.exits.append(Exit(run.now(), f"still ran {seconds:.0f} s after healing", True))
         run.fail(copy)
         run.outcome.hung = True
-        service = " For a service, pass --strict or --check." * (not run.plan.compare)
+        service = "" if run.plan.compare else " For a service, pass --strict or --check."
         run.outcome.notes.append(f"If it needs more time, raise --timeout.{service}")
 
 

@@ -146,10 +146,10 @@ def _notes(outcome: Outcome, validity: Validity, faults: Sequence[str]) -> list[
             notes.append(f"The run ended before these faults came: {', '.join(untried)}.")
     for copy, end in outcome.restarted[:MAX_RESTARTS]:
         last = printable(last_words(copy.output, end.time + _OUTPUT_NS), 200)
-        notes.append(
-            f"At {end.time / NS_PER_S:.1f} s, {copy.name} {end.text},"
-            f" and was started again.{f' Its last line was: {last}' * bool(last)}"
-        )
+        note = f"At {end.time / NS_PER_S:.1f} s, {copy.name} {end.text}, and was started again."
+        if last:
+            note += f" Its last line was: {last}"
+        notes.append(note)
     if more := len(outcome.restarted[MAX_RESTARTS:]):
         notes.append(f"The report has {count(more, 'more such exit')}.")
     if whole_from := outcome.recording.whole_from:

@@ -208,7 +208,7 @@ def complete(options: argparse.Namespace) -> None:
     """Fill in the default faults and times."""
     if not options.faults:
         mix = KUBERNETES_MIX if options.kubernetes else PROGRAM_MIX
-        options.faults = mix + defaults(Mix.COPIES) * (options.copies > 1)
+        options.faults = mix + defaults(Mix.COPIES) if options.copies > 1 else mix
     options.first = () if options.kubernetes or options.named_faults else FIRST
     best, seconds = (IN_FRONT, KUBERNETES_S) if options.kubernetes else (FIRST, SECONDS)
     choose_times(options, best, seconds, FAULT_S)
@@ -228,7 +228,8 @@ def _choose_denied(parser: argparse.ArgumentParser, options: argparse.Namespace)
         options.denied = rules.denied(options.deny or (), options.allow or ())
     except ValueError as error:
         parser.error(f"--deny: {error}")
-    options.strict |= bool(options.deny)
+    if options.deny:
+        options.strict = True
 
 
 def _choose_ports(parser: argparse.ArgumentParser, options: argparse.Namespace) -> None:

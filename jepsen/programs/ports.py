@@ -52,5 +52,6 @@ def _listen_error(port: int) -> int:
     try:  # clients try IPv6 first for the name localhost
         socket.create_server(("::1", port), family=socket.AF_INET6).close()
     except OSError as error:
-        return errno.EADDRINUSE * (error.errno == errno.EADDRINUSE)  # other errors mean no IPv6
+        if error.errno == errno.EADDRINUSE:  # other errors mean no IPv6
+            return errno.EADDRINUSE
     return 0

@@ -66,14 +66,15 @@ class Comparison:
         self._expected = expected = Expected([first, second])
         if disagreements := expected.disagreements:
             example = findings.describe(disagreements[0], shows_values=self._plan.shows_values)
-            more = f", and {len(disagreements) - 1:,} more differ" * bool(disagreements[1:])
+            more = f", and {len(disagreements) - 1:,} more differ" if len(disagreements) > 1 else ""
             outcome.untested = (
                 f"two runs without faults have ended differently: in the second, {example}{more}."
                 " Make the work the same in each run, or name what may differ with --ignore"
             )
         elif not expected.has_fixed_part:
             why = "every value differs" if first.entries else "no key without a lease is left"
-            why += ", apart from those of --ignore," * bool(self._plan.ignored)
+            if self._plan.ignored:
+                why += ", apart from those of --ignore,"
             outcome.untested = f"there is nothing to compare: {why} after two runs without faults"
         if outcome.untested:
             raise _Unusable(outcome)

@@ -102,7 +102,7 @@ class Restarts:
         exits = [end.time for end in copy.exits if end.time > self.healing]
         excused_s = self._plan.patience_s + min(self._activity.ttl_s, MAX_LEASE_S)
         is_loop = len(exits) >= CRASH_LOOP and exits[-2] > self.healing + excused_s * NS_PER_S
-        return len(exits) * is_loop
+        return len(exits) if is_loop else 0
 
     def _excuse(self, copy: Copy, why: str, *, noted: bool) -> None:
         end = copy.exits[-1] = Exit(copy.exits[-1].time, copy.exits[-1].text + why)

@@ -63,7 +63,10 @@ class Sample:
         updates = range(1, len(self.versions))
         self.stages = [
             Stage(Action.CREATE, "created"),
-            *(Stage(Action.UPDATE, "updated" + f" ({n})" * (len(updates) > 1)) for n in updates),
+            *(
+                Stage(Action.UPDATE, f"updated ({n})" if len(updates) > 1 else "updated")
+                for n in updates
+            ),
             Stage(Action.DELETE, "deleted"),
             Stage(Action.CREATE, "created again"),
             Stage(Action.DELETE, "deleted again"),

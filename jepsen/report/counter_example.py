@@ -58,7 +58,8 @@ def _request(op: Op) -> str:
         return f"change {op.key} from {_value(op.value[0])} to {_value(op.value[1])}"
     if op.f in _WATCHES:
         return f"watch {op.key} from revision {op.value[0]}"
-    value = "" if op.value is None else f"{'= ' * (op.f in ('write', 'put'))}{_value(op.value)}"
+    equals = "= " if op.f in ("write", "put") else ""
+    value = "" if op.value is None else f"{equals}{_value(op.value)}"
     return " ".join(filter(None, (op.f, op.key or f"({op.workload})", value)))
 
 

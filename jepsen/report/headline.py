@@ -46,7 +46,7 @@ class Similar:
 
     def describe(self, records: Sequence[Record]) -> str:
         """Return the time of the first finding, and what came before it."""
-        caveat = f"; it {MAY_FOLLOW}" * self.may_follow
+        caveat = f"; it {MAY_FOLLOW}" if self.may_follow else ""
         return describe(self.findings[0], records) + caveat
 
 

@@ -132,7 +132,7 @@ class Oracle:
             raise Violation(
                 f"a read was answered below the compaction at {sent.compacted}: {request}"
             )
-        reference = Reference(checks, revision - wrote)
+        reference = Reference(checks, revision - 1 if wrote else revision)
         expected = reference.execute(request)
         strip_headers(response)
         if response != expected:

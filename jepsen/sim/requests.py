@@ -53,7 +53,7 @@ class RandomClient(Client):
         }  # fmt: skip
         if many_keys:
             self._steps = {self._send_kv_request: 18, self._watch: 1, self._alarm: 0.3}
-        self._depth = 1 + many_keys
+        self._depth = 2 if many_keys else 1
         self._leases: list[int] = []
 
     def may_ask(self, node: Node) -> bool:

@@ -88,7 +88,7 @@ class Administrator(Client):
             response = await self._call(node, "Authenticate", request)
         except grpc.RpcError as error:
             if error.details() == AUTH_FAILED.message:
-                self._passwords[user] = PASSWORDS[password == PASSWORDS[0]]
+                self._passwords[user] = PASSWORDS[1] if password == PASSWORDS[0] else PASSWORDS[0]
             return
         rights.tokens[client] = response.token
         rights.awaiting_login.pop(client, None)

@@ -92,7 +92,8 @@ class Users(Workload):
             return None
         await calls.log_in(OLD_PASSWORD)
         self._guests.append(guest)
-        self._waiting += [guest] * bool(guest.revocations)
+        if guest.revocations:
+            self._waiting.append(guest)
         return guest
 
     async def _revoke(self, client: int, connection: Connection) -> None:
@@ -105,7 +106,8 @@ class Users(Workload):
             return  # it may still be applied, and would then undo a later change
         if "password" in request.fields:
             guest.passwords.append(request.fields["password"])
-        self._waiting += [guest] * bool(guest.revocations)
+        if guest.revocations:
+            self._waiting.append(guest)
         ended = [
             n for n, use in guest.uses().items() if {password, *use.rights} & {*request.rights}
         ]

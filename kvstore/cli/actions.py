@@ -195,7 +195,8 @@ def number(text: str, what: str, *, base: int = 10, signed: bool = True) -> int:
         if lowest <= (value := int(text.encode("ascii"), base)) < lowest + 2**64:
             return value
         raise BadArguments(f"{what} {text!r} is out of range")
-    raise BadArguments(f"{what} must be a {'hexadecimal ' * (base == 16)}number, not {text!r}")
+    expected = "hexadecimal number" if base == 16 else "number"
+    raise BadArguments(f"{what} must be a {expected}, not {text!r}")
 
 
 def parser_of(

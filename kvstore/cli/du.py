@@ -18,6 +18,7 @@ from kvstore.server.snapshot.progress import Progress
 from kvstore.system.console import encode_word
 from kvstore.text.printable import printable
 from kvstore.text.table import table
+from kvstore.text.words import count
 
 
 async def _measure(settings: Settings, prefix: bytes, rows: int, progress: Progress) -> Usage:
@@ -57,7 +58,7 @@ def _parts(usage: Usage) -> Iterator[str]:
         yield _table("KEY", usage.keys)
     total = usage.total
     lines = [
-        f"In all: {human_bytes(total.live_bytes)} in {total.keys:,} key{'s' * (total.keys != 1)},"
+        f"In all: {human_bytes(total.live_bytes)} in {count(total.keys, 'key')},"
         f" and {human_bytes(total.history_bytes)} of history"
         f" from revision {usage.oldest_revision:,} to {usage.revision:,}."
     ]

@@ -124,8 +124,9 @@ def add_flags(
         if name == "endpoints":
             keywords["action"] = _Accumulate
         shown = f"{text} (default: {default})" if default and kind is not boolean else text
+        short_flags = ["-d"] if name == "discovery-srv" else []
         parser.add_argument(
-            *["-d"] * (name == "discovery-srv"),
+            *short_flags,
             f"--{name}",
             default=environment.get(variable_of(name)) or default,
             help=argparse.SUPPRESS if hidden else shown,

@@ -90,7 +90,8 @@ def text_lines(
             line = f"  ({text})" if sign == "note" else f"{sign} {printable(text)}"
             yield styled(line, _STYLES[sign])
     omissions = list(_omission_notes(history, len(history.changes) - len(shown)))
-    omissions += ["--show-secrets shows what is hidden."] * hidden
+    if hidden:
+        omissions.append("--show-secrets shows what is hidden.")
     if shown and omissions:
         yield ""
     yield from omissions
@@ -138,9 +139,11 @@ def _omission_notes(history: History, over_limit: int) -> Iterator[str]:
         yield f"--limit hides {_counted(over_limit, 'older change')}."
     if boundary:
         lost = history.changes[-1].version - 1 if history.changes else 0
-        versions = f", including {_counted(lost, 'earlier version')} of this key" * (lost > 0)
+        versions = (
+            f", including {_counted(lost, 'earlier version')} of this key" if lost > 0 else ""
+        )
         yield f"History before revision {boundary} is compacted{versions}."
 
 
 def _counted(count: int, noun: str) -> str:
-    return f"{count} {noun}{'s' * (count != 1)}"
+    return f"1 {noun}" if count == 1 else f"{count} {noun}s"

@@ -18,7 +18,7 @@ from kvstore.system import needs_posix
 
 def _show_alarms(call: Invocation, response: rpc_pb2.AlarmResponse) -> None:
     lines = [
-        f"memberID:{each.memberID} " * bool(each.memberID)
+        (f"memberID:{each.memberID} " if each.memberID else "")
         + f"alarm:{rpc_pb2.AlarmType.Name(each.alarm)} "
         for each in response.alarms
     ]

@@ -22,6 +22,7 @@ from kvstore.dashboard.monitor.state import ClusterState, MemberState
 from kvstore.system.console import is_closed_pipe
 from kvstore.text.printable import printable
 from kvstore.text.table import table
+from kvstore.text.words import count
 
 EXIT_ATTENTION: Final = 1
 EXIT_USAGE: Final = 2
@@ -120,5 +121,5 @@ def _activity(state: ClusterState) -> str:
     if reads := [m.reads_per_s for m in state.members if m.reads_per_s is not None]:
         facts.append(f"{sum(reads):,.0f} reads/s")
     if watchers := [m.watchers for m in state.members if m.watchers is not None]:
-        facts.append(f"{sum(watchers):,} watcher{'s' * (sum(watchers) != 1)}")
+        facts.append(count(sum(watchers), "watcher"))
     return ", ".join(facts)

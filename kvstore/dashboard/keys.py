@@ -113,12 +113,14 @@ async def read(store: Store, arguments: Arguments) -> Json:
         current = (await view.get(key, revision=view.newest, keys_only=True)).kvs
     secrets = arguments.flag("secrets")
     shown = await asyncio.to_thread(decoded, kvs[0], secrets=secrets) if kvs else None
-    flags = [*revision_flags(arguments), *["--decode"] * bool(shown)]
+    flags = list(revision_flags(arguments))
+    if shown:
+        flags.append("--decode")
+        if secrets:
+            flags.append("--show-secrets")
     return {
         "view": view.json(),
         "entry": describe(kvs[0]) | ({"object": shown} if shown else {}) if kvs else None,
         "current_revision": current[0].mod_revision if current else 0,
-        "command": on_key(
-            "get", text(key), *flags, *["--show-secrets"] * (secrets and bool(shown))
-        ),
+        "command": on_key("get", text(key), *flags),
     }

@@ -129,4 +129,5 @@ def _is_id(word: str) -> bool:
 
 
 def _lease_command(verb: str, id_: str) -> str:
-    return f"kvstore lease {verb} {'-- ' * id_.startswith('-')}{id_}"
+    end_of_flags = "-- " if id_.startswith("-") else ""
+    return f"kvstore lease {verb} {end_of_flags}{id_}"

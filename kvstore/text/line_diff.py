@@ -77,7 +77,8 @@ def shortened(line: str) -> str:
 
 
 def _omitted(count: int) -> str:
-    return f"[... {count} character{'s' * (count > 1)} ...]" if count > 0 else ""
+    noun = "characters" if count > 1 else "character"
+    return f"[... {count} {noun} ...]" if count > 0 else ""
 
 
 def _context(same: Sequence[str], *, first: bool, last: bool) -> Iterator[Line]:

@@ -42,7 +42,9 @@ class Scripted(Fault):
         if requires not in (Requires.LINKS, Requires.DELAYS):
             return ""
         why = LinkFault.available(cluster)
-        return why or cannot_delay(cluster) * (requires is Requires.DELAYS)
+        if not why and requires is Requires.DELAYS:
+            return cannot_delay(cluster)
+        return why
 
     def begin(self) -> Done:
         try:

@@ -191,7 +191,9 @@ class FailingSync(SlowSync):
 
     def end(self, done: Done) -> None:
         super().end(done)
-        done.detail = f"{done.effect} failed" + ", of the log alone" * self._log_alone
+        done.detail = f"{done.effect} failed"
+        if self._log_alone:
+            done.detail += ", of the log alone"
         must_end = done.effect > (0 if self._log_alone else MANY_FAILURES)
         may_end_s = END_S if done.effect else 0.0
         if self.ends(self._victim, EXIT_S if must_end else may_end_s):

@@ -149,7 +149,9 @@ def _malformed(draws: Draws) -> None:
 
 def _most_operations(draws: Draws) -> None:
     """Send a transaction with as many operations as allowed, or one more."""
-    count = draws.state.limits.txn_ops + draws.chance(0.5)
+    count = draws.state.limits.txn_ops
+    if draws.chance(0.5):
+        count += 1
     read = {"request_range": {"key": b"a", "count_only": True}}
     nested = {"request_txn": {"success": [read] * (count - 1)}}
     forms: list[Fields] = [

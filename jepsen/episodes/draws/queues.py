@@ -35,7 +35,9 @@ def _election(draws: Draws) -> None:
         draws.send(ELECTION + "Campaign", campaign, others=0)
         return
     claim = holder or KeyValue(key=_ELECTION_NAME + b"/1", create_revision=1, lease=1)
-    revision = claim.create_revision + draws.chance(0.2)
+    revision = claim.create_revision
+    if draws.chance(0.2):
+        revision += 1
     leader = {"name": _ELECTION_NAME, "key": claim.key, "rev": revision, "lease": claim.lease}
     seat: Fields = {"leader": leader} if draws.chance(0.8) else {}
     choices: list[tuple[str, Fields]] = [

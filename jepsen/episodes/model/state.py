@@ -45,7 +45,8 @@ class Store:
 
     def write(self, written: Mapping[bytes, KeyValue | None]) -> None:
         """Apply changes in their order, as one revision. None deletes a key."""
-        self.revision += bool(written)
+        if written:
+            self.revision += 1
         for key, kv in written.items():
             previous = self.live.pop(key, None)
             self._versions.setdefault(key, []).append((self.revision, kv))

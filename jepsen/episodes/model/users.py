@@ -84,7 +84,7 @@ def _grant_permission(auth: Auth, request: Any) -> None:
     require(request.HasField("perm"), errors.PERMISSION_NOT_GIVEN)
     key, end = request.perm.key, request.perm.range_end
     is_valid_range = key and (end in (b"", b"\0") or key < end)
-    missing_role = [errors.ROLE_NOT_FOUND] * (request.name not in auth.roles)
+    missing_role = [] if request.name in auth.roles else [errors.ROLE_NOT_FOUND]
     require(is_valid_range, errors.INVALID_AUTH_MGMT, *missing_role)
     _role(auth, request.name)[key, end] = request.perm.permType
 

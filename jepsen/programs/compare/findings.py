@@ -132,7 +132,7 @@ def left_out(
 
 def first_few(names: Sequence[str]) -> str:
     """Join the first `MAX_LISTED` names, and say how many more there are."""
-    more = f" and {len(names) - MAX_LISTED:,} more" * (len(names) > MAX_LISTED)
+    more = f" and {len(names) - MAX_LISTED:,} more" if len(names) > MAX_LISTED else ""
     return ", ".join(names[:MAX_LISTED]) + more
 
 
@@ -219,7 +219,7 @@ class _Explainer:
 
     def _blame(self, failure: _FailedCall) -> _Cause:
         who, call, fault = failure
-        applied = ", but was applied" * bool(call.revision or call in self._applied)
+        applied = ", but was applied" if call.revision or call in self._applied else ""
         text = (
             f"At {call.start / NS_PER_S:.1f} s, {_request(call)} of {_with_article(who)} ended"
             f" with {call.code}{applied}, after {causes.name(fault)}."

@@ -257,7 +257,9 @@ def without_times(text: str) -> str:
 
 def _compiled(pattern: str) -> re.Pattern[str]:
     """Compile a pattern of --ignore. Only * is a wildcard, and a final slash makes a prefix."""
-    parts = (pattern + "*" * pattern.endswith("/")).split("*")
+    if pattern.endswith("/"):
+        pattern += "*"
+    parts = pattern.split("*")
     return re.compile(".*".join(map(re.escape, parts)), re.DOTALL)
 
 

@@ -45,7 +45,8 @@ class Write(NamedTuple):
 
     def __str__(self) -> str:
         resource = re.sub(r"\.[^/]*", "", self.resource)
-        return f"{self.verb} {resource} {self.name}" + f" #{self.ordinal}" * (self.ordinal > 1)
+        ordinal = f" #{self.ordinal}" if self.ordinal > 1 else ""
+        return f"{self.verb} {resource} {self.name}{ordinal}"
 
     def masked(self, fixed_words: Collection[str]) -> Write:
         """Replace all words of the name that are not `fixed_words`."""

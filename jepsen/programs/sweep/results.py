@@ -51,7 +51,9 @@ def cause(instance: Instance) -> str:
     stages, aim, fault = instance.sample.stages, instance.aim, instance.fault
     if aim and aim.call:
         effect = _EFFECTS[aim.fault].format(instance.with_number(str(aim.write)))
-        later = f" It was then {stages[instance.stage].words}." * (instance.stage > aim.stage)
+        later = ""
+        if instance.stage > aim.stage:
+            later = f" It was then {stages[instance.stage].words}."
         return (
             f"When the {instance.title} was {stages[aim.stage].words}, {aim.fault} {effect}"
             f" (at {aim.call.start / NS_PER_S:.1f} s).{later}"
@@ -163,8 +165,10 @@ def coverage(cells: Mapping[Cell, Result]) -> Coverage:
         manifest = cell.sample.manifest
         name = f"{manifest.namespace}/{manifest.name}-{PLACEHOLDER}".lstrip("/")
         rows = stages[f"{manifest.kind} {name} is {cell.sample.stages[cell.stage].words}"]
-        is_ambiguous = cell.fault in rows[row := str(cell.write)]
-        rows[row + f" ({cell.write.resource})" * is_ambiguous][cell.fault] = cells[cell]
+        row = str(cell.write)
+        if cell.fault in rows[row]:  # another write has the same short name
+            row += f" ({cell.write.resource})"
+        rows[row][cell.fault] = cells[cell]
     return Coverage(
         [name for name in AIMED_FAULTS if any(cell.fault == name for cell in cells)], stages
     )

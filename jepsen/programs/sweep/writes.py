@@ -139,7 +139,9 @@ class Writes(WriteRule):
     def _write(self, instance: Instance, attempt: Attempt) -> Write:
         request = attempt.request
         is_generated = not attempt.name[-1:].isalnum()  # also true for a whole collection
-        name = f"{request.namespace}/{attempt.name}{'*' * is_generated}".lstrip("/")
+        name = f"{request.namespace}/{attempt.name}".lstrip("/")
+        if is_generated:
+            name += "*"
         resource = f"{request.full_resource}/{request.subresource}".rstrip("/")
         return Write(request.verb, resource, self._instances.mask_name(name, instance))
 

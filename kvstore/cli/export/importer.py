@@ -134,9 +134,9 @@ class Importer:
         ]
 
     def conflicts(self) -> str:
-        names = ", ".join(map(quoted, self._differing)) + ", ..." * (
-            self.different > MAX_KEYS_IN_MESSAGE
-        )
+        names = ", ".join(map(quoted, self._differing))
+        if self.different > MAX_KEYS_IN_MESSAGE:
+            names += ", ..."
         return f"the cluster has other values for {count(self.different, 'key')} ({names})"
 
     def write(self, client: Client, *, overwrite: bool) -> None:

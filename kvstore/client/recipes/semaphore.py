@@ -70,7 +70,7 @@ class AsyncPermit(AsyncLock):
                 self.lost,
                 deadline,
                 range_end=prefix_end(self._prefix) if first else None,
-                filters=["NOPUT"] * first,
+                filters=["NOPUT"] if first else [],
             )
         return False
 

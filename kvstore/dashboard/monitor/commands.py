@@ -57,7 +57,8 @@ def on_key(verb: str, key: str, *flags: str) -> str:
         return " ".join(["kvstore watch", *words, "--", *map(shell_word, (start, f"{start}\x01"))])
     if "\0" in key:
         return _txn("", " ".join([verb, *flags, "--", go_string(key)]))
-    return " ".join(["kvstore", verb, *flags, *["--"] * key.startswith("-"), shell_word(key)])
+    end_of_flags = ["--"] if key.startswith("-") else []
+    return " ".join(["kvstore", verb, *flags, *end_of_flags, shell_word(key)])
 
 
 def grep(command: str, wanted: str) -> str:

@@ -62,13 +62,18 @@ def _availability(state: ClusterState) -> str:
     if quorum is Quorum.ELECTING:
         return f"No leader: {phrase}, and a majority is connected"
     if quorum is Quorum.LOST:
-        return f"No quorum{' in reach' * may_serve_unseen(state)}: {phrase}, and none has a leader"
+        verdict = "No quorum in reach" if may_serve_unseen(state) else "No quorum"
+        return f"{verdict}: {phrase}, and none has a leader"
     return f"The quorum is unknown: {phrase}, but no read confirms it"
 
 
 def _count_phrase(count: int, state: ClusterState, verb: str) -> str:
     total, noun = len(state.members), "endpoint" if state.member_list == "unknown" else "member"
-    return f"{count} of {total} {noun}{'s' * (total != 1)} {verb}{'s' * (count == 1)}"
+    if total != 1:
+        noun += "s"
+    if count == 1:
+        verb += "s"
+    return f"{count} of {total} {noun} {verb}"
 
 
 def comparison_of(state: ClusterState) -> str:

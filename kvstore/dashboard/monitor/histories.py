@@ -125,7 +125,8 @@ def _refusal_problems(
         whom = listing([names.get(id_, f"member {id_}") for id_ in ids])
         processes = "a process that claims" if len(ids) == 1 else "processes that claim"
         why = _REASONS.get(reason, f"the reason given is {reason}.")
-        text = f"{listing(who)} refuse{'s' * (len(who) == 1)} {processes} to be {whom}: {why}"
+        refuse = "refuses" if len(who) == 1 else "refuse"
+        text = f"{listing(who)} {refuse} {processes} to be {whom}: {why}"
         if reason != "directory" and len(ids) >= len(who):
             text += f" The wrong one may be {listing(who)}."
         quorum, command = _any_serves(endpoints), "kvstore member list -w table"

@@ -99,7 +99,8 @@ class MemberMonitor:
 
     async def call(self, name: str, request: Any) -> Any:
         """Call a unary RPC, and leave it out of the reported read rate. Raises ClientError."""
-        self._own_reads += name == "KV/Range"
+        if name == "KV/Range":
+            self._own_reads += 1
         return await self._client.call(name, request)
 
     async def changed_keys(self, after: int, until: int, most: int) -> list[bytes]:

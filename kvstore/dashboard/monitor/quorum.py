@@ -50,8 +50,9 @@ def quorum_problem(state: ClusterState, *, comparable: bool) -> Problem | None:
 
 def _claimed(members: list[MemberState]) -> Problem:
     who, errors = listing([m.name for m in members]), sorted({m.error for m in members})
+    report = "reports" if len(members) == 1 else "report"
     text = (
-        f"{who} report{'s' * (len(members) == 1)} a leader, but no read was answered"
+        f"{who} {report} a leader, but no read was answered"
         f" ({'; '.join(errors)}). The cluster may be slow, or may just have lost its leader."
         " Allow more time."
     )

@@ -132,7 +132,9 @@ async def measure(
         try:
             async with contextlib.aclosing(events):
                 async for event in events:
-                    old = [event.prev_kv] * event.HasField("prev_kv") + [event.kv] * event.type
+                    old = [event.prev_kv] if event.HasField("prev_kv") else []
+                    if event.type == event.DELETE:
+                        old.append(event.kv)
                     counts.add(event.kv.key, Row("", 0, sum(map(stored_bytes, old)), 0, len(old)))
                     progress("Reading the history", done := done + 1, 0)
             break

@@ -255,7 +255,8 @@ def _require_lost(
     for view in views:
         if old.id in view.connected:
             raise _StillConnected(f"{clash}, and is running: it is connected to {view.url}")
-    if len(views) <= (len(voters) + (not old.is_learner)) // 2:
+    voter_count = len(voters) if old.is_learner else len(voters) + 1
+    if len(views) <= voter_count // 2:
         raise _NotYet(
             f"{clash}, and too few of the others answer at their peer URLs to say that it is gone;"
             " check the network and the --peer- flags for TLS"

@@ -304,7 +304,8 @@ class Store:
 
     def resume_write(self) -> None:
         """Let the open transaction see its own writes again."""
-        self.half_written, self.newest = False, self.revision + self.half_written
+        self.newest = self.revision + 1 if self.half_written else self.revision
+        self.half_written = False
 
     def begin_puts(self, puts: Sequence[tuple[bytes, bytes, int]]) -> int:
         """Begin to write one or more (key, value, lease) at a new revision, and return it.

@@ -126,7 +126,8 @@ class ReadQueue:
     def tick(self, raft: Raft, now: float) -> None:
         """Resend a lost round, and fail reads past their deadline."""
         waiting, in_flight = self._expire(self.waiting, now), self._expire(self._round, now)
-        self.failed += len(waiting) < len(self.waiting) or len(in_flight) < len(self._round)
+        if len(waiting) < len(self.waiting) or len(in_flight) < len(self._round):
+            self.failed += 1
         self.waiting, self._round = waiting, in_flight
         unexpired = ((index, self._expire(waiting, now)) for index, waiting in self._ready)
         self._ready = deque((index, waiting) for index, waiting in unexpired if waiting)

@@ -64,8 +64,9 @@ def welcome_page(
     name = next((member.name for member in members if member.id == here), "")
     endpoints = [member.client_urls[0] for member in members if member.client_urls]
     endpoint_list = ",".join(url.removeprefix("http://") for url in endpoints)
+    noun = "member" if len(members) == 1 else "members"
     state = (
-        f"{len(members)} member{'s' * (len(members) != 1)}"
+        f"{len(members)} {noun}"
         if leader
         else "No leader: nothing can be written until a majority of the members is connected"
     )

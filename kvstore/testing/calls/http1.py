@@ -74,9 +74,9 @@ class _Side(Stream):
             self.request = None
         if isinstance(part, Head):
             status = int(part.get(b":status"))
-            fields = _regular_headers(part) + [(b"connection", b"close")] * (
-                not self.other.reusable
-            )
+            fields = _regular_headers(part)
+            if not self.other.reusable:
+                fields.append((b"connection", b"close"))
             reason = http.client.responses.get(status, "")
             self._write(h11.Response(status_code=status, headers=fields, reason=reason))
         elif isinstance(part, bytes):

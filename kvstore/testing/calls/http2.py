@@ -74,7 +74,7 @@ class _Side:
     def write_headers(self, stream: int, head: Head) -> None:
         block = self.table_update + b"".join(literal(*field) for field in head.fields)
         self.table_update = b""
-        kind, flags = frames.HEADERS, frames.END_STREAM * head.last
+        kind, flags = frames.HEADERS, frames.END_STREAM if head.last else 0
         while len(block) > frames.FRAME_BYTES:
             self.write(frames.frame(kind, flags, stream, block[: frames.FRAME_BYTES]))
             kind, flags, block = frames.CONTINUATION, 0, block[frames.FRAME_BYTES :]

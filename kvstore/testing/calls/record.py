@@ -57,7 +57,8 @@ class Record:
             call.lease, call.ttl = response.ID, response.TTL
         elif call.request is not None:
             call.read_at = response.header.revision
-            call.revision = call.read_at * summaries.complete(call.request, response)
+            wrote = summaries.complete(call.request, response)
+            call.revision = call.read_at if wrote else 0
 
     def on_sent(self, response: Any, watch: Watch | None) -> None:
         """Note that the client of a stream is sent a response."""

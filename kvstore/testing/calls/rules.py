@@ -173,9 +173,10 @@ class Rule:
             return False
         matches = not self._methods.isdisjoint(names) and touches(ranges, self._prefix)
         hit = matches and self.hits != self._count and self._random.random() < self._rate
-        self.hits += hit
-        if self.quota is not None:
-            self.quota[caller] -= hit
+        if hit:
+            self.hits += 1
+            if self.quota is not None:
+                self.quota[caller] -= 1
         return hit
 
     def next_error(self, *, unless: str = "") -> str:

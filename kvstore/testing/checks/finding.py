@@ -65,5 +65,6 @@ class Found:
     count: int
 
     def __str__(self) -> str:
-        more = f" {count(self.count - 1, 'more is', 'more are')} like it." * (self.count > 1)
+        others = self.count - 1
+        more = f" {count(others, 'more is', 'more are')} like it." if others > 0 else ""
         return f"{self.first.level} {self.check}: {self.first.text}{more}"

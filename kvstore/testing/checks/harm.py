@@ -135,4 +135,4 @@ def _starts_other_work(run: Run, lost: Holding, due: int) -> bool:
 def _patterns_of(operation: Operation) -> frozenset[siblings.Pattern]:
     """Return the patterns of an operation's key. A folder counts as one of the keys in it."""
     is_folder = operation.key.endswith(b"/")
-    return siblings.patterns(operation.key + b"*" * is_folder)
+    return siblings.patterns(operation.key + b"*" if is_folder else operation.key)

@@ -170,7 +170,9 @@ def _doubt(run: Run, results: Sequence[_Result]) -> Doubt | None:
         return None
     first = min(checks, key=lambda lost: lost.end)
     others = len({(lost.copy, lost.span) for lost in checks}) - 1
-    more = f", and {count(others, 'other watch or key', 'other watches or keys')}" * bool(others)
+    more = ""
+    if others:
+        more = f", and {count(others, 'other watch or key', 'other watches or keys')}"
     text = f"But {first.copy.who} lost its {first.words} for good{more}. {DOUBT}"
     return Doubt(text, tuple(sorted({*checks.values()})))
 

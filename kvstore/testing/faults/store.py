@@ -42,12 +42,15 @@ def expire_lease(self: Backend, *leases: int, prefix: str | bytes = "") -> Injec
         chosen &= {pair.lease for pair in call("KV/Range", request).kvs}
     hits = 0
     if chosen:  # registered first, so that a report shows it before its effects
-        detail = f"{min(chosen):016x}" + f" and {len(chosen) - 1:,} more" * (len(chosen) > 1)
+        detail = f"{min(chosen):016x}"
+        if len(chosen) > 1:
+            detail += f" and {len(chosen) - 1:,} more"
         injection = self._injections.add(
             "expire-lease", [], detail, unit="lease", hits=lambda: hits
         )
     for lease in sorted(chosen):
-        hits += revoke(call, lease)
+        if revoke(call, lease):
+            hits += 1
     if not hits:
         where = f" on a key with the prefix {prefix!r}" if prefix else ""
         raise FaultMissed(f"there is no lease{where}")

@@ -41,6 +41,7 @@ class FailingWrites(WriteRule):
         if is_due and now >= self.failing_until:
             self._failed_writes.append(write)
             self.failing_until = now + self._linger_s
-        is_hit = now < self.failing_until and write == self._failed_writes[-1]
-        self.hits += is_hit
-        return NAME * is_hit
+        if now < self.failing_until and write == self._failed_writes[-1]:
+            self.hits += 1
+            return NAME
+        return ""

@@ -165,7 +165,7 @@ def fail_write(scene: Scene) -> Script:
     yield injection
     await_s = AWAIT_WRITE * scene.usual_s
     yield Wait(MAX_FAILING * scene.usual_s, lambda: monotonic() > rule.failing_until + await_s)
-    injection.detail = f"on {', then '.join(rule.kinds)}" * bool(rule.hits)
+    injection.detail = f"on {', then '.join(rule.kinds)}" if rule.hits else ""
 
 
 @_on_requests(needs=Need.CALL)

@@ -67,7 +67,8 @@ def pause_copy(scene: Scene) -> Script:
     copy, paused = _draw_copy(scene, list(scene.copies())), list[Injection]()
 
     def pause(_: str, line: str) -> None:
-        paused.append(_register(scene, "pause-copy", copy, copy.pause(), f"at {line}" * bool(line)))
+        detail = f"at {line}" if line else ""
+        paused.append(_register(scene, "pause-copy", copy, copy.pause(), detail))
 
     yield from _at_a_line(scene, lambda name: name == copy.name, pause, lambda: paused)
     if not paused:
@@ -149,7 +150,8 @@ def freeze_holder(scene: Scene, expiry_s: Callable[[int], float]) -> Script:
         if leased.ttl_s > aims.MAX_LEASE_S and scene.may_revoke:
             with contextlib.suppress(FaultMissed):
                 call = partial(scene.cluster._admin.call, require_leader(scene.cluster))
-                injection.detail += ", which is expired early" * store.revoke(call, leased.lease)
+                if store.revoke(call, leased.lease):
+                    injection.detail += ", which is expired early"
         yield Wait(expiry_s(leased.ttl_s), lambda: leased.ended)
         yield Wait(TAKEOVER_S, lambda: activity.taken_over(leased))
         yield Wait(SETTLE_S)

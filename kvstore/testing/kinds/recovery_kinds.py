@@ -49,10 +49,10 @@ def _with_failing_recovery(
         try:
             yield from _run_and_heal(incident.script(scene))
             if refusal.has_begun():
-                # Clients renew a lease after a third or a half of its TTL.
-                renewal_s = min(scene.activity.ttl_s / 2, RENEWAL_S) * (
-                    incident.needs is Need.LEASE
-                )
+                renewal_s = 0.0
+                if incident.needs is Need.LEASE:
+                    # Clients renew a lease after a third or a half of its TTL.
+                    renewal_s = min(scene.activity.ttl_s / 2, RENEWAL_S)
                 yield Wait(
                     NOTICE_S + renewal_s,
                     lambda: not recovery_method or recovery_method in refusal.tried,

@@ -28,7 +28,7 @@ class Step(NamedTuple):
 
 def spell(steps: Iterable[Step]) -> str:
     """Format steps for a replay command: "fail@3,kill@7" or "none"."""
-    return ",".join(f"{name}{'@' * bool(name)}{n}" for n, name in sorted(steps)) or "none"
+    return ",".join(f"{name}@{n}" if name else str(n) for n, name in sorted(steps)) or "none"
 
 
 def parse(text: str) -> tuple[Step, ...]:

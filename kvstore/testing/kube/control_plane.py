@@ -164,7 +164,7 @@ class ControlPlane:
                 "--endpoint-reconciler-type=none",  # no pod could reach a loopback address
                 "--allow-privileged",
                 # Without the controller manager, nothing creates pods' service accounts.
-                *["--disable-admission-plugins=ServiceAccount"] * (not self._has_accounts),
+                *([] if self._has_accounts else ["--disable-admission-plugins=ServiceAccount"]),
             ]
         # With leader election, these programs would end whenever a fault outlasts their lease.
         flags = [f"--kubeconfig={self.direct_kubeconfig}", "--secure-port=0"]

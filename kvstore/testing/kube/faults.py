@@ -335,7 +335,7 @@ def _add(
         _selection(resource, caller),
         f"with {errors}" if errors else f"by {delay_s:g} s",
         f"for {rate * 100:g}% of requests" if rate < 1 else "",
-        f"at most {count} time{'s' * (count > 1)}" if count else "",
+        f"at most {count} {'times' if count > 1 else 'time'}" if count else "",
     ]
     return plane.etcd._injections.add(
         name,
@@ -367,7 +367,12 @@ def _on_watches(
 
 
 def _selection(resource: str, caller: str) -> str:
-    return " ".join([f"on {resource}"] * bool(resource) + [f"of {caller}"] * bool(caller))
+    words = []
+    if resource:
+        words.append(f"on {resource}")
+    if caller:
+        words.append(f"of {caller}")
+    return " ".join(words)
 
 
 def _error(error: int | str, known: tuple[str, ...]) -> str:

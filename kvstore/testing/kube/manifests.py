@@ -188,7 +188,7 @@ def collection(
         if (each.get("responseKind") or {}).get("kind") == kind:
             root = "apis" if "/" in api_version else "api"
             space = f"namespaces/{quote(namespace or 'default', safe='')}/"
-            scope = space * (each["scope"] == "Namespaced")
+            scope = space if each["scope"] == "Namespaced" else ""
             return f"/{root}/{api_version}/{scope}{each['resource']}"
     return None
 

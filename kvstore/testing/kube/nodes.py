@@ -243,7 +243,8 @@ def _address(node: str) -> str:
 
 
 def _now(*, micro: bool = False) -> str:
-    return utc_now().strftime(f"%Y-%m-%dT%H:%M:%S{'.%f' * micro}Z")
+    fraction = ".%f" if micro else ""
+    return utc_now().strftime(f"%Y-%m-%dT%H:%M:%S{fraction}Z")
 
 
 @contextlib.contextmanager

@@ -110,9 +110,11 @@ class Causes:
 
         def suspicion(fault: Fault) -> int:
             reach, in_force = self._reach[fault.name], fault.end + AFTERMATH_NS >= time
-            if reach is Reach.PROCESSES:
-                return 2 * in_force if process.name in fault.targets else -1
-            return in_force * (3 if reach is Reach.LEASES else 1)
+            if reach is Reach.PROCESSES and process.name not in fault.targets:
+                return -1
+            if not in_force:
+                return 0
+            return {Reach.LEASES: 3, Reach.PROCESSES: 2}.get(reach, 1)
 
         likeliest = max(self._before(time), key=suspicion, default=None)
         return likeliest if likeliest and suspicion(likeliest) > 0 else None

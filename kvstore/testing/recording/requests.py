@@ -102,7 +102,9 @@ class Request:
     @property
     def span(self) -> Span:
         """The keys of the objects that the request names."""
-        prefix = self.prefix + f"{self.namespace}/".encode() * bool(self.namespace)
+        prefix = self.prefix
+        if self.namespace:
+            prefix += f"{self.namespace}/".encode()
         return Span(prefix + self.name.encode()) if self.name else Span(prefix, prefix_end(prefix))
 
     def number(self, parameter: str) -> int:
@@ -126,14 +128,16 @@ def parse(method: str, url: str) -> Request:
     root = {"api": 2, "apis": 3}.get(parts[0], len(parts))
     group, words = parts[1] if root == 3 and parts[1:] else "", parts[root:]
     is_watch_path = words[:1] == ["watch"]  # the deprecated /watch/ path prefix
-    words = words[is_watch_path:]
+    if is_watch_path:
+        words = words[1:]
     if not words or method not in _VERBS:
         return Request("/" + "/".join(parts[:3]))
     namespace = ""
     if words[0] == "namespaces" and words[2:] and words[2] not in ("status", "finalize"):
         namespace, words = words[1], words[2:]
     resource, name, subresource = [*words, "", ""][:3]
-    verb = _VERBS[method][bool(name)]
+    collection_verb, object_verb = _VERBS[method]
+    verb = object_verb if name else collection_verb
     if is_watch_path or (verb == "list" and _is_set(query, "watch")):
         verb = "watch"
     shown = "/" + "/".join(parts[: len(parts) - len(words[3:])])

@@ -74,7 +74,7 @@ def _object(earlier: Version | None, version: Version, shows_values: bool) -> st
     diff = change.stored and compare(change.key, old or None, change.stored, text=shows_values)
     if not diff:
         return ""
-    by = text(f" by {diff.writer}") * bool(diff.writer)
+    by = text(f" by {diff.writer}") if diff.writer else ""
     if not old and (stored := decode(change.key, change.stored)):
         stored = stored if shows_values else stored.without_text()
         return f"{by}<pre>{text(stored.text(change.revision), MAX_OBJECT)}</pre>"

@@ -28,7 +28,9 @@ def document(
     title: str, validity: Validity, sentence: str, markup: Iterable[str], *, caveat: str = ""
 ) -> str:
     """Return an HTML page headed by its verdict. A caveat gives the verdict a warning colour."""
-    verdict = validity.capitalize() + ", with findings" * bool(caveat)
+    verdict = validity.capitalize()
+    if caveat:
+        verdict += ", with findings"
     colour, below = ("caveat", f"\n{text(caveat)}") if caveat else (validity, "")
     style = files("kvstore.testing.report").joinpath("style.css").read_text(encoding="utf-8")
     head = [

@@ -82,8 +82,10 @@ def _caveat(run: ProgramRun) -> str:
         return ""
     names = {level: [f.check for f in run.found if f.first.level is level] for level in Level}
     parts = (f"{count(len(own), level)} ({', '.join(own)})" for level, own in names.items() if own)
-    strict_hint = f" With {run.strict_option}, an error fails the run." * bool(names[Level.ERROR])
-    return f"The checks found {' and '.join(parts)}.{strict_hint}"
+    found = f"The checks found {' and '.join(parts)}."
+    if names[Level.ERROR]:
+        return f"{found} With {run.strict_option}, an error fails the run."
+    return found
 
 
 def _unanswered(
@@ -113,7 +115,8 @@ def _totals(run: Recording) -> str:
     faults = f"{count(len(hits), 'fault')} of {count(len(set(hits)), 'kind')}"
     faults = faults if hits else "No fault took effect"
     if missed := len(run.faults) - len(hits):
-        faults += f"; {missed}{' more' * bool(hits)} had nothing to hit"
+        more = " more" if hits else ""
+        faults += f"; {missed}{more} had nothing to hit"
     styles = Counter(style_of(call) for process in run.processes for call in process.calls)
     calls = "No calls were recorded"
     if styles:

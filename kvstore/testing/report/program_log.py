@@ -157,7 +157,8 @@ class Log:
         phase = 0
         groups: dict[Kind, dict[int, list[int]]] = defaultdict(lambda: defaultdict(list))
         for number, entry in enumerate(self.entries):
-            phase += entry.kind is Kind.PHASE
+            if entry.kind is Kind.PHASE:
+                phase += 1
             groups[entry.kind][phase].append(number)
         shown = {*self._lead_up, *self._cited}
         anchors = {id(self.entries[n]): f"entry-{n}" for n in self._cited}
@@ -187,7 +188,9 @@ class Log:
             for n in sorted(self._lead_up)
         ]
         excerpt = "".join(rows).removesuffix("<hr>")
-        gaps = '<p class="dim">Dotted lines stand for entries left out.</p>' * ("<hr>" in excerpt)
+        gaps = ""
+        if "<hr>" in excerpt:
+            gaps = '<p class="dim">Dotted lines stand for entries left out.</p>'
         return excerpt and f'<div class="log">{excerpt}</div>{gaps}'
 
     def outline(self, most: int) -> set[int]:
@@ -296,7 +299,9 @@ def _fold(entries: Sequence[Entry], most: int) -> str:
     counts = [count(kinds[kind], kind.value) for kind in Kind if kinds[kind]]
     if methods:
         names = [text(method, MAX_KEY) for method, _ in methods.most_common(3)]
-        counts[0] += f" ({', '.join(names + ['…'] * (len(methods) > 3))})"
+        if len(methods) > 3:
+            names.append("…")
+        counts[0] += f" ({', '.join(names)})"
     names = list({entry.who for entry in entries})
     who = names[0] if len(names) == 1 else "several"
     cells = _cells(entries[0].time, who, ", ".join(counts))

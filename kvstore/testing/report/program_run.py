@@ -61,5 +61,6 @@ def by_anchor(found: Sequence[Found]) -> dict[str, Found]:
     counts, anchored = Counter[str](), {}
     for each in found:
         counts[each.check] += 1
-        anchored[each.check + f"-{counts[each.check]}" * (counts[each.check] > 1)] = each
+        suffix = f"-{counts[each.check]}" if counts[each.check] > 1 else ""
+        anchored[each.check + suffix] = each
     return anchored

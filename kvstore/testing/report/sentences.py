@@ -28,9 +28,10 @@ def describe(call: Call, *, opened: bool = False, write: UnansweredWrite | None 
     answered = call.code in (OK, OPEN) or bool(call.watches)
     # If a watch broke, the client's cancelling is only a consequence, so omit that message.
     message = "" if call.given_up and any(each.broken for each in call.watches) else call.message
-    details = [printable(message, 200), printable(response_text(call), MAX_LINE) * answered]
+    response = printable(response_text(call), MAX_LINE) if answered else ""
+    details = [printable(message, 200), response]
     if write is not None:
-        later = " later" * bool(write.late_ns)
+        later = " later" if write.late_ns else ""
         details.append(f"but applied{later} as revision {write.revision}{_doubt(write)}")
     else:
         details.append(made if call.code == OK or not made else f"but applied as {made}")
@@ -56,8 +57,9 @@ def changed(change: Change) -> str:
 
 
 def _doubt(write: UnansweredWrite) -> str:
-    others = [f"{count(write.rivals, 'other call')} without an answer"] * bool(write.rivals)
-    others += ["the lease's expiry"] * write.may_be_expiry
+    others = [f"{count(write.rivals, 'other call')} without an answer"] if write.rivals else []
+    if write.may_be_expiry:
+        others.append("the lease's expiry")
     return f" ({' or '.join(others)} could have done the same)" if others else ""
 
 
@@ -82,11 +84,11 @@ def response_text(call: Call) -> str:
     if call.method == "list" and call.read_at:
         return f"at revision {call.read_at}"
     if call.method == "LeaseGrant":
-        return f"lease {call.lease:x}" * bool(call.lease)
+        return f"lease {call.lease:x}" if call.lease else ""
     if call.method == "LeaseTimeToLive" and call.ttl is not None:
         return f"{call.ttl} s left" if call.ttl >= 0 else "it has ended"
     if call.renewals:
-        ending = ", and the lease had ended" * (call.renewals[-1].ttl == 0)
+        ending = ", and the lease had ended" if call.renewals[-1].ttl == 0 else ""
         return count(len(call.renewals), "renewal") + ending
     results = [*map(_result, call.operations()), *map(_sent, call.watches)]
     return _listed(filter(None, results), sum(map(bool, results)))
@@ -124,7 +126,7 @@ def _result(operation: Operation) -> str:
     if operation.action is Action.DELETE:
         return f"{count(operation.count, 'key')} deleted"
     pairs = [f"{quoted(key)} = {value} (revision {at})" for key, value, at in operation.pairs]
-    more = f" of {count(operation.count, 'key')}" * (operation.count > len(pairs))
+    more = f" of {count(operation.count, 'key')}" if operation.count > len(pairs) else ""
     return ", ".join(pairs) + more if pairs else count(operation.count, "key")
 
 
@@ -133,8 +135,9 @@ def _watch(watch: Watch) -> str:
 
 
 def _start(watch: Watch) -> str:
-    selected = " with a selector" * any(watch.selector)
-    return selected + f" from revision {watch.start_revision}" * bool(watch.start_revision)
+    selected = " with a selector" if any(watch.selector) else ""
+    start = f" from revision {watch.start_revision}" if watch.start_revision else ""
+    return selected + start
 
 
 def _sent(watch: Watch) -> str:

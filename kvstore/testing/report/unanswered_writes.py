@@ -26,6 +26,6 @@ def choose(
 def left_out(writes: Sequence[UnansweredWrite]) -> str:
     """Return a sentence that counts the writes that were not chosen."""
     late_count = sum(write.late_ns > 0 for write in writes)
-    late_note = f", {late_count:,} of them after the call had ended" * bool(late_count)
+    late_note = f", {late_count:,} of them after the call had ended" if late_count else ""
     more = count(len(writes), "more write was", "more writes were")
     return f"{more} applied without an answer{late_note}."

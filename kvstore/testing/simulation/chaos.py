@@ -86,9 +86,9 @@ class Chaos:
             raise ValueError("chaos: every kind of fault is left out")
         self.seconds += seconds
         test, ends, end = running(), [], monotonic() + seconds
-        start_s = self._gaps.uniform(0.0, min(GAP_S, seconds)) * (
-            self._gaps.random() >= IMMEDIATE_START_SHARE
-        )
+        start_s = self._gaps.uniform(0.0, min(GAP_S, seconds))
+        if self._gaps.random() < IMMEDIATE_START_SHARE:
+            start_s = 0.0
         period = _Period(names, frozenset() if named else self._disabled, end)
         while start_s < seconds:
             number, self._steps = self._steps + 1, self._steps + 2
@@ -125,7 +125,7 @@ class Chaos:
         if injection is not None and injection.name == "kill-copy":
             [name] = random.choices(list(RECOVERY_WEIGHTS), list(RECOVERY_WEIGHTS.values()))
             await self._run_step(
-                number + 1, name * (name in period.names), period, injection.targets
+                number + 1, name if name in period.names else "", period, injection.targets
             )
 
     async def _run_step(

@@ -83,8 +83,10 @@ def hits(outcome: Outcome) -> str:
     missed -= Counter(fault.name for fault in touching)
     if not touching:
         return "No fault touched the program, so it proves nothing."
-    others = f" But {' and '.join(sorted(missed))} did not, so the pass may prove nothing."
-    return f"These faults touched the program: {causes.listed(touching)}.{others * bool(missed)}"
+    touched = f"These faults touched the program: {causes.listed(touching)}."
+    if not missed:
+        return touched
+    return f"{touched} But {' and '.join(sorted(missed))} did not, so the pass may prove nothing."
 
 
 def _finding(found: Found, report: str) -> list[str]:

@@ -83,7 +83,7 @@ def pytest_configure_node(node: Any) -> None:
 
 def pytest_report_header(config: pytest.Config) -> list[str]:
     is_random = config.getoption("simulate_start", 1) is None
-    return [f"simulate: --simulate-start={config.stash[_FIRST_SEED]}"] * is_random
+    return [f"simulate: --simulate-start={config.stash[_FIRST_SEED]}"] if is_random else []
 
 
 @pytest.hookimpl(hookwrapper=True)

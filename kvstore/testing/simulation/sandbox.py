@@ -215,9 +215,9 @@ def _functions() -> Iterator[tuple[Any, Wrap]]:
 
 
 def _open_channel(_: Function, target: str, *args: Any, secure: bool, **kwargs: Any) -> Channel:
-    return Channel(
-        target, *args[secure:], **{k: v for k, v in kwargs.items() if k != "credentials"}
-    )
+    if secure:
+        args = args[1:]  # the credentials
+    return Channel(target, *args, **{k: v for k, v in kwargs.items() if k != "credentials"})
 
 
 def _methods() -> Iterator[tuple[Any, str, Wrap]]:

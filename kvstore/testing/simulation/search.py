@@ -202,7 +202,8 @@ class _Search:
                     raise SimulationError(f"no fault touched the program in {which}: {why}")
                 if tally.passed == target or (tally.passed and monotonic() >= end):
                     break
-                self._show_progress(f"{tally.passed:,}{f'/{target:,}' * (target < math.inf)} seeds")
+                of_target = f"/{target:,}" if target < math.inf else ""
+                self._show_progress(f"{tally.passed:,}{of_target} seeds")
         return None
 
     def _show_progress(self, text: str) -> None:

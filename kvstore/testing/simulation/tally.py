@@ -66,9 +66,12 @@ class Work:
             and lock_of(each.key, each.lease) == each.key
             for each in call.operations(all_branches=True)
         ):
-            self.writes += bool(call.revision)
-            self.answered_writes += bool(call.read_at)
-            self.failed_writes += not call.read_at
+            if call.revision:
+                self.writes += 1
+            if call.read_at:
+                self.answered_writes += 1
+            else:
+                self.failed_writes += 1
 
     def _count_locks(self, history: KeyHistory) -> set[bytes]:
         """Count the lock acquisitions, and return the keys of all locks."""
@@ -100,7 +103,7 @@ class Work:
         (_, method, message), times = next(iter(ranked_errors), ((False, "", ""), 0))
         error = f'; {count(times, f"{method} call")} failed with "{printable(message, 200)}"'
         if self.successes and not self.successes.total():
-            return f"none of its calls succeeded{error * bool(times)}"
+            return f"none of its calls succeeded{error if times else ''}"
         if self.failed_writes and not self.answered_writes:
             return f"none of its writes succeeded{error}"
         if self.queued and not self.locks and not self.answered_writes:
@@ -198,7 +201,8 @@ class Tally:
 
     def add(self, result: Result) -> None:
         self.seeds.append(result.seed)
-        self.passed += not result.untouched
+        if not result.untouched:
+            self.passed += 1
         self._scripted &= result.scripted
         self.faults.update(result.faults)
         self.work.add(result.work)
@@ -222,7 +226,7 @@ class Tally:
         which = f" ({first} to {last})" if last - first + 1 == len(self.seeds) else ""
         which = f" ({first})" if len(self.seeds) == 1 else which
         others = len(self.seeds) - self.passed
-        untouched = f"; no fault touched the program in {others:,} more" * bool(others)
+        untouched = f"; no fault touched the program in {others:,} more" if others else ""
         return f"{count(self.passed, 'seed')} passed{which}{untouched}."
 
     def lines(self) -> Iterator[str]:

@@ -250,7 +250,7 @@ class Streams:
         return (
             network.distance(from_, to)
             + random.expovariate(1 / network.delay_s)
-            + lost * RETRANSMIT_S
+            + (RETRANSMIT_S if lost else 0.0)
         )
 
     async def connect(

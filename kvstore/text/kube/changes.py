@@ -33,7 +33,8 @@ class Difference:
     def summary(self) -> str:
         """Return the writer and the changed fields on one line, or else the title."""
         fields = "; ".join(text for mark, text in self.lines if mark == "~")
-        return f"{self.writer}: " * bool(self.writer) + (fields or self.title)
+        writer = f"{self.writer}: " if self.writer else ""
+        return writer + (fields or self.title)
 
 
 def compare(

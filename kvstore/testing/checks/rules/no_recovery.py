@@ -63,7 +63,9 @@ def _without_success(calls: Sequence[Call]) -> Iterator[list[Call]]:
             good_methods.add(call.method)
             last_heard = max(last_heard, call.heard)
         elif call.rejected and call.method in good_methods:  # ignore methods that never worked
-            series += [call] * (not any(words in call.message for words in _CAUSED_BY_OTHERS))
+            is_caused_by_others = any(words in call.message for words in _CAUSED_BY_OTHERS)
+            if not is_caused_by_others:
+                series.append(call)
     if series:
         yield series
 

@@ -120,7 +120,8 @@ class _Reads(NamedTuple):
                 peeks.append(Use(read.span, read.call.start, read.call.start))
             elif all(watch.lists for watch in read.call.watches):
                 whole.append(read.use)
-                values += [read.use] * (read.action is Action.GET)
+                if read.action is Action.GET:
+                    values.append(read.use)
         lists = (use for use in whole if use.span.end)
         return cls(Uses(peeks), Uses(beginnings), Uses(whole), Uses(lists), Uses(values))
 
@@ -215,7 +216,7 @@ class _Watches:
     def _finding(self, level: Level, gap: _Gap, lost: list[Change], due: int) -> Finding:
         copy, old, new = self._copy, gap.old, gap.new
         fault = self._run.causes.of_call(gap.old_stream, old.end)
-        others = f", nor {count(len(lost) - 1, 'other event')}" * (len(lost) > 1)
+        others = f", nor {count(len(lost) - 1, 'other event')}" if len(lost) > 1 else ""
         return Finding(
             level=level,
             who=copy.process.name,

@@ -210,9 +210,9 @@ class _Writes:
             return  # the process creates the key at its start
         self._all[shape] += 1
         for lock in {*list(locks.held)[-_MAX_LOCKS:], *locks.lost}:
-            self._inside[shape, lock] += lock in locks.held
             self._explained[shape, lock] += 1
             if lock in locks.held:
+                self._inside[shape, lock] += 1
                 locks.written.add((shape, lock))
             loss = None if lock in locks.held else locks.lost[lock]
             if loss is not None and not _is_fenced(call, loss.binding):

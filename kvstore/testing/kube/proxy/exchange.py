@@ -76,7 +76,7 @@ class Exchange:
         self._record = record = Record(
             shared.recorder, self._caller, self._connection.member, method
         )
-        record.call.key = request.path.encode() * bool(request.verb)
+        record.call.key = request.path.encode() if request.verb else b""
         if request.verb == "watch":
             record.call.watches = [watches.recorded(request, record.call.start)]
         shared.activity.on_request(self._caller, self._connection.member, method)
@@ -134,7 +134,8 @@ class Exchange:
         gate = self._shared.gates[self._caller]
         if gate.closed:
             self._record.hit("cut-copy")
-            self._shared.held[self._caller] += not self._was_held
+            if not self._was_held:
+                self._shared.held[self._caller] += 1
             self._was_held = True
             await gate.wait_open()
 
@@ -239,7 +240,7 @@ class Exchange:
             shared.lists[request.full_resource] += 1
         elif request.is_write and succeeded:
             # A write that changes nothing returns the revision of an earlier one.
-            call.revision = facts.revision * (facts.revision > self._revision)
+            call.revision = facts.revision if facts.revision > self._revision else 0
             if lease is not None or call.key in shared.activity.leased_keys:
                 shared.activity.on_lease(self._caller, call)
             elif request.is_work:
