@@ -166,7 +166,8 @@ class Log:
     def append(self, entries: Sequence[Entry]) -> int:
         """Add entries at the end and return the new last_index. The log may keep the list."""
         if isinstance(entries, list):  # so that the next slice is this same list
-            self._shared, self._shared_first = entries, self.last_index + 1
+            self._shared = entries
+            self._shared_first = self.last_index + 1
         sizes = self._sizes
         for _, _, data in entries:
             sizes.append(sizes[-1] + len(data))

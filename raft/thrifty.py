@@ -42,7 +42,8 @@ class Thrifty:
     def _follow_conf(self, r: Raft) -> None:
         if self._conf is not r.tracker.conf:
             self._conf = r.tracker.conf
-            self._writers, self._readers = r.tracker.voters(), r.tracker.voters()
+            self._writers = r.tracker.voters()
+            self._readers = r.tracker.voters()
             self._unasked = []
 
     def heartbeat_sent(self, r: Raft) -> None:
@@ -100,7 +101,8 @@ class Thrifty:
         followers = [voter for voter in self._readers if voter != r.id]
         needed = len(self._readers) // 2
         if self._broadcast_read or r.tracker.conf.voters_outgoing:
-            self._broadcast_read, needed = False, len(followers)
+            self._broadcast_read = False
+            needed = len(followers)
         self._unasked = followers[needed:]
         r.commit_due |= bool(self._unasked)
         return followers[:needed]

@@ -91,7 +91,8 @@ class Agreement:
     def _conclude(self, validity: Validity, note: str = "") -> None:
         if not self.verdict.findings:
             # The last comparison sets the validity. Keep any note on an earlier one that failed.
-            self.verdict.validity, self.verdict.note = validity, note or self.verdict.note
+            self.verdict.validity = validity
+            self.verdict.note = note or self.verdict.note
 
 
 def _may_be_overload(failure: Failed) -> bool:

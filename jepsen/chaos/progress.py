@@ -53,7 +53,9 @@ class Progress:
     def phase(self, name: str, seconds: float | None = None) -> None:
         """Begin a phase. Its time counts down from `seconds`, or up if its length is unknown."""
         with self._lock:
-            self._phase, self._seconds, self._began = name, seconds, time.monotonic()
+            self._phase = name
+            self._seconds = seconds
+            self._began = time.monotonic()
             if self._terminal:
                 self._draw()
             else:

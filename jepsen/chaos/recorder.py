@@ -31,7 +31,8 @@ class Recorder:
             await work(op)
             op.outcome = Outcome.OK
         except Failed as failure:
-            op.outcome, op.error = failure.outcome, str(failure)
+            op.outcome = failure.outcome
+            op.error = str(failure)
         finally:  # a cancelled operation stays INFO: it may still happen
             op.end = self.now()
             self.records.append(op)

@@ -68,7 +68,8 @@ class Injector:
         """
         plan, over, catalogue = self._plan, self._nemesis.stop, self._plan.catalogue
         progress.phase("injecting faults", None if plan.steps else plan.seconds or None)
-        self._end, latest_end = end, end + plan.seconds
+        self._end = end
+        latest_end = end + plan.seconds
         names = [k.name for k in self._nemesis.available(catalogue[n] for n in plan.faults)]
         endless = schedule.steps(
             plan.seed, names, plan.fault_s, plan.pause_s, catalogue, plan.first

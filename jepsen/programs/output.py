@@ -85,7 +85,8 @@ class Panics:
                 self.count = max(0, self.count - 1)  # it was logged and raised again
             elif _OBSERVED in line:
                 if not self.count:
-                    self.time, self.message = now, _panic_value(without_ansi(line))
+                    self.message = _panic_value(without_ansi(line))
+                    self.time = now
                 self.count += 1
 
 

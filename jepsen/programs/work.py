@@ -74,7 +74,8 @@ class Work:
         if self.is_reference and not run.has_written():
             why = futile.never_wrote(run.recording()) or "it wrote nothing"
             raise Untested(f"the program has left nothing to compare, as {why}")
-        run.outcome.state, run.outcome.still_ran = state, bool(run.running)
+        run.outcome.state = state
+        run.outcome.still_ran = bool(run.running)
 
     async def _last_state(self) -> State:
         """Return the state once it has settled as expected, or once time is up."""

@@ -159,7 +159,8 @@ class RandomClient(Client):
         if self.random.random() < 0.2:
             compare.range_end = LAST_KEY
         if self.random.random() < 0.5:
-            compare.target, compare.version = Compare.VERSION, current.version
+            compare.target = Compare.VERSION
+            compare.version = current.version
         else:
             compare.target, compare.mod_revision = Compare.MOD, current.mod_revision
         return compare

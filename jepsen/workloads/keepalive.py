@@ -126,4 +126,5 @@ class _Holder:
 
     async def _read_key(self, member: Connection, op: Op) -> None:
         response = await member.call("range", PAUSE_S, key=self._key)
-        op.result, op.revision = bool(response.kvs), response.header.revision
+        op.result = bool(response.kvs)
+        op.revision = response.header.revision

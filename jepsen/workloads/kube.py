@@ -135,7 +135,8 @@ async def _write(op: Op, connection: Connection, lease: int = 0) -> None:
         put = rpc_pb2.PutRequest(key=key, value=value.encode(), lease=lease)
         change = rpc_pb2.RequestOp(request_put=put)
     response = await connection.call("txn", compare=[compare], success=[change], failure=[read])
-    op.revision, op.result = response.header.revision, [bool(response.succeeded)]
+    op.revision = response.header.revision
+    op.result = [bool(response.succeeded)]
     if not response.succeeded:
         kvs = response.responses[0].response_range.kvs
         found = [kvs[0].mod_revision, kvs[0].value.decode()] if kvs else [0, None]

@@ -55,7 +55,8 @@ class Lease(Workload):
 
         async def grant(op: Op) -> None:
             response = await connection.call("grant", ID=lease, TTL=TTL_S)
-            op.result, op.revision = response.TTL, response.header.revision
+            op.result = response.TTL
+            op.revision = response.header.revision
             for key in (_key(lease), *_more_keys(lease)):
                 await connection.call("put", key=key, value=b"x", lease=lease)
 
@@ -68,7 +69,8 @@ class Lease(Workload):
 
     async def _read_key(self, op: Op, connection: Connection) -> None:
         response = await connection.call("range", key=_key(int(op.key)))
-        op.result, op.revision = bool(response.kvs), response.header.revision
+        op.result = bool(response.kvs)
+        op.revision = response.header.revision
 
     async def _revoke(self, op: Op, connection: Connection) -> None:
         response = await connection.call("revoke", ID=int(op.key))
@@ -167,7 +169,8 @@ class Lock(Workload):
         response = await connection.call(
             "txn", compare=[guard], success=[rpc_pb2.RequestOp(request_put=put)]
         )
-        op.result, op.revision = bool(response.succeeded), response.header.revision
+        op.result = bool(response.succeeded)
+        op.revision = response.header.revision
 
     async def _release(self, op: Op, hold: _Hold, connection: Connection) -> None:
         response = await connection.call("revoke", ID=hold.lease)

@@ -69,7 +69,8 @@ class _Calls:
                     raise
                 op.result = refused
             else:
-                op.result, op.revision = result(response), response.header.revision
+                op.result = result(response)
+                op.revision = response.header.revision
 
         return await self.recorder.op(op, call)
 

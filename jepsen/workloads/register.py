@@ -68,7 +68,8 @@ class Register(Workload):
             compare=[_equals(key, expected)],
             success=[rpc_pb2.RequestOp(request_put=rpc_pb2.PutRequest(key=key, value=b"%d" % new))],
         )
-        op.result, op.revision = bool(response.succeeded), response.header.revision
+        op.result = bool(response.succeeded)
+        op.revision = response.header.revision
 
     async def end(self, connections: Sequence[Connection]) -> None:
         keys = sorted({op.key for op in self.recorder.ops() if op.workload == self.name})

@@ -101,7 +101,8 @@ class Bank(Workload):
         ]
         puts = [_put(source, from_balance - amount), _put(target, to_balance + amount)]
         response = await connection.call("txn", compare=guards, success=puts)
-        op.result, op.revision = bool(response.succeeded), response.header.revision
+        op.result = bool(response.succeeded)
+        op.revision = response.header.revision
 
     async def end(self, connections: Sequence[Connection]) -> None:
         for connection in connections:

@@ -88,7 +88,9 @@ class Writers(Workload):
             return await self.recorder.op(first, put)
         finally:  # a cancelled transaction may still write all its keys
             for op in ops[1:]:
-                op.start, op.end, op.outcome = first.start, first.end, first.outcome
+                op.start = first.start
+                op.end = first.end
+                op.outcome = first.outcome
                 op.revision, op.error = first.revision, first.error
             self.recorder.records += ops[1:]
 

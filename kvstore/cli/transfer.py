@@ -28,7 +28,8 @@ def _export(call: Invocation) -> None:
     def lines(progress: Callable[[str, int, int], None]) -> Iterator[bytes]:
         nonlocal revision, total
         counted = call.client.get(prefix, prefix=True, count_only=True, revision=revision)
-        revision, total = revision or counted.header.revision, counted.count
+        revision = revision or counted.header.revision
+        total = counted.count
         try:
             for done, entry in enumerate(call.client.scan(prefix, revision=revision), 1):
                 yield line_of(entry)

@@ -100,7 +100,8 @@ class AsyncClient(AsyncAdmin, AsyncUsers, Resource):
         self._use(Connection(settings, type(self)._runtime()))
 
     def _use(self, connection: Connection) -> None:
-        self._origin, self._first_leases = connection, Leases(connection)
+        self._origin = connection
+        self._first_leases = Leases(connection)
         self._inner_leases: WeakKeyDictionary[Leases, None] = WeakKeyDictionary()
         """The leases of this client's namespaces, at any depth."""
         self._outer: tuple[AsyncClient, ...] = ()
@@ -136,7 +137,8 @@ class AsyncClient(AsyncAdmin, AsyncUsers, Resource):
             KeyError: no RPC has this name.
         """
         try:
-            rpc, connection = find_rpc(name), self._connection
+            rpc = find_rpc(name)
+            connection = self._connection
         except KeyError:
             raise KeyError(f"there is no RPC {name!r}; names look like 'KV/Put'") from None
         connection.require_confined(name)

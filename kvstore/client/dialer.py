@@ -198,7 +198,8 @@ class Dialer:
                     self._failed_at = monotonic()
         else:
             now = monotonic()
-            member.fresh_until, member.keep_open_until = now + FRESH_S, now + HANDOVER_S
+            member.fresh_until = now + FRESH_S
+            member.keep_open_until = now + HANDOVER_S
             with self._lock:
                 if member in self._pending:
                     self.member, self._failed_at = member, -math.inf
@@ -247,7 +248,8 @@ class Dialer:
     def close(self) -> list[Any]:
         """Refuse further calls, and return the channels, which the caller must close."""
         with self._lock:
-            self._closed, self._pending = True, set()
+            self._closed = True
+            self._pending = set()
             channels = [self._forget(member) for member in self._channels.copy()]
         FORKS.async_clients.discard(self)
         self._changed.notify()

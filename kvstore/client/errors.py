@@ -19,7 +19,9 @@ class ClientError(grpc.RpcError, grpc.Call):  # type: ignore[misc]
 
     def __init__(self, details: str, code: StatusCode | None = None, hint: str = "") -> None:
         Exception.__init__(self, details)
-        self._details, self._code, self._hint = details, code or self.default_code, hint
+        self._details = details
+        self._code = code or self.default_code
+        self._hint = hint
 
     def __str__(self) -> str:
         return f"{self._details} ({self._hint})" if self._hint else self._details

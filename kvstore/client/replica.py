@@ -99,7 +99,8 @@ class Replica(Generic[AnyStr]):
             except Compacted:  # use larger pages, to finish before the next compaction
                 page_size = 4 * page_size or MAX_PAGE_KEYS
         with self._changing():
-            self.values, self.revision = values, pages.revision
+            self.values = values
+            self.revision = pages.revision
         self.watch = Watch(
             self.connection, start_revision=pages.revision + 1, progress_notify=True, **self._range
         )

@@ -110,7 +110,8 @@ def with_range(key: Data, prefix: bool, given: Any) -> dict[str, Any]:
     elif prefix:
         if prefix is not True:  # delete("", prefix="a/") would delete everything
             raise TypeError("prefix must be True or False: the key is the prefix")
-        fields["key"], fields["range_end"] = fields["key"] or b"\0", prefix_end(key)
+        fields["key"] = fields["key"] or b"\0"
+        fields["range_end"] = prefix_end(key)
     return fields
 
 

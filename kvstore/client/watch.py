@@ -192,7 +192,8 @@ class Watch:
             raise RolledBack(
                 f"the cluster went back from revision {self._newest_revision} to {header.revision}"
             )
-        self._cluster_id, self._newest_revision = header.cluster_id, header.revision
+        self._cluster_id = header.cluster_id
+        self._newest_revision = header.revision
 
     async def _read_header(
         self, member: Member, metadata: Metadata, timeout_s: float

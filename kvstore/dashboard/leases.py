@@ -82,7 +82,8 @@ class Leases:
             try:
                 response = await self._store.call("Lease/LeaseTimeToLive", request)
             except PermissionDenied:  # the user may not read one of the lease's keys
-                request.keys, keys = False, {"count": None, "keys": [], "locks": []}
+                request.keys = False
+                keys = {"count": None, "keys": [], "locks": []}
                 response = await self._store.call("Lease/LeaseTimeToLive", request)
         if not response.grantedTTL:
             return {}

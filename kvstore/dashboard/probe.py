@@ -135,7 +135,8 @@ class Probe:
     async def _check(self) -> None:
         count = self.acknowledged
         response = await self._reader.get(self.prefix, range_end=self._key(count), count_only=True)
-        self.checked, self.lost = count, count - response.count
+        self.checked = count
+        self.lost = count - response.count
         if self.error:  # under a lasting fault, no acknowledgement reports the key's version
             pending = await self._reader.get(self._key(count))
             if pending.kvs and self.acknowledged == count:

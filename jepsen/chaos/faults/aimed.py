@@ -50,7 +50,8 @@ class KillAtWork(Fault):
                 time.sleep(WORK_S / ATTEMPTS)  # an election may be under way
             except grpc.FutureTimeoutError:
                 self.cluster.kill(self.victim)
-                done.effect, done.detail = 1, f"{done.detail} after {delay_s * 1e3:.0f} ms".lstrip()
+                done.effect = 1
+                done.detail = f"{done.detail} after {delay_s * 1e3:.0f} ms".lstrip()
                 break
         return done
 
@@ -104,7 +105,8 @@ class KillInChange(KillAtWork):
         if (member_id := membership.id_of(self.cluster, self._learner)) is not None:
             done.detail = "a removal"
             return "Cluster/MemberRemove", rpc_pb2.MemberRemoveRequest(ID=member_id)
-        done.detail, url = "an addition", self.cluster.members[self._learner].peer_url
+        url = self.cluster.members[self._learner].peer_url
+        done.detail = "an addition"
         return "Cluster/MemberAdd", rpc_pb2.MemberAddRequest(peerURLs=[url], isLearner=True)
 
     def end(self, done: Done) -> None:

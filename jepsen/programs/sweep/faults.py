@@ -145,7 +145,8 @@ class Round:
                     cohort.faulted.append(
                         instance := self._work.instances.add(baseline.sample, aim)
                     )
-                    self.cells[cell], goals[instance] = instance, stage - 1
+                    self.cells[cell] = instance
+                    goals[instance] = stage - 1
         return goals
 
     def _begin(self, *names: str) -> list[Fault]:
@@ -213,7 +214,8 @@ class Round:
         _disarm(crashing)
         run.restarts.on_exit_before_crash = None
         record.targets = sorted(callers | {process.name for process in victims})
-        record.effect, record.end = record.effect or len(victims), run.now()
+        record.effect = record.effect or len(victims)
+        record.end = run.now()
         run.progress.phase("waiting until the program works again")
         probe = work.instances.add(self.cohorts[0].baseline.sample)
         await work.advance(probe)

@@ -57,7 +57,8 @@ class Workload:
         assert run.plane is not None
         self.run, self._api, self._proxy = run, run.plane._api, faults.proxy(run.plane)
         self.instances = Instances(all_samples)
-        self.parts, self.writes = Parts(self.instances), Writes(self.instances, run.plan.fault_s)
+        self.parts = Parts(self.instances)
+        self.writes = Writes(self.instances, run.plan.fault_s)
         self._convergence = Convergence(run.plan, run.cluster, run.plane)
         run.on_change = self._convergence.change
         self._proxy.add_write_rule(self.writes)
@@ -65,7 +66,8 @@ class Workload:
         self.watched: set[str] = set()
         self.read_at = self._checked_at = time.monotonic()
         self.restarted_at = 0.0
-        self.settle_s, self.long_settle_s = SETTLE_S, max(SETTLE_S, self._convergence.idle_s)
+        self.settle_s = SETTLE_S
+        self.long_settle_s = max(SETTLE_S, self._convergence.idle_s)
         self.on_change: Callable[[Instance], None] = lambda _: None
         self._resource = {s: requests.parse("GET", s.collection).full_resource for s in all_samples}
         self._api_resources: dict[str, list[Object]] = {}

@@ -163,4 +163,5 @@ class Writes(WriteRule):
 def _hit(aim: Aim, instance: Instance, attempt: Attempt) -> None:
     aim.hit_at, aim.caller, aim.call = time.monotonic(), attempt.caller, attempt.call
     if (record := instance.fault) is not None:
-        record.effect, record.end = record.effect + 1, max(record.end, attempt.call.start)
+        record.effect += 1
+        record.end = max(record.end, attempt.call.start)

@@ -114,7 +114,8 @@ class Mistakes:
         upkeep.plan_founding(site, [site.new_host() for _ in range(plan.members or size)])
         await upkeep.found(site)
         for number in range(1, EPISODES_IN_A_RUN + 1):
-            self._episodes, site.random = number, plan.stream(f"episode {number}")
+            self._episodes = number
+            site.random = plan.stream(f"episode {number}")
             kinds = self._draw_kinds(number)
             if kinds and number not in plan.skip:
                 self.loop.trace(f"episode {number}: {kinds[0]}")

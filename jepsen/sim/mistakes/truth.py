@@ -49,7 +49,8 @@ class ClusterIncarnation:
 
     def end_forks(self, members: Iterable[Host]) -> None:
         """Continue with the fork on which all these members serve."""
-        self.may_fork, self.committed = False, min(self.committed, 1)
+        self.may_fork = False
+        self.committed = min(self.committed, 1)
         self.terms.clear()
         self.revisions.clear()
         self.holders = {host.parts.member.raft.id: host.directory for host in members}

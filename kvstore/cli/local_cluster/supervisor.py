@@ -261,7 +261,8 @@ class Supervisor:
             return
         if not self._rescue():  # again, for a member that has ended just now
             return
-        self._pids, killed = pids, self._faults.killed()
+        killed = self._faults.killed()
+        self._pids = pids
         has_lost_last = bool(changed) and not any(pids.values())
         self._diagnose(always=has_lost_last and not killed and not self._problems)
         is_reachable = self._takes_requests()

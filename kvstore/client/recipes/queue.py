@@ -148,7 +148,8 @@ class AsyncQueue(Generic[V]):
         require_ttl(ttl)
         self._client, self._name, self._prefix, self._ttl = client, name, prefix_of(name), ttl
         self._load, self._dump = load, dump
-        self._count, self._head = self._prefix + b"count", self._prefix + b"head"
+        self._count = self._prefix + b"count"
+        self._head = self._prefix + b"head"
         self._next_number = 0
         self._pending_puts: dict[Connection, dict[Signal, int]] = {}
         """Per connection, and so per process: each pending `put` -> its thread. Oldest first."""
@@ -297,7 +298,9 @@ class AsyncQueue(Generic[V]):
         if not (result := await self._client.txn(unchanged, Key(job.key).missing, then=steps)):
             return None
         stored = result.results[0]
-        job.revision, job._data, job.attempt = result.revision, stored.value, stored.version
+        job.revision = result.revision
+        job._data = stored.value
+        job.attempt = stored.version
         job._watch_own_key()
         return job
 

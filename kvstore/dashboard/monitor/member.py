@@ -230,7 +230,8 @@ class MemberMonitor:
 
 def _take_header(state: MemberState, header: rpc_pb2.ResponseHeader) -> None:
     state.answers = True
-    state.id, state.cluster_id = f"{header.member_id:x}", f"{header.cluster_id:x}"
+    state.id = f"{header.member_id:x}"
+    state.cluster_id = f"{header.cluster_id:x}"
     state.term = max(state.term, header.raft_term)
     state.revision = max(state.revision, header.revision)
 
@@ -260,7 +261,8 @@ def take_metrics(state: MemberState, metrics: Metrics) -> None:
         return None if value is None else int(value)
 
     for labels, _ in metrics.series("etcd_server_id"):
-        state.answers, state.id = True, labels.get("server_id", "")
+        state.answers = True
+        state.id = labels.get("server_id", "")
         state.has_metrics = True
         if started_at := metrics.value("process_start_time_seconds"):
             state.uptime_s = max(metrics.taken_at - started_at, 0)

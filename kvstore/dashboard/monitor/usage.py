@@ -151,7 +151,8 @@ async def measure(
     db_bytes, free_bytes, compactable = None, None, total.history_bytes
     with contextlib.suppress(PermissionDenied):
         status = await client.status()
-        db_bytes, free_bytes = status.dbSize, max(status.dbSize - status.dbSizeInUse, 0)
+        db_bytes = status.dbSize
+        free_bytes = max(status.dbSize - status.dbSizeInUse, 0)
         compactable = min(compactable, status.dbSizeInUse)
     largest = _largest(counts.prefixes().items(), rows), _largest(counts.keys.items(), rows)
     return Usage(total, *largest, oldest, revision, db_bytes, free_bytes, compactable)

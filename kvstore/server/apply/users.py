@@ -107,7 +107,8 @@ class Users:
     def _log_in(self, body: bytes, index: int) -> bytes:
         try:
             revision, letters = _LOGIN.unpack_from(body)
-            user, secret = body[_LOGIN.size :].decode(), letters.decode("ascii")
+            user = body[_LOGIN.size :].decode()
+            secret = letters.decode("ascii")
         except (struct.error, UnicodeDecodeError):
             raise EtcdError(UNREADABLE_ENTRY) from None
         store = self.store

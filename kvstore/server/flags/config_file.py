@@ -102,7 +102,8 @@ class _Composer(Composer):
         node.tag = event.tag or node.tag  # PyYAML would read the string "! null" as null.
         if node.tag == _BINARY:
             with suppress(ValueError):
-                node.tag, node.value = _STRING, _from_base64(node.value)
+                node.value = _from_base64(node.value)
+                node.tag = _STRING
         return node
 
 

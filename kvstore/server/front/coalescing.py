@@ -79,7 +79,9 @@ class WriteCoalescer:
         if self._coalescing:
             work()
             return
-        self._coalescing, flush_is_due, queued = True, bool(self._unflushed), self._queued
+        self._coalescing = True
+        flush_is_due = bool(self._unflushed)
+        queued = self._queued
         try:
             work()
             while queued and self.scheduler.is_idle():

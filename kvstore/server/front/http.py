@@ -112,7 +112,8 @@ def metrics_routes(metrics: Callable[[], bytes]) -> dict[str, Handler]:
         if not _accepts_gzip(request.headers.get(b"accept-encoding", b"")):
             return Response(body, 200, METRICS_TEXT, (vary,))
         if body is not last:
-            last, packed = body, gzip.compress(body, compresslevel=1, mtime=0)
+            packed = gzip.compress(body, compresslevel=1, mtime=0)
+            last = body
         return Response(packed, 200, METRICS_TEXT, (vary, ("content-encoding", "gzip")))
 
     return {"/metrics": serve}

@@ -257,7 +257,8 @@ class PipeDuplex:
 
     def write(self, responses: bytes) -> None:
         if (writable := self._pipe.push((responses,))) is not None:
-            self.full, self._sending = True, self._follow(writable)
+            self._sending = self._follow(writable)
+            self.full = True
 
     def _follow(self, work: Awaitable[Any]) -> asyncio.Future[Any]:
         future = asyncio.ensure_future(work)

@@ -51,7 +51,8 @@ class JsonUpload(Upload):
             self._idle_timeout = None
         if not self._refused:
             self.data += piece
-            self.received_at, self.complete = self._loop.time(), not piece
+            self.received_at = self._loop.time()
+            self.complete = not piece
             self._memory.add(self, len(piece))
         if self._refused:
             raise EtcdError(_NO_MEMORY)

@@ -112,7 +112,9 @@ class UploadMemory:
         self._steps = Account()
         self._ungranted = 0
         """Bytes received within initial windows, which no grant covers."""
-        self._lanes = self._slow, self._fast = _Lane(STALL_BYTES), _Lane(FAST_STALL_BYTES)
+        self._slow = _Lane(STALL_BYTES)
+        self._fast = _Lane(FAST_STALL_BYTES)
+        self._lanes = (self._slow, self._fast)
         self._stalled: OrderedDict[Upload, None] = OrderedDict()
         """Stalled uploads that have lost their slot in a lane, the longest silent first."""
         self._complete = Queue()

@@ -31,5 +31,6 @@ class ClientActivity:
         for method in self._methods:
             calls += method.started
         if calls != self._calls:
-            self._calls, self._idle_at = calls, self._member.now + IDLE_S
+            self._calls = calls
+            self._idle_at = self._member.now + IDLE_S
         return self._member.now < self._idle_at or bool(self._hub.streams)

@@ -96,7 +96,8 @@ class AutoDefrag:
     async def _serve_space(self, round_: bytes) -> bytes:
         if round_ < self._newest_round:
             raise EtcdError(LEADER_CHANGED)
-        self._newest_round, quota = round_, self._core.member.quota
+        self._newest_round = round_
+        quota = self._core.member.quota
         if not self._alarms() and self._core.loop.time() > self._freed_at + self._interval_s:
             freed_space.forget(self._backend)
         well_below = quota.size + self._backend.uncommitted_bytes <= WELL_BELOW * quota.limit

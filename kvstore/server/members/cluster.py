@@ -165,7 +165,8 @@ class Cluster:
         """Load everything again, after a snapshot replaced the backend."""
         self._backend = backend
         stored = load_level(backend)
-        self.decided, self.level = stored is not None, stored or FIRST_LEVEL
+        self.decided = stored is not None
+        self.level = stored or FIRST_LEVEL
         self.members = {info.id: info for info in load_members(backend)}
         self.removed = load_removed(backend)
         self.first_nonce = int(backend.get(META, _FIRST_NONCE) or 0)
@@ -285,7 +286,8 @@ class Cluster:
 
     def raise_level(self, level: int) -> None:
         """Apply a cluster level entry. The level never decreases."""
-        self.decided, self.level = True, max(level, self.level)
+        self.decided = True
+        self.level = max(level, self.level)
         self._backend.put(META, _LEVEL, str(self.level).encode())
 
     def level_due(self, supported: Mapping[int, int]) -> int | None:

@@ -146,7 +146,8 @@ class Store:
         if backend is not None:
             self.backend = backend
         loaded = drain(load_steps(self.backend)) if contents is None else contents
-        self.fields, self.written = FieldCache(), WriteCache()
+        self.fields = FieldCache()
+        self.written = WriteCache()
         self.counts = CountCache()
         self.index = loaded.index
         self.revision = self.newest = max(loaded.revision, FIRST_REVISION)

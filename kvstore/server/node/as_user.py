@@ -75,7 +75,8 @@ def decode_as(data: bytes) -> tuple[Identity, bytes]:
         revision, size = USER.unpack_from(data, HEADER_SIZE)
         start = HEADER_SIZE + USER.size
         at = start + size
-        name, kind = data[start:at].decode(), data[at]
+        name = data[start:at].decode()
+        kind = data[at]
     except (struct.error, UnicodeDecodeError, IndexError):
         raise EtcdError(UNREADABLE_ENTRY) from None
     if kind not in _WRAPPED_KINDS:

@@ -202,7 +202,8 @@ class FrameReader:
             frames.append((frame_type, view[offset + FRAME_HEAD.size : end]))
             offset = end
         if offset < size:
-            self._rest, self.held = bytearray(view[offset:]), size - offset
+            self._rest = bytearray(view[offset:])
+            self.held = size - offset
         self._complete += len(frames)
         return frames
 

@@ -232,7 +232,8 @@ class Incoming(Connection):
         introducer = self._owner.introducer
         if not problem and introducer is not None and handshake.purpose != Purpose.DIAL_BACK:
             if handshake.support.newest > WITHOUT_INTRODUCTIONS.newest:
-                self._handshake, own = handshake, introducer.introduce(handshake.from_id)
+                own = introducer.introduce(handshake.from_id)
+                self._handshake = handshake
                 self._transport.write(encode_response(Verdict.ACCEPTED, introduction=own))
                 return self._read_introduction(handshake)
             problem = introducer.meet(handshake.from_id, b"", listed=False)

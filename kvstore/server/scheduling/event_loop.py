@@ -54,4 +54,5 @@ class EventLoop(asyncio.SelectorEventLoop):
         return _Transport(self, *arguments, **options)
 
     def report_to(self, scheduler: Scheduler) -> None:
-        self._timed.scheduler, self._timed.began = scheduler, perf_counter()
+        self._timed.scheduler = scheduler
+        self._timed.began = perf_counter()

@@ -162,7 +162,8 @@ class Cohort:
         elif response.events >= LONG_RESPONSE and size - response.packed_size > PACKED_BYTES:
             if response.unpacked:
                 fields[response.unpacked :] = (b"".join(fields[response.unpacked :]),)
-            response.unpacked, response.packed_size = len(fields), response.size
+            response.unpacked = len(fields)
+            response.packed_size = response.size
         response.last, response.size = revision, size
         response.events += 1
         fields.append(event)

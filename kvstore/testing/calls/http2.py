@@ -270,7 +270,8 @@ class _Relay:
     def _headers(self, side: _Side, kind: int, flags: int, number: int, payload: bytes) -> None:
         if kind == frames.HEADERS:
             payload = _unpadded(flags, payload)[5 if flags & frames.WITH_PRIORITY else 0 :]
-            side.block, side.block_ends_stream = b"", bool(flags & frames.END_STREAM)
+            side.block = b""
+            side.block_ends_stream = bool(flags & frames.END_STREAM)
         side.block += payload
         if len(side.block) > _HEADER_BYTES:
             raise BadBlock("a header block is too large")

@@ -55,7 +55,8 @@ def complete(summary: Operation | Txn, response: Any) -> bool:
         changes = [complete(*each) for each in zip(ran, _inner(response.responses), strict=False)]
         return any(changes)
     if kind == "RangeResponse":
-        summary.count, summary.partial = response.count, response.count > len(response.kvs)
+        summary.count = response.count
+        summary.partial = response.count > len(response.kvs)
         summary.pairs = pairs(response.kvs)
     elif kind == "DeleteRangeResponse":
         summary.count = response.deleted

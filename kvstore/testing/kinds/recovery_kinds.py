@@ -45,7 +45,8 @@ def _with_failing_recovery(
         def on_incident(has_happened: Callable[[], object]) -> None:
             refusal.has_begun = has_happened
 
-        scene.on_incident, remove_rule = on_incident, calls.proxy(scene.cluster).add(refusal)
+        remove_rule = calls.proxy(scene.cluster).add(refusal)
+        scene.on_incident = on_incident
         try:
             yield from _run_and_heal(incident.script(scene))
             if refusal.has_begun():

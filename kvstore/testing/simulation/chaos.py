@@ -77,7 +77,8 @@ class Chaos:
 
     async def run(self, seconds: float, faults: Iterable[str], without: Iterable[str]) -> None:
         try:
-            named, left_out = known(faults), known(without)
+            named = known(faults)
+            left_out = known(without)
         except ValueError as error:
             raise ValueError(f"chaos: {error}") from None
         names = [name for name in named or defaults(Mix.SIMULATION) if name not in left_out]

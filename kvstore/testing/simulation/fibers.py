@@ -115,7 +115,8 @@ async def _drive(loop: ProgramLoop, thread: Thread, function: Callable[[], T]) -
 
 
 def _resume(greenlet: Any, switch: Callable[..., Any], *args: object) -> Any:
-    greenlet.parent, loop = current_greenlet(), asyncio._get_running_loop()
+    greenlet.parent = current_greenlet()
+    loop = asyncio._get_running_loop()
     asyncio._set_running_loop(None)
     try:
         return switch(*args)

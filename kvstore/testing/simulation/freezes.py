@@ -48,7 +48,9 @@ class Trap:
         # One call of the client reads the clock many times, and counts as one location.
         location, now = (frame.f_code, frame.f_lasti), loop.world.now
         if location != self._location or now > self._since + SAME_CALL_S:
-            self._location, self._since, self._skip = location, now, self._skip - 1
+            self._location = location
+            self._since = now
+            self._skip -= 1
         # Do not freeze it while it holds a lock that others may share, such as an import lock.
         if self._skip >= 0 or importing() or locks.has_just_taken(loop):
             return False

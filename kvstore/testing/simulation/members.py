@@ -207,7 +207,8 @@ class Members(Observer):
 
     def published(self, node: Node, revision: int, events: list[Event]) -> None:
         if revision > self._revision:  # record a revision only the first time it is applied
-            self._revision, now = revision, self._now()
+            now = self._now()
+            self._revision = revision
             pairs = [(KeyValue.FromString(e[2]), e[0] != EventMessage.PUT) for e in events]
             for pair, deleted in pairs:
                 self._on_change(Change.of(now, pair, deleted=deleted))

@@ -26,7 +26,8 @@ def shrink(failed: Outcome, run: Callable[[Plan], Outcome]) -> Outcome:
 
 
 def _smaller(failed: Outcome) -> Iterator[Plan]:
-    begun, seed = failed.steps[::-1], failed.plan.seed  # latest first: the likeliest causes
+    begun = failed.steps[::-1]  # latest first: the likeliest causes
+    seed = failed.plan.seed
     for subset in _subsets(begun):
         yield Plan(seed, frozenset(subset), failed.plan.variant)
     for variant in range(1, MAX_RUNS) if len(begun) > FEW_STEPS else ():

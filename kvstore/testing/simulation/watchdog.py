@@ -54,7 +54,8 @@ class Watchdog:
             signal.signal(_SIGNAL, old_handler)
 
     def _watch(self) -> None:
-        last, stuck_polls = None, 0  # count polls, not time, in case the machine is suspended
+        last = None
+        stuck_polls = 0  # count polls, not time, in case the machine is suspended
         while not self._ended.wait(BUSY_S / 10):
             position = self._position()
             last, stuck_polls = position, stuck_polls + 1 if position and position == last else 0

@@ -267,8 +267,10 @@ class WriteBuffer:
             raise RuntimeError("the frozen writes before these are not thawed yet")
         if not self.ops:
             return None
-        self.frozen, self._frozen_keys = self.pending, self._keys
-        self.pending, self._keys = {table: {} for table in TABLES}, _no_keys()
+        self.frozen = self.pending
+        self._frozen_keys = self._keys
+        self.pending = {table: {} for table in TABLES}
+        self._keys = _no_keys()
         self.frozen_bytes = self.bytes
         self.bytes = self.ops = 0
         return self.frozen

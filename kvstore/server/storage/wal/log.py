@@ -368,7 +368,9 @@ class Wal:
         end = tail.offset + write.size
         if zeros:
             tail.zeroed = end + zeros
-        tail.offset, tail.number, tail.previous = end, tail.number + 1, write.crc
+        tail.offset = end
+        tail.number += 1
+        tail.previous = write.crc
 
     def _write_frame(self, tail: _Tail, kind: int, payload: bytes) -> Appended:
         """Write one frame at the tail and make it durable."""
@@ -395,7 +397,9 @@ class Wal:
                 write_all(tail.fd, b"".join(parts)[written:], tail.offset + written)
         except OSError as error:
             raise self._fail("write", tail.path, error) from error
-        tail.offset, tail.number, tail.previous = tail.offset + size, tail.number + 1, crc
+        tail.offset += size
+        tail.number += 1
+        tail.previous = crc
         return Appended(size, perf_counter() - started, 0.0)
 
     def _sync(self, tail: _Tail) -> None:

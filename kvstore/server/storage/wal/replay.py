@@ -244,7 +244,8 @@ def _scan(segment: Segment, data: Content) -> Iterator[tuple[int, Frame]]:
         if frame is None:
             break
         if isinstance(frame, Broken):
-            segment.broken, segment.used = frame, last_used(data, segment.end)
+            segment.broken = frame
+            segment.used = last_used(data, segment.end)
             if not frame.torn:
                 raise segment.corrupt()
             break
@@ -266,7 +267,8 @@ def _join(log: Replay, segment: Segment) -> None:
     if path.rpartition("/")[2] != name:
         raise WalCorrupt(path, 0, f"the file is segment {name}, going by its header")
     if not log.segments:
-        log.base_index, log.base_term = header.last_index, header.last_term
+        log.base_index = header.last_index
+        log.base_term = header.last_term
         log.state = _state(header)
         return
     previous = log.segments[-1]

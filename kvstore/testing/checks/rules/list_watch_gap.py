@@ -46,7 +46,8 @@ def _in_copy(run: Run, copy: RecordedCopy) -> Iterator[Finding]:
         index = bisect_right(reads, watch.start, key=lambda read: read.call.end)
         if not index or watch.end - watch.start < _LASTING_NS:
             continue
-        read, again = reads[index - 1], reads[index : index + 1]
+        read = reads[index - 1]
+        again = reads[index : index + 1]
         related = max(earlier_end, watch.start - _RELATED_NS) < read.call.end
         continues = 0 < watch.start_revision <= read.revision + 1
         if related and not continues and not (again and again[0].call.end < watch.end):

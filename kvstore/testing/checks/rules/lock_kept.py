@@ -58,7 +58,8 @@ def find(run: Run) -> Iterator[Finding]:
         own_keys = [each for each in run.leased_keys[copy] if each.binding.lease in copy.renewals]
         if not own_keys:
             continue
-        calls, failed_waits = _Index(copy, own_keys).calls, dict(_failed_waits(copy, own_keys))
+        calls = _Index(copy, own_keys).calls
+        failed_waits = dict(_failed_waits(copy, own_keys))
         for leased in own_keys:
             releases = (_Failure(c.end, c, True) for c in calls[leased].releases if _kept_key(c))
             failures = [*filter(None, [failed_waits.get(leased)]), *releases]

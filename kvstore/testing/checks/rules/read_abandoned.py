@@ -58,7 +58,8 @@ def _in_copy(run: Run, copy: RecordedCopy, failed: dict[Span, list[Call]]) -> It
         index = bisect_left(calls, max(since, watch.start - REACTION_NS), key=_end)
         if index == len(calls) or calls[index].start > watch.start + REACTION_NS:
             continue
-        read, due = calls[index], run.due(copy, calls[index].end)
+        read = calls[index]
+        due = run.due(copy, calls[index].end)
         has_values = reads.first(watch.span, max(since, watch.start - REACTION_NS)) <= due
         # However old a read is, a watch that goes on from its revision brings it up to date.
         continues = watch.start_revision and by_revision.first(watch.span, watch.first - 1) <= due

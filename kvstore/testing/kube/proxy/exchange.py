@@ -229,7 +229,8 @@ class Exchange:
         self._record_name(facts.name)
         lease = bodies.lease(request.resource, body) if succeeded and facts.name else None
         if lease is not None and request.verb != "delete":
-            call.holder, call.ttl = lease[0][:MAX_NAME], lease[1]
+            call.holder = lease[0][:MAX_NAME]
+            call.ttl = lease[1]
         if request.verb == "get":
             call.request = Operation(Action.GET, *request.span)
             call.read_at = max(facts.revision, shared.recorder.revision)

@@ -29,7 +29,8 @@ def recorded(request: Request, start: int) -> Watch:
     after = request.resumes_at
     selector = request.query.get("labelSelector", ""), request.query.get("fieldSelector", "")
     watch = Watch(request.span, start, after and after + 1, selector=selector)
-    watch.initial, watch.lists = not after, request.flag("sendInitialEvents")
+    watch.initial = not after
+    watch.lists = request.flag("sendInitialEvents")
     return watch
 
 
