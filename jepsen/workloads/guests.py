@@ -12,8 +12,11 @@ from typing import Any, Final, NamedTuple
 from kvstore.client import prefix_end
 
 READ, WRITE, HOME = "read", "write", "home"
-OLD_PASSWORD, NEW_PASSWORD = "old password", "new password"
-"""The two passwords, and the names of the rights to log in with them and to use their tokens."""
+
+# The two passwords, and the names of the rights to log in with them and to use their tokens.
+OLD_PASSWORD = "old password"
+NEW_PASSWORD = "new password"
+
 LEASE_USE: Final = "put with a lease"
 LOCAL_USES: Final = ("watch", "serializable range")
 """The uses that a member checks against its local state."""

@@ -26,12 +26,18 @@ OBJECTS = 25
 PAGE = 10
 EVENT_TTL_S = 5
 EVENTS_PER_LEASE = 20
-FEWEST_RESPONSES, MOST_RESPONSES = 10, 300
-"""Range of the number of responses after which a cache resumes its watch on another member."""
+
+# Range of the number of responses after which a cache resumes its watch on another member.
+FEWEST_RESPONSES = 10
+MOST_RESPONSES = 300
+
 RELIST_CHANCE = 0.15
 """Chance that a cache relists after its stream ends."""
-PAUSE_CHANCE, MAX_PAUSE_S = 0.2, 6.0
-"""Chance and longest duration of a pause after a stream ends, so that a compaction can overtake."""
+
+# Chance and longest duration of a pause after a stream ends, so that a compaction can overtake.
+PAUSE_CHANCE = 0.2
+MAX_PAUSE_S = 6.0
+
 PROGRESS_EVERY_S = 0.5
 RETRY_S = 0.1
 FINISH_S = 60.0

@@ -31,8 +31,10 @@ FAR_FUTURE: Final = 1 << 40
 BRIEF_EVERY_S: Final = 0.3
 SLOW_EVERY_S: Final = 6.0
 SLOW_WATCHES: Final = 50
-SLOW_READS, SLOW_READ_S = 100, 0.008
-"""After its stall, a slow client reads this many responses, with this pause after each."""
+SLOW_READS = 100
+"""After its stall, a slow client reads this many responses."""
+SLOW_READ_S = 0.008
+"""The pause after each of those responses."""
 REOPEN_S: Final = 0.3
 POLL_S: Final = 0.05
 FINISH_POLLS: Final = 1200

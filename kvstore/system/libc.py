@@ -12,8 +12,12 @@ from typing import Final
 
 _M_TRIM_THRESHOLD, _M_MMAP_THRESHOLD = -1, -3
 _PR_SET_CHILD_SUBREAPER = 36
-_MCL_CURRENT, _MCL_FUTURE, _MCL_ONFAULT = 1, 2, 4
-"""Flags of mlockall(2) on Linux, equal on all architectures where our dependencies have wheels."""
+
+# Flags of mlockall(2) on Linux, equal on all architectures where our dependencies have wheels.
+_MCL_CURRENT = 1
+_MCL_FUTURE = 2
+_MCL_ONFAULT = 4
+
 
 _LMDB_SEMAPHORE: Final = re.compile(rb"/MDB[rw][!-~]{10}(?=\0)")
 

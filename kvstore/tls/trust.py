@@ -40,8 +40,13 @@ MAX_CHAIN_LENGTH: Final = 16
 _HANDSHAKE, _CERTIFICATE, _FINISHED = 22, 11, 20
 _NO_COMPRESSED_CERTIFICATES: Final = 1 << 34
 """``SSL_OP_NO_RX_CERTIFICATE_COMPRESSION`` of OpenSSL 3.2."""
-_KEY_ID, _ISSUER, _SERIAL, _DIRECTORY_NAME = 0x80, 0xA1, 0x82, 0xA4
-"""Tags in an authority key identifier."""
+
+# Tags in an authority key identifier.
+_KEY_ID = 0x80
+_ISSUER = 0xA1
+_SERIAL = 0x82
+_DIRECTORY_NAME = 0xA4
+
 _OWN_ALERT: Final = (reasons.EXPIRED, reasons.WRONG_USAGE)
 """Refusals for which OpenSSL sends a better alert than "unknown CA" if it sees the chain."""
 _CALLBACK: Final[Any] = getattr(ssl.SSLContext.__base__, "_msg_callback", None)

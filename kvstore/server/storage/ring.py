@@ -22,17 +22,24 @@ from typing import Final
 
 from kvstore.system.procfs import may_try_io_uring
 
-_SETUP, _ENTER = 425, 426
-"""System call numbers of io_uring_setup and io_uring_enter."""
+# System call numbers of io_uring_setup and io_uring_enter.
+_SETUP = 425
+_ENTER = 426
+
 
 _NATIVE_WORKERS: Final = 1 << 9
 """Feature flag of Linux 5.12 and later. It means that io_uring's workers are threads of this
 process, and implies all other features that this module needs."""
-_SQ_RING, _SQES = 0, 0x10000000
-"""The mmap offsets of the two rings, and of the submission queue's entries."""
-_WRITE, _BY_WORKER, _SYNC_DATA = 23, 1 << 4, 0x2
-"""IORING_OP_WRITE; IOSQE_ASYNC, so that `start` never blocks; and RWF_DSYNC, which makes the data
-durable before the operation ends."""
+_SQ_RING = 0
+"""The mmap offset of the two rings."""
+_SQES = 0x10000000
+"""The mmap offset of the submission queue's entries."""
+_WRITE = 23
+"""IORING_OP_WRITE."""
+_BY_WORKER = 1 << 4
+"""IOSQE_ASYNC, so that `start` never blocks."""
+_SYNC_DATA = 0x2
+"""RWF_DSYNC, which makes the data durable before the operation ends."""
 _OPERATION = struct.Struct("<BBHiQQII32x")
 _RESULT = struct.Struct("<i")
 

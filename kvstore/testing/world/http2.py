@@ -212,8 +212,10 @@ class Connection:
         self._node = node
         self._calls: dict[int, ClientCall] = {}
         self._unparsed = b""
-        self._packet, self._packet_at = bytearray(), 0.0
-        """The last packet in flight to the member, and when it was sent."""
+        self._packet = bytearray()
+        """The last packet in flight to the member."""
+        self._packet_at = 0.0
+        """When that packet was sent."""
         # Keep headers as bytes, which saves decoding them.
         self.h2 = h2.connection.H2Connection(h2.config.H2Configuration(header_encoding=None))
         self.h2.initiate_connection()

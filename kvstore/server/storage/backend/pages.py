@@ -44,8 +44,10 @@ _META_PAGES: Final = 2
 _NO_PAGE: Final = 2**64 - 1
 """The root page number of an empty tree."""
 _BRANCH, _LEAF, _OVERFLOW = 1, 2, 4
-_BIG, _TABLE = 1, 2
-"""Node flags: `_BIG` if the value is in overflow pages, `_TABLE` if it is a table's tree."""
+_BIG = 1
+"""Node flag: the value is in overflow pages."""
+_TABLE = 2
+"""Node flag: the value is a table's tree."""
 _ORDERS: Final = 0x7F
 """Mask of the tree flags that set the key order. With none set, keys are compared as bytes."""
 _NUMBERS: Final = 8

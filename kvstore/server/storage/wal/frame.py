@@ -35,8 +35,12 @@ ALIGNMENT = 8
 SEAL_BYTES = HEADER_BYTES + ALIGNMENT
 """Size of a SEAL frame, which has no payload."""
 
-SEGMENT, BATCH, SEAL = 1, 2, 3
-"""Frame kinds: a segment's header, a group of batches, and the end marker of a full segment."""
+SEGMENT = 1
+"""The kind of frame that is a segment's header."""
+BATCH = 2
+"""The kind of frame that holds a group of batches."""
+SEAL = 3
+"""The kind of frame that marks the end of a full segment."""
 
 _PLAIN, _STUFFED = 0, 1
 _MAGIC = 0x57A5
