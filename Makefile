@@ -39,7 +39,7 @@ help:
 	@echo "  make clean         remove .venv, build and caches"
 	@echo
 	@echo "Test:"
-	@echo "  make lint          run ruff, mypy and the import contracts"
+	@echo "  make lint          run ruff, the rules on statements, mypy and the import contracts"
 	@echo "  make quick         lint, then run the core's tests"
 	@echo "  make test          run the short tests, in about two minutes (ARGS='tests/raft -k vote')"
 	@echo "  make test-long     run all the others: real processes, mixed faults, more seeds and examples"
@@ -177,6 +177,7 @@ test-kube: $(VENV)/installed-test $(VENV)/installed-clients
 lint: $(VENV)/installed-test
 	$(BIN)/ruff check .
 	$(BIN)/ruff format --check .
+	$(BIN)/python -m tests.lint.statements kvstore raft jepsen proto
 	$(BIN)/mypy
 	@$(BIN)/lint-imports --no-cache --no-logo
 
