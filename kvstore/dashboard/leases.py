@@ -82,7 +82,8 @@ class Leases:
             try:
                 response = await self._store.call("Lease/LeaseTimeToLive", request)
             except PermissionDenied:  # the user may not read one of the lease's keys
-                request.keys, keys = False, {"count": None, "keys": [], "locks": []}
+                request.keys = False
+                keys = {"count": None, "keys": [], "locks": []}
                 response = await self._store.call("Lease/LeaseTimeToLive", request)
         if not response.grantedTTL:
             return {}
@@ -129,4 +130,5 @@ def _is_id(word: str) -> bool:
 
 
 def _lease_command(verb: str, id_: str) -> str:
-    return f"kvstore lease {verb} {'-- ' * id_.startswith('-')}{id_}"
+    end_of_flags = "-- " if id_.startswith("-") else ""
+    return f"kvstore lease {verb} {end_of_flags}{id_}"

@@ -132,7 +132,9 @@ async def measure(
         try:
             async with contextlib.aclosing(events):
                 async for event in events:
-                    old = [event.prev_kv] * event.HasField("prev_kv") + [event.kv] * event.type
+                    old = [event.prev_kv] if event.HasField("prev_kv") else []
+                    if event.type == event.DELETE:
+                        old.append(event.kv)
                     counts.add(event.kv.key, Row("", 0, sum(map(stored_bytes, old)), 0, len(old)))
                     progress("Reading the history", done := done + 1, 0)
             break
@@ -149,7 +151,8 @@ async def measure(
     db_bytes, free_bytes, compactable = None, None, total.history_bytes
     with contextlib.suppress(PermissionDenied):
         status = await client.status()
-        db_bytes, free_bytes = status.dbSize, max(status.dbSize - status.dbSizeInUse, 0)
+        db_bytes = status.dbSize
+        free_bytes = max(status.dbSize - status.dbSizeInUse, 0)
         compactable = min(compactable, status.dbSizeInUse)
     largest = _largest(counts.prefixes().items(), rows), _largest(counts.keys.items(), rows)
     return Usage(total, *largest, oldest, revision, db_bytes, free_bytes, compactable)

@@ -74,7 +74,7 @@ class _Side:
     def write_headers(self, stream: int, head: Head) -> None:
         block = self.table_update + b"".join(literal(*field) for field in head.fields)
         self.table_update = b""
-        kind, flags = frames.HEADERS, frames.END_STREAM * head.last
+        kind, flags = frames.HEADERS, frames.END_STREAM if head.last else 0
         while len(block) > frames.FRAME_BYTES:
             self.write(frames.frame(kind, flags, stream, block[: frames.FRAME_BYTES]))
             kind, flags, block = frames.CONTINUATION, 0, block[frames.FRAME_BYTES :]
@@ -270,7 +270,8 @@ class _Relay:
     def _headers(self, side: _Side, kind: int, flags: int, number: int, payload: bytes) -> None:
         if kind == frames.HEADERS:
             payload = _unpadded(flags, payload)[5 if flags & frames.WITH_PRIORITY else 0 :]
-            side.block, side.block_ends_stream = b"", bool(flags & frames.END_STREAM)
+            side.block = b""
+            side.block_ends_stream = bool(flags & frames.END_STREAM)
         side.block += payload
         if len(side.block) > _HEADER_BYTES:
             raise BadBlock("a header block is too large")

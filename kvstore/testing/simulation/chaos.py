@@ -77,7 +77,8 @@ class Chaos:
 
     async def run(self, seconds: float, faults: Iterable[str], without: Iterable[str]) -> None:
         try:
-            named, left_out = known(faults), known(without)
+            named = known(faults)
+            left_out = known(without)
         except ValueError as error:
             raise ValueError(f"chaos: {error}") from None
         names = [name for name in named or defaults(Mix.SIMULATION) if name not in left_out]
@@ -86,9 +87,9 @@ class Chaos:
             raise ValueError("chaos: every kind of fault is left out")
         self.seconds += seconds
         test, ends, end = running(), [], monotonic() + seconds
-        start_s = self._gaps.uniform(0.0, min(GAP_S, seconds)) * (
-            self._gaps.random() >= IMMEDIATE_START_SHARE
-        )
+        start_s = self._gaps.uniform(0.0, min(GAP_S, seconds))
+        if self._gaps.random() < IMMEDIATE_START_SHARE:
+            start_s = 0.0
         period = _Period(names, frozenset() if named else self._disabled, end)
         while start_s < seconds:
             number, self._steps = self._steps + 1, self._steps + 2
@@ -125,7 +126,7 @@ class Chaos:
         if injection is not None and injection.name == "kill-copy":
             [name] = random.choices(list(RECOVERY_WEIGHTS), list(RECOVERY_WEIGHTS.values()))
             await self._run_step(
-                number + 1, name * (name in period.names), period, injection.targets
+                number + 1, name if name in period.names else "", period, injection.targets
             )
 
     async def _run_step(
