@@ -38,7 +38,8 @@ def _help_or_refusal(words: list[str]) -> int:
 
 
 def main() -> int:
-    words, names = sys.argv[1:], re.findall(r"-m jepsen (\w+)", _USAGE)
+    words = sys.argv[1:]
+    names = re.findall(r"-m jepsen (\w+)", _USAGE)
     if WINDOWS and words and words[0] in names:
         return _help_or_refusal(words)
     if words[:1] == ["chaos"]:

@@ -15,7 +15,8 @@ def with_table(text: str, name: str, table: str) -> str:
     Args:
         name: the word in the markers, as in ``<!-- mutants: begin -->``.
     """
-    begin, end = f"<!-- {name}: begin -->", f"<!-- {name}: end -->"
+    begin = f"<!-- {name}: begin -->"
+    end = f"<!-- {name}: end -->"
     head, begun, rest = text.partition(begin)
     _, ended, tail = rest.partition(end)
     if not begun or not ended:

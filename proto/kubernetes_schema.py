@@ -67,7 +67,8 @@ def read_package(directory: Path) -> Iterator[tuple[str, list[Field]]]:
 def _by_number(struct: str) -> dict[str, tuple[str, list[str]]]:
     found = {}
     for line in struct.splitlines():
-        field, number = _GO_FIELD.match(line), re.search(r'protobuf:"\w+,(\d+)', line)
+        field = _GO_FIELD.match(line)
+        number = re.search(r'protobuf:"\w+,(\d+)', line)
         if field and number:
             found[number[1]] = (field[2], field[3].split(","))
     return found

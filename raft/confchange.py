@@ -94,7 +94,9 @@ def changed(conf: ConfState, change: ConfChange) -> ConfState:
     if conf.voters_outgoing:
         raise ConfChangeError("the configuration is joint")
     joint = change.transition is not Transition.AUTO or len(change.changes) > 1
-    voters, learners, learners_next = set(conf.voters), set(conf.learners), set[int]()
+    voters = set(conf.voters)
+    learners = set(conf.learners)
+    learners_next = set[int]()
     outgoing = set(voters) if joint else set[int]()
     for kind, member in change.changes:
         voters.discard(member)

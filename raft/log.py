@@ -116,7 +116,8 @@ class Log:
 
     def is_up_to_date(self, index: int, term: EntryTerm) -> bool:
         """Whether a log ending in (index, term) is at least as up to date (section 5.4.1)."""
-        theirs, ours = term & self.term_mask, self.last_term & self.term_mask
+        theirs = term & self.term_mask
+        ours = self.last_term & self.term_mask
         return theirs > ours or (theirs == ours and index >= self.last_index)
 
     def slice(self, lo: int, hi: int, max_bytes: int) -> list[Entry]:
@@ -124,7 +125,8 @@ class Log:
         as ENTRY_OVERHEAD bytes or more. The list may be shared: do not modify it."""
         base = self.snapshot_index + 1
         assert base <= lo <= hi <= self.last_index + 1, (base, lo, hi, self.last_index)
-        start, stop = lo - base, hi - base
+        start = lo - base
+        stop = hi - base
         sizes = self._sizes
         if sizes[stop] - sizes[start] > max_bytes or (stop - start) * ENTRY_OVERHEAD > max_bytes:
             fits = bisect_right(sizes, sizes[start] + max_bytes, start + 1, stop + 1) - 1

@@ -121,7 +121,8 @@ def forward(r: Raft) -> None:
         cost = len(entry[2]) + ENTRY_OVERHEAD
         if stop > start and size + cost > r.config.max_message_bytes:
             _forward_entries(r, entries[start:stop])
-            start, size = stop, 0
+            start = stop
+            size = 0
         size += cost
     _forward_entries(r, entries[start:])
 
@@ -157,7 +158,8 @@ def release_held(r: Raft) -> None:
 
 def forget_held(r: Raft) -> None:
     """Drop the proposals that were held back during a leadership transfer."""
-    r.held_proposals, r.held_bytes = [], 0
+    r.held_proposals = []
+    r.held_bytes = 0
 
 
 def _take_forwarded(r: Raft, member: int, entries: Sequence[Entry]) -> None:

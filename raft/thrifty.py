@@ -48,7 +48,8 @@ class Thrifty:
 
     def heartbeat_sent(self, r: Raft) -> None:
         """Let the next entries and the next read round go to all members."""
-        self._broadcast_index, self._broadcast_read = r.log.last_index + 1, True
+        self._broadcast_index = r.log.last_index + 1
+        self._broadcast_read = True
 
     def match_rose(self, r: Raft) -> None:
         """Rank the voters again after one has acknowledged entries."""
@@ -61,7 +62,8 @@ class Thrifty:
 
         No follower is spared while the leadership or the configuration changes.
         """
-        tracker, log = r.tracker, r.log
+        tracker = r.tracker
+        log = r.log
         if (
             r.transferee
             or log.commit_index < r.term_start
@@ -70,7 +72,8 @@ class Thrifty:
         ):
             return []
         self._follow_conf(r)
-        needed, spared = len(self._writers) // 2 + 1, []
+        needed = len(self._writers) // 2 + 1
+        spared = []
         for member in (*self._writers, *tracker.conf.learners):
             pr = tracker.progress[member]
             if member == r.id:

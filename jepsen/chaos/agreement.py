@@ -50,8 +50,10 @@ class Agreement:
 
     async def compare(self, connections: Sequence[Connection], when: str) -> list[str]:
         """Compare the members, and return the names of those that differ from the majority."""
-        verdict, problem = self.verdict, ""
-        mismatches, began = 0, self._clock()
+        verdict = self.verdict
+        problem = ""
+        mismatches = 0
+        began = self._clock()
         terms: set[int | None] = set()
         deadline = time.monotonic() + RECOVERY_S
         for attempt in itertools.count(1):

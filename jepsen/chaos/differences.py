@@ -57,7 +57,8 @@ async def _first_revision_that_differs(connections: Sequence[Connection], newest
     compacted = {max(each.compact_revision, 0) for each in hashes}
     if len(compacted) > 1:  # such hashes cannot be compared
         return newest
-    low, high = compacted.pop() + 1, newest
+    low = compacted.pop() + 1
+    high = newest
     while low < high:
         middle = (low + high) // 2
         hashes = await _ask(connections, "hash_kv", revision=middle)
@@ -69,7 +70,8 @@ async def _first_revision_that_differs(connections: Sequence[Connection], newest
 
 
 async def _first_key_at(connections: Sequence[Connection], revision: int) -> str:
-    start, names = b"\0", [each.name for each in connections]
+    start = b"\0"
+    names = [each.name for each in connections]
     while True:
         pages = await _ask(
             connections, "range", key=start, range_end=b"\0", revision=revision, limit=PAGE

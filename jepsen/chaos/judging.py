@@ -38,7 +38,8 @@ def worth(records: Sequence[Record], workloads: Sequence[Workload]) -> Verdict:
     ops = [record for record in records if isinstance(record, Op)]
     idle = idle_workloads(ops, workloads)
     faults = [record for record in records if isinstance(record, Fault)]
-    effects, injections = Counter[str](), Counter(fault.name for fault in faults)
+    effects = Counter[str]()
+    injections = Counter(fault.name for fault in faults)
     for fault in faults:
         effects[fault.name] += fault.effect
     missed = sorted({fault.name for fault in faults if not effects[fault.name]})

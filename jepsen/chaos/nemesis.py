@@ -185,7 +185,9 @@ class Nemesis:
         fair_time.is_overlapped.set(lambda: self._in_force > 1)
         try:
             done = await asyncio.to_thread(fault.begin)
-            record.targets, record.detail, self.has_begun = done.targets, done.detail, True
+            record.targets = done.targets
+            record.detail = done.detail
+            self.has_begun = True
             description = " ".join([fault.name, *done.targets, done.detail]).rstrip()
             self._progress.say(f"{record.start / 1e9:7.1f} s  {description}")
             self._progress.fault(description)
@@ -206,8 +208,11 @@ class Nemesis:
             self._in_force -= 1
             begun.set()
             fault.abandon()
-            record.end, record.effect = self._recorder.now(), done.effect
-            record.detail, self.current, self.has_begun = done.detail, None, False
+            record.end = self._recorder.now()
+            record.effect = done.effect
+            record.detail = done.detail
+            self.current = None
+            self.has_begun = False
             for finding in done.findings:
                 finding.time = record.end
             self.done.append(done)
@@ -251,7 +256,8 @@ class Nemesis:
         """Heal the cluster. Return a verdict on whether it recovered after every fault."""
         self._record_exits()
         await asyncio.to_thread(self._heal)
-        findings, began = list(self.outages), self._recorder.now()
+        findings = list(self.outages)
+        began = self._recorder.now()
         try:
             await asyncio.to_thread(self._wait_ready)
         except (NotInTime, MemberEnded) as error:
@@ -266,7 +272,8 @@ class Nemesis:
         Returns False if too many are broken, or the replacement fails.
         """
         self._record_exits()
-        cluster, done = self._cluster, Done([])
+        cluster = self._cluster
+        done = Done([])
         self.done.append(done)
         broken = [i for i in cluster.numbers if cluster.members[i].name in differing]
         for number in set(cluster.numbers).difference(broken):

@@ -95,7 +95,8 @@ def _run_once(invocation: Invocation, seed: int, directory: Path) -> Validity:
         episode_flags=(*tuning.flags(help_text, options.flags, at_rest=True), *options.flags),
         owes_work=options.owes_work,
     )
-    command, report = invocation.repeat(seed=seed, until_failure=None), directory / REPORT
+    command = invocation.repeat(seed=seed, until_failure=None)
+    report = directory / REPORT
     try:
         with Progress(sys.stdout) as progress:
             progress.say(f"seed {plan.seed}, in {directory}")

@@ -35,8 +35,12 @@ CHECKER: Final = "append"
 SEARCH_BUDGET: Final = 2_000_000
 """Most edges examined to shorten cycles, which takes some seconds. Later cycles stay long."""
 
-APPEND, READ = "append", "r"
-WW, WR, RW, RT = "ww", "wr", "rw", "rt"
+APPEND = "append"
+READ = "r"
+WW = "ww"
+WR = "wr"
+RW = "rw"
+RT = "rt"
 
 _Edges = dict[int, dict[int, str]]
 """Source node -> target node -> edge kind. Operations are numbered first, then points in time."""
@@ -319,7 +323,8 @@ class _Search:
                 break
             cycle = self._cycle_through(root, edges, inside, length - 1 if best else len(inside))
             if cycle:
-                best, length = cycle, sum(node < self._operations for node in cycle)
+                best = cycle
+                length = sum(node < self._operations for node in cycle)
         return best
 
     def _cycle_through(self, root: int, edges: _Edges, inside: set[int], most: int) -> list[int]:
@@ -345,6 +350,7 @@ class _Search:
                 step = int(successor < self._operations)
                 new_cost = cost[node] + step
                 if new_cost <= most and new_cost < cost.get(successor, most + 1):
-                    cost[successor], parent[successor] = new_cost, node
+                    cost[successor] = new_cost
+                    parent[successor] = node
                     (queue.append if step else queue.appendleft)(successor)
         return []

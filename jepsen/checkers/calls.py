@@ -119,5 +119,6 @@ def _operation(failure: CallError, ops: Sequence[Op]) -> Op:
         if is_alike and op.error == failure.error and op.start <= failure.end <= op.end:
             return op
     call = Op(0, failure.sender, failure.rpc, "", None, failure.start, failure.end, Outcome.INFO)
-    call.member, call.error = failure.member, failure.error
+    call.member = failure.member
+    call.error = failure.error
     return call

@@ -53,7 +53,9 @@ def check_expiry(ops: Iterable[Op]) -> Verdict:
 def _check(abandon: Op, probes: Sequence[Op]) -> Finding | None:
     ttl, term = abandon.result
     scale = ttl / TTL_S
-    steady, overdue_probes, previous = True, 0, abandon
+    steady = True
+    overdue_probes = 0
+    previous = abandon
     probes_by_term = Counter[int]()
     for probe in probes:
         exists, probe_term = probe.result

@@ -210,14 +210,16 @@ def _check_caches(
 def _replay_cache(ops: Sequence[Op], reference: Reference, findings: Findings) -> int:
     """Follow one cache; return the revision that it reached."""
     objects: _Objects = {}
-    revision, before = 0, ops[0]
+    revision = 0
+    before = ops[0]
     for op in ops:
         if op.f == "list":
             if op.revision < revision:
                 text = f"a list at {op.revision}, after {revision} was seen"
                 findings.append(Finding("went back", text, [before, op]))
             objects = {key: (at, value) for key, value, at, *_ in op.result}
-            revision, before = op.revision, op
+            revision = op.revision
+            before = op
             continue
         if op.value[0] != revision + 1:
             text = f"watches from {op.value[0]}, and had seen all up to {revision}"

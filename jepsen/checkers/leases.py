@@ -148,7 +148,8 @@ def _overlapping_holders(ops: list[Op]) -> int:
         elif op.f == "release" and op.client in held:
             intervals.append((held.pop(op.client)[0], op.start))
     intervals.sort()
-    overlaps, busy_until = 0, -1
+    overlaps = 0
+    busy_until = -1
     for start, end in intervals:
         if start < busy_until:
             overlaps += 1

@@ -44,7 +44,9 @@ ALL_SHRINK_BUDGET: Final = 2_000_000
 FOREVER: Final = 1 << 100
 """End of an operation that may still take effect."""
 
-READ, WRITE, CAS = "read", "write", "cas"
+READ = "read"
+WRITE = "write"
+CAS = "cas"
 
 
 class _Unseen(Enum):
@@ -106,7 +108,8 @@ def check(
         if op.workload == "register":
             by_key[op.key].append(op)
     verdict = Verdict(CHECKER, Validity.VALID)
-    search, shrinker = _Search(budget), _Shrinker(initial, shrink_budget)
+    search = _Search(budget)
+    shrinker = _Shrinker(initial, shrink_budget)
     for key in sorted(by_key):
         calls = _calls(by_key[key], initial)
         verdict.checked += len(by_key[key])
@@ -384,7 +387,8 @@ class _Shrinker:
             before = len(kept)
             at = 0
             while at < len(kept) and self._budget > 0:
-                gone, rest = kept[at : at + size], kept[:at] + kept[at + size :]
+                gone = kept[at : at + size]
+                rest = kept[:at] + kept[at + size :]
                 if not _removes_seen_write(gone, rest, self._initial) and self.impossible(rest):
                     kept = rest
                 else:

@@ -41,7 +41,8 @@ STALE_REVISION: Final = "stale revision"
 def check_metadata(ops: Iterable[Op]) -> Verdict:
     possible = [op for op in ops if op.workload == METADATA and op.outcome is not Outcome.FAIL]
     answered = [op for op in possible if op.outcome is Outcome.OK]
-    findings, items = Findings(), _Items(possible)
+    findings = Findings()
+    items = _Items(possible)
     for op, ended in _in_real_time(answered):
         if ended:
             items.learn(op)
@@ -109,7 +110,8 @@ class _Items:
 
     def _left_out(self, op: Op) -> list[tuple[str, Op]]:
         """Return the items that existed before the operation, and that it reports absent."""
-        shown, known = set(op.result or ()), self._present[op.key].items()
+        shown = set(op.result or ())
+        known = self._present[op.key].items()
         return [(item, seen) for item, seen in known if seen.end < op.start and item not in shown]
 
     def _may_have_ended(self, item: str, by: Op) -> bool:
@@ -118,13 +120,15 @@ class _Items:
 
 def _auth_status_is_fresh(ops: Sequence[Op]) -> Iterator[Finding]:
     """Check that the auth revision never drops, and rises with each auth change (AUT-21)."""
-    floor, proof = 0, list[Op]()
+    floor = 0
+    proof = list[Op]()
     floor_at_start: dict[int, int] = {}
     for op, ended in _in_real_time([op for op in ops if op.f == "auth_status" or _sets_auth(op)]):
         if ended:
             reached = floor_at_start.pop(id(op)) + 1 if _sets_auth(op) else op.result
             if reached > floor:
-                floor, proof = reached, [op]
+                floor = reached
+                proof = [op]
         elif _sets_auth(op):
             floor_at_start[id(op)] = floor
         elif op.result < floor:

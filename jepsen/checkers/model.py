@@ -114,7 +114,8 @@ class Model:
 
     def _put(self, request: rpc_pb2.PutRequest) -> rpc_pb2.PutResponse:
         old = next(iter(self._find(request.key, b"")), None)
-        revision, base = self._revision, old or KeyValue()
+        revision = self._revision
+        base = old or KeyValue()
         self.events.append((0, request.key))
         self.written[request.key] = KeyValue(
             key=request.key,

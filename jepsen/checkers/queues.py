@@ -219,7 +219,8 @@ def _check_holder_key(response: _Response, listings: _Listings) -> Iterator[Find
     listing = next(listings.since(response.revision or response.create_revision), None)
     if listing is None:
         return
-    listed, exact = listing.entries.get(response.key), listing.revision == response.revision
+    listed = listing.entries.get(response.key)
+    exact = listing.revision == response.revision
     if listed is None:
         if exact:
             yield response.finding(LEASE_ENDED, "it did not exist then", listing.op)
@@ -273,7 +274,8 @@ def _check_streams_keep_up(ops: Sequence[Op]) -> Iterator[Finding]:
 
 def _check_absence(op: Op, listings: _Listings) -> Iterator[Finding]:
     """Check that released or lost keys are gone, and that "no leader" means an empty queue."""
-    earlier, later = listings.before(op.start), listings.after(op.end)
+    earlier = listings.before(op.start)
+    later = listings.after(op.end)
     if later is None:
         return
     released = op.f in ("unlock", "resign", "revoke")

@@ -126,7 +126,8 @@ def _check_read(op: Op, key: _Key, initial: Any, findings: Findings) -> None:
 
 
 def _check_cas(op: Op, key: _Key, initial: Any, findings: Findings) -> None:
-    wanted, applied = op.value[0], op.result is not False
+    wanted = op.value[0]
+    applied = op.result is not False
     at = op.revision - 1 if applied else op.revision
     found, written, witness = _value_at(key, at, initial)
     if (found == wanted) == applied:

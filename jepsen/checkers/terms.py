@@ -25,7 +25,9 @@ _DESTRUCTIVE: Final = ("damaged-log", "damaged-backend", "rollback", "rejoin")
 def check(records: Sequence[Record]) -> Verdict:
     samples = sorted((r for r in records if isinstance(r, Sample)), key=lambda s: s.time)
     destructive = [r for r in records if isinstance(r, Fault) and r.name in _DESTRUCTIVE]
-    findings, known, checked = Findings(), _Known(), 0
+    findings = Findings()
+    known = _Known()
+    checked = 0
     for sample, following in zip(samples, [*samples[1:], *samples[-1:]], strict=True):
         if any(f.start <= following.time and sample.time <= f.end for f in destructive):
             known = _Known()
@@ -50,7 +52,10 @@ class _Known:
     def take(self, name: str, fields: dict[str, Any]) -> Iterator[tuple[str, str]]:
         """Add a member's report, and yield the kind and the text of each contradiction."""
         raft = fields["raft"]
-        member, term, vote, leader = raft["id"], raft["term"], raft["vote"], raft["lead"]
+        member = raft["id"]
+        term = raft["term"]
+        vote = raft["vote"]
+        leader = raft["lead"]
         if leader != _NOBODY and (other := self._leaders.setdefault(term, leader)) != leader:
             yield "two leaders", f"{name} follows {leader} in term {term}, which {other} led"
         old_term, old_vote = self._durable.get(member, (0, _NOBODY))

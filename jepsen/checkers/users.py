@@ -26,7 +26,9 @@ from kvstore.testing.recording.records import Validity
 from kvstore.text.words import duration
 
 USERS: Final = "users"
-SERVED, DENIED, STALE = "served", "denied", "stale token"
+SERVED = "served"
+DENIED = "denied"
+STALE = "stale token"
 REVOKED_WORKS: Final = "revoked access works"
 VALID_DENIED: Final = "valid access denied"
 AFTER_LOGIN: Final = -2
@@ -46,7 +48,8 @@ def check_users(ops: Sequence[Op]) -> Verdict:
     for op in ops:
         if op.workload == USERS and op.f == "revoke" and op.outcome is not Outcome.FAIL:
             revocations[op.key].append(op)
-    findings, seen = Findings(), Counter[str]()
+    findings = Findings()
+    seen = Counter[str]()
     for op in ops:
         if op.error.endswith(DENIALS):
             text = f"a client of {op.workload} got {op.error}"
@@ -75,7 +78,8 @@ def check_users(ops: Sequence[Op]) -> Verdict:
 
 
 def _served_after(revocation: Op, use: Op) -> Finding:
-    (rpc, ended), (request, needed) = revocation.value, use.value
+    rpc, ended = revocation.value
+    request, needed = use.value
     right = next(right for right in needed if right in ended)
     text = f"{use.key}'s {request} began {duration(use.start - revocation.end)} after {rpc} had"
     return Finding(REVOKED_WORKS, f"{text} ended its right {right!r}", [revocation, use])

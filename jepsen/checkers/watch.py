@@ -298,7 +298,8 @@ def check_jumps(watchers: Iterable[Op], compactions: Iterable[Compaction]) -> li
     findings = []
     reached: dict[int, tuple[int, Op]] = {}
     for op in sorted(watchers, key=lambda o: o.start):
-        before, compacted = reached.get(op.client), requested.highest(op.start)
+        before = reached.get(op.client)
+        compacted = requested.highest(op.start)
         if before is not None and before[0] + 1 < op.value[0] and compacted < op.value[0]:
             text = f"had reached {before[0]} and went on at {op.value[0]}, compacted: {compacted}"
             findings.append(Finding("history skipped", text, [before[1], op], time=op.start))
@@ -325,7 +326,8 @@ class Watcher:
 
     def check(self) -> None:
         """Check the watch's responses, and report at most one finding of each kind."""
-        op, details = self._op, self._details
+        op = self._op
+        details = self._details
         start = op.value[0] - 1 if op.value[0] else details.created
         # etcd may start a watch from "now" slightly before the revision that it reports (WCH-08).
         floor = start if op.value[0] or details.is_kvstore else 0
@@ -357,7 +359,8 @@ class Watcher:
                 if event.revision > header:
                     self._report("event from the future", f"{event}, in a response of {header}")
                 seen.add((event.revision, event.key))
-                last, last_event = max(last, event.revision), event.revision
+                last = max(last, event.revision)
+                last_event = event.revision
                 self._check_event(event)
                 self._check_prev_kv_is_there(event)
         self._check_gaps(start, last, seen)
@@ -390,7 +393,9 @@ class Watcher:
 
     def _kind_of_loss(self, first: int, last: int, seen: set[tuple[int, str]]) -> str:
         """Classify the loss of the events from revision `first` to `last`, for the finding."""
-        op, details, compactions = self._op, self._details, self._compactions
+        op = self._op
+        details = self._details
+        compactions = self._compactions
         revisions = [revision for revision, _ in seen]
         if details.created and first > max(revisions, default=0):
             return "progress ahead of events"

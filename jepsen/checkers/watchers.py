@@ -27,7 +27,8 @@ def check(ops: Iterable[Op], *, compactions: Iterable[Compaction]) -> Verdict:
     checked_ops = [op for op in ops if op.workload == CHECKER]
     watches = [op for op in checked_ops if op.f == "watch"]
     writes = [op for op in checked_ops if op.f in ("put", "delete")]
-    findings, requested = Findings(), Compactions(compactions)
+    findings = Findings()
+    requested = Compactions(compactions)
     findings += watch.check_addressed(checked_ops)
     reference = watch.collect([*writes, *watches], findings)
     watch.check_sources([*writes, *watches], findings)
@@ -45,7 +46,8 @@ def check(ops: Iterable[Op], *, compactions: Iterable[Compaction]) -> Verdict:
 
 
 def _check_end(op: Op, details: watch.Details, compactions: Compactions) -> Iterator[Finding]:
-    compacted, needed = details.compact_revision, _next_revision(op, details)
+    compacted = details.compact_revision
+    needed = _next_revision(op, details)
     if details.refusal is not None:
         yield Finding("watch refused", details.refusal or "the server gave no reason", [op])
     elif compacted:

@@ -91,7 +91,9 @@ start, 3 unknown (inconclusive).""",
 
 def parse(arguments: Sequence[str]) -> tuple[list[str], argparse.Namespace, list[str] | None]:
     """Split the arguments into (words before ``--``, parsed options, command or None)."""
-    chaos_parser, words, command = parser(), list(arguments), None
+    chaos_parser = parser()
+    words = list(arguments)
+    command = None
     if "--" in words:
         at = words.index("--")
         words, command = words[:at], words[at + 1 :]

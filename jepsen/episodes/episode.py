@@ -135,7 +135,8 @@ class Episode:
 
     def _inject(self, script: faults.Script, victim: int, requests: Sequence[RequestKind]) -> None:
         """Inject a fault around the requests, and read every member; without any, the victim."""
-        session, random = self._session, Random(self._random.random())
+        session = self._session
+        random = Random(self._random.random())
         with contextlib.contextmanager(script)(session, victim, random):
             for kind in requests:
                 kind.send(self._next_draws())
@@ -156,7 +157,9 @@ class Episode:
 
     def _clean_up(self) -> None:
         """Use the state once more, and take it apart with checked requests."""
-        session, state, draws = self._session, self._session.state, self._draws
+        session = self._session
+        state = self._session.state
+        draws = self._draws
         session.steps.append("every member has shown the right state")
         self._send_any(_AFTERWARDS)
         operations.disarm(self._next_draws())
@@ -180,7 +183,8 @@ class Episode:
             session.call(member, "KV/Compact", {"revision": state.store.revision})
 
     def _remove_users(self, member: int) -> None:
-        session, auth = self._session, self._session.state.auth
+        session = self._session
+        auth = self._session.state.auth
         if auth.enabled:
             session.call(member, "Auth/AuthDisable")
         for name in sorted(auth.users):

@@ -90,8 +90,10 @@ def terminate(session: Session, victim: int, random: Random) -> Iterator[None]:
 def interrupt_start(session: Session, victim: int, random: Random) -> Iterator[None]:
     """Stop a member while it starts, or while it waits for the others."""
     yield
-    cluster, is_kill = session.cluster, random.random() < 0.3
-    name, signal = cluster.members[victim].name, "SIGKILL" if is_kill else "SIGTERM"
+    cluster = session.cluster
+    is_kill = random.random() < 0.3
+    name = cluster.members[victim].name
+    signal = "SIGKILL" if is_kill else "SIGTERM"
     session.steps.append(f"SIGKILL of all members; {name} starts alone, and gets {signal}")
     cluster.kill()
     session.absent.update(number for number in cluster.numbers if number != victim)
@@ -165,7 +167,8 @@ def _reconnect(session: Session, victim: int) -> None:
 
 def lag(session: Session, victim: int, random: Random) -> Iterator[None]:
     """Keep a member away, by a partition or a kill, until it needs a snapshot."""
-    cluster, is_down = session.cluster, random.random() < 0.25
+    cluster = session.cluster
+    is_down = random.random() < 0.25
     if lagging.kept_entries(cluster) > lagging.MAX_ENTRIES:
         raise Unavailable("a lag needs a lower --snapshot-count")
     received = lagging.snapshots_received(cluster, victim)
@@ -197,7 +200,8 @@ def lag(session: Session, victim: int, random: Random) -> Iterator[None]:
 def _kill_at_snapshot(session: Session, victim: int, random: Random) -> None:
     """Let a member return, and kill it while it receives or installs its snapshot."""
     directory = session.cluster.members[victim].data_dir / "member" / "snap"
-    files, deadline = set(directory.glob("*")), time.monotonic() + _RECEIPT_S
+    files = set(directory.glob("*"))
+    deadline = time.monotonic() + _RECEIPT_S
     _heal(session, victim)
     while files.issuperset(directory.glob("*")) and time.monotonic() < deadline:
         time.sleep(_FILE_POLL_S)
@@ -218,7 +222,8 @@ def _fill_log(session: Session, entries: int) -> None:
 def new_member(session: Session, victim: int, random: Random) -> Iterator[None]:
     """Replace a member by one with an empty disk, which often begins as a learner."""
     yield
-    cluster, as_learner = session.cluster, random.random() < 0.6
+    cluster = session.cluster
+    as_learner = random.random() < 0.6
     how = "a learner that is then promoted" if as_learner else "a new voter"
     session.steps.append(f"{_name(session, victim)} is replaced by {how}")
     del session.state.members[session.id_of(victim)]
@@ -240,7 +245,8 @@ def _promote(session: Session, learner: int, random: Random) -> None:
     """Promote a learner through any voter, as soon as it has caught up."""
     session.absent.add(learner)
     session.after_fault()
-    voter, deadline = random.choice(session.present), time.monotonic() + RECOVERY_S
+    voter = random.choice(session.present)
+    deadline = time.monotonic() + RECOVERY_S
     while not session.call(voter, "Cluster/MemberPromote", {"ID": session.id_of(learner)}):
         refusal = session.steps.pop()
         if time.monotonic() > deadline:

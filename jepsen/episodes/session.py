@@ -226,7 +226,8 @@ class Session:
             else:
                 break
         if not is_read:
-            self._current, self.last_writer = {member}, member
+            self._current = {member}
+            self.last_writer = member
             refusal = f', refused with "{answer.message}"' if isinstance(answer, Status) else ""
             text = self.describe(route, rpc, request, caller) + refusal
             self.steps.append(steps.Sent(text, request, is_refused=bool(refusal)))

@@ -84,7 +84,8 @@ def await_expiries(session: Session) -> None:
 
 
 def _is_listed(session: Session, lease: int) -> bool:
-    member, request = session.present[0], rpc_pb2.LeaseLeasesRequest()
+    member = session.present[0]
+    request = rpc_pb2.LeaseLeasesRequest()
     session.catch_up(member)
     try:
         listed = session.cluster._admin.call(member, "Lease/LeaseLeases", request)
@@ -94,7 +95,8 @@ def _is_listed(session: Session, lease: int) -> bool:
 
 
 def _read_keys(session: Session, member: int) -> None:
-    store, read = session.state.store, partial(session.call, member, "KV/Range")
+    store = session.state.store
+    read = partial(session.call, member, "KV/Range")
     read(EVERYTHING)
     read({**EVERYTHING, "serializable": True, "count_only": True})
     oldest = max(store.compact_revision, 1)

@@ -127,7 +127,8 @@ def fuzz(target: Target, corpus: Path, found: Path, flags: Sequence[str]) -> Res
         finally:
             end(process)
         failures = [path.read_bytes() for path in Path(directory).iterdir()]
-    runs, covered = _RUNS.search(text), _COVERED.findall(text)
+    runs = _RUNS.search(text)
+    covered = _COVERED.findall(text)
     return Result(
         int(runs[1]) if runs else 0,
         int(covered[-1]) if covered else 0,

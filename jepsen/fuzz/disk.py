@@ -137,7 +137,8 @@ def _with_checksums(content: bytes) -> bytes:
     """Return a database with right checksums on both meta pages."""
     changed = bytearray(content)
     for page in (0, MIN_PAGE_BYTES):
-        start, end = page + PAGE.size, page + PAGE.size + META_BYTES - 8
+        start = page + PAGE.size
+        end = page + PAGE.size + META_BYTES - 8
         changed[end : end + 8] = fnv1a(content[start:end]).to_bytes(8, "little")
     return bytes(changed)
 

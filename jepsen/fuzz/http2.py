@@ -34,7 +34,8 @@ def _connection(data: bytes) -> None:
     size, data = (data[0] or 1, data[1:]) if data else (1, b"")
     parts = [data[at : at + size] for at in range(0, len(data), size)]
     heads = HeadCache(_classify)
-    whole, split = _serve(heads, [data]), _serve(heads, parts)
+    whole = _serve(heads, [data])
+    split = _serve(heads, parts)
     assert whole == split, f"as a whole {whole}, in pieces {split}"
 
 
@@ -43,7 +44,8 @@ def _classify(head: Head) -> None:
 
 
 def _serve(heads: HeadCache, parts: Sequence[bytes]) -> _Seen:
-    connection, rest = GrpcConnection(heads), b""
+    connection = GrpcConnection(heads)
+    rest = b""
     for part in (_OPENING, *parts):
         rest += part
         while True:
@@ -96,7 +98,8 @@ def _frame_seeds() -> list[bytes]:
 
 def _decode_headers(data: bytes) -> None:
     """Decode blocks one after the other, and compare them with the library `hpack`."""
-    ours, theirs = Decoder(), Reference(max_header_list_size=1 << 30)
+    ours = Decoder()
+    theirs = Reference(max_header_list_size=1 << 30)
     for block in pieces(data):
         fields = ours.decode(block)
         try:
@@ -124,7 +127,8 @@ def _check_splitter(data: bytes) -> None:
 
 
 def _split(parts: Sequence[bytes]) -> tuple[list[bytes], str]:
-    splitter, messages = Splitter(_LIMIT, b"gzip"), list[bytes]()
+    splitter = Splitter(_LIMIT, b"gzip")
+    messages = list[bytes]()
     try:
         for part in parts:
             splitter.feed(part)

@@ -13,7 +13,8 @@ _OFFSET_BYTES: Final = 3
 
 def pieces(data: bytes) -> list[bytes]:
     """Split an input into pieces, each preceded by its length in one byte."""
-    parts, at = [], 0
+    parts = []
+    at = 0
     while at < len(data):
         end = at + 1 + data[at]
         parts.append(data[at + 1 : end])

@@ -37,7 +37,8 @@ def _frames(data: bytes) -> None:
 
 
 def _read(parts: Sequence[bytes]) -> tuple[list[object], str] | None:
-    reader, frames = FrameReader(), list[object]()
+    reader = FrameReader()
+    frames = list[object]()
     try:
         for part in (*parts, b"\0"):  # an extra byte forces the check of a final length field
             for kind, body in reader.feed(part):

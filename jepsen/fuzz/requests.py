@@ -146,12 +146,14 @@ def _json_seeds() -> list[bytes]:
 
 def _json_stream(data: bytes) -> None:
     """Check that a JSON stream splits the same whole and byte by byte."""
-    whole, split = _split_json([data]), _split_json([data[at : at + 1] for at in range(len(data))])
+    whole = _split_json([data])
+    split = _split_json([data[at : at + 1] for at in range(len(data))])
     assert whole == split, f"as a whole {whole}, in pieces {split}"
 
 
 def _split_json(parts: Sequence[bytes]) -> tuple[list[bytes], str]:
-    splitter, texts = Splitter(500), list[bytes]()
+    splitter = Splitter(500)
+    texts = list[bytes]()
     try:
         for part in parts:
             splitter.feed(part)

@@ -172,7 +172,8 @@ class Result:
 def hunt(hunted: Hunt, server: Server, directory: Path | None = None) -> Result:
     """Run one hunt. Its clusters' files are kept below `directory`, or removed if that is None."""
     began = time.monotonic()
-    tries, seen = 0, ""
+    tries = 0
+    seen = ""
     with tempfile.TemporaryDirectory(prefix="hunt-", ignore_cleanup_errors=True) as scratch:
         attempts = hunted.drive(
             ClusterFactory(server, _new_directory(directory, hunted.name) or Path(scratch))
@@ -184,7 +185,8 @@ def hunt(hunted: Hunt, server: Server, directory: Path | None = None) -> Result:
                     break
             outcome = Outcome.FOUND if seen else Outcome.NOT_SEEN if tries else Outcome.NOT_TRIED
         except NotPossible as why:
-            outcome, seen = Outcome.NOT_POSSIBLE, str(why)
+            outcome = Outcome.NOT_POSSIBLE
+            seen = str(why)
         finally:
             attempts.close()
     return Result(

@@ -65,7 +65,8 @@ def deletion_after_a_resumed_compaction(factory: ClusterFactory) -> Tries:
 
 
 def _find_lost_deletion(cluster: Processes, kill_s: float | None) -> str:
-    log, client = WatchLog(), cluster.client(0)
+    log = WatchLog()
+    client = cluster.client(0)
     put(log, client, b"watched/")
     client.put_many([b"other"] * 2 * BATCH)
     deleted = log.wrote("delete", b"watched/", client.delete(b"watched/").header.revision)

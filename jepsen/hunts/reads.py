@@ -45,7 +45,9 @@ def leader_paused_between_a_read_and_its_repetition(factory: ClusterFactory) -> 
 
 
 def _try_stale_read(cluster: Processes) -> str:
-    old, reader, other = OLD, READER, OTHER
+    old = OLD
+    reader = READER
+    other = OTHER
     links = cluster.links
     assert links is not None
     until_answered(lambda: _make_leader(cluster, old))

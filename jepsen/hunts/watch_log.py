@@ -40,7 +40,8 @@ class WatchLog:
         responses: list[Any] = []
         self._shown[id(call), watch_id] = responses
         client = len(self._ops) + 1
-        key, outcome = prefix.decode("latin-1"), Outcome.OK
+        key = prefix.decode("latin-1")
+        outcome = Outcome.OK
         op = Op(client, "watch", "watch", key, [start_revision], 0, 0, outcome, responses)
         self._ops.append(op)
 

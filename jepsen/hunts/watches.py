@@ -63,7 +63,8 @@ def deletion_at_the_compact_revision(factory: ClusterFactory) -> Tries:
         cluster.start()
         client = cluster.client(0)
         for number in range(3):
-            log, key = WatchLog(), b"deleted/%d" % number
+            log = WatchLog()
+            key = b"deleted/%d" % number
             put(log, client, key)
             deleted = log.wrote("delete", key, client.delete(key).header.revision)
             written = put(log, client, key)
@@ -136,7 +137,8 @@ def slow_reader_and_compaction(factory: ClusterFactory) -> Tries:
 
 
 def _slow_reader(cluster: Processes) -> str:
-    log, client = WatchLog(overtaken=True), cluster.client(0)
+    log = WatchLog(overtaken=True)
+    client = cluster.client(0)
     slow = Client(cluster.members[0].endpoint)
     with contextlib.closing(slow), watch_call(slow) as call:
         open_watches = set()

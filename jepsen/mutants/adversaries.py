@@ -30,7 +30,8 @@ def _holds(node: Node, index: int, term: int) -> bool:
 
 def _isolate_and_write(stage: Stage, leader: Node, most: int = 3) -> tuple[int, int]:
     """Cut a leader off and let it write some entries; return their first index and its term."""
-    first, term = raft(leader).last_index + 1, raft(leader).term
+    first = raft(leader).last_index + 1
+    term = raft(leader).term
     stage.isolate(leader)
     for _ in range(stage.random.randint(1, most)):
         stage.put(leader)
@@ -67,7 +68,8 @@ def figure_8(stage: Stage) -> None:
     stage.until(lambda: raft(first).term > rival_term and replicated())
     if _holds(first, raft(first).term_start, raft(first).term):
         raise Missed
-    last, term = raft(first).last_index, raft(first).term
+    last = raft(first).last_index
+    term = raft(first).term
     stage.isolate(third)
     stage.crash(first)
     if _holds(first, last, term):  # the write had ended but was not reported yet
@@ -83,7 +85,8 @@ def overtaken_write(stage: Stage) -> None:
     """Crash a member after it wrote entries that a later leader replaced, but before it wrote the
     replacements. Its backend has committed in between."""
     old, a, b = stage.roles()
-    term, index = raft(old).term, raft(old).last_index + 1
+    term = raft(old).term
+    index = raft(old).last_index + 1
     stage.isolate(old)
     old.disk.stuck_until = done_at = stage.loop.now + 4.0
     for _ in range(stage.random.randint(1, 3)):
@@ -111,7 +114,8 @@ def late_append(stage: Stage) -> None:
     """Deliver a deposed leader's append to a member that has acknowledged its successor's entry at
     the same index but does not know that it is committed. The successor is gone by then."""
     old, a, b = stage.roles()
-    index, term = raft(old).last_index + 1, raft(old).term
+    index = raft(old).last_index + 1
+    term = raft(old).term
 
     def hold(m: Message) -> Fate:
         late = m.kind is MessageKind.APPEND and m.from_ == old.id and m.entries
@@ -149,7 +153,8 @@ def late_acknowledgement(stage: Stage) -> None:
     """A leader crashes and loses an entry that a follower has acknowledged. It is elected again and
     has another entry at that index when the acknowledgement arrives."""
     leader, holder, other = stage.roles()
-    index, term = raft(leader).last_index + 1, raft(leader).term
+    index = raft(leader).last_index + 1
+    term = raft(leader).term
 
     def hold(m: Message) -> Fate:
         if m.kind is MessageKind.APPEND_RESPONSE and m.from_ == holder.id and m.index >= index:
@@ -280,7 +285,8 @@ def early_read(stage: Stage) -> None:
     """Ask a new leader for a read. Its predecessor told nobody about the last commit, and the new
     leader's own first entry reaches nobody."""
     old, a, b = stage.roles()
-    index, term = raft(old).last_index + 1, raft(old).term
+    index = raft(old).last_index + 1
+    term = raft(old).term
     stage.rule = partial(_hide_commit, index)
     stage.acknowledged(stage.put(old))
     stage.isolate(old)
@@ -328,7 +334,8 @@ def compactions_at_once(stage: Stage) -> None:
 
 def _grant(stage: Stage, leader: Node, ttl_s: int = 2) -> tuple[int, float]:
     """Grant a lease with a key; return the lease and the time of the request."""
-    lease, began = stage.random.getrandbits(62) + 1, stage.loop.now
+    lease = stage.random.getrandbits(62) + 1
+    began = stage.loop.now
     request = rpc_pb2.LeaseGrantRequest(ID=lease, TTL=ttl_s)
     stage.checks.lease_ends[lease] = began + ttl_s
     stage.acknowledged(stage.propose(leader, Kind.LEASE_GRANT, request.SerializeToString()))
@@ -403,7 +410,8 @@ def expiry_in_a_vain_transfer(stage: Stage) -> None:
 def proposal_dies_with_its_leader(stage: Stage) -> None:
     """Crash a leader while a follower forwards a put to it. The next leader must commit it."""
     leader, follower, other = stage.roles()
-    term, began = raft(leader).term, stage.loop.now
+    term = raft(leader).term
+    began = stage.loop.now
     lost: list[Message] = []
 
     def lose(m: Message) -> Fate:
@@ -597,7 +605,8 @@ def renewal_behind_an_expiry(stage: Stage) -> None:
     _set_checkpoints(stage, on=False)
     leader, _, _ = stage.roles()
     lease, began = _grant(stage, leader)
-    keeper, expired = leader.lease_keeper, leader.lease_keeper.expired
+    keeper = leader.lease_keeper
+    expired = leader.lease_keeper.expired
     results: list[list[int] | Status] = []
     stage.until(lambda: stage.loop.now > began + 1.8)
     stage.rule = lambda m: Fate.LOST if m.kind is MessageKind.APPEND else Fate.PASSES
@@ -628,7 +637,8 @@ def inherited_change(stage: Stage) -> None:
     for member_id in sorted(stage.checks.cluster.members.keys() - {old.id, a.id, b.id}):
         stage.acknowledged(stage.change(old, Kind.MEMBER_REMOVE, changes.encode_id(member_id)))
     stage.until(lambda: not stage.checks.divergence())
-    index, term = raft(old).last_index + 1, raft(old).term
+    index = raft(old).last_index + 1
+    term = raft(old).term
     stage.rule = lambda m: Fate.LOST if m.to == old.id else Fate.PASSES
     _add(stage, old, learner=False)
     stage.until(lambda: _holds(a, index, term) and _holds(b, index, term), 0.5)

@@ -178,13 +178,16 @@ def write_table(known: dict[str, Mutant]) -> None:
 
 def table(known: dict[str, Mutant], past: dict[str, Outcome]) -> str:
     """Return the summary and the table as Markdown."""
-    rows, seconds = [], []
+    rows = []
+    seconds = []
     for mutant in known.values():
         found = past.get(mutant.name)
         if found is None:
-            by, cost = "not looked for", ""
+            by = "not looked for"
+            cost = ""
         elif found.by not in mutant.caught_by:
-            by, cost = "**not found**", f"{_tries(found)}, {found.seconds:.0f} s"
+            by = "**not found**"
+            cost = f"{_tries(found)}, {found.seconds:.0f} s"
         else:
             by = f"{found.half}: {found.by}" if found.half == "sim" else found.by
             cost = f"{_tries(found)}, {found.seconds:.1f} s"

@@ -151,7 +151,9 @@ def _hunt(mutant: Mutant, first_seed: int, budget_s: float, likely_seed: int | N
     by, tries, text, calls = found
     expected = not by or by in mutant.caught_by
     if calls == 0:
-        by, text, expected = "", f"{NEVER_CALLED}, so nothing is broken", False
+        by = ""
+        text = f"{NEVER_CALLED}, so nothing is broken"
+        expected = False
     return Outcome(mutant.name, method_of(mutant), by, tries, elapsed_s, text, expected, calls)
 
 
@@ -165,14 +167,19 @@ def invariant(text: str) -> str:
 
 def _simulate(mutant: Mutant, plan: Sim, seeds: list[int], budget_s: float) -> Found:
     end = time.process_time() + budget_s
-    by, text, failed_seed, tries = "", "", 0, 0
+    by = ""
+    text = ""
+    failed_seed = 0
+    tries = 0
     calls: Counter[str] = Counter()
     for seed in seeds:
         tries += 1
         # A patch may keep state, so each seed gets a new one and can be repeated alone.
         with mutant.applied() as patches:
             if failure := _failure_of(seed, plan):
-                by, text, failed_seed = invariant(failure), failure, seed
+                by = invariant(failure)
+                text = failure
+                failed_seed = seed
         calls.update(patches.calls)
         if by in mutant.caught_by or time.process_time() >= end:
             break
@@ -197,7 +204,8 @@ def _chaos(mutant: Mutant, plan: Chaos, first_seed: int) -> Found:
     from jepsen.mutants.launch import program
     from kvstore.testing.recording.records import Validity
 
-    last_result, call_count = ("", plan.runs, ""), 0
+    last_result = ("", plan.runs, "")
+    call_count = 0
     for attempt in range(plan.runs):
         with tempfile.TemporaryDirectory(prefix="mutant-") as directory:
             result = runner.run(

@@ -128,7 +128,8 @@ def append_aba(patch: Patches) -> None:
     def unsave(self: Log, last_index: int) -> None:
         self.submitted_index = min(self.submitted_index, last_index)
         self.stable_index = min(self.stable_index, last_index)
-        self._shared, self._shared_first = [], 0
+        self._shared = []
+        self._shared_first = 0
 
     def persisted(self: Log, token: int) -> Any:
         batch = None

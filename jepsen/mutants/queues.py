@@ -76,7 +76,8 @@ def waiter_waits_only_for_its_predecessor(patch: Patches) -> None:
 def leader_of_an_election_is_read_locally(patch: Patches) -> None:
     @patch.around(ElectionService, "leader")
     async def leader(original: Any, self: ElectionService, call: Any, request: Any) -> Any:
-        key, store = await self._leader_key(call, request.name), self._core.store
+        key = await self._leader_key(call, request.name)
+        store = self._core.store
         if key is None:
             return await original(self, call, request)
         return self._response(store.revision, store.get(key) or b"")

@@ -92,7 +92,8 @@ class Stage:
         self._undo()
 
     def _undo(self) -> None:
-        self.rule, self.kept = _all_pass, []
+        self.rule = _all_pass
+        self.kept = []
         self.network.heal()
         for node in self.nodes:
             node.disk.stuck_until = 0.0
@@ -193,7 +194,8 @@ class Stage:
     def put(self, node: Node, key: bytes = b"key", lease: int = 0) -> list[Result]:
         """Put a unique value, and check the result. The returned list receives that result."""
         self._values += 1
-        value, floor = b"staged %d" % self._values, self.checks.floor
+        value = b"staged %d" % self._values
+        floor = self.checks.floor
         results: list[Result] = []
 
         def done(result: Result) -> None:

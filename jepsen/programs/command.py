@@ -113,7 +113,8 @@ def plan_of(invocation: Invocation) -> Plan:
 
 def execute(invocation: Invocation) -> Validity:
     """Test the program. Raises NotStarted, UsageError, or KeyboardInterrupt with the logs' path."""
-    options, directory = invocation.options, invocation.directory
+    options = invocation.options
+    directory = invocation.directory
     plan = plan_of(invocation)
     run_trial: _RunTrial = trial.run
     if plan.compare and not plan.sweeps:
@@ -157,7 +158,8 @@ def _shrink(
     verdict: Verdict,
     progress: Progress,
 ) -> Shrunk:
-    numbers, changes = itertools.count(1), dict[str, object](shrink=None)
+    numbers = itertools.count(1)
+    changes = dict[str, object](shrink=None)
     if plan.strict and not plan.check and not verdict.failed_check:
         # With fewer faults, a strict run would stop the program before it can fail.
         plan = replace(plan, may_take_s=max(plan.may_take_s, first.recording.end / NS_PER_S))
@@ -207,7 +209,8 @@ def _with_fewest(run: ProgramRun, verdict: Verdict, shrunk: Shrunk) -> str:
 def _report(
     invocation: Invocation, plan: Plan, outcome: Outcome, verdict: Verdict, sentence: str
 ) -> ProgramRun:
-    sentence, stricter = printable(sentence, 2000), ""
+    sentence = printable(sentence, 2000)
+    stricter = ""
     if verdict.validity is Validity.VALID and (doubt := verdict.doubt):
         sentence += f" {printable(doubt.text)}"
         denied = ",".join(dict.fromkeys([*(invocation.options.deny or ()), *doubt.checks]))

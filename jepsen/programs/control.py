@@ -60,7 +60,8 @@ class Control:
         fault_free = replace(plan, steps=(), faults=(), directory=directory)
         control = trial.run(fault_free, progress, phases=partial(self._observe, verdict))
         if control.culprit or control.untested or self._recording is None:
-            self._recording, outcome.culprit = plan.control, control.culprit
+            self._recording = plan.control
+            outcome.culprit = control.culprit
             why = control.untested or "the program failed"
             outcome.untested = (
                 f"the checks needed a control run without faults, but there {why}. The program must"

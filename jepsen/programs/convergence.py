@@ -44,7 +44,10 @@ class Convergence:
         deleted: Iterable[bytes] = (),
     ) -> None:
         """`deleted` are the prefixes under which the program has deleted objects in other runs."""
-        self._plan, self._cluster, self._plane, self._deleted = plan, cluster, plane, set(deleted)
+        self._plan = plan
+        self._cluster = cluster
+        self._plane = plane
+        self._deleted = set(deleted)
         managers = (
             ("kubelet" if name == NODES else name for name in plane._components) if plane else ()
         )
@@ -70,10 +73,13 @@ class Convergence:
             is_over: returns whether nothing can change the state any more, or nobody needs it.
         """
         began = changed = time.monotonic()
-        state, needed_s, why = None, 0.0, "the cluster's keys could not be read"
+        state = None
+        needed_s = 0.0
+        why = "the cluster's keys could not be read"
         while (now := time.monotonic()) < began + limit_s:
             has_had_time = now >= max(began + self._plan.patience_s, changed + self.idle_s)
-            was_over, is_due = await is_over(), has_had_time or now >= changed + needed_s
+            was_over = await is_over()
+            is_due = has_had_time or now >= changed + needed_s
             # Watch events can lag, so confirm with a read before ending the wait.
             needs_read = self.has_changes or is_due or was_over
             if needs_read and (latest := await self.read()) is not None:
@@ -81,7 +87,8 @@ class Convergence:
                     return latest
                 if latest != state:
                     why = last_change(state, latest, limit_s) if state else why
-                    state, changed = latest, now
+                    state = latest
+                    changed = now
                     needed_s = await asyncio.to_thread(rest_s, latest)
             await asyncio.sleep(_READ_EVERY_S)
         raise NotSettled(why, state)
@@ -89,15 +96,19 @@ class Convergence:
     async def read(self) -> State | None:
         """Return the present state, or None if no member answers."""
         self.has_changes = False
-        cluster, pairs = self._cluster, list[KeyValue]()
+        cluster = self._cluster
+        pairs = list[KeyValue]()
         endpoints = [cluster.members[number].own_endpoint for number in cluster.numbers]
-        key, revision, more = b"\0", 0, True
+        key = b"\0"
+        revision = 0
+        more = True
         try:
             async with cluster.async_client(endpoints=endpoints) as client:
                 while more:
                     page = await client.get(key, range_end=b"\0", limit=_PAGE, revision=revision)
                     pairs += page.kvs
-                    revision, more = revision or page.header.revision, page.more
+                    revision = revision or page.header.revision
+                    more = page.more
                     key = pairs[-1].key + b"\0" if more else key
         except ClientError:
             return None

@@ -55,13 +55,16 @@ class Copy:
         log: Path,
         now: Callable[[], int],
     ) -> None:
-        self.name, self.log = name, log
+        self.name = name
+        self.log = log
         self.output: deque[Line] = deque(maxlen=MAX_LINES)
         self.exits: list[Exit] = []
         self.panics = Panics()
         self.lines = self.logged_bytes = self.pid = 0
         self.running = self.crashed = False
-        self._command, self._environment, self._now = command, environment, now
+        self._command = command
+        self._environment = environment
+        self._now = now
         self._control: socket.socket | None = None
         self._pipes: _Pipes | None = None
 
@@ -74,7 +77,9 @@ class Copy:
         loop = asyncio.get_running_loop()
         control, theirs = socket.socketpair()
         control.setblocking(False)
-        self._control, self.running, self.crashed = control, True, False
+        self._control = control
+        self.running = True
+        self.crashed = False
         try:
             with theirs:
                 process, self._pipes = await loop.subprocess_exec(
@@ -121,7 +126,8 @@ class Copy:
             self._control = None
         if self._pipes is not None:
             await self._pipes.close()
-            self._pipes, self.pid = None, 0
+            self._pipes = None
+            self.pid = 0
 
     def not_found(self) -> list[bytes]:
         """Return the commands that the shell reported as not found in the latest output."""
@@ -146,7 +152,8 @@ class _Pipes(asyncio.SubprocessProtocol):
     def __init__(self, copy: Copy) -> None:
         self._copy = copy
         self._unfinished = {1: b"", 2: b""}
-        self._exited, self._drained = asyncio.Event(), asyncio.Event()
+        self._exited = asyncio.Event()
+        self._drained = asyncio.Event()
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         self._transport = transport

@@ -35,7 +35,8 @@ def last_met(run: Run, started: int, *, loops: bool = False) -> dict[Need, int]:
 
     With `loops`, the calls just after a restart are routine too. Otherwise they count as recovery.
     """
-    met, now = dict[Need, int](), run.recording.end
+    met = dict[Need, int]()
+    now = run.recording.end
     for copy in run.copies:
         first_call = copy.calls[0].start
         restart = [] if loops or first_call < started else [(first_call, first_call + _START_NS)]

@@ -32,14 +32,17 @@ class Incidents:
     """
 
     def __init__(self, plan: Plan, recording: Callable[[], Recording], over: asyncio.Event) -> None:
-        self._plan, self._recording, self._over = plan, recording, over
+        self._plan = plan
+        self._recording = recording
+        self._over = over
         self._next_check_at = 0.0
         self.failed: Recording | None = None
         self.last: Verdict | None = None
 
     def judge(self) -> Verdict:
         """Judge the run so far. Call it in a thread of its own."""
-        began, recording = time.monotonic(), self._recording()
+        began = time.monotonic()
+        recording = self._recording()
         verdict = self._plan.judge(recording)
         if verdict.failed_check:
             self.failed = recording
@@ -53,7 +56,8 @@ class Incidents:
         )
         if not self._plan.strict or may_skip:
             return True
-        began, timed_out = time.monotonic(), False
+        began = time.monotonic()
+        timed_out = False
         # Do not wait on Kubernetes, where the patience would take up most of the run. On etcd, wait
         # twice as long, since a process may be slow to learn that its lease has ended.
         longest_s = (

@@ -45,8 +45,13 @@ class Injector:
         copies: Callable[[], Sequence[Copy]],
         outcome: Outcome,
     ) -> None:
-        self._plan, self._cluster, self._plane, self._nemesis = plan, cluster, plane, nemesis
-        self._activity, self._copies, self._outcome = activity, copies, outcome
+        self._plan = plan
+        self._cluster = cluster
+        self._plane = plane
+        self._nemesis = nemesis
+        self._activity = activity
+        self._copies = copies
+        self._outcome = outcome
         self._end = 0.0
         self._met: Mapping[Need, int] | None = None
         """Need -> when a routine call last met it. None except in a strict run on etcd."""
@@ -66,7 +71,9 @@ class Injector:
 
         `ready` waits until the next fault may start, and returns the seconds to add to `end`.
         """
-        plan, over, catalogue = self._plan, self._nemesis.stop, self._plan.catalogue
+        plan = self._plan
+        over = self._nemesis.stop
+        catalogue = self._plan.catalogue
         progress.phase("injecting faults", None if plan.steps else plan.seconds or None)
         self._end = end
         latest_end = end + plan.seconds
@@ -181,7 +188,8 @@ class Injector:
 
     def _skips(self, name: str) -> bool:
         """Return whether to skip a default fault, because it cannot affect the program."""
-        plan, kind = self._plan, kind_of(self._plan.catalogue[name])
+        plan = self._plan
+        kind = kind_of(self._plan.catalogue[name])
         if name in plan.named_faults or plan.steps or kind is None:
             return False
         if need := kind.lacking(self._activity) or self._unmet_need(kind):
@@ -207,12 +215,15 @@ class Injector:
     def _fault(self, each: Timed) -> Fault:
         random = Random(f"{self._plan.seed}/{each.number}")
         fault = self._plan.catalogue[each.name](self._cluster, random)
-        fault.used, fault.stopped = self._activity.member, self._nemesis.stop.is_set
+        fault.used = self._activity.member
+        fault.stopped = self._nemesis.stop.is_set
         if isinstance(fault, RestartApiserver) and self._plane:
             fault.plane = self._plane
         if isinstance(fault, Scripted):
-            fault.scene.activity, fault.scene.copies = self._activity, self._copies
-            fault.scene.plane, fault.scene.usual_s = self._plane, each.usual_s
+            fault.scene.activity = self._activity
+            fault.scene.copies = self._copies
+            fault.scene.plane = self._plane
+            fault.scene.usual_s = each.usual_s
             fault.scene.is_idle = not self._has_habit(Need.CALL)
             fault.scene.may_revoke = "expire-lease" in self._plan.faults and not self._plane
         return fault

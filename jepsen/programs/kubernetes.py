@@ -55,8 +55,11 @@ class Deployment:
         recorder: Recorder,
         activity: Activity,
     ) -> None:
-        self._plan, self._nemesis, self._recorder = plan, nemesis, recorder
-        self._activity, self._proxy = activity, faults.proxy(plane)
+        self._plan = plan
+        self._nemesis = nemesis
+        self._recorder = recorder
+        self._activity = activity
+        self._proxy = faults.proxy(plane)
         self._proxy.follow(recorder, activity)
         self._starting = 0
         self._tasks: set[asyncio.Task[None]] = set()
@@ -70,7 +73,8 @@ class Deployment:
         """Return whether a copy has just exited because it lost its Lease."""
         if Need.LEASE not in self._activity.shown:
             return False
-        began, now = copy.exits[-2].time if copy.exits[1:] else 0, copy.exits[-1].time
+        began = copy.exits[-2].time if copy.exits[1:] else 0
+        now = copy.exits[-1].time
         outages = [
             (fault.start, now if fault is self._nemesis.current else fault.end)
             for fault in self._nemesis.injected
@@ -89,7 +93,9 @@ class Deployment:
         task.add_done_callback(self._tasks.discard)
 
     async def _await_work(self, copy: Copy, earlier_calls: int) -> None:
-        activity, counts, exits = self._activity, self._recorder.counts, len(copy.exits)
+        activity = self._activity
+        counts = self._recorder.counts
+        exits = len(copy.exits)
 
         def ended() -> bool:
             return len(copy.exits) > exits

@@ -40,7 +40,8 @@ def last_words(output: Reversible[Line], before: int) -> str:
 def last_lines(output: Reversible[Line], limit: int) -> list[str]:
     """Return at most `limit` lines from the end. A trace that would fill them is cut short."""
     plain = [without_ansi(line.text) for line in islice(reversed(output), limit)][::-1]
-    classified, trace = _classified(reversed(output)), list[str]()
+    classified = _classified(reversed(output))
+    trace = list[str]()
     for text, is_trace in classified:
         if is_trace:
             trace.append(text)

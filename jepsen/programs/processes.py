@@ -34,8 +34,12 @@ class Processes:
         now: Callable[[], int],
     ) -> None:
         assert cluster.calls is not None
-        self._plan, self._cluster, self._plane, self._now = plan, cluster, plane, now
-        self._outcome, self._own_endpoints = outcome, cache(cluster.calls.endpoints)
+        self._plan = plan
+        self._cluster = cluster
+        self._plane = plane
+        self._now = now
+        self._outcome = outcome
+        self._own_endpoints = cache(cluster.calls.endpoints)
         self.roles: dict[str, Role] = {}
         self.copies = [
             self._add(name, Role.PROGRAM, plan.command, number, name)

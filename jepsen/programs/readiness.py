@@ -34,8 +34,10 @@ class Readiness:
         over: asyncio.Event,
     ) -> None:
         """`calls_of(name, since)` returns a copy's calls. `probes` are the --ready commands."""
-        self._calls_of, self._probes = calls_of, probes
-        self._timeout_s, self._over = timeout_s, over
+        self._calls_of = calls_of
+        self._probes = probes
+        self._timeout_s = timeout_s
+        self._over = over
         self._starting: dict[Copy, int] = {}
         """The number of exits that each starting copy had before this start."""
 
@@ -64,7 +66,8 @@ class Readiness:
             while await probe.run():
                 await asyncio.sleep(_PROBE_AGAIN_S)
 
-        end, tries = time.monotonic() + self._timeout_s, asyncio.create_task(until_it_succeeds())
+        end = time.monotonic() + self._timeout_s
+        tries = asyncio.create_task(until_it_succeeds())
         try:
             while self._is_starting(copy, exits) and not tries.done():
                 if time.monotonic() > end:
@@ -78,7 +81,8 @@ class Readiness:
         return None if tries.cancelled() else tries.result()
 
     async def _settle(self, copy: Copy, exits: int) -> None:
-        since, kinds = copy.exits[exits - 1].time if exits else 0, set[tuple[str, bytes]]()
+        since = copy.exits[exits - 1].time if exits else 0
+        kinds = set[tuple[str, bytes]]()
         idle_at = latest = time.monotonic() + LONGEST_S
         while self._is_starting(copy, exits) and time.monotonic() < min(idle_at, latest):
             for call in self._calls_of(copy.name, since):

@@ -34,7 +34,8 @@ class Comparison:
     """Compares trials with fault-free reference runs, which are made on first use and shared."""
 
     def __init__(self, plan: Plan, run: Run) -> None:
-        self._plan, self._run = plan, run
+        self._plan = plan
+        self._run = run
         self._expected: Expected | None = None
         self._work_s = 0.0
         self._count = 0
@@ -97,7 +98,8 @@ class Comparison:
 
     def _compare(self, outcome: Outcome, state: State, progress: Progress) -> None:
         assert self._expected is not None
-        expected, differences = self._expected, self._expected.differences(state)
+        expected = self._expected
+        differences = self._expected.differences(state)
         # The references may have ended before a delayed step of the program. That would affect all
         # similar entries, so trust only isolated differences, or else rerun the references.
         if differences and outcome.still_ran and not self._is_patient:

@@ -46,9 +46,13 @@ class Restarts:
         progress: Progress,
         fail: Callable[[Copy, str], None],
     ) -> None:
-        self._plan, self._deployment, self._nemesis = plan, deployment, nemesis
-        self._activity, self._outcome = activity, outcome
-        self._progress, self._fail = progress, fail
+        self._plan = plan
+        self._deployment = deployment
+        self._nemesis = nemesis
+        self._activity = activity
+        self._outcome = outcome
+        self._progress = progress
+        self._fail = fail
         self.healing: int | None = None
         self.on_exit_before_crash: Callable[[], None] | None = None
         self.last_at = 0.0
@@ -76,7 +80,8 @@ class Restarts:
         return True
 
     def _is_supervised(self, copy: Copy, code: int) -> bool:
-        plan, nemesis = self._plan, self._nemesis
+        plan = self._plan
+        nemesis = self._nemesis
         must_exit = plan.compare and not (plan.load or plan.kubernetes)
         has_finished = not code and (plan.loop or must_exit)
         after_a_fault = nemesis.current or any(fault.effect for fault in nemesis.injected)

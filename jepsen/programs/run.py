@@ -58,14 +58,16 @@ class Run:
         plane: ControlPlane | None,
     ) -> None:
         assert cluster.calls is not None
-        self.plan, self.cluster, self.progress, self.plane = plan, cluster, progress, plane
-        self._proxy, self._history, self.outcome = (
-            cluster.calls,
-            History(),
-            Outcome(plan.catalogue),
-        )
+        self.plan = plan
+        self.cluster = cluster
+        self.progress = progress
+        self.plane = plane
+        self._proxy = cluster.calls
+        self._history = History()
+        self.outcome = Outcome(plan.catalogue)
         self.now = self._history.now
-        self._recorder, self.activity = Recorder(self.now), Activity()
+        self._recorder = Recorder(self.now)
+        self.activity = Activity()
         self.nemesis = Nemesis(cluster, self._history, progress)
         self.over = self.nemesis.stop
         """Set at the first failure, and when all copies have exited."""
@@ -113,7 +115,9 @@ class Run:
 
     def _follow(self) -> None:
         """Record all calls from now on, and aim no fault at the load or the probes."""
-        plan, proxy, roles = self.plan, self._proxy, self.processes.roles
+        plan = self.plan
+        proxy = self._proxy
+        roles = self.processes.roles
         # On Kubernetes, discard etcd activity: it is kube-apiserver's and not the program's.
         proxy.follow(self._recorder, Activity() if self.plane else self.activity)
         for name in (name for name, role in roles.items() if role is Role.LOAD):
@@ -124,7 +128,8 @@ class Run:
 
     async def through(self, phases: Callable[[], Awaitable[None]]) -> Outcome:
         """Run the program while `phases` lasts. Processes start at its first await."""
-        outcome, tasks = self.outcome, list[asyncio.Task[None]]()
+        outcome = self.outcome
+        tasks = list[asyncio.Task[None]]()
         try:
             await self._set_up()
             jobs = [self._run_copy(copy) for copy in self.copies]
@@ -152,7 +157,8 @@ class Run:
         last_words = {copy.name: list(copy.output) for copy in outcome.processes}
         processes = [replace(p, output=last_words.get(p.name, ())) for p in recording.processes]
         outcome.recording = replace(recording, processes=processes)
-        outcome.left_out, outcome.errors = self.nemesis.left_out, self.nemesis.errors
+        outcome.left_out = self.nemesis.left_out
+        outcome.errors = self.nemesis.errors
         if outages := self.nemesis.outages:  # the program may have failed before `heal` said so
             outcome.untested = outcome.untested or _not_recovered(outages[0])
         findings = [
@@ -174,7 +180,8 @@ class Run:
 
     def recording(self) -> Recording:
         """Return the run so far, without the processes' output."""
-        outcome, processes = self.outcome, list(self.processes.recorded(self.passed_at))
+        outcome = self.outcome
+        processes = list(self.processes.recorded(self.passed_at))
         processes += [Process(APISERVER, role=Role.SERVER)] if self.plane else []
         # Read the calls and their count atomically, so that the verdict and the report agree.
         calls, outcome.call_count = self._proxy.recorded(lambda r: (r.calls(), self._call_count()))
@@ -239,7 +246,8 @@ class Run:
 
     def fail(self, copy: Copy, untested: str = "") -> None:
         if not self.has_failed() and self.now() < self.passed_at:
-            self.outcome.culprit, self.outcome.untested = copy, untested
+            self.outcome.culprit = copy
+            self.outcome.untested = untested
         self.over.set()
 
     async def wait(self, seconds: float, *others: Awaitable[object]) -> None:
@@ -315,7 +323,8 @@ class Run:
         if not self.plane:
             advice = ports.advice(self.plan.ports, self.plan.size)
         if missing := self.copies[0].not_found():
-            how, advice = "made no call", f"it cannot find the command {printable(missing[-1], 80)}"
+            how = "made no call"
+            advice = f"it cannot find the command {printable(missing[-1], 80)}"
         self.fail(self.copies[0], f"the program {how} to the cluster; {advice}")
         return False
 

@@ -80,7 +80,8 @@ class Sample:
         return f"{self.manifest.name}-{number:03}"
 
     def body(self, number: int, version: int = 0) -> Object:
-        whole, name = self.versions[version], self.name(number)
+        whole = self.versions[version]
+        name = self.name(number)
         kept = {k: v for k, v in whole["metadata"].items() if k in ("labels", "annotations")}
         body = {k: v for k, v in whole.items() if k not in ("metadata", "status")}
         renamed = _renamed(body, self.manifest.name, name, self.others)
@@ -119,7 +120,8 @@ def read(
 
     Call it before the program can change them.
     """
-    samples, notes = list[Sample](), []
+    samples = list[Sample]()
+    notes = []
     with _refusal("the objects of --apply cannot be read"):
         resources = api.resources()
     for manifest in among(applied):
@@ -149,7 +151,9 @@ def read(
 
 def act(api: Api, sample: Sample, number: int, stage: int) -> None:
     """Create, update or delete an instance, as `stage` requires. Idempotent. Raises Refused."""
-    kind, name, action = sample.manifest.kind, sample.name(number), sample.stages[stage].action
+    kind = sample.manifest.kind
+    name = sample.name(number)
+    action = sample.stages[stage].action
     path = f"{sample.collection}/{quote(name, safe='')}"
     with _refusal(f"the {kind} {name} cannot be {action.value}", kind):
         if action is Action.CREATE:
@@ -171,7 +175,8 @@ def merge_patch(old: Object, new: Object) -> Object:
     """Return a JSON merge patch from `old` to `new`, which keeps fields that a controller added."""
     patch = {}
     for name in old.keys() | new.keys():
-        before, after = old.get(name), new.get(name)
+        before = old.get(name)
+        after = new.get(name)
         # Remove labels and annotations one by one, since others write to those maps too.
         after = after or {} if before and name in ("labels", "annotations") else after
         if before != after:

@@ -66,7 +66,8 @@ def steps(
     Faults in `first` and on kube-apiserver's requests come first. Those on calls, watches and
     leases tend to follow, since the rest often leave a program untouched.
     """
-    random, numbers = Random(seed), itertools.count(1)
+    random = Random(seed)
+    numbers = itertools.count(1)
     aimed = [kind.name for kind in _kinds(names, catalogue) if kind.aimed]
     others = [name for name in names if name not in aimed]
     while names:

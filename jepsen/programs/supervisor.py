@@ -36,7 +36,8 @@ class _ProcessTree:
             setpgroup=0,
             setsigdef=(signal.SIGINT, signal.SIGPIPE, signal.SIGXFSZ),
         )
-        self._exited, self._empty = threading.Event(), threading.Event()
+        self._exited = threading.Event()
+        self._empty = threading.Event()
         threading.Thread(target=self._reap, daemon=True).start()
 
     def _reap(self) -> None:

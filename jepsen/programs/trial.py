@@ -77,7 +77,9 @@ async def _trial(run: Run, phases: _Phases) -> Outcome:
 
 
 async def _phases(run: Run, goal: Goal | None) -> None:
-    plan, outcome, work = run.plan, run.outcome, goal and Work(run, goal)
+    plan = run.plan
+    outcome = run.outcome
+    work = goal and Work(run, goal)
     if not (await run.first_call() and await run.is_ready()):
         return
     if work:

@@ -41,7 +41,9 @@ class Work:
     """Waits for a trial's work to end. Methods raise Untested, or return if the run has failed."""
 
     def __init__(self, run: Run, goal: Goal) -> None:
-        self._run, self._goal, self.is_reference = run, goal, goal.expected is None
+        self._run = run
+        self._goal = goal
+        self.is_reference = goal.expected is None
         references = goal.expected.references if goal.expected else ()
         deleted = (prefix for each in references for prefix in each.deleted)
         self._convergence = Convergence(run.plan, run.cluster, run.plane, deleted)
@@ -54,7 +56,8 @@ class Work:
 
     async def complete(self, end: float) -> None:
         """Wait for the work to end, and record the state. The faults end at the monotonic `end`."""
-        run, extra_s = self._run, self._run.plan.timeout_s + self._goal.work_s
+        run = self._run
+        extra_s = self._run.plan.timeout_s + self._goal.work_s
         if (load := run.load) is None:
             left_s = max(0.0, end - time.monotonic())
             await ending.wait_for_exits(run, left_s + extra_s, is_reference=self.is_reference)
@@ -79,7 +82,9 @@ class Work:
 
     async def _last_state(self) -> State:
         """Return the state once it has settled as expected, or once time is up."""
-        run, plan, (expected, work_s, is_patient) = self._run, self._run.plan, self._goal
+        run = self._run
+        plan = self._run.plan
+        expected, work_s, is_patient = self._goal
 
         async def is_over() -> bool:
             await run.incidents.await_recovery(run.progress)

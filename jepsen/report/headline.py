@@ -56,10 +56,8 @@ def fold(verdicts: Sequence[Verdict]) -> list[Similar]:
     damaged = [(f.since, f.until or math.inf) for _, f in pairs if f.since is not None]
 
     def may_follow(finding: Finding) -> bool:
-        began, ended = (
-            min((op.start for op in finding.ops), default=math.inf),
-            time_of(finding) or 0,
-        )
+        began = min((op.start for op in finding.ops), default=math.inf)
+        ended = time_of(finding) or 0
         return any(since < ended and began < until for since, until in damaged)
 
     groups: dict[tuple[str, str, str], list[Finding]] = {}
@@ -130,7 +128,8 @@ def tried(records: Sequence[Record]) -> str:
     names = [record.name for record in records if isinstance(record, Fault) and record.effect]
     if not names:
         return f"{operations} without any fault"
-    used, total = len(set(names)), len({*FAULTS, *names})
+    used = len(set(names))
+    total = len({*FAULTS, *names})
     kinds = f"all {total} kinds" if used == total else f"{count(used, 'kind')}, out of {total}"
     return f"{operations} under {count(len(names), 'fault')} of {kinds}"
 

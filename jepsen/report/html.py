@@ -49,7 +49,8 @@ def render(
     ops = [record for record in records if isinstance(record, Op)]
     faults = [record for record in records if isinstance(record, Fault)]
     samples = [record for record in records if isinstance(record, Sample)]
-    groups, validity = headline.fold(verdicts), worst(verdicts)
+    groups = headline.fold(verdicts)
+    validity = worst(verdicts)
     sections = {
         "Counter-example": _evidence(groups[0], narrow) if groups else "",
         "Timeline": _timeline(
@@ -83,7 +84,8 @@ def _timeline(
     cut_short: bool,
 ) -> str:
     length = max([length_s([*ops, *samples]), *(fault.end / NS_PER_S for fault in faults)])
-    axis, buckets = Timeline(0, round(length * NS_PER_S)), intervals(ops, length, BARS)
+    axis = Timeline(0, round(length * NS_PER_S))
+    buckets = intervals(ops, length, BARS)
     findings = [finding for group in groups for finding in group.findings if finding.ops]
     times = [time_of(finding) or 0 for finding in findings]
     markers = [

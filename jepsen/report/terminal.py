@@ -34,7 +34,8 @@ def summary(
         brief: leave out the checks that passed.
         narrow: returns a shorter command that looks for a finding.
     """
-    lines, groups = [], headline.fold(verdicts)
+    lines = []
+    groups = headline.fold(verdicts)
     for verdict in verdicts:
         if brief and verdict.validity is Validity.VALID:
             continue

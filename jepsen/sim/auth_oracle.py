@@ -104,7 +104,8 @@ class AuthOracle:
 
     def user_of(self, client: str) -> str:
         """Return a client's user name. Clients `c<n>` and `t<n>` are ordinary users."""
-        kind, number = client[:1], client[1:]
+        kind = client[:1]
+        number = client[1:]
         return USERS[int(number) % len(USERS)] if kind in "ct" and number.isdigit() else ROOT
 
     # Observing the members.
@@ -124,10 +125,8 @@ class AuthOracle:
             self.compare(node, index)
 
     def _state(self, node: Node, index: int, change: tuple[str, bytes]) -> AuthState:
-        store, tokens_revoked_at = (
-            node.member.applier.users.store,
-            dict(self.states[-1].tokens_revoked_at),
-        )
+        store = node.member.applier.users.store
+        tokens_revoked_at = dict(self.states[-1].tokens_revoked_at)
         name = change[0].rpartition("/")[2]
         if name == "AuthDisable":
             tokens_revoked_at = dict.fromkeys((ROOT, *USERS), index)
@@ -142,7 +141,8 @@ class AuthOracle:
 
     def compare(self, node: Node, index: int) -> None:
         """Raise Violation unless a member's auth state equals the reference at this index."""
-        store, expected = node.member.applier.users.store, self.states[self._position(index)]
+        store = node.member.applier.users.store
+        expected = self.states[self._position(index)]
         found = store.enabled, store.revision, tuple(node.backend.scan(AUTH, b"", None))
         if found != (expected.enabled, expected.revision, expected.records):
             raise Violation(f"{node.name} at index {index} has the users {found}, not {expected}")
@@ -225,7 +225,8 @@ class AuthOracle:
 
         `refusal` is the error, or "" for a success.
         """
-        who, request = f"{auth_request.client}, user {auth_request.user},", auth_request.request
+        who = f"{auth_request.client}, user {auth_request.user},"
+        request = auth_request.request
         if not refusal:
             if not any(
                 self._allows(state, auth_request) for state in self.states[auth_request.known :]

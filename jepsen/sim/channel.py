@@ -97,7 +97,10 @@ class Channel:
     def unary_unary(
         self, path: str, request_serializer: Any, response_deserializer: Any
     ) -> Callable[..., Awaitable[Any]]:
-        world, client, node, random = self.world, self.client, self.node, self._random
+        world = self.world
+        client = self.client
+        node = self.node
+        random = self._random
 
         async def call(request: Any, timeout: float) -> Any:
             response: asyncio.Future[Any] = world.aio.create_future()
@@ -178,7 +181,9 @@ class Call:
         *,
         metadata: Sequence[tuple[str, str]] | None = None,
     ) -> None:
-        world, client, node = channel.world, channel.client, channel.node
+        world = channel.world
+        client = channel.client
+        node = channel.node
         self._world = world
         self._client = client
         self._node = node

@@ -227,7 +227,8 @@ def _run(chosen: Sequence[Plan], options: argparse.Namespace) -> int:
 @contextlib.contextmanager
 def batch_mode() -> Iterator[None]:
     """Disable logging, and collect garbage only between runs, while the context is open."""
-    disabled, thresholds = logging.root.manager.disable, gc.get_threshold()
+    disabled = logging.root.manager.disable
+    thresholds = gc.get_threshold()
     _enter_batch_mode()
     try:
         yield
@@ -310,7 +311,8 @@ class _Progress:
     def show(self, ran: Sequence[RunResult]) -> None:
         if not self._on:
             return
-        done, failed = len(ran), sum(bool(result.failure) for result in ran)
+        done = len(ran)
+        failed = sum(bool(result.failure) for result in ran)
         filled = BAR_WIDTH * done // self._total
         left_s = (time.monotonic() - self._started) * (self._total - done) / done
         bar = "█" * filled + "░" * (BAR_WIDTH - filled)

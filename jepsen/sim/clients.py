@@ -18,7 +18,8 @@ from kvstore.testing.world.loop import Violation
 from kvstore.testing.world.node import Node
 
 KEYS: Final = tuple(b"key/%d" % number for number in range(6))
-FIRST_KEY, LAST_KEY = b"key/", b"key0"
+FIRST_KEY = b"key/"
+LAST_KEY = b"key0"
 PAUSED_MEMBER_CHANCE: Final = 0.2
 """Chance that a client may pick a paused member. Its request may then run long after it gave up."""
 SHARED: Final = ("register", "register", "append", "set", "bank", "watch", "lease", "lock", "kube")
@@ -99,7 +100,8 @@ class Watcher(Client):
         super().__init__(world, name, 0.0)
         self.next_revision = 1
         random = self.random
-        self._key, self._end = FIRST_KEY, LAST_KEY
+        self._key = FIRST_KEY
+        self._end = LAST_KEY
         if one_key:
             self._key = random.choice(KEYS)
             self._end = self._key + b"\0"
@@ -115,7 +117,9 @@ class Watcher(Client):
             prev_kv=self._prev_kv,
             progress_notify=True,
         )
-        loop, random, resumed_at = self.world.loop, self.random, self.world.loop.now
+        loop = self.world.loop
+        random = self.random
+        resumed_at = self.world.loop.now
         ask_s = 0.0 if self.world.plan.days else 5 * self.think_s
         stream = connection.watch(create, ask_s=ask_s)
         async with contextlib.aclosing(stream) as responses:

@@ -55,7 +55,8 @@ class LongRun(Simulation):
         for node in self.checks.members():
             if (held := node.machine.buffered_bytes()) > MAX_IDLE_BYTES:
                 raise Violation(f"{node.name} holds {held} bytes in buffers after a calm time")
-            tasks, calls = node.aio.open_tasks(), len(node.calls)
+            tasks = node.aio.open_tasks()
+            calls = len(node.calls)
             if tasks > MAX_IDLE_TASKS + TASKS_PER_CALL * calls:
                 raise Violation(f"{node.name} has {tasks} tasks for {calls} calls")
 

@@ -71,8 +71,10 @@ def draw_contenders(plan: Plan) -> int:
 def _draw_ordinary(plan: Plan) -> RandomConfig:
     if plan.stream("large values").random() < LARGE_VALUES_CHANCE:
         return _draw_large(plan)
-    choice, sizes = plan.stream("surroundings").choice, plan.stream("sizes").choice
-    streams, message_bytes = choice((True, False)), choice((1, 200, 4096, 1 << 20))
+    choice = plan.stream("surroundings").choice
+    sizes = plan.stream("sizes").choice
+    streams = choice((True, False))
+    message_bytes = choice((1, 200, 4096, 1 << 20))
     value_bytes = choice((100, 2000, 20_000))
     # Scale the snapshot copy rate with the value size, so that no copy takes a minute.
     copied_bytes_per_s = choice((math.inf, 500.0, 50.0)) * (value_bytes + 1000)

@@ -63,7 +63,8 @@ class FaultFreeCheck:
 
     def _why_absent(self) -> str:
         """Return which member is not serving or not connected yet; "" if there is none."""
-        checks, members = self._checks, self._checks.members()
+        checks = self._checks
+        members = self._checks.members()
         if checks.cluster.members.keys() - {node.id for node in checks.nodes}:
             return "an added member has not started"
         for node in members:
@@ -81,7 +82,8 @@ class FaultFreeCheck:
         membership change), a snapshot (which hides the outcome of forwarded puts), or a backlog of
         more than one burst of unapplied entries.
         """
-        before, unanswered = self._disturbances(), self._burster.unanswered
+        before = self._disturbances()
+        unanswered = self._burster.unanswered
         unanswered.clear()
         backlog = self._backlog()
         for node in self._checks.members():
@@ -111,7 +113,8 @@ class FaultFreeCheck:
         return max((each.raft.log.commit_index - each.applied_index for each in members), default=0)
 
     def _within(self, seconds: float, problem: Callable[[], str], per_entry_s: float = 0) -> None:
-        loop, began = self._loop, self._loop.now
+        loop = self._loop
+        began = self._loop.now
         if loop.run_until(began + seconds * self._slower, lambda: not problem()):
             return
         seconds = (seconds + self._backlog() * per_entry_s) * self._slower

@@ -42,10 +42,12 @@ def check_lease_bounds(loop: Loop, checks: Checks) -> None:
     if leader is None:
         return
     before = len(checks.leaders), checks.voters_since
-    ttl, slower = leader.min_ttl_s, leader.around.slower
+    ttl = leader.min_ttl_s
+    slower = leader.around.slower
     if not _grant(leader, ttl):
         return
-    renewer, entry_s = loop.random.choice(members), slower * loop.random.uniform(*ENTRY_S)
+    renewer = loop.random.choice(members)
+    entry_s = slower * loop.random.uniform(*ENTRY_S)
     deadline = loop.now + ttl + slower * LATE_S
     with backlog(leader, int((deadline - loop.now) / entry_s) + 2, entry_s):
         while loop.now < deadline:
@@ -87,7 +89,9 @@ def _is_revoked(leader: Node, lease: int) -> bool:
 @contextmanager
 def backlog(node: Node, entries: int, entry_s: float) -> Iterator[None]:
     """Propose entries, each of which keeps this member's process busy for `entry_s`."""
-    handlers, process, outside = node.member.machine.handlers, node.process, node.outside
+    handlers = node.member.machine.handlers
+    process = node.process
+    outside = node.outside
     delete = handlers[Kind.DELETE_RANGE]
 
     def slow_delete(body: bytes, answered: bool) -> Response | Steps[Pieces]:

@@ -46,7 +46,8 @@ class Line:
 
 def summed(ran: Sequence[RunResult]) -> Line:
     """Return the ledger row for one or more runs of one command."""
-    plan, sizes = ran[0].plan, {run.outcome.members for run in ran}
+    plan = ran[0].plan
+    sizes = {run.outcome.members for run in ran}
     return Line(
         datetime.now(UTC).date().isoformat(),
         commit_of(Path(__file__).parents[2]),
@@ -121,7 +122,8 @@ def table(lines: Iterable[Line]) -> str:
     ]
     for kind, text in _KINDS.items():
         own = [line for line in lines if line.kind == kind]
-        seeds, findings = sum(line.seeds for line in own), sum(line.findings for line in own)
+        seeds = sum(line.seeds for line in own)
+        findings = sum(line.findings for line in own)
         hours = sum(line.virtual_hours for line in own)
         minutes = sum(line.processor_minutes for line in own)
         commits = ", ".join(dict.fromkeys(line.commit for line in own))

@@ -100,7 +100,8 @@ class Operator:
             self._take_step()
 
     def _take_step(self) -> None:
-        random, cluster = self._random, self._checks.cluster
+        random = self._random
+        cluster = self._checks.cluster
         voters = sorted(info.id for info in cluster.voters())
         learners = sorted(set(cluster.members) - set(voters))
         failed = [node.id for node in self.outages.failed if node.id in cluster.members]
@@ -177,10 +178,12 @@ class Operator:
     def _propose(
         self, kind: Kind, body: bytes, what: str, on_success: Callable[[bytes], None]
     ) -> None:
-        node, checks = self._pick_member(), self._checks
+        node = self._pick_member()
+        checks = self._checks
         if node is None:
             return
-        member, incarnation = node.member, node.process.incarnation
+        member = node.member
+        incarnation = node.process.incarnation
         number = self._changes = self._changes + 1
         self._pending.add(number)
         self._loop.trace(f"operator asks {node.name}: {what} {body.decode()}")

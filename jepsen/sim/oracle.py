@@ -81,16 +81,19 @@ class Oracle:
     def note_request(
         self, client: str, node: Node, request: Any, *, deadline: bool = False
     ) -> SentRequest:
-        checks, incarnation = self._checks, node.process.incarnation
+        checks = self._checks
+        incarnation = node.process.incarnation
         if isinstance(request, rpc_pb2.LeaseRevokeRequest):
             checks.lease_ends[request.ID] = 0.0
         compacted = node.store.compact_revision if node.up else 0
-        now, floor = self._loop.now, checks.floor
+        now = self._loop.now
+        floor = checks.floor
         return SentRequest(client, node, request, deadline, now, incarnation, floor, compacted)
 
     def check_response(self, sent: SentRequest, response: Any) -> None:
         """Check a response, and strip it of its headers. Raises Violation."""
-        checks, request = self._checks, sent.request
+        checks = self._checks
+        request = sent.request
         match request:
             case (
                 rpc_pb2.RangeRequest()
@@ -124,8 +127,11 @@ class Oracle:
 
     def _compare(self, sent: SentRequest, response: Any) -> None:
         """Compare a KV response, and the events of a write, with the model's."""
-        checks, request, revision = self._checks, sent.request, response.header.revision
-        is_read, wrote = isinstance(request, rpc_pb2.RangeRequest), has_written(response)
+        checks = self._checks
+        request = sent.request
+        revision = response.header.revision
+        is_read = isinstance(request, rpc_pb2.RangeRequest)
+        wrote = has_written(response)
         if not is_read or not request.serializable:
             checks.check_revision(revision, sent.floor, wrote=wrote)
         if is_read and 0 < request.revision < sent.compacted:
@@ -155,7 +161,9 @@ class Oracle:
 
     def check_error(self, sent: SentRequest, status: Status) -> None:
         """Raise Violation if the error is unjustified. Record the puts that definitely failed."""
-        checks, request, text = self._checks, sent.request, status.message
+        checks = self._checks
+        request = sent.request
+        text = status.message
         checks.count(text)
         # A server-side timeout means "not applied". After a client's deadline, it is unknown.
         timed_out = status.code == Code.DEADLINE_EXCEEDED
@@ -199,7 +207,8 @@ class KeepAliveOracle:
             self._checks.count("renewal through a follower")
 
     def check_response(self, response: rpc_pb2.LeaseKeepAliveResponse) -> None:
-        lease, ends = response.ID, self._checks.lease_ends
+        lease = response.ID
+        ends = self._checks.lease_ends
         sent, sent_at = self._pending.popleft()
         if sent != lease:
             raise Violation(f"the renewal of lease {sent} was answered with lease {lease}")
@@ -268,7 +277,8 @@ class _SingleWatchOracle:
         self._next = create.start_revision
 
     def check_response(self, response: rpc_pb2.WatchResponse) -> None:
-        checks, revision = self._checks, response.header.revision
+        checks = self._checks
+        revision = response.header.revision
         if response.canceled:
             if not self._next < response.compact_revision <= checks.compacted:
                 raise Violation(f"{self._label} at {self._next} was cancelled: {response}")
@@ -278,7 +288,8 @@ class _SingleWatchOracle:
         elif response.events:
             last = response.events[-1].kv.mod_revision
             self._compare(last, response.events)
-            self._next, self._last_event = last + 1, last
+            self._next = last + 1
+            self._last_event = last
             checks.count("filtered watch" if self._create.filters else "watch response")
         else:  # a progress notification: all events up to this revision must have been sent
             if revision < self._last_event:
@@ -306,7 +317,9 @@ class _SingleWatchOracle:
 
     def _check_values(self, event: Event) -> None:
         """Compare an event's value and previous value with the reference history."""
-        checks, key, revision = self._checks, event.kv.key, event.kv.mod_revision
+        checks = self._checks
+        key = event.kv.key
+        revision = event.kv.mod_revision
         if event.type == Event.PUT and event.kv != checks.value_at(key, revision):
             raise Violation(f"{self._label} got {event}")
         before = checks.value_at(key, revision - 1) if self._create.prev_kv else None

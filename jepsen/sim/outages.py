@@ -88,7 +88,8 @@ class Outages:
         committed = {info.id for info in checks.cluster.voters()}
         found = None
         for node in (each for each in checks.members() if each.up):
-            log, voters = node.member.raft.log, node.member.raft.conf_state.voters
+            log = node.member.raft.log
+            voters = node.member.raft.conf_state.voters
             supporters = [
                 each
                 for each in intact

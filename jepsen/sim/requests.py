@@ -71,13 +71,15 @@ class RandomClient(Client):
         """Send an extra read or watch that would reveal a half-applied entry."""
         if not node.serves:
             return
-        connection, request = self.connect(node), self._range()
+        connection = self.connect(node)
+        request = self._range()
         [kind] = self.random.choices(("keys", "leased", "txn", "watch"), (5, 2, 2, 1))
         with contextlib.suppress(Failed):
             if kind == "keys" or not node.serves_all:
                 await self._read(node, connection, request)
             elif kind == "leased":
-                request.key, request.range_end = b"lease/", b"lease0"
+                request.key = b"lease/"
+                request.range_end = b"lease0"
                 await self._read(node, connection, request)
             elif kind == "txn":
                 read = rpc_pb2.RequestOp(request_range=request)
@@ -113,7 +115,8 @@ class RandomClient(Client):
             return rpc_pb2.RequestOp(request_range=self._range())
         if kind == "txn":
             inner = free[: len(free) // 2] if depth < self._depth else free
-            unused, free[:] = [*inner], free[len(inner) :]
+            unused = [*inner]
+            free[:] = free[len(inner) :]
             return rpc_pb2.RequestOp(request_txn=self._txn(unused, depth - 1))
         if kind == "delete":
             delete = rpc_pb2.DeleteRangeRequest(key=FIRST_KEY, range_end=LAST_KEY, prev_kv=True)
@@ -153,7 +156,8 @@ class RandomClient(Client):
 
     def _compare(self) -> Compare:
         """Draw a compare whose operand is close to the key's current state."""
-        key, result = self.random.choice(KEYS), self.random.choice(_RESULTS)
+        key = self.random.choice(KEYS)
+        result = self.random.choice(_RESULTS)
         current = self.checks.value_at(key, self.checks.floor) or KeyValue()
         compare = Compare(key=key, result=result)
         if self.random.random() < 0.2:
@@ -162,7 +166,8 @@ class RandomClient(Client):
             compare.target = Compare.VERSION
             compare.version = current.version
         else:
-            compare.target, compare.mod_revision = Compare.MOD, current.mod_revision
+            compare.target = Compare.MOD
+            compare.mod_revision = current.mod_revision
         return compare
 
     async def _watch(self, node: Node, connection: Connection) -> None:
@@ -179,7 +184,8 @@ class RandomClient(Client):
                     pass
 
     async def _grant(self, node: Node, connection: Connection) -> None:
-        lease, ttl = self.random.getrandbits(62) + 1, self.random.randint(1, MAX_TTL_S)
+        lease = self.random.getrandbits(62) + 1
+        ttl = self.random.randint(1, MAX_TTL_S)
         if self.world.plan.days:
             ttl = self.random.choice(LONG_TTLS_S)
         await connection.call("grant", ID=lease, TTL=ttl)

@@ -81,7 +81,8 @@ class Administrator(Client):
 
     async def _log_in(self, node: Node, client: str) -> None:
         """Get a token for a client. After a failure, the next step tries again."""
-        rights, user = self._rights, self._rights.user_of(client)
+        rights = self._rights
+        user = self._rights.user_of(client)
         password = self._passwords[user]
         request = rpc_pb2.AuthenticateRequest(name=user, password=password)
         try:
@@ -114,7 +115,8 @@ class Administrator(Client):
             *(_grant("all", Permission.READWRITE, interval) for interval in INTERVALS[:2]),
         ]
         for user in (ROOT, *USERS):
-            password, role = self.random.choice(PASSWORDS), ROOT if user == ROOT else "all"
+            password = self.random.choice(PASSWORDS)
+            role = ROOT if user == ROOT else "all"
             add = rpc_pb2.AuthUserAddRequest(name=user, password=password)
             grant = rpc_pb2.AuthUserGrantRoleRequest(user=user, role=role)
             changes += [("UserAdd", add), ("UserGrantRole", grant)]
@@ -124,7 +126,9 @@ class Administrator(Client):
         """Draw a change. Some do nothing, or are refused."""
         random = self.random
         [name] = random.choices([*CHANGES], [*CHANGES.values()])
-        user, role, interval = random.choice(USERS), random.choice(ROLES), random.choice(INTERVALS)
+        user = random.choice(USERS)
+        role = random.choice(ROLES)
+        interval = random.choice(INTERVALS)
         if name == "RoleGrantPermission":
             return _grant(role, random.choice(_KINDS), interval)
         fields: dict[str, dict[str, Any]] = {
@@ -136,7 +140,8 @@ class Administrator(Client):
             "UserDelete": {"name": user},
         }
         if name in ("UserAdd", "UserChangePassword"):
-            any_user, password = random.choice((ROOT, *USERS)), random.choice(PASSWORDS)
+            any_user = random.choice((ROOT, *USERS))
+            password = random.choice(PASSWORDS)
             fields[name] = {"name": any_user, "password": password}
         return name, find_rpc(f"Auth/{name}").request(**fields.get(name, {}))
 

@@ -51,7 +51,8 @@ class Append(Workload):
             lists, revisions = await self._lists(keys, connection)
         except Failed as failure:
             raise Failed(Outcome.FAIL, str(failure)) from None  # nothing was written yet
-        result, changed = [], set()
+        result = []
+        changed = set()
         for f, key, element in op.value:
             if f == "append":
                 lists[key] = [*lists[key], element]

@@ -21,7 +21,8 @@ from jepsen.workloads.base import Workload
 from kvstore.server.config.config import Config
 
 PREFIX: Final = "burst/"
-_START, _END = PREFIX.encode(), PREFIX[:-1].encode() + b"0"
+_START = PREFIX.encode()
+_END = PREFIX[:-1].encode() + b"0"
 LARGEST_BYTES: Final = Config().max_request_bytes - 1024
 """The largest value. It leaves space for the rest of the request."""
 BURST_BYTES: Final = 2_400_000

@@ -43,7 +43,8 @@ class Compactor:
 
     async def step(self, client: int, connection: Connection) -> None:
         """Send a compaction request if one is due and the run allows it."""
-        workload, random = self._workload, self._workload.random
+        workload = self._workload
+        random = self._workload.random
         now_s = workload.recorder.now() / NS_PER_S
         if self._due_s is None:
             self._due_s = now_s + FIRST_PAUSE_S

@@ -11,7 +11,9 @@ from typing import Any, Final, NamedTuple
 
 from kvstore.client import prefix_end
 
-READ, WRITE, HOME = "read", "write", "home"
+READ = "read"
+WRITE = "write"
+HOME = "home"
 
 # The two passwords, and the names of the rights to log in with them and to use their tokens.
 OLD_PASSWORD = "old password"
@@ -62,7 +64,9 @@ class Guest:
         return Request("Auth/RoleGrantPermission", fields, ended)
 
     def _draw_revocations(self, random: Random) -> list[Request]:
-        user, role, keys = {"name": self.name}, {"role": self.name}, (READ, WRITE, HOME)
+        user = {"name": self.name}
+        role = {"role": self.name}
+        keys = (READ, WRITE, HOME)
         narrowings = [
             self._grant(self._span, "WRITE", READ),
             self._grant(self._span, "READ", WRITE),
@@ -85,8 +89,10 @@ class Guest:
 
     def uses(self) -> dict[str, Request]:
         """Return each way of using a right, by name."""
-        key, home = {"key": self.prefix + b"key"}, {"key": self._home}
-        put, put_home = {"request_put": key}, {"request_put": home}
+        key = {"key": self.prefix + b"key"}
+        home = {"key": self._home}
+        put = {"request_put": key}
+        put_home = {"request_put": home}
         nested = {"request_txn": {"success": [put]}}
         return {
             "range": Request("KV/Range", key, (READ,)),

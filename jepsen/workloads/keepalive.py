@@ -51,7 +51,8 @@ class KeepAlive(Workload):
                 if not last.done():
                     continue
                 last.result()  # re-raise the holder's exception, if any
-            lease, ttl = self.random.getrandbits(62) + 1, self.random.choice(TTLS_S)
+            lease = self.random.getrandbits(62) + 1
+            ttl = self.random.choice(TTLS_S)
             holder = _Holder(self, client, connection, lease, ttl)
             self._holders[slot] = asyncio.create_task(holder.hold(late=slot >= STEADY_HOLDERS))
             self._tasks = list(self._holders.values())
@@ -81,7 +82,9 @@ class _Holder:
 
     async def hold(self, *, late: bool) -> None:
         """Take the lease, and renew it until it is lost or no longer wanted."""
-        workload, random, now = self.workload, self.workload.random, self.workload.recorder.now
+        workload = self.workload
+        random = self.workload.random
+        now = self.workload.recorder.now
         until = now() + random.uniform(*HOLD_S) * NS_PER_S
         if (await self._record("grant", self._grant, self.member)).outcome is not Outcome.OK:
             await asyncio.sleep(PATIENCE_S)

@@ -170,7 +170,8 @@ class _Cache:
 
     async def follow(self) -> None:
         """List and watch, changing members after each stream, until the last write is seen."""
-        attempt, random = self._client, self._workload.random
+        attempt = self._client
+        random = self._workload.random
         listed = False
         while not self._workload.finished(self._revision):
             connection = self._connections[attempt % len(self._connections)]
@@ -195,7 +196,8 @@ class _Cache:
 
     async def _pages(self, op: Op, connection: Connection) -> None:
         """Read all pages at the first page's revision. A compaction fails the whole list."""
-        start, revision = self._prefix.encode(), 0
+        start = self._prefix.encode()
+        revision = 0
         objects: list[list[Any]] = []
         while True:
             response = await connection.call(
@@ -206,7 +208,8 @@ class _Cache:
             if not response.more or not response.kvs:
                 break
             start = response.kvs[-1].key + b"\0"
-        op.result, op.revision = objects, revision
+        op.result = objects
+        op.revision = revision
 
     async def _watch(self, connection: Connection) -> bool:
         """Read one stream; return whether the cache can resume without a relist."""

@@ -158,7 +158,8 @@ class Lock(Workload):
             if await connection.renew(granted.ID) == 0:
                 raise Failed(Outcome.FAIL, "the lease ran out while waiting")
             await asyncio.sleep(0.1)
-        op.result, op.revision = [key.decode(), own_revision], own_revision
+        op.result = [key.decode(), own_revision]
+        op.revision = own_revision
         self._held[client] = _Hold(op.key, key, granted.ID, own_revision)
 
     async def _write(self, op: Op, hold: _Hold, connection: Connection) -> None:

@@ -69,7 +69,8 @@ class Metadata(Workload):
         self._connections = connections
 
     async def step(self, client: int, connection: Connection) -> None:
-        calls, random = _Calls(self, client, connection), self.random
+        calls = _Calls(self, client, connection)
+        random = self.random
         writes = random.random() < WRITE_SHARE and self._may_change_users()
         if writes and (plan := self._next_plan()):
             await self._advance(calls, plan)
@@ -113,7 +114,8 @@ class Metadata(Workload):
 
     async def _advance(self, calls: _Calls, plan: _ItemPlan) -> None:
         """Send an item's next write. After a failure, skip to its deletion, which is retried."""
-        item, (f, path, request) = plan.item, plan.writes[0]
+        item = plan.item
+        f, path, request = plan.writes[0]
         op = await calls.write(f, path, request, item.ttl if request is item.create else 0)
         if op.outcome is Outcome.OK:
             self._recent.append(item)

@@ -33,7 +33,8 @@ class Item:
 
 def lease(name: str) -> Item:
     """Describe a lease. Its granted TTL counts as a second part."""
-    number, key = int(name, 16), f"metadata-{name}"
+    number = int(name, 16)
+    key = f"metadata-{name}"
     ttl = TTLS_S[number % len(TTLS_S)]
     return Item(
         f"lease/{name}",

@@ -76,7 +76,8 @@ class _Calls:
 
     async def queue(self, revision: int = 0) -> list[str]:
         """List the queue, and return its keys, oldest first. A failed call returns none."""
-        prefix, op = self.name.encode() + b"/", self.blank("list", value=revision)
+        prefix = self.name.encode() + b"/"
+        op = self.blank("list", value=revision)
         await self.run(op, _entries, key=prefix, range_end=prefix_end(prefix), revision=revision)
         return [entry[0] for entry in op.result or ()]
 
@@ -274,7 +275,8 @@ class Election(_Contenders):
 
 
 def _leader_key(won: Op) -> LeaderKey:
-    name, key = won.workload.encode(), won.key.encode()
+    name = won.workload.encode()
+    key = won.key.encode()
     return LeaderKey(name=name, key=key, rev=won.result, lease=_lease_of(won.key))
 
 

@@ -99,7 +99,8 @@ class Users(Workload):
     async def _revoke(self, client: int, connection: Connection) -> None:
         """Revoke some rights, and try them at once on every member, even on one that is cut off."""
         guest = self._waiting.pop(0)
-        request, password = guest.revocations.pop(0), guest.passwords[-1]
+        request = guest.revocations.pop(0)
+        password = guest.passwords[-1]
         calls = _Calls(self.recorder, client, connection, guest)
         value = [request.rpc.partition("/")[2], [*request.rights]]
         if not await calls.administer("revoke", value, [request]):

@@ -91,7 +91,8 @@ class Writers(Workload):
                 op.start = first.start
                 op.end = first.end
                 op.outcome = first.outcome
-                op.revision, op.error = first.revision, first.error
+                op.revision = first.revision
+                op.error = first.error
             self.recorder.records += ops[1:]
 
     async def _delete(self, op: Op, connection: Connection) -> None:
@@ -112,7 +113,8 @@ class Watch(Writers):
 
     async def _follow(self, number: int, connections: Sequence[Connection]) -> None:
         """Watch from revision 1. When a stream breaks, resume on the next member."""
-        next_revision, attempt = 1, number
+        next_revision = 1
+        attempt = number
         finished = False
         while not finished:
             connection = connections[attempt % len(connections)]
@@ -157,5 +159,6 @@ class Watch(Writers):
         if last is not None and last.outcome is Outcome.OK:
             verdict.add(watch.check_caught_up(streams, last))
         elif verdict.validity is Validity.VALID:
-            verdict.validity, verdict.note = Validity.UNKNOWN, "the last write failed"
+            verdict.validity = Validity.UNKNOWN
+            verdict.note = "the last write failed"
         return [verdict]

@@ -82,7 +82,8 @@ class WatchStream:
             is_kvstore=self._workload.is_kvstore,
         )
         op = self._op(self._f, create.key.decode())
-        op.value, op.result = [create.start_revision], []
+        op.value = [create.start_revision]
+        op.result = []
         self._pending.append(Watched(op, details))
         return rpc_pb2.WatchRequest(create_request=create)
 
@@ -155,7 +156,8 @@ class WatchStream:
             self.live[response.watch_id] = watched
 
     def _add_response(self, watched: Watched, response: rpc_pb2.WatchResponse) -> None:
-        header, events = response.header.revision, [*map(_event_record, response.events)]
+        header = response.header.revision
+        events = [*map(_event_record, response.events)]
         watched.op.result.append([header, events])
         watched.details.times.append(self._recorder.now())
         watched.reached = max(watched.reached, events[-1][0] if events else header)

@@ -138,7 +138,9 @@ class Watchers(Writers):
         yield stream.create(create)
 
     def _draw_start(self) -> int:
-        random, head, compacted = self.random, self._compactor.head, self._compactor.compacted
+        random = self.random
+        head = self._compactor.head
+        compacted = self._compactor.compacted
         weighted = (
             (0, 2),
             (head, 2),
@@ -154,7 +156,8 @@ class Watchers(Writers):
         return random.choice([start for start, weight in weighted for _ in range(weight)])
 
     def _draw(self, start: int, *, one_key: bool) -> rpc_pb2.WatchCreateRequest:
-        random, request = self.random, rpc_pb2.WatchCreateRequest
+        random = self.random
+        request = rpc_pb2.WatchCreateRequest
         low, high = random.choice(((0, KEYS), sorted(random.sample(range(KEYS + 1), 2))))
         filters = [kind for kind in (request.NOPUT, request.NODELETE) if random.random() < 0.15]
         return request(

@@ -58,8 +58,10 @@ def _etcd(code: Code, text: str) -> Status:
     return Status(code, "etcdserver: " + text)
 
 
-_INVALID, _FAILED = Code.INVALID_ARGUMENT, Code.FAILED_PRECONDITION
-_RANGE, _UNAVAILABLE = Code.OUT_OF_RANGE, Code.UNAVAILABLE
+_INVALID = Code.INVALID_ARGUMENT
+_FAILED = Code.FAILED_PRECONDITION
+_RANGE = Code.OUT_OF_RANGE
+_UNAVAILABLE = Code.UNAVAILABLE
 
 EMPTY_KEY = _etcd(_INVALID, "key is not provided")
 KEY_NOT_FOUND = _etcd(_INVALID, "key not found")

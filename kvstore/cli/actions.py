@@ -59,7 +59,8 @@ class Invocation(contextlib.ExitStack):
 
     def __init__(self, options: argparse.Namespace, variables: Mapping[str, str]) -> None:
         super().__init__()
-        self.options, self.variables = options, variables
+        self.options = options
+        self.variables = variables
         self.words: list[str] = getattr(options, "words", [])
         self._waiting = Waiting(getattr(options, "action_name", ""), options, variables)
 
@@ -171,7 +172,8 @@ class Action(NamedTuple):
 
     def check(self, name: str, words: Sequence[str]) -> None:
         """Raise BadArguments for a wrong number of operands."""
-        least, most = len(self.operands.partition("[")[0].split()), len(self.operands.split())
+        least = len(self.operands.partition("[")[0].split())
+        most = len(self.operands.split())
         if len(words) < least or (len(words) > most and "..." not in self.operands):
             raise BadArguments(
                 self.operand_count_error or f"{name} takes {self.operands or 'no arguments'}"
@@ -231,7 +233,8 @@ def _define(
     if action.formats:
         out = environment.get("ETCDCTL_WRITE_OUT") or "simple"
         shared.add_argument("-w", "-o", "--write-out", choices=FORMATS, default=out, help="format")
-        in_hex, text = environment.get("ETCDCTL_HEX") or False, "print keys and values in hex"
+        in_hex = environment.get("ETCDCTL_HEX") or False
+        text = "print keys and values in hex"
         shared.add_argument("--hex", action="store_true", default=in_hex, help=text)
     return parser
 

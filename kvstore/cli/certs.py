@@ -42,7 +42,8 @@ _HOST_NAME: Final = re.compile(r"(\*\.)?[a-z0-9_]([\w-]*[a-z0-9])?(\.[a-z0-9_]([
 
 def main(arguments: Sequence[str]) -> int:
     options = parser().parse_args(arguments)
-    folder, now = Folder(options.dir), datetime.now(UTC)
+    folder = Folder(options.dir)
+    now = datetime.now(UTC)
     old_hosts = folder.hosts()
     members = _members(options.hosts or (() if old_hosts else DEFAULT_HOSTS))
     hosts = [*dict.fromkeys([*(options.hosts or old_hosts or DEFAULT_HOSTS), *options.aliases])]

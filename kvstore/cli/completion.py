@@ -31,7 +31,8 @@ def parser() -> Parser:
 
 def parser_of(name: str) -> Parser:
     """Return the parser of a command. For server and chaos, it only lists their flags."""
-    command, flags_only = COMMANDS[name], Parser(prog=f"kvstore {name}")
+    command = COMMANDS[name]
+    flags_only = Parser(prog=f"kvstore {name}")
     if name == "server":
         for flag in (flag for flag in FLAGS if flag.status is Status.IMPLEMENTED):
             action_name = "store_true" if flag.kind is Kind.BOOL else "store"

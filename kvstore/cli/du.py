@@ -31,7 +31,8 @@ async def _measure(settings: Settings, prefix: bytes, rows: int, progress: Progr
 def _du(call: Invocation) -> None:
     if call.options.limit < 1:
         raise BadArguments("--limit must be 1 or more")
-    settings, prefix = call.settings, encode_word("".join(call.words))
+    settings = call.settings
+    prefix = encode_word("".join(call.words))
     with progress_on(sys.stderr, "versions") as progress:
         usage = asyncio.run(_measure(settings, prefix, call.options.limit, progress))
     call.show("\n\n".join(_parts(usage)), asdict(usage))

@@ -60,7 +60,8 @@ def _collect_responses(
 ) -> tuple[list[tuple[str, T]], bool]:
     """Report each failure. Return the responses, and whether all endpoints responded."""
     call.check_login()
-    results, responses = _query_each(call, query), []
+    results = _query_each(call, query)
+    responses = []
     for endpoint, result in results:
         if isinstance(result, ClientError):
             why = _reason(result, endpoint)
@@ -121,7 +122,10 @@ def _probe(client: Client) -> tuple[float, str]:
 
 
 def _health(call: Invocation) -> None:
-    began, records, rows, lines = time.monotonic(), [], [], []
+    began = time.monotonic()
+    records = []
+    rows = []
+    lines = []
     fields: list[str] = []
     try:
         results = _query_each(call, _probe)
@@ -129,9 +133,11 @@ def _health(call: Invocation) -> None:
         raise Failed(str(failure)) from None
     for endpoint, result in results:
         if isinstance(result, ClientError):
-            took, error = duration(time.monotonic() - began), _reason(result, endpoint)
+            took = duration(time.monotonic() - began)
+            error = _reason(result, endpoint)
         else:
-            took, error = duration(result[0]), result[1]
+            took = duration(result[0])
+            error = result[1]
         record = {"endpoint": endpoint, "health": not error, "took": took}
         records.append(record | ({"error": error} if error else {}))
         rows.append((endpoint, boolean(not error), took, error))

@@ -47,7 +47,8 @@ def parser() -> Parser:
     commands = parser.add_subparsers(dest="name", metavar="NAME", required=True, title="commands")
     for name in (*CATALOGUE, *_OWN_COMMANDS):
         if fault := CATALOGUE.get(name):
-            summary, description = fault_options.summary(fault), fault_options.description(fault)
+            summary = fault_options.summary(fault)
+            description = fault_options.description(fault)
         else:
             summary = description = _OWN_COMMANDS[name]
         command = commands.add_parser(name, help=summary, description=description)

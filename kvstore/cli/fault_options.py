@@ -98,15 +98,20 @@ def options_of(fault: Fault) -> list[Option]:
 
 
 def _option(parameter: Parameter, text: str) -> Option:
-    name, annotation = parameter.name, parameter.annotation.partition(" | ")[0]
+    name = parameter.name
+    annotation = parameter.annotation.partition(" | ")[0]
     word = name.removesuffix("_s").rstrip("_")
-    parse, syntax = _TYPES[annotation], _SYNTAX.get(annotation, "")
+    parse = _TYPES[annotation]
+    syntax = _SYNTAX.get(annotation, "")
     if name.endswith("_s"):
-        parse, syntax = _duration, "A duration such as 200ms; a bare number is in seconds."
+        parse = _duration
+        syntax = "A duration such as 200ms; a bare number is in seconds."
     elif name == "leases":
-        parse, syntax = _lease, "Ids are hex."
+        parse = _lease
+        syntax = "Ids are hex."
     has_default = parameter.default is not Parameter.empty
-    repeats, takes_members = parameter.kind is Parameter.VAR_POSITIONAL, "Target" in annotation
+    repeats = parameter.kind is Parameter.VAR_POSITIONAL
+    takes_members = "Target" in annotation
     return Option(
         name=name,
         flag=f"--{word.replace('_', '-')}" if has_default else "",

@@ -75,7 +75,8 @@ class FlagParser(Parser):
             if (ordered := command_first(words, commands)) is None:
                 self._refuse_command(words)
             return cast(FlagParser, commands[ordered[0]]).read(ordered[1:])
-        options, rest_of_line = argparse.Namespace(separator=None), deque(self._remember(words))
+        options = argparse.Namespace(separator=None)
+        rest_of_line = deque(self._remember(words))
         operands: list[str] = []
         while rest_of_line:
             word = rest_of_line.popleft()

@@ -31,7 +31,8 @@ def main(arguments: Sequence[str], environment: Mapping[str, str] = os.environ) 
 
 def _print_history(call: Invocation) -> None:
     options = call.options
-    key, timeout_s = encode_word(options.key_name), max(REPLAY_S, options.command_timeout)
+    key = encode_word(options.key_name)
+    timeout_s = max(REPLAY_S, options.command_timeout)
     with failing_as(EXIT_ERROR, options.endpoints):
         history = read(call.client, key, timeout_s)
     if options.write_out == "json":

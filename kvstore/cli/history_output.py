@@ -71,7 +71,8 @@ def text_lines(
     def styled(text: str, style: str) -> str:
         return f"\x1b[{style}m{text}\x1b[0m" if colour and style else text
 
-    shown, hidden = history.changes[: limit or None], False
+    shown = history.changes[: limit or None]
+    hidden = False
     for number, change in enumerate(shown):
         if number:
             yield ""
@@ -113,7 +114,8 @@ def _object_diff(change: Change, found: Difference) -> Iterator[Line]:
 
 
 def _diff(change: Change) -> Iterator[Line]:
-    old, new = as_text(change.previous or b""), as_text(change.value or b"")
+    old = as_text(change.previous or b"")
+    new = as_text(change.value or b"")
     if change.value == change.previous:
         yield Line("note", "same value")
         return

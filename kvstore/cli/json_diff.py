@@ -20,7 +20,8 @@ from kvstore.text.line_diff import Line, replaced_line, shortened
 def json_diff(old: str, new: str) -> list[Line] | None:
     """Return the changed fields; None unless both texts are JSON objects, or both are arrays."""
     try:
-        before, after = _parse(old), _parse(new)
+        before = _parse(old)
+        after = _parse(new)
         return list(_lines(before, after)) if same_container(before, after) else None
     except (ValueError, RecursionError):
         return None

@@ -41,7 +41,8 @@ def as_text(response: Message, options: argparse.Namespace) -> bytes:
 def _lines(response: Message, options: argparse.Namespace) -> Iterator[bytes]:
     render = _as_hex if options.hex else bytes
 
-    decodes, secrets = getattr(options, "decode", False), getattr(options, "show_secrets", False)
+    decodes = getattr(options, "decode", False)
+    secrets = getattr(options, "show_secrets", False)
 
     def value(kv: Any) -> bytes:
         return _decoded(kv, secrets) if decodes else render(kv.value)

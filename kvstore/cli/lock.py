@@ -50,7 +50,8 @@ def _hold(call: Invocation, lock: Lock) -> None:
 
 
 def _lock(call: Invocation) -> None:
-    name, command = _name(call), call.words[1:]
+    name = _name(call)
+    command = call.words[1:]
     lock = _acquire(call, lambda: call.client.lock(name, ttl=call.options.ttl))
     if not command:
         return _hold(call, lock)
@@ -76,14 +77,16 @@ def _run(command: list[str], variables: dict[str, bytes], lock: Lock) -> int:
                 if number == signal.SIGTERM or (os.getpid() == 1 and not os.isatty(0)):
                     process.send_signal(number)
             if lock.lost and not warned:
-                warned, why = True, lock.lost.reason
+                warned = True
+                why = lock.lost.reason
                 sys.stderr.write(f"Warning: the lock is lost, but the command still runs: {why}\n")
             with contextlib.suppress(subprocess.TimeoutExpired):
                 return process.wait(child.CHECK_S)
 
 
 def _elect(call: Invocation) -> None:
-    name, proposal = _name(call), call.words[1:]
+    name = _name(call)
+    proposal = call.words[1:]
     if call.options.listen == bool(proposal):
         raise BadArguments("give either a proposal or -l")
     election = call.client.election(name, ttl=call.options.ttl)

@@ -99,7 +99,8 @@ def _unknown_command(words: Sequence[str]) -> str:
 
 
 def _run(name: str, words: list[str], environment: Mapping[str, str]) -> int:
-    command, api = COMMANDS[name], environment.get("ETCDCTL_API") or "3"
+    command = COMMANDS[name]
+    api = environment.get("ETCDCTL_API") or "3"
     if api != "3" and command.connects and name in IN_ETCDCTL:
         sys.stderr.write(f"Warning: ETCDCTL_API={api} is ignored: this is version 3\n")
     if command.connects:

@@ -54,7 +54,8 @@ def _list(call: Invocation) -> None:
 
 def _add(call: Invocation) -> None:
     call.refuse_fields()
-    [name], urls = call.words, _peer_urls(call)
+    [name] = call.words
+    urls = _peer_urls(call)
     response = call.client.add_member(urls, learner=call.options.learner)
     cluster = ",".join(
         f"{name if each.ID == response.member.ID else each.name}={url}"
@@ -85,7 +86,8 @@ def _promote(call: Invocation) -> None:
 
 def _update(call: Invocation) -> None:
     call.refuse_fields()
-    member_id, urls = _id(call), _peer_urls(call)
+    member_id = _id(call)
+    urls = _peer_urls(call)
     response = call.client.update_member(member_id, urls)
     call.show(_changed(member_id, "updated in", response.header), response)
 

@@ -36,7 +36,8 @@ def progress_on(stream: TextIO | None, unit: str = "") -> Iterator[Progress]:
 
 class _Meter:
     def __init__(self, descriptor: int, unit: str) -> None:
-        self._descriptor, self._unit = descriptor, unit
+        self._descriptor = descriptor
+        self._unit = unit
         self._step = ""
         self._started_at = self._drawn_at = 0.0
         self._columns_used = 0
@@ -44,7 +45,8 @@ class _Meter:
     def report(self, step: str, done: int, total: int) -> None:
         now = time.monotonic()
         if step != self._step:
-            self._step, self._started_at = step, now
+            self._step = step
+            self._started_at = now
         elif now - self._drawn_at < REDRAW_S and done != total:
             return
         self._drawn_at = now

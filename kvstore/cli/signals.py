@@ -66,7 +66,8 @@ def run_command(run: Callable[[], int], cleanup_s: float | None = CLEANUP_S) -> 
     if _caller_handles_signals():
         _release()
         return run()
-    pid, terminated = os.getpid(), False
+    pid = os.getpid()
+    terminated = False
 
     def terminate(number: int, frame: FrameType | None) -> None:
         nonlocal terminated

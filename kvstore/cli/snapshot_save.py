@@ -71,7 +71,10 @@ def _fetch(
     options: argparse.Namespace, waiting: Waiting, file: BinaryIO, progress: Progress
 ) -> str:
     endpoint = options.endpoints
-    digest, last, size, version = hashlib.sha256(), b"", 0, ""
+    digest = hashlib.sha256()
+    last = b""
+    size = 0
+    version = ""
     with connect(settings_of(options)) as client:
         progress("Waiting for the snapshot", 0, 0)
         try:

@@ -26,7 +26,8 @@ def _show_alarms(call: Invocation, response: rpc_pb2.AlarmResponse) -> None:
 
 
 def _compact(call: Invocation) -> None:
-    [word], physical = call.words, call.options.physical
+    [word] = call.words
+    physical = call.options.physical
     if word == "now":
         revision = call.client.get(b"\0", count_only=True).header.revision
         call.client.compact(revision, physical=physical)
@@ -54,7 +55,8 @@ def _defragment(call: Invocation) -> None:
             if call.options.cluster and error.details() == NOT_SUPPORTED_FOR_LEARNER.message:
                 sys.stderr.write(f"Left out etcd member[{endpoint}]: a learner cannot do it\n")
                 continue
-            why, failed = explain(error, endpoint).partition("\n")[0], True
+            why = explain(error, endpoint).partition("\n")[0]
+            failed = True
             sys.stderr.write(f"Failed to defragment etcd member[{endpoint}] ({why})\n")
         else:
             output.write(f"Finished defragmenting etcd member[{endpoint}]")

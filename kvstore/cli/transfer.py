@@ -22,7 +22,8 @@ _EXIT_CLOSED_PIPE: Final = 141
 
 
 def _export(call: Invocation) -> None:
-    prefix, total = encode_word("".join(call.words)), 0
+    prefix = encode_word("".join(call.words))
+    total = 0
     revision = max(call.options.rev, 0)  # as with `get`, 0 or less means the newest revision
 
     def lines(progress: Callable[[str, int, int], None]) -> Iterator[bytes]:
@@ -49,7 +50,8 @@ def _export(call: Invocation) -> None:
 
 
 def _import(call: Invocation) -> None:
-    [name], options = call.words, call.options
+    [name] = call.words
+    options = call.options
     file = sys.stdin.buffer if name == "-" else call.enter_context(open(name, "rb"))  # noqa: SIM115
     progress = call.enter_context(contextlib.ExitStack())
     report = progress.enter_context(progress_on(sys.stderr, "keys"))

@@ -64,7 +64,8 @@ def _compare(line: str) -> Compare:
         raise ValueError('expected the form mod("key") > "0", with both quotes and =, !=, < or >')
     if match[1] not in _TARGETS:
         raise ValueError('expected value, version, create, mod or lease, as in mod("key") > "0"')
-    (target, field), operand = _TARGETS[match[1]], _unquoted(match[4])
+    target, field = _TARGETS[match[1]]
+    operand = _unquoted(match[4])
     compare = Compare(key=_unquoted(match[2]), target=target, result=_RESULTS[match[3]])
     base = 16 if field == "lease" else 10
     value = operand if field == "value" else actions.number(decode_word(operand), field, base=base)
@@ -93,7 +94,8 @@ def _request(line: str) -> RequestOp:
     verb, *words = (decode_word(_unquoted(word)) for word in _WORD.findall(line))
     if (verb := completed(verb, _REQUESTS)) not in _REQUESTS:
         raise ValueError("expected put, get or del")
-    options, (name, fields) = _parser(verb).read(words), _REQUESTS[verb]
+    options = _parser(verb).read(words)
+    name, fields = _REQUESTS[verb]
     if verb == "put" and len(options.words) == 1 and not options.ignore_value:
         raise ValueError("put needs a key and a value")
     keys.ACTIONS[verb].check(verb, options.words)

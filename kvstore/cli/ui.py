@@ -95,11 +95,14 @@ async def _run(options: argparse.Namespace, settings: Settings) -> None:
     faults = None
     if options.data_dir:
         faults, settings = _enter_data_dir(options.data_dir, settings)
-    loop, stop = asyncio.get_running_loop(), asyncio.Event()
+    loop = asyncio.get_running_loop()
+    stop = asyncio.Event()
     if options.inherit is None:
-        listener, token = _listen(options.port), secrets.token_urlsafe(24)
+        listener = _listen(options.port)
+        token = secrets.token_urlsafe(24)
     else:
-        listener, token = socket.socket(fileno=options.inherit), sys.stdin.readline().strip()
+        listener = socket.socket(fileno=options.inherit)
+        token = sys.stdin.readline().strip()
         if not token:
             return
         loop.add_reader(sys.stdin, stop.set)  # the pipe closes when the parent ends

@@ -35,7 +35,8 @@ def faults_of(data_dir: Path) -> Faults:
 
 
 def _form(name: str) -> Form:
-    kind, fault = KINDS[name], CATALOGUE[name]
+    kind = KINDS[name]
+    fault = CATALOGUE[name]
     return Form(
         name=name,
         summary=fault_options.summary(fault),

@@ -39,7 +39,8 @@ def _new_password(call: Invocation, name: str) -> str:
 
 
 def _add_user(call: Invocation) -> None:
-    name, password = call.words[0], call.options.new_user_password
+    name = call.words[0]
+    password = call.options.new_user_password
     if call.options.no_password:
         password = None
     elif not password and ":" in name:
@@ -141,7 +142,8 @@ def _auth_switch_command(
 def _auth_status(call: Invocation) -> None:
     call.refuse_fields()
     response = call.client.auth_status()
-    enabled, revision = output.boolean(response.enabled), response.authRevision
+    enabled = output.boolean(response.enabled)
+    revision = response.authRevision
     call.show(f"Authentication Status: {enabled}\nAuthRevision: {revision}", response)
 
 

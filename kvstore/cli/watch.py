@@ -35,7 +35,8 @@ _COMPACTED: Final = "etcdserver: mvcc: required revision has been compacted"
 
 
 def _keys_and_command(call: Invocation) -> tuple[list[str], list[str]]:
-    words, separator = call.words, call.options.separator
+    words = call.words
+    separator = call.options.separator
     key, end = (call.variables.get(f"ETCDCTL_WATCH_{name}", "") for name in ("KEY", "RANGE_END"))
     if end and not key:
         raise BadArguments("ETCDCTL_WATCH_RANGE_END needs ETCDCTL_WATCH_KEY")
@@ -86,7 +87,8 @@ def _follow(
 
 
 def _show(call: Invocation, response: rpc_pb2.WatchResponse) -> None:
-    text, fields = as_text(response, call.options), of_response(response)
+    text = as_text(response, call.options)
+    fields = of_response(response)
     if not (response.events or response.canceled):
         fields = iter([text.decode().rstrip(), *fields])
     call.show(text, watch_record(response), fields=fields)

@@ -109,7 +109,8 @@ class AsyncAdmin(AsyncKV):
 
     async def renew_lease(self, lease_id: int) -> pb.LeaseKeepAliveResponse:
         """Renew a lease once. The response's `TTL` is 0 if the lease has ended."""
-        connection, request = self._connection, pb.LeaseKeepAliveRequest(ID=lease_id)
+        connection = self._connection
+        request = pb.LeaseKeepAliveRequest(ID=lease_id)
         send = partial(first_response, connection, "Lease/LeaseKeepAlive", request)
         response: pb.LeaseKeepAliveResponse = await connection.fail_over(send, READ)
         return response

@@ -30,7 +30,9 @@ async def keep_going(
     Args:
         what: names the work in the log.
     """
-    errors, pause_s, failed_at = 0, PAUSE_S, -math.inf
+    errors = 0
+    pause_s = PAUSE_S
+    failed_at = -math.inf
     logged: set[type[Exception]] = set()
     with contextlib.suppress(Closed):
         while True:
@@ -41,8 +43,11 @@ async def keep_going(
                 raise
             except Exception as error:
                 if monotonic() > failed_at + SERIES_S:
-                    errors, pause_s, logged = 0, PAUSE_S, set()
-                errors, failed_at = errors + 1, monotonic()
+                    errors = 0
+                    pause_s = PAUSE_S
+                    logged = set()
+                errors += 1
+                failed_at = monotonic()
                 # Log a lasting error ever more rarely, or its tracebacks would flood the log.
                 if type(error) not in logged or errors.bit_count() == 1:
                     logged.add(type(error))

@@ -134,7 +134,9 @@ class Lease(_Resource):
 
     def __init__(self, lease: AsyncLease) -> None:
         self._async = lease
-        self.id, self.ttl, self.lost = lease.id, lease.ttl, Loss(lease.lost)
+        self.id = lease.id
+        self.ttl = lease.ttl
+        self.lost = Loss(lease.lost)
 
     def __index__(self) -> int:
         return self.id
@@ -160,8 +162,10 @@ class Lock(KV, _Resource):
 
     def __init__(self, lock: AsyncLock) -> None:
         self._async = lock
-        self.key, self.revision = lock.key, lock.revision
-        self.lease, self.lost = Lease(lock.lease), Loss(lock.lost)
+        self.key = lock.key
+        self.revision = lock.revision
+        self.lease = Lease(lock.lease)
+        self.lost = Loss(lock.lost)
 
     release = closing(AsyncLock.release)
 
@@ -184,7 +188,9 @@ class Job(Lock, Generic[T]):
 
     def __init__(self, job: AsyncJob[T]) -> None:
         super().__init__(job)
-        self._job, self.number, self.attempt = job, job.number, job.attempt
+        self._job = job
+        self.number = job.number
+        self.attempt = job.attempt
 
     @property
     def payload(self) -> T:

@@ -51,7 +51,9 @@ class Connection:
     """The channels and the login of one client in one process."""
 
     def __init__(self, settings: Settings, runtime: Runtime, tls: TlsFiles | None = None) -> None:
-        self.settings, self.runtime, self._tls = settings, runtime, tls
+        self.settings = settings
+        self.runtime = runtime
+        self._tls = tls
         endpoints = parse_endpoints(settings.endpoints)
         self._has_alternatives = len(endpoints) > 1
         self._skips_silent = self._has_alternatives or settings.dial_timeout_s > 0
@@ -60,10 +62,8 @@ class Connection:
         for endpoint in endpoints:
             if secure := uses_tls(endpoint, settings.tls):
                 self._tls = self._tls or TlsFiles(settings.tls or Tls())
-            files, parallel = (
-                self._tls if secure else None,
-                self._skips_silent and not self._has_alternatives,
-            )
+            files = self._tls if secure else None
+            parallel = self._skips_silent and not self._has_alternatives
             self._dialers.append(
                 Dialer(endpoint.target, files, settings, runtime, parallel=parallel)
             )
@@ -124,13 +124,18 @@ class Connection:
         if is_finalizer and (other := self._connection_for_finalizers()) is not self:
             return await other._fail_over(attempt, policy, timeout_s, attempt_s)
         # This is the hot path, so `Retries` is created only after a failure.
-        retries, logins, extra_s = None, 0, 0.0
+        retries = None
+        logins = 0
+        extra_s = 0.0
         timeout_s = timeout_s or self.settings.timeout_s
         limit_s = timeout_s if timeout_s < attempt_s else attempt_s
         # A read does not wait long for the first member while others may be healthy.
         read_s = self._check_s if self._skips_silent and self._check_s < limit_s else limit_s
         while True:
-            dialer, token, sent, began = self._current, self._token, False, monotonic()
+            dialer = self._current
+            token = self._token
+            sent = False
+            began = monotonic()
             member = dialer.take()
             try:
                 if member is None or began > member.fresh_until:
@@ -144,7 +149,8 @@ class Connection:
                         await self.check(member, min(self._check_s, wait_s))
                 if token is None:
                     token = await self._log_in(member, read_s + extra_s)
-                metadata, sent = token.needs_leader if policy.needs_leader else token.plain, True
+                metadata = token.needs_leader if policy.needs_leader else token.plain
+                sent = True
                 send_s = read_s + extra_s if policy.repeatable else limit_s
                 worker.raise_if_cancelled()
                 result = await attempt(member, metadata, send_s)
@@ -207,7 +213,8 @@ class Connection:
         return member
 
     def _raise_if_final(self, error: grpc.RpcError, dialer: Dialer, *, wrote: bool) -> None:
-        details, transient = str(error.details()), errors.is_transient(error)
+        details = str(error.details())
+        transient = errors.is_transient(error)
         if wrote and errors.may_have_applied(error):
             hint = f"the write was sent to {dialer.target} and may have been applied"
             raise OutcomeUnknown(details, error.code(), hint) from error

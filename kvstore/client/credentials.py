@@ -88,10 +88,12 @@ class TlsFiles:
         cacert, key, cert = pem
         self.authorities = without_superseded(cacert or self.authorities)
         credentials = grpc.ssl_channel_credentials(self.authorities, key or None, cert or None)
-        self._credentials, self._pem = credentials, pem
+        self._credentials = credentials
+        self._pem = pem
 
     def _check_contents(self, pem: list[bytes]) -> None:
-        (cacert, key, cert), (cacert_name, key_name, cert_name) = pem, self._names
+        cacert, key, cert = pem
+        cacert_name, key_name, cert_name = self._names
         for name, text in ((cacert_name, cacert), (cert_name, cert)):
             if text and not _CERTIFICATE.search(text):
                 instead = ", but a private key" if _KEY.search(text) else " in complete PEM form"
@@ -102,7 +104,8 @@ class TlsFiles:
             raise InvalidSetting(f"the key {key_name} is encrypted; decrypt it with openssl pkey")
 
     def _check_with_openssl(self) -> None:
-        (cacert, key, cert), is_renewal = self._paths, self._credentials is not None
+        cacert, key, cert = self._paths
+        is_renewal = self._credentials is not None
         context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
         context.set_ciphers("DEFAULT:@SECLEVEL=0")  # the server decides which keys are too weak
         try:
@@ -130,7 +133,8 @@ def _read_pem(path: str) -> bytes:
     if not path:
         return b""
     with open(path, "rb") as file:
-        pem, status = file.read(), os.fstat(file.fileno())
+        pem = file.read()
+        status = os.fstat(file.fileno())
     if stat.S_ISFIFO(status.st_mode):
         pem = _piped[path, status.st_ino] = pem or _piped.get((path, status.st_ino), b"")
     if b"-----BEGIN " not in pem:

@@ -46,13 +46,16 @@ class Member:
     """One channel, and what is known about the member at its other end."""
 
     def __init__(self, dialer: Dialer, channel: Any, credentials: Any) -> None:
-        self.dialer, self.credentials = dialer, credentials
-        self.target, self.asynchronous = dialer.target, dialer.runtime.api is grpc.aio
+        self.dialer = dialer
+        self.credentials = credentials
+        self.target = dialer.target
+        self.asynchronous = dialer.runtime.api is grpc.aio
         self.rpcs: Rpcs | None = Rpcs(channel)
         """None once the channel is closed."""
         self._holds: list[None] = [None]
         """The channel's reference count, kept as a list because `append` and `pop` need no lock."""
-        self.opened_at, self.under_gevent = monotonic(), green.under_gevent()
+        self.opened_at = monotonic()
+        self.under_gevent = green.under_gevent()
         self.keep_open_until = self.opened_at + CONNECTING_S
         self.fresh_until = self.current_at = -math.inf
         """`current_at` is when the member last served a watch's linearizable read."""
@@ -109,21 +112,25 @@ class Dialer:
         parallel: bool,
     ) -> None:
         """With `parallel`, open more connections while the first hangs, and use the fastest."""
-        self.target, self.runtime, self._tls = target, runtime, tls
+        self.target = target
+        self.runtime = runtime
+        self._tls = tls
         self.has_responded = False
         self._options = settings.channel_options()
         self._slow_s = settings.dial_timeout_s / 2 or math.inf
         attempt_s = settings.dial_timeout_s or DIAL_TIMEOUT_S
         self._gap_s = attempt_s / PARALLEL if parallel else 2 * attempt_s
         """How long a connection attempt may stay pending before another one starts."""
-        self._lock, self._changed = Mutex(), runtime.condition()
+        self._lock = Mutex()
+        self._changed = runtime.condition()
         self.member: Member | None = None
         """The channel for the next call."""
         self._channels: dict[Member, Any] = {}
         self._pending: set[Member] = set()
         self._next_at = self._failed_at = -math.inf
         self._failure: Callable[[], Exception] = deadline_exceeded
-        self._closed, self._pid = False, os.getpid()
+        self._closed = False
+        self._pid = os.getpid()
 
     def take(self) -> Member | None:
         """Hold and return the current member, if there is one."""
@@ -140,7 +147,8 @@ class Dialer:
 
     async def connect(self, check: Callable[[Member], Awaitable[None]], timeout_s: float) -> Member:
         """Hold and return a member that has passed the check. Raises grpc.RpcError."""
-        deadline, recent_cutoff = monotonic() + timeout_s, monotonic() - PAUSE_S / 2
+        deadline = monotonic() + timeout_s
+        recent_cutoff = monotonic() - PAUSE_S / 2
         while (member := self.take()) is None:
             worker.raise_if_cancelled()
             if self._closed:
@@ -202,7 +210,8 @@ class Dialer:
             member.keep_open_until = now + HANDOVER_S
             with self._lock:
                 if member in self._pending:
-                    self.member, self._failed_at = member, -math.inf
+                    self.member = member
+                    self._failed_at = -math.inf
                     losers, self._pending = self._pending - {member}, set()
                     for loser in sorted(losers, key=lambda each: each.opened_at):
                         self.discard(loser)
@@ -260,6 +269,7 @@ def _error_factory(error: Exception, *, slow: bool) -> Callable[[], Exception]:
     """Return a function that gives each waiting call an exception of its own."""
     if not isinstance(error, grpc.RpcError):
         return lambda: error
-    details, code = str(error.details()), error.code()
+    details = str(error.details())
+    code = error.code()
     kind = NoResponse if slow and never_sent(error) else Unavailable
     return lambda: kind(details, code)

@@ -35,7 +35,9 @@ class AsyncElection(Generic[AnyStr]):
     """An election, to take part in or to observe."""
 
     def __init__(self, leases: Leases, name: AnyStr, ttl: float) -> None:
-        self._leases, self._connection, self._ttl = leases, leases.connection, ttl
+        self._leases = leases
+        self._connection = leases.connection
+        self._ttl = ttl
         self._name: AnyStr = name
 
     @opening
@@ -51,7 +53,8 @@ class AsyncElection(Generic[AnyStr]):
 
     async def observe(self) -> AsyncGenerator[AnyStr | None, None]:
         """Yield what `leader` returns, now and after each change. Outdated values are skipped."""
-        connection, last_yielded = self._connection.in_this_process(), None
+        connection = self._connection.in_this_process()
+        last_yielded = None
         while True:
             try:
                 leader, revision = await find_contender(connection, self._name, "ASCEND")

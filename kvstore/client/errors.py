@@ -267,7 +267,8 @@ def port_hint(error: grpc.RpcError) -> str:
 
 def refusal(error: grpc.RpcError) -> ClientError:
     """Return the exception for a request that the server definitely refused."""
-    details, code = str(error.details()), error.code()
+    details = str(error.details())
+    code = error.code()
     invalid = code is StatusCode.INVALID_ARGUMENT or "received message larger" in details
     hint = "the cluster may need user= and password=" if details == etcd.USER_EMPTY.message else ""
     return _CLASSES.get(details, InvalidRequest if invalid else ClientError)(details, code, hint)

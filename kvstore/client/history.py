@@ -24,7 +24,8 @@ async def read_history(
     connection: Connection, key: AnyStr, timeout_s: float
 ) -> list[Event[AnyStr]]:
     """Return the key's value at the last compaction, if it had one, and every later change."""
-    kv, oldest = AsyncKV(connection), 1
+    kv = AsyncKV(connection)
+    oldest = 1
     while True:
         latest = await kv.get(key)
         last = latest.kvs[0].mod_revision if latest.kvs else latest.header.revision

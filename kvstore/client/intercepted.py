@@ -84,7 +84,8 @@ def report_streams(channel: Any) -> None:
 
 def start_stream(begin: Callable[[], Any]) -> Any:
     """Call a stream's stub, and return an iterator that has `cancel` and `add_done_callback`."""
-    calls, context = _Calls(), contextvars.copy_context()
+    calls = _Calls()
+    context = contextvars.copy_context()
     context.run(_CALLS.set, calls)
     responses = context.run(begin)
     if hasattr(responses, "cancel"):
@@ -104,7 +105,9 @@ class _WrappedStream:
     def __init__(
         self, responses: Iterator[Any], calls: _Calls, context: contextvars.Context
     ) -> None:
-        self._responses, self._calls, self._context = responses, calls, context
+        self._responses = responses
+        self._calls = calls
+        self._context = context
         self._in_use = threading.Lock()
         self._callbacks: list[Callable[[Any], object]] = []
         self._cancelled = False

@@ -264,14 +264,16 @@ class Pages:
         self, kv: AsyncKV, page_size: int, key: bytes, revision: int = 0, **fields: Any
     ) -> None:
         self._get = partial(kv.get, **fields)
-        self._key, self._page_size = key or b"\0", page_size
+        self._key = key or b"\0"
+        self._page_size = page_size
         self._limit = page_size or FIRST_PAGE_KEYS
         self.revision = max(revision, 0)
         self.more = True
 
     async def read(self) -> rpc_pb2.RangeResponse:
         page = await self._get(key=self._key, revision=self.revision, limit=self._limit)
-        self.revision, self.more = self.revision or page.header.revision, page.more
+        self.revision = self.revision or page.header.revision
+        self.more = page.more
         if page.more:
             self._key = page.kvs[-1].key + b"\0"
             keys_that_fit = 1 + len(page.kvs) * PAGE_BYTES // page.ByteSize()

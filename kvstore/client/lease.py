@@ -207,7 +207,8 @@ class Leases:
         require_ttl(ttl)
         if renew:
             require_streams()
-        connection, request = self.connection, rpc_pb2.LeaseGrantRequest(TTL=math.ceil(ttl))
+        connection = self.connection
+        request = rpc_pb2.LeaseGrantRequest(TTL=math.ceil(ttl))
         sent_at, granted = await self._timed(partial(connection.unary, "Lease/LeaseGrant", request))
         if uptime() > sent_at + RENEW_AFTER * granted.TTL:  # a slow grant, as in an election
             keep_alive = rpc_pb2.LeaseKeepAliveRequest(ID=granted.ID)
@@ -242,7 +243,8 @@ class Leases:
 
         async def attempt(member: Member, metadata: Metadata, timeout_s: float) -> None:
             first, *rest = (rpc_pb2.LeaseKeepAliveRequest(ID=lease.id) for lease in pending)
-            sent_at, stream = uptime(), Stream(self.connection, _RENEW, first, member, metadata)
+            sent_at = uptime()
+            stream = Stream(self.connection, _RENEW, first, member, metadata)
             with contextlib.closing(stream):
                 for request in rest:
                     stream.send(request)

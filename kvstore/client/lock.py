@@ -90,7 +90,8 @@ class AsyncLock(AsyncKV, Resource):
 
     async def _delete_own_key(self) -> None:
         """Delete the key if a put has detached it from the lease, or it would block forever."""
-        kv, ours = AsyncKV(self._connection), Key(self.key).create_revision == self.revision
+        kv = AsyncKV(self._connection)
+        ours = Key(self.key).create_revision == self.revision
         try:
             if await kv.txn(ours):
                 await kv.txn(ours, then=Delete(self.key))
@@ -141,7 +142,8 @@ class AsyncLock(AsyncKV, Resource):
             raise ValueError("the name must not be empty")
         value = encode(value, "value")
         deadline = deadline_of(timeout_s)
-        connection, lock = leases.connection, None
+        connection = leases.connection
+        lock = None
         while True:
             try:
                 lease = await leases.grant(ttl)
@@ -219,7 +221,8 @@ class AsyncLock(AsyncKV, Resource):
         pause_s = UNWATCHED_S
         while not await self.lost.wait(pause_s):
             try:
-                revision, pause_s = await self._check_own_key(), 0
+                revision = await self._check_own_key()
+                pause_s = 0
                 self._unchecked_since = math.inf
                 if not self.lost:
                     await self._wait_for_deletion(self.key, revision, math.inf)

@@ -45,13 +45,15 @@ class MirrorBase(Mapping[AnyStr, AnyStr]):
         return {k: self._load(k, v) for k, v in values.items()} if self._load else values
 
     def __getitem__(self, key: Data) -> AnyStr:
-        replica, name = self._current(), decode(encode(key), self._prefix)
+        replica = self._current()
+        name = decode(encode(key), self._prefix)
         if (value := replica.read(lambda values: values.get(name))) is None:
             raise KeyError(name)
         return self._load(name, value) if self._load else value
 
     def __contains__(self, key: Any) -> bool:
-        replica, name = self._current(), decode(encode(key), self._prefix)
+        replica = self._current()
+        name = decode(encode(key), self._prefix)
         return replica.read(lambda values: name in values)
 
     def __len__(self) -> int:

@@ -22,9 +22,12 @@ class Namespace(Connection):
     """Shares the channels and the login of the outer connection, but is closed separately."""
 
     def __init__(self, outer: Connection, prefix: bytes) -> None:
-        self._outer, self._prefix = outer, prefix
-        self.settings, self.runtime = outer.settings, outer.runtime
-        self._changed, self._pid = outer._changed, outer._pid
+        self._outer = outer
+        self._prefix = prefix
+        self.settings = outer.settings
+        self.runtime = outer.runtime
+        self._changed = outer._changed
+        self._pid = outer._pid
         self._closed = False
         self._closers = {}
         self._for_children: dict[Connection, Namespace] = {}

@@ -29,7 +29,8 @@ class Replica(Generic[AnyStr]):
         self._prefix: AnyStr = prefix
         self._range = with_range(prefix, True, {})
         self.values: dict[AnyStr, AnyStr] = {}
-        self._lock, self._changed = Mutex(), connection.runtime.condition()
+        self._lock = Mutex()
+        self._changed = connection.runtime.condition()
         self._sequence = 0
         """A seqlock counter: incremented before and after each change, so odd during one."""
         self.watch = Watch(connection)
@@ -88,9 +89,11 @@ class Replica(Generic[AnyStr]):
         self._started = True
 
     async def _list(self) -> None:
-        like, page_size = self._prefix, 0
+        like = self._prefix
+        page_size = 0
         while True:
-            pages, values = Pages(AsyncKV(self.connection), page_size, **self._range), {}
+            pages = Pages(AsyncKV(self.connection), page_size, **self._range)
+            values = {}
             try:
                 while pages.more:
                     for kv in (await pages.read()).kvs:

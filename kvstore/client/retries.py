@@ -28,8 +28,10 @@ class Retries:
     def __init__(
         self, started: float, timeout_s: float, dial_timeout_s: float, targets: Sequence[str]
     ) -> None:
-        self._timeout_s, self._dial_timeout_s = timeout_s, dial_timeout_s
-        self._started, self._targets = started, targets
+        self._timeout_s = timeout_s
+        self._dial_timeout_s = dial_timeout_s
+        self._started = started
+        self._targets = targets
         self._deadline = self._started + timeout_s
         self._server_error: grpc.RpcError | None = None
         self._tls_error: grpc.RpcError | None = None
@@ -79,7 +81,8 @@ class Retries:
     def _give_up(self, cause: grpc.RpcError) -> NoReturn:
         if isinstance(cause, UnusableFiles):
             raise cause
-        kind, advice = Unavailable, port_hint(cause)
+        kind = Unavailable
+        advice = port_hint(cause)
         if self._server_error is None:
             # The client's arguments are named like the flags.
             advice = advice or tls_advice(cause).replace("--", "") or proxy_advice(self._targets)

@@ -96,7 +96,8 @@ def from_flags(flags: ConnectionFlags, *, may_split_user: bool = False) -> Setti
     """Return what the flags mean, by etcdctl's rules. Raises InvalidSetting."""
     if unmet := unmet_demand(flags):
         log.warning("the insecure-transport setting demands TLS, but %s has none", unmet)
-    user, password = flags.user, flags.password
+    user = flags.user
+    password = flags.password
     if not password:
         user, _, password = user.partition(":")
     return Settings(
@@ -125,7 +126,8 @@ def unmet_demand(flags: ConnectionFlags) -> str:
 
 def _keepalive_options(flags: ConnectionFlags) -> Options:
     """Return the options for the pings, which detect a connection that was dropped in silence."""
-    time_s, timeout_s = flags.keepalive_time, flags.keepalive_timeout
+    time_s = flags.keepalive_time
+    timeout_s = flags.keepalive_timeout
     if timeout_s < 0.001:
         timeout_s = DEFAULTS.keepalive_timeout
     seconds = {

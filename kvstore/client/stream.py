@@ -26,7 +26,9 @@ class Stream:
     def __init__(
         self, connection: Connection, name: str, request: Any, member: Member, metadata: Metadata
     ) -> None:
-        self._connection, self.member, self.metadata = connection, member, metadata
+        self._connection = connection
+        self.member = member
+        self.metadata = metadata
         self._changed = connection.runtime.condition()
         self._received = 0
         self._closed = self.interrupted = self.reading = False
@@ -146,7 +148,8 @@ class Stream:
                 lambda: self._closed or self._received, timeout_s
             ):
                 await time_out()
-            seen, periods = self._received, 0
+            seen = self._received
+            periods = 0
             while on_idle and not await self._changed.wait_for(lambda: self._closed, idle_s):
                 periods = periods + 1 if seen == self._received else 0
                 seen = self._received

@@ -74,7 +74,8 @@ class _Timer:
     """Calls a function in the running loop after some real seconds."""
 
     def __init__(self, seconds: float, function: Callable[[], None]) -> None:
-        self._loop, self._due_at = asyncio.get_running_loop(), monotonic() + seconds
+        self._loop = asyncio.get_running_loop()
+        self._due_at = monotonic() + seconds
         self._function: Callable[[], None] | None = function
         self._pending = self._schedule(seconds)
 
@@ -86,7 +87,8 @@ class _Timer:
         if not _loop_clock_may_freeze():
             return self._loop.call_later(seconds, self._expire)
         thread = threading.Timer(min(seconds, threading.TIMEOUT_MAX), self._expire_in_loop)
-        thread.name, thread.daemon = "kvstore.client.timer", True
+        thread.name = "kvstore.client.timer"
+        thread.daemon = True
         thread.start()
         return thread
 

@@ -51,7 +51,9 @@ class Condition:
 
 class _Field(Generic[V]):
     def __init__(self, keys: dict[str, Any], target: str, name: str) -> None:
-        self._keys, self._target, self._name = keys, target, name
+        self._keys = keys
+        self._target = target
+        self._name = name
 
     def _compare(self, result: str, other: Any) -> Condition:
         operand = encode(other, "value") if self._name == "value" else operator.index(other)
@@ -258,7 +260,8 @@ class Txn(Operation[TxnResult[R]]):
             if isinstance(condition, Operation):
                 raise TypeError(f"{type(condition).__name__} is not a condition: pass it as then=")
             raise TypeError(f'{condition!r} is not a condition such as Key("a").value == "1"')
-        self._then, self._otherwise = _listed(then), _listed(otherwise)
+        self._then = _listed(then)
+        self._otherwise = _listed(otherwise)
         txn = rpc_pb2.TxnRequest(
             compare=[condition.compare for condition in conditions],
             success=[operation.request for operation in self._then],

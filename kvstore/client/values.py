@@ -76,7 +76,8 @@ def decode(data: bytes, like: AnyStr) -> AnyStr:
 
 
 def entry_of(kv: kv_pb2.KeyValue, like: AnyStr) -> Entry[AnyStr]:
-    key, value = decode(kv.key, like), decode(kv.value, like)
+    key = decode(kv.key, like)
+    value = decode(kv.value, like)
     return Entry(key, value, kv.create_revision, kv.mod_revision, kv.version, kv.lease)
 
 

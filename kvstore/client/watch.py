@@ -68,7 +68,8 @@ class Watch:
     """The responses of one watch. One task reads them, but any task may close the watch."""
 
     def __init__(self, connection: Connection, idle_s: float = IDLE_S, **fields: Any) -> None:
-        self._connection, self._idle_s = connection, idle_s
+        self._connection = connection
+        self._idle_s = idle_s
         self._create = rpc_pb2.WatchCreateRequest(**fields)
         self._stream: Stream | None = None
         self._fragments: deque[rpc_pb2.WatchResponse] = deque()

@@ -22,10 +22,12 @@ class _Buffer:
     """Reads in the background, so that a consumer can stop waiting without ending the stream."""
 
     def __init__(self, connection: Connection, watch: Watch) -> None:
-        self.connection, self.watch = connection, watch
+        self.connection = connection
+        self.watch = watch
         self.events: deque[tuple[kv_pb2.Event, bool]] = deque()
         self.error: Exception | None = None
-        self.filled, self.drained = connection.runtime.condition(), connection.runtime.condition()
+        self.filled = connection.runtime.condition()
+        self.drained = connection.runtime.condition()
 
     async def fill(self) -> None:
         self.connection.add_closer(self.drained.notify)

@@ -53,7 +53,9 @@ class Dashboard:
     """Answers the page's requests."""
 
     def __init__(self, token: str, settings: Settings, write: bool, faults: Faults | None) -> None:
-        self._token, self._settings, self._write = token, settings, write
+        self._token = token
+        self._settings = settings
+        self._write = write
         # Polling would use up a fault such as "fail --count 1" before the user's program met it.
         observer = faults.exempt(settings) if faults else settings
         self._store = store = Store(observer, self._has_quorum)
@@ -148,7 +150,8 @@ class Dashboard:
             raise Refused(400, "The request is not valid JSON.") from None
 
     async def _call(self, request: web.Request) -> web.Response:
-        name, arguments = request.match_info["name"], await self._arguments(request)
+        name = request.match_info["name"]
+        arguments = await self._arguments(request)
         if name in self._writes and not self._write:
             raise Refused(403, "The dashboard is read-only. Start it with --write.")
         if (call := self._reads.get(name) or self._writes.get(name)) is None:

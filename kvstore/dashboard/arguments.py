@@ -16,7 +16,8 @@ class Refused(Exception):
 
     def __init__(self, status: int, text: str, **details: object) -> None:
         super().__init__(text)
-        self.status, self.details = status, details
+        self.status = status
+        self.details = details
 
 
 class Arguments:

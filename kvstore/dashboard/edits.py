@@ -11,7 +11,8 @@ from kvstore.dashboard.store import Store
 
 async def put(store: Store, arguments: Arguments) -> Json:
     """Write a key, keeping its lease, if its mod revision is still `expected` (0: missing)."""
-    key, value = arguments.key(), arguments.data("value", required=True)
+    key = arguments.key()
+    value = arguments.data("value", required=True)
     expected = arguments.number("expected", required=True)
     revision = await _write_if_unchanged(
         store, key, expected, Put(key, value, ignore_lease=bool(expected))
@@ -21,14 +22,16 @@ async def put(store: Store, arguments: Arguments) -> Json:
 
 async def put_command(arguments: Arguments) -> Json:
     """Return the shell command that is equivalent to `put`, without running it."""
-    key, value = text(arguments.key()), text(arguments.data("value"))
+    key = text(arguments.key())
+    value = text(arguments.data("value"))
     expected = arguments.number("expected")
     return {"command": commands.guarded_put(key, value, expected, keep_lease=bool(expected))}
 
 
 async def delete(store: Store, arguments: Arguments) -> Json:
     """Delete a key if its mod revision is still `expected`."""
-    key, expected = arguments.key(), arguments.number("expected", required=True)
+    key = arguments.key()
+    expected = arguments.number("expected", required=True)
     revision = await _write_if_unchanged(store, key, expected, Delete(key))
     return {"revision": revision} | await delete_command(arguments)
 
@@ -60,7 +63,8 @@ async def count(store: Store, arguments: Arguments) -> Json:
 
 async def delete_prefix(store: Store, arguments: Arguments) -> Json:
     """Delete the keys under a prefix, unless one was created after they were counted."""
-    prefix, counted_at = arguments.key("prefix"), arguments.number("counted_at", required=True)
+    prefix = arguments.key("prefix")
+    counted_at = arguments.number("counted_at", required=True)
     no_new_key = Key(prefix, prefix=True).create_revision <= counted_at
     result = await store.txn(no_new_key, then=Delete(prefix, prefix=True))
     if not result:

@@ -61,7 +61,8 @@ async def _row(store: Store, kv: kv_pb2.KeyValue) -> Json:
 
 async def live(store: Store, arguments: Arguments) -> AsyncGenerator[Json, None]:
     """Yield batches of changes under a prefix. Sending even empty ones detects a closed page."""
-    prefix, batch = arguments.data("prefix"), Batch()
+    prefix = arguments.data("prefix")
+    batch = Batch()
     watch = store.new_watch(progress_notify=True, **with_range(prefix, True, {}))
     checked(await watch.open())
     reading = asyncio.create_task(_read(watch, batch))

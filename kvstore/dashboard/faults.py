@@ -26,7 +26,9 @@ class Experiments:
     """The fault injection, probe and timeline that all open pages share."""
 
     def __init__(self, faults: Faults, settings: Settings, monitor: ClusterMonitor) -> None:
-        self._faults, self._settings, self._monitor = faults, settings, monitor
+        self._faults = faults
+        self._settings = settings
+        self._monitor = monitor
         self._probe: Probe | None = None
         self._timeline: deque[Json] = deque(maxlen=TIMELINE)
         self._measuring: Json | None = None

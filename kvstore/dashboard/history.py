@@ -37,7 +37,8 @@ async def versions(store: Store, arguments: Arguments) -> Json:
     values: list[bytes] = []
     while at >= view.oldest and len(rows) < VERSIONS:
         if kvs := (await view.get(key, revision=at)).kvs:
-            at, value = kvs[0].mod_revision, kvs[0].value
+            at = kvs[0].mod_revision
+            value = kvs[0].value
             row = {"version": kvs[0].version, "size": len(value)}
         else:
             if deletions is None:
@@ -48,7 +49,9 @@ async def versions(store: Store, arguments: Arguments) -> Json:
             if not deletions:
                 at = 0
                 break
-            at, value, row = deletions.pop(), b"", {"version": 0}
+            at = deletions.pop()
+            value = b""
+            row = {"version": 0}
         values.append(value)
         # A value from before the compaction is readable only from the compact revision on.
         rows.append(row | {"revision": at, "read_at": max(at, view.oldest)})
@@ -80,7 +83,8 @@ async def _deletions_of(store: Store, key: bytes, after: int, until: int) -> deq
 
 async def deleted_keys(store: Store, arguments: Arguments) -> Json:
     """List the most recently deleted keys under a prefix that contain a text and are still gone."""
-    prefix, query = arguments.data("prefix"), text(arguments.data("text")).casefold()
+    prefix = arguments.data("prefix")
+    query = text(arguments.data("text")).casefold()
     view = await store.view(prefix, arguments.number("revision"))
     deleted_at: OrderedDict[bytes, int] = OrderedDict()
     complete = True

@@ -43,7 +43,8 @@ def describe(kv: kv_pb2.KeyValue) -> Json:
 
 async def children(store: Store, arguments: Arguments) -> Json:
     """List the keys and folders directly under a prefix. A folder has the count of its keys."""
-    prefix, began = arguments.data("prefix"), monotonic()
+    prefix = arguments.data("prefix")
+    began = monotonic()
     view = await store.view(prefix, arguments.number("revision"))
     cursor: bytes | None = max(arguments.data("cursor"), prefix, b"\0")
     rows: list[Json] = []
@@ -55,7 +56,8 @@ async def children(store: Store, arguments: Arguments) -> Json:
         if len(rows) >= ROWS or (rows and monotonic() > began + STEP_S):
             cursor = cursor if page.kvs else None
             break
-        remaining, cursor = page.count - len(page.kvs), None
+        remaining = page.count - len(page.kvs)
+        cursor = None
         for kv in page.kvs:
             name, separator, _ = kv.key[len(prefix) :].partition(SEPARATOR)
             path = prefix + name + separator
@@ -73,7 +75,8 @@ async def children(store: Store, arguments: Arguments) -> Json:
 
 async def search(store: Store, arguments: Arguments) -> Json:
     """List the keys under a prefix that contain a text, ignoring case."""
-    prefix, began = arguments.data("prefix"), monotonic()
+    prefix = arguments.data("prefix")
+    began = monotonic()
     query = text(arguments.data("text")).casefold()
     view = await store.view(prefix, arguments.number("revision"))
     start = max(arguments.data("cursor"), prefix)
@@ -84,9 +87,11 @@ async def search(store: Store, arguments: Arguments) -> Json:
     rows: list[Json] = []
     while True:
         page = await pages.read()
-        cursor, left = None, page.count
+        cursor = None
+        left = page.count
         for kv in page.kvs:
-            left, cursor = left - 1, kv.key
+            left -= 1
+            cursor = kv.key
             if query in text(cursor).casefold():
                 rows.append({"key": text(cursor), "leased": bool(kv.lease)})
                 if len(rows) == ROWS:

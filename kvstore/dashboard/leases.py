@@ -36,7 +36,8 @@ class Leases:
         """List the leases whose id contains a text, from an offset, and their locks."""
         ids = await self._find(text(arguments.data("text")).strip().lower())
         offset = min(arguments.number("offset"), max(len(ids) - 1, 0) // PAGE * PAGE)
-        shown, now = ids[offset : offset + PAGE], monotonic()
+        shown = ids[offset : offset + PAGE]
+        now = monotonic()
         self._large = {id_: kept for id_, kept in self._large.items() if kept[0] > now}
         stale = not self._store.has_quorum()
         leases: list[Json]

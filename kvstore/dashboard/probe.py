@@ -41,7 +41,8 @@ class Probe:
 
     def __init__(self, writer: Settings, reader: Settings) -> None:
         """Write with the first settings. Check and clean up with the second."""
-        self._writer, self._reader = _connect(writer), _connect(reader)
+        self._writer = _connect(writer)
+        self._reader = _connect(reader)
         self.prefix = f"{PREFIX}{secrets.token_hex(4)}/"
         self.acknowledged = self.checked = self.failed = 0
         self.lost: int | None = None
@@ -122,7 +123,8 @@ class Probe:
                 now = monotonic()
                 self._longest_s = max(self._longest_s, now - self._last_at)
                 self._times.append(now)
-                self._last_at, self.error = now, ""
+                self._last_at = now
+                self.error = ""
                 self.acknowledged += 1
             await asyncio.sleep(INTERVAL_S)
 

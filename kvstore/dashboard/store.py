@@ -54,13 +54,15 @@ class Store(AsyncClient):
 
     async def view(self, key: bytes, revision: int = 0) -> View:
         """Return the store at a revision (0: now). The user must be allowed to read `key`."""
-        read, stale = partial(self.get, key or b"\0", count_only=True), not self.has_quorum()
+        read = partial(self.get, key or b"\0", count_only=True)
+        stale = not self.has_quorum()
         try:
             newest = (await read(serializable=stale)).header.revision
         except Unavailable:
             if stale:
                 raise
-            newest, stale = (await read(serializable=True)).header.revision, True
+            newest = (await read(serializable=True)).header.revision
+            stale = True
         oldest = await self._find_oldest(key or b"\0", newest, stale)
         view = View(self, revision or newest, newest, oldest, stale)
         if view.revision < oldest:
@@ -81,7 +83,8 @@ class Store(AsyncClient):
                 return False
             return True
 
-        low, high = min(self._oldest, newest), newest
+        low = min(self._oldest, newest)
+        high = newest
         if await readable(low):
             if low == 1 or not await readable(low - 1):
                 return low

@@ -47,7 +47,8 @@ def client_connections(ports: int) -> int:
     Raises:
         TooFewDescriptors: there would be fewer than MIN_CLIENTS.
     """
-    limit, needed = open_files(), ports * MIN_CLIENTS
+    limit = open_files()
+    needed = ports * MIN_CLIENTS
     reserved = OWN_DESCRIPTORS + PEER_CONNECTIONS
     share = min(limit - MIN_RESERVED, max(limit, LOW_LIMIT) - reserved) // ports
     if share < MIN_CLIENTS:

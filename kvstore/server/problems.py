@@ -20,7 +20,8 @@ class Problems:
 
     def is_due(self, *problem: Hashable) -> bool:
         """Return whether to log a problem now. If so, count it as logged."""
-        now, logged = self._clock(), self._logged
+        now = self._clock()
+        logged = self._logged
         last = logged.get(problem)
         if last is not None and now < last + REPEAT_S:
             return False

@@ -62,7 +62,8 @@ def _fields_of(builtin: Any) -> _Builtin:
 @contextmanager
 def replaced_builtin(builtin: Any, wrap: Wrap) -> Iterator[None]:
     """Redirect a builtin to ``PyObject_Call(self, args, kwargs)``; `self` is the replacement."""
-    fields, pointer = _fields_of(builtin), ctypes.c_void_p
+    fields = _fields_of(builtin)
+    pointer = ctypes.c_void_p
     new_function = _api("PyCFunction_NewEx", ctypes.py_object, pointer, pointer, pointer)
     replacement = wrap(new_function(fields.definition, fields.self, fields.module))
     old = _Definition.from_address(fields.definition)
@@ -83,7 +84,8 @@ def replaced_builtin(builtin: Any, wrap: Wrap) -> Iterator[None]:
 def replaced_attribute(owner: type, name: str, value: object) -> Iterator[None]:
     """Replace an attribute of a class, even of one that is written in C."""
     [namespace] = gc.get_referents(owner.__dict__)
-    type_modified, original = _api("PyType_Modified", None, ctypes.py_object), namespace[name]
+    type_modified = _api("PyType_Modified", None, ctypes.py_object)
+    original = namespace[name]
     namespace[name] = value
     type_modified(owner)
     try:
@@ -98,7 +100,8 @@ def mutable(kind: type) -> Iterator[None]:
     """Allow assignments to a C class. Only a real assignment updates its type slots."""
     count = cast(Any, type).__basicsize__ // ctypes.sizeof(ctypes.c_ulong)
     fields = (ctypes.c_ulong * count).from_address(id(kind))
-    position, immutable_bit = list(fields).index(kind.__flags__), kind.__flags__ & _IMMUTABLE
+    position = list(fields).index(kind.__flags__)
+    immutable_bit = kind.__flags__ & _IMMUTABLE
     fields[position] &= ~_IMMUTABLE
     try:
         yield

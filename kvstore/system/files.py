@@ -19,7 +19,9 @@ _UNSUPPORTED: Final = frozenset((errno.ENOTSUP, errno.EOPNOTSUPP, errno.EINVAL, 
 """The errnos for an operation that a file system lacks. On macOS, ENOTSUP != EOPNOTSUPP."""
 
 # From macOS's <sys/fcntl.h>; Python does not export them.
-_F_PREALLOCATE, _F_ALLOCATEALL, _F_PEOFPOSMODE = 42, 4, 3
+_F_PREALLOCATE = 42
+_F_ALLOCATEALL = 4
+_F_PEOFPOSMODE = 3
 _FSTORE: Final = struct.Struct("Iiqqq")
 
 _F_OFD_SETLK: Final[int] = getattr(fcntl, "F_OFD_SETLK", 0)

@@ -11,7 +11,10 @@ from collections.abc import Container, Iterable
 from typing import NamedTuple
 
 # Positions in /proc/PID/stat after the command's closing parenthesis.
-_PARENT, _START_TICKS, _VIRTUAL_BYTES, _RESIDENT_PAGES = 1, 19, 20, 21
+_PARENT = 1
+_START_TICKS = 19
+_VIRTUAL_BYTES = 20
+_RESIDENT_PAGES = 21
 _IPV4_IN_IPV6 = bytes(10) + b"\xff\xff"
 
 
@@ -115,13 +118,15 @@ def socket_owners(pids: Iterable[int]) -> dict[tuple[str, int], int]:
 
 def tcp_sockets(port: int) -> list[TcpSocket]:
     """Return the sockets with a local port. gRPC and Java reach IPv4 through IPv6 sockets."""
-    sockets, suffix = [], f":{port:04X}"
+    sockets = []
+    suffix = f":{port:04X}"
     for table in ("net/tcp", "net/tcp6"):
         for line in _read(table).splitlines()[1:]:
             _, local, remote, *_, user, _, inode = line.split()[:10]
             is_open = inode != "0"  # a closed one lingers, and is listed as root's
             if is_open and local.endswith(suffix):
-                near, far = _ipv4_address(local), _ipv4_address(remote)
+                near = _ipv4_address(local)
+                far = _ipv4_address(remote)
                 if near and far:
                     sockets.append(TcpSocket(near, far, int(user), int(inode)))
     return sockets

@@ -83,7 +83,8 @@ def parse_duration_ns(text: str) -> int:
         return 0
     if not rest:
         raise ValueSyntaxError("parse error")
-    total, position = 0, 0
+    total = 0
+    position = 0
     while position < len(rest):
         piece = _DURATION_PIECE.match(rest, position)
         if piece is None or not (piece[1] or piece[2]):

@@ -26,7 +26,8 @@ class Line(NamedTuple):
 def changed_blocks(old: Sequence[str], new: Sequence[str]) -> Iterator[tuple[range, range]]:
     """Yield the positions of each run of removed items, and of the items added in their place."""
     start, end = _shared_ends(old, new)
-    left, right = old[start : len(old) - end], new[start : len(new) - end]
+    left = old[start : len(old) - end]
+    right = new[start : len(new) - end]
     if len(left) + len(right) > MAX_COMPARED:
         yield range(start, len(old) - end), range(start, len(new) - end)
         return
@@ -42,10 +43,12 @@ def lines_of(text: str) -> list[str]:
 
 def line_diff(old_text: str, new_text: str) -> Iterator[Line]:
     """Yield the changed lines with some context, and a note for each run of omitted lines."""
-    old, new = lines_of(old_text), lines_of(new_text)
+    old = lines_of(old_text)
+    new = lines_of(new_text)
     if old and new and old_text.endswith("\n") != new_text.endswith("\n"):
         (old if old_text.endswith("\n") else new)[-1] += "\n"
-    shown, first = 0, True
+    shown = 0
+    first = True
     for removed, added in changed_blocks(old, new):
         yield from _context(old[shown : removed.start], first=first, last=False)
         if len(removed) == len(added) == 1:
@@ -53,7 +56,8 @@ def line_diff(old_text: str, new_text: str) -> Iterator[Line]:
         else:
             yield from (Line("-", shortened(old[at])) for at in removed)
             yield from (Line("+", shortened(new[at])) for at in added)
-        shown, first = removed.stop, False
+        shown = removed.stop
+        first = False
     yield from _context(old[shown:], first=False, last=True)
 
 

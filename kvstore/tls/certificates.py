@@ -132,7 +132,8 @@ def own_certificate(directory: Path, hosts: Sequence[str], years: int) -> tuple[
         OSError: the files cannot be written.
         ValueError: a host is neither a name nor an address.
     """
-    certificate, key_file = directory / OWN_CERTIFICATE, directory / "key.pem"
+    certificate = directory / OWN_CERTIFICATE
+    key_file = directory / "key.pem"
     if not (certificate.exists() and key_file.exists()):
         key = ec.generate_private_key(ec.SECP256R1())
         name = _name(NameOID.ORGANIZATION_NAME, "etcd")

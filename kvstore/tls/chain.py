@@ -132,7 +132,9 @@ def _has_signed(issuer: Certificate, certificate: Certificate) -> bool:
         (_, digest), *_ = der.elements(fields)
         (_, oid), *_ = der.elements(der.content(digest))
         algorithm = oid.hex()
-    key, signature, signed = _key(issuer), certificate.signature, certificate.signed
+    key = _key(issuer)
+    signature = certificate.signature
+    signed = certificate.signed
     if algorithm not in (*_PKCS1, *_ECDSA, *_DIGESTS, der.ED25519):
         raise Refused(reasons.WEAK_SIGNATURE)
     try:

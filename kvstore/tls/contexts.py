@@ -171,7 +171,8 @@ class ServerTls:
         Raises:
             Refused: it must not be served. The text is etcd's.
         """
-        settings, revoked = self._settings, self._revoked.get()
+        settings = self._settings
+        revoked = self._revoked.get()
         checks_address = settings.peer and not settings.skip_client_san
         if not presented and settings.asks_clients:  # OpenSSL should have refused it
             raise Refused("tls: client didn't provide a certificate")
@@ -248,7 +249,8 @@ class ClientTls:
         settings = self._settings
         context = Context(ssl.PROTOCOL_TLS_CLIENT)
         _set_versions_and_ciphers(context, settings)
-        context.sslobject_class, context.sslsocket_class = Session, _Socket
+        context.sslobject_class = Session
+        context.sslsocket_class = _Socket
         context.check_hostname = False  # `Verifying` checks the host name instead
         context.options |= ssl.OP_NO_RENEGOTIATION
         if getattr(settings, self._pair[0]):
@@ -325,7 +327,8 @@ def _load_pair(context: ssl.SSLContext, settings: TlsSettings, cert: str, key: s
             Path(getattr(settings, field)).read_bytes()
         except OSError as error:
             raise _unusable(settings, field, error) from None
-    cert_file, key_file = getattr(settings, cert), getattr(settings, key)
+    cert_file = getattr(settings, cert)
+    key_file = getattr(settings, key)
     try:
         # Pass an empty password, or OpenSSL would prompt for one on the terminal.
         context.load_cert_chain(cert_file, key_file, password="")

@@ -51,8 +51,15 @@ IP: Final = 0x87
 OID: Final = 0x06
 SEQUENCE: Final = 0x30
 
-_BOOLEAN, _INTEGER, _BITS, _OCTETS, _T61, _UTC_TIME = 0x01, 0x02, 0x03, 0x04, 0x14, 0x17
-_SET, _VERSION, _EXTENSIONS = 0x31, 0xA0, 0xA3
+_BOOLEAN = 0x01
+_INTEGER = 0x02
+_BITS = 0x03
+_OCTETS = 0x04
+_T61 = 0x14
+_UTC_TIME = 0x17
+_SET = 0x31
+_VERSION = 0xA0
+_EXTENSIONS = 0xA3
 _COMMON_NAME: Final = "550403"
 _PEM: Final = re.compile(
     rb"^(?:\xef\xbb\xbf)?-----BEGIN (?:X509 |TRUSTED )?CERTIFICATE-----([^-]*)-----END",
@@ -63,7 +70,8 @@ _WIDE_STRINGS: Final = {0x1C: "utf-32-be", 0x1E: "utf-16-be"}
 
 def elements(data: bytes) -> list[tuple[int, bytes]]:
     """Split consecutive DER elements into (tag, content)."""
-    result, offset = [], 0
+    result = []
+    offset = 0
     while offset < len(data):
         tag, start, offset = _element(data, offset)
         result.append((tag, data[start:offset]))
@@ -135,9 +143,13 @@ class Certificate:
         serial, signed_algorithm, issuer, validity, subject, key, *optional = fields
         if algorithm != signed_algorithm or tag != _BITS or signature[:1] != b"\0":
             raise ValueError("malformed signature")
-        self.signed, self.algorithm, self.signature = encode(*signed), algorithm[1], signature[1:]
+        self.signed = encode(*signed)
+        self.algorithm = algorithm[1]
+        self.signature = signature[1:]
         self.serial = int.from_bytes(serial[1], signed=True)
-        self.issuer, self.subject, self.public_key = encode(*issuer), encode(*subject), encode(*key)
+        self.issuer = encode(*issuer)
+        self.subject = encode(*subject)
+        self.public_key = encode(*key)
         self._validity = validity[1]
         self.extensions: dict[str, bytes] = {}
         self.critical: set[str] = set()

@@ -14,7 +14,8 @@ class NotVerified(ssl.SSLCertVerificationError):
     def __init__(self, problem: str, code: int = 1) -> None:
         super().__init__(ssl.SSL_ERROR_SSL, reasons.NOT_VERIFIED + problem)
         self.reason = "CERTIFICATE_VERIFY_FAILED"
-        self.verify_code, self.verify_message = code, problem
+        self.verify_code = code
+        self.verify_message = problem
 
 
 def describe(error: Exception) -> str:

@@ -32,7 +32,8 @@ from kvstore.tls.der import Certificate
 FORMS: Final = frozenset({der.DNS, der.EMAIL, der.IP, der.URI})
 """The forms of name that Go knows."""
 
-_PERMITTED, _EXCLUDED = 0xA0, 0xA1
+_PERMITTED = 0xA0
+_EXCLUDED = 0xA1
 _SUBJECT_EMAIL: Final = "2a864886f70d010901"
 _MAPPED: Final = bytes(10) + b"\xff\xff"
 """The prefix of an IPv4 address in IPv6 form."""
@@ -89,7 +90,8 @@ def permits(issuer: Certificate, below: Sequence[Certificate]) -> bool:
         subjects = (pair for each in below for pair in der.attributes(each.subject))
         names += [(der.EMAIL, value) for oid, (_, value) in subjects if oid == _SUBJECT_EMAIL]
     for form, name in names:
-        permitted, excluded = constraints.get((False, form)), constraints.get((True, form), set())
+        permitted = constraints.get((False, form))
+        excluded = constraints.get((True, form), set())
         try:
             if _covers(excluded, form, name, widely=True):
                 return False
@@ -157,7 +159,8 @@ def _covers(bases: Set[bytes], form: int, name: bytes, *, widely: bool) -> bool:
 
 
 def _in_network(address: bytes, base: bytes) -> bool:
-    network, mask = int.from_bytes(base[: len(address)]), int.from_bytes(base[len(address) :])
+    network = int.from_bytes(base[: len(address)])
+    mask = int.from_bytes(base[len(address) :])
     return len(base) == 2 * len(address) and int.from_bytes(address) & mask == network & mask
 
 

@@ -13,14 +13,17 @@ from kvstore.tls import der
 from kvstore.tls.der import Certificate
 
 _ANY_POLICY: Final = bytes.fromhex("551d2000")
-_REQUIRE_EXPLICIT, _INHIBIT_MAPPING, _INTEGER = 0x80, 0x81, 0x02
+_REQUIRE_EXPLICIT = 0x80
+_INHIBIT_MAPPING = 0x81
+_INTEGER = 0x02
 
 
 def satisfies_policies(chain: Sequence[Certificate]) -> bool:
     """Return whether a chain, leaf first, obeys the policy constraints below its anchor."""
     # How many more certificates may lack a policy, map policies, and use anyPolicy.
     explicit = mapping = any_policy = len(chain)
-    expected, has_policies = {_ANY_POLICY}, True
+    expected = {_ANY_POLICY}
+    has_policies = True
     for certificate in reversed(chain[:-1]):
         is_leaf = certificate is chain[0]
         self_issued = certificate.subject == certificate.issuer and not is_leaf
@@ -36,7 +39,9 @@ def satisfies_policies(chain: Sequence[Certificate]) -> bool:
                 return False
             expected |= {own for issuers, own in pairs if valid & {issuers, _ANY_POLICY}}
         if not self_issued:
-            explicit, mapping, any_policy = explicit - 1, mapping - 1, any_policy - 1
+            explicit -= 1
+            mapping -= 1
+            any_policy -= 1
         limits = dict(certificate.extension(der.POLICY_CONSTRAINTS))
         explicit = _lower(explicit, limits.get(_REQUIRE_EXPLICIT))
         mapping = _lower(mapping, limits.get(_INHIBIT_MAPPING))

@@ -52,7 +52,8 @@ class SecureTransport(asyncio.Transport):
         """Decrypt received data, and pass it to the protocol in one piece."""
         if self._ended:
             return  # input is discarded after `write_eof`
-        incoming, session = self._incoming, self._session
+        incoming = self._incoming
+        session = self._session
         incoming.write(data)
         pieces = []
         at_eof = False
@@ -67,7 +68,8 @@ class SecureTransport(asyncio.Transport):
             pass
         except ssl.SSLError as error:
             log.debug("lost an encrypted connection: %s", error.reason)
-            self.error, self._ended = error.with_traceback(None), True
+            self.error = error.with_traceback(None)
+            self._ended = True
             self._raw.abort()
             return
         if self._outgoing.pending:  # the response to a key update
@@ -168,7 +170,8 @@ class TlsProtocol(asyncio.BufferedProtocol):
     ) -> None:
         """`host` is the name that was dialed, or None on the server's side."""
         self._raw = raw
-        self._incoming, self._outgoing = ssl.MemoryBIO(), ssl.MemoryBIO()
+        self._incoming = ssl.MemoryBIO()
+        self._outgoing = ssl.MemoryBIO()
         self.session = context.wrap_bio(self._incoming, self._outgoing, host is None, host)
         self.closed = asyncio.Event()
         self._changed = asyncio.Event()

@@ -16,8 +16,16 @@ from kvstore.tls.names import subtrees, uri_host
 MAX_RSA_BITS: Final = 8192
 """Longest RSA key accepted in a certificate from the other end."""
 
-_BOOLEAN, _INTEGER, _BITS, _OCTETS, _NULL, _UTF8, _BMP = 0x01, 0x02, 0x03, 0x04, 0x05, 0x0C, 0x1E
-_KEY_ID, _POINT_NAME, _FULL_NAME = 0x80, 0xA0, 0xA0
+_BOOLEAN = 0x01
+_INTEGER = 0x02
+_BITS = 0x03
+_OCTETS = 0x04
+_NULL = 0x05
+_UTF8 = 0x0C
+_BMP = 0x1E
+_KEY_ID = 0x80
+_POINT_NAME = 0xA0
+_FULL_NAME = 0xA0
 _STRINGS: Final = {
     0x12: re.compile(rb"[\d ]*"),  # NumericString
     0x13: re.compile(rb"[A-Za-z\d '()+,./:=?*&-]*"),  # PrintableString

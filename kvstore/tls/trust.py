@@ -37,7 +37,9 @@ MAX_CHAIN_BYTES: Final = 32 * 1024
 MAX_CHAIN_LENGTH: Final = 16
 """Largest chain that is parsed before OpenSSL has accepted it, since anyone can send one."""
 
-_HANDSHAKE, _CERTIFICATE, _FINISHED = 22, 11, 20
+_HANDSHAKE = 22
+_CERTIFICATE = 11
+_FINISHED = 20
 _NO_COMPRESSED_CERTIFICATES: Final = 1 << 34
 """``SSL_OP_NO_RX_CERTIFICATE_COMPRESSION`` of OpenSSL 3.2."""
 
@@ -76,7 +78,8 @@ class Trust:
         self._usual = usual
         usual.trust = self
         self._make_blank = blank
-        self._settings, self._revoked = settings, revoked
+        self._settings = settings
+        self._revoked = revoked
         self._trusting = lru_cache(maxsize=256)(self._make_trusting)
         self._anchors: dict[bytes, list[Certificate]] = {}
         for anchor in {each.der: each for each in der.read_pem(trusted)}.values():
@@ -112,7 +115,8 @@ class Trust:
             raise Refused(reasons.MALFORMED + str(error)) from None
         if host is None:
             return verify_chain(presented, self._anchors, der.CLIENT_AUTH, datetime.now(UTC))
-        identity, settings = identify(chain[0]), self._settings
+        identity = identify(chain[0])
+        settings = self._settings
         check_host(identity, host)
         path = verify_chain(presented, self._anchors, der.SERVER_AUTH, datetime.now(UTC))
         if settings.cert_file:  # without its own certificate, etcd ignores the allowed names

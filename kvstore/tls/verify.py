@@ -85,7 +85,8 @@ def check_names(
     Args:
         hostnames: DNS names or IP addresses, compared with the subject alternative names only.
     """
-    common_names, hostnames = tuple(common_names), tuple(hostnames)
+    common_names = tuple(common_names)
+    hostnames = tuple(hostnames)
     if common_names and identity.common_name not in common_names:
         raise Refused("client certificate authentication failed")
     if hostnames and not any(is_valid_for(identity, name) for name in hostnames):

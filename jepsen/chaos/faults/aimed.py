@@ -38,7 +38,8 @@ class KillAtWork(Fault):
 
     def begin(self) -> Done:
         self.victim = self.leader_or_any()
-        done, delay_s = self.hits(self.victim), WORK_S
+        done = self.hits(self.victim)
+        delay_s = WORK_S
         for _ in range(ATTEMPTS):
             try:
                 name, request = self.request(done)
@@ -77,7 +78,8 @@ class KillInCompaction(KillAtWork):
 
     def request(self, done: Done) -> tuple[str, Message]:
         """Write and delete keys first, so that every attempt has equally much to compact."""
-        put, prefix = starter(self.cluster, self.victim, "KV/Put", CALL_S), b"chaos/deleted/"
+        put = starter(self.cluster, self.victim, "KV/Put", CALL_S)
+        prefix = b"chaos/deleted/"
         puts = [rpc_pb2.PutRequest(key=b"%s%d" % (prefix, n)) for n in range(self._KEYS)]
         for call in [*map(put, puts)]:
             call.exception()

@@ -66,7 +66,8 @@ class Scripted(Fault):
             self._run()
         finally:
             self._injection.heal()
-        done.effect, done.detail = self._injection.hits, self._injection.detail
+        done.effect = self._injection.hits
+        done.detail = self._injection.detail
         if self.kind.reach is Reach.DATA:  # delete its snapshots and backups, to save disk space
             for snapshot in self.cluster.directory.glob("snapshot-*.db"):
                 snapshot.unlink()

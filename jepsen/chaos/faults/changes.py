@@ -28,7 +28,8 @@ def complete(cluster: Cluster, step: Callable[[float], object]) -> None:
         ChangeStuck: the time is up, and a majority was running.
         NotInTime: the step gave up early, or a majority is not running.
     """
-    began, timeout_s = time.monotonic(), membership.CHANGE_S
+    began = time.monotonic()
+    timeout_s = membership.CHANGE_S
     first_error = ""
     with FairTime(cluster) as fair_time:
         while True:

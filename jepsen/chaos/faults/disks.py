@@ -285,7 +285,8 @@ def _keep_data(on_own_disk: Path, usual_place: Path) -> None:
 
 def _fill(path: Path) -> int:
     """Allocate all free space; return the number of bytes."""
-    size, step = 0, 1 << 30
+    size = 0
+    step = 1 << 30
     with path.open("wb") as file:
         while step >= 512:
             try:

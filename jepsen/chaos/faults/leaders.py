@@ -139,9 +139,11 @@ class UnseatLeaders(_LeaderFault):
         return Done(self.names([self._leader]))
 
     def end(self, done: Done) -> None:
-        pairs, leader = set(permutations(self.up(), 2)), self._leader
+        pairs = set(permutations(self.up(), 2))
+        leader = self._leader
         for _ in range(LEADERS):
-            others, around = [i for i in self.up() if i != leader], self.around(leader)
+            others = [i for i in self.up() if i != leader]
+            around = self.around(leader)
             self.set_links(around, cut)
             self.set_links(pairs.difference(around), Link.heal)
             # Slow links cause split votes, and a leader can be deposed before its first commit.

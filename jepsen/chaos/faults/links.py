@@ -78,7 +78,8 @@ def cut(link: Link) -> None:
 
 
 def slow(link: Link) -> None:
-    link.delay_s, link.jitter_s = DELAY_S, JITTER_S
+    link.delay_s = DELAY_S
+    link.jitter_s = JITTER_S
 
 
 def cannot_delay(cluster: Cluster) -> str:
@@ -198,7 +199,8 @@ class LossyLinks(AllLinks):
     name = "lossy-links"
 
     def change_link(self, link: Link) -> None:
-        link.loss, link.bytes_per_s = LOSS, BANDWIDTH
+        link.loss = LOSS
+        link.bytes_per_s = BANDWIDTH
 
 
 class Resets(LinkFault):

@@ -32,7 +32,8 @@ JOIN_S = 4.0
 
 def _remove(fault: Fault, number: int, done: Done) -> None:
     """Remove a running member, and check that it ends by itself."""
-    cluster, member = fault.cluster, fault.cluster.members[number]
+    cluster = fault.cluster
+    member = fault.cluster.members[number]
     changes.unlist(cluster, number)
     try:
         # A removed member may stay while no voter answers, so first wait for the voters.
@@ -74,7 +75,8 @@ class AddMemberAndRestart(AddMember):
 
     def _restart_another(self, done: Done) -> None:
         """Check that a member still knows of the promotion after a restart."""
-        cluster, added = self.cluster, self.cluster.members[self._added]
+        cluster = self.cluster
+        added = self.cluster.members[self._added]
         witness = self.random.choice([i for i in self.up() if i != self._added])
         name = cluster.members[witness].name
         done.targets.append(name)
@@ -160,7 +162,8 @@ class ReplaceFailing(SyncFault):
         return fewer_than_three(cluster) or super().available(cluster)
 
     def begin(self) -> Done:
-        cluster, leader = self.cluster, self.leader()
+        cluster = self.cluster
+        leader = self.leader()
         # `FullDisk` still needs the one member that has a disk of its own.
         on_shared_disk = [
             i for i in self.up() if cluster.members[i].data_dir.parent == cluster.directory
@@ -208,7 +211,8 @@ class Rejoin(Fault):
         return done
 
     def end(self, done: Done) -> None:
-        cluster, member = self.cluster, self.cluster.members[self._victim]
+        cluster = self.cluster
+        member = self.cluster.members[self._victim]
         others = [cluster.members[n].own_endpoint for n in cluster.numbers if n != self._victim]
         join_env = {"ETCD_JOIN_REPLACE": "true"}
         if tls := cluster.tls:

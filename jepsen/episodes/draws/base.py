@@ -66,7 +66,8 @@ class Draws:
 
     def interval(self) -> Fields:
         """Draw `key` and `range_end` in any of their forms, an empty range too."""
-        start, other = self.key(), self.key()
+        start = self.key()
+        other = self.key()
         low, high = sorted((start, other))
         return self.pick(
             [
@@ -105,7 +106,9 @@ class Draws:
 
     def send(self, rpc: str, fields: Fields | None = None, *, others: float = OTHERS) -> Any:
         """Send a request. Returns its response, or None if it was rightly refused."""
-        member, caller, as_json = self.member(), self.caller(others), self.as_json()
+        member = self.member()
+        caller = self.caller(others)
+        as_json = self.as_json()
         return self.session.call(member, rpc, fields, caller=caller, as_json=as_json)
 
 

@@ -75,15 +75,18 @@ def _delete(draws: Draws) -> None:
 
 
 def _transaction(draws: Draws) -> None:
-    requests, free = _Requests(draws), [] if draws.chance(0.25) else [*draws.keys]
-    historical, others = draws.mixes or not free, OTHERS
+    requests = _Requests(draws)
+    free = [] if draws.chance(0.25) else [*draws.keys]
+    historical = draws.mixes or not free
+    others = OTHERS
     if draws.chance(0.15):
         fields = requests._guarded()
     elif draws.chance(0.2) and draws.mixes:
         fields = requests._mixed()
     elif draws.chance(0.25):  # one request, so that a permission for it is enough
         operation = requests._op(free, depth=draws.chance(0.5), historical=historical)
-        fields, others = {draws.pick(("success", "success", "failure")): [operation]}, 0.7
+        fields = {draws.pick(("success", "success", "failure")): [operation]}
+        others = 0.7
     else:
         fields = requests._txn(free, depth=2, historical=historical)
     if draws.send("KV/Txn", fields, others=others) is None:
@@ -123,7 +126,8 @@ def compact(draws: Draws) -> None:
 def _malformed(draws: Draws) -> None:
     """Send a request that no state allows, alone or in any branch of a transaction."""
     key = draws.key()
-    put, delete = {"request_put": {"key": key}}, {"request_delete_range": {"key": key}}
+    put = {"request_put": {"key": key}}
+    delete = {"request_delete_range": {"key": key}}
     around = {"request_delete_range": {"key": key, "range_end": key + b"\xff"}}
     twice = [draws.pick((put, delete, around)), put]
     draws.random.shuffle(twice)
@@ -177,7 +181,8 @@ def _large(draws: Draws) -> None:
 
 def _many(draws: Draws) -> None:
     """Put many keys, and often delete them in one revision."""
-    prefix, size = draws.key()[:1] + b"/many/", min(draws.state.limits.txn_ops, 100)
+    prefix = draws.key()[:1] + b"/many/"
+    size = min(draws.state.limits.txn_ops, 100)
     for first in range(0, _MANY, size):
         puts = [{"request_put": {"key": b"%s%d" % (prefix, first + n)}} for n in range(size)]
         draws.session.call(draws.member(), "KV/Txn", {"success": puts})

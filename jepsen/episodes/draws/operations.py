@@ -24,7 +24,8 @@ def _alarm(draws: Draws) -> None:
     alarm: int = draws.pick((rpc_pb2.NOSPACE,) * 3 + (rpc_pb2.CORRUPT, rpc_pb2.NONE))
     action = draws.pick(("ACTIVATE", "ACTIVATE", "ACTIVATE", "DEACTIVATE", "GET"))
     if draws.state.alarms and draws.chance(0.5):
-        action, (member, alarm) = "DEACTIVATE", draws.pick(sorted(draws.state.alarms))
+        action = "DEACTIVATE"
+        member, alarm = draws.pick(sorted(draws.state.alarms))
     fields = {"action": action, "memberID": member, "alarm": alarm}
     draws.send("Maintenance/Alarm", fields, others=0.15)
 

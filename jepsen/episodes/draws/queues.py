@@ -28,7 +28,8 @@ def _lock(draws: Draws) -> None:
 
 
 def _election(draws: Draws) -> None:
-    holder, value = _holder(draws, _ELECTION_NAME), draws.pick((b"", b"one", b"two"))
+    holder = _holder(draws, _ELECTION_NAME)
+    value = draws.pick((b"", b"one", b"two"))
     if draws.chance(0.15 if holder else 0.7):
         lease = holder.lease if holder else leases.lease(draws)
         campaign = {"name": _ELECTION_NAME, "lease": lease, "value": value}

@@ -94,7 +94,8 @@ def _change_role(draws: Draws) -> None:
 
 
 def _assign_role(draws: Draws) -> None:
-    user, role = _user(draws), _role(draws)
+    user = _user(draws)
+    role = _role(draws)
     if draws.chance(0.5):
         _send(draws, "UserGrantRole", {"user": user, "role": role})
     else:
@@ -114,7 +115,8 @@ def _change_permission(draws: Draws) -> None:
     if draws.chance(0.5):
         _grant_permission(draws)
         return
-    role, other = _role(draws), draws.interval()
+    role = _role(draws)
+    other = draws.interval()
     granted = draws.state.auth.roles.get(role, {})
     key, end = draws.known_or(granted, [(other["key"], other.get("range_end", b""))])
     _send(draws, "RoleRevokePermission", {"role": role, "key": key, "range_end": end})
@@ -135,7 +137,8 @@ def _ask(draws: Draws) -> None:
 
 def _log_in(draws: Draws) -> None:
     """Log in with a right or a wrong password, or call with a token that is not valid."""
-    session, member = draws.session, draws.member()
+    session = draws.session
+    member = draws.member()
     token = draws.pick(["", "invalid", UNKNOWN_TOKEN, *session.ended_tokens[-1:]])
     if draws.chance(0.6):
         login = {"name": _user(draws), "password": draws.pick((_password(draws), ""))}
@@ -147,7 +150,9 @@ def _log_in(draws: Draws) -> None:
 
 def _try_everything(draws: Draws) -> None:
     """Send every RPC that a caller may not send, each in its plainest form."""
-    session, member, key = draws.session, draws.member(), draws.key()
+    session = draws.session
+    member = draws.member()
+    key = draws.key()
     caller = draws.caller(1.0) if draws.chance(0.5) else ""
     token = "invalid" if not caller and draws.chance(0.3) else ""
     usual = {"key": key, "ID": leases.lease(draws), "lease": 1, "TTL": LONG_TTL_S, "keys": True}

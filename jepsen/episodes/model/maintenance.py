@@ -60,7 +60,8 @@ def _hash_kv(state: State, request: Any, response: Any) -> Any:
 
 def _snapshot(state: State, request: Any, response: Any) -> Any:
     """Check the joined parts of a snapshot, which end with their SHA-256 (MNT-26)."""
-    image, digest = response.blob[:-_DIGEST_BYTES], response.blob[-_DIGEST_BYTES:]
+    image = response.blob[:-_DIGEST_BYTES]
+    digest = response.blob[-_DIGEST_BYTES:]
     expect(image and hashlib.sha256(image).digest() == digest, "did not end with its SHA-256")
     return response
 

@@ -33,10 +33,8 @@ def as_transaction(rpc: str, request: Any) -> TxnRequest:
     """Return the transaction that a call begins with (CON-04, CON-07, CON-09 to CON-12)."""
     match rpc.partition("/")[2]:
         case "Lock":
-            key, oldest = (
-                key_of(request.name, request.lease),
-                {"request_range": queue(request.name)},
-            )
+            key = key_of(request.name, request.lease)
+            oldest = {"request_range": queue(request.name)}
             put = {"request_put": {"key": key, "lease": request.lease}}
             return _if_created_at(key, 0, [put, oldest], [oldest])
         case "Campaign":

@@ -82,7 +82,8 @@ def _delete_role(auth: Auth, request: Any) -> None:
 
 def _grant_permission(auth: Auth, request: Any) -> None:
     require(request.HasField("perm"), errors.PERMISSION_NOT_GIVEN)
-    key, end = request.perm.key, request.perm.range_end
+    key = request.perm.key
+    end = request.perm.range_end
     is_valid_range = key and (end in (b"", b"\0") or key < end)
     missing_role = [] if request.name in auth.roles else [errors.ROLE_NOT_FOUND]
     require(is_valid_range, errors.INVALID_AUTH_MGMT, *missing_role)
@@ -90,7 +91,8 @@ def _grant_permission(auth: Auth, request: Any) -> None:
 
 
 def _revoke_permission(auth: Auth, request: Any) -> None:
-    role, interval = _role(auth, request.role), (request.key, request.range_end)
+    role = _role(auth, request.role)
+    interval = (request.key, request.range_end)
     require(interval in role, errors.PERMISSION_NOT_GRANTED)
     del role[interval]
 

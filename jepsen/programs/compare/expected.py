@@ -90,7 +90,8 @@ class Expected:
 
     def __init__(self, references: Sequence[State], word: re.Pattern[str] = _WORD) -> None:
         """`word` matches the parts of a name that can be random."""
-        self.references, self._word = references, word
+        self.references = references
+        self._word = word
         words = ({w for e in each.entries for w in word.findall(e.name)} for each in references)
         first_words, *other_words = words
         self._fixed_words = first_words.intersection(*other_words)
@@ -107,7 +108,8 @@ class Expected:
         self._groups, *others = map(self.grouped, references)
         for other in others:
             for name in sorted(self._groups.keys() | other.keys()):
-                one, two = self._groups.get(name, ()), other.get(name, ())
+                one = self._groups.get(name, ())
+                two = other.get(name, ())
                 if len(one) == len(two):
                     self._learn(name.kind, one, two)
                 else:
@@ -151,7 +153,8 @@ class Expected:
         as for a pod, and may show its last error until then. `with_unknown` compares these
         conditions too.
         """
-        groups, mismatches = self.grouped(state), []
+        groups = self.grouped(state)
+        mismatches = []
         agreeing = set()
         for name in sorted(self._groups.keys() | groups.keys()):
             if difference := self._compare(name, groups.get(name, ()), with_unknown=with_unknown):
@@ -177,7 +180,8 @@ class Expected:
         return groups
 
     def _learn(self, kind: str, one: Sequence[Entry], two: Sequence[Entry]) -> None:
-        first, second = _values(one), _values(two)
+        first = _values(one)
+        second = _values(two)
         for path in first.keys() | second.keys():
             if first.get(path) != second.get(path):
                 self.random.add((kind, path))
@@ -222,7 +226,8 @@ class Expected:
     def _different_paths(
         self, kind: str, expected: Sequence[Entry], actual: Sequence[Entry]
     ) -> Iterator[Path]:
-        wanted, got = _values(expected), _values(actual)
+        wanted = _values(expected)
+        got = _values(actual)
         paths = (p for p in wanted.keys() | got.keys() if wanted.get(p) != got.get(p))
 
         def rank(path: Path) -> tuple[bool, Path, bool, Path]:
@@ -230,7 +235,8 @@ class Expected:
             return TIME in str(wanted.get(path)), path[:3], path[3:] != (".status",), path
 
         for path in sorted(paths, key=rank):
-            old, new = wanted.get(path, ()), got.get(path, ())
+            old = wanted.get(path, ())
+            new = got.get(path, ())
             if (kind, path) in self._optional:
                 continue
             is_random_value = (kind, path) in self.random and len(old) == len(new)

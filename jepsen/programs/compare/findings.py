@@ -66,7 +66,8 @@ def found(
     shows_values: bool = False,
 ) -> list[Found]:
     """Return one finding for each kind of difference."""
-    explainer, results = _Explainer(recording, history), []
+    explainer = _Explainer(recording, history)
+    results = []
     for how in How:
         if same := [each for each in differences if each.how is how]:
             findings = (explainer.finding(each, shows_values) for each in same[:_MAX_EXPLAINED])
@@ -77,7 +78,9 @@ def found(
 
 def describe(difference: Difference, *, shows_values: bool = False) -> str:
     """Return a clause that says how a run differs."""
-    expected, actual, name = difference.expected, difference.actual, difference.name
+    expected = difference.expected
+    actual = difference.actual
+    name = difference.name
     entry = (actual or expected)[-1]
     if difference.how is not How.DIFFERENT:
         if entry.kind and actual[1:] and not expected:
@@ -138,7 +141,8 @@ def first_few(names: Sequence[str]) -> str:
 
 class _Explainer:
     def __init__(self, recording: Recording, history: KeyHistory) -> None:
-        self._recording, self._history = recording, history
+        self._recording = recording
+        self._history = history
         self._faults = [fault for fault in recording.faults if fault.effect]
         self._failed_calls = _failed_calls(recording)
         calls = (c for each in recording.processes if each.role is Role.PROGRAM for c in each.calls)

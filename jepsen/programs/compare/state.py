@@ -146,7 +146,8 @@ class Reader:
         versions = {(p.key, p.mod_revision): p for p in pairs if not p.lease}
         self._parsed = {each: cache.get(each) or self._parse(p) for each, p in versions.items()}
         kept = _without_garbage(list(self._parsed.values()))
-        entries, background = list[Entry](), list[Entry]()
+        entries = list[Entry]()
+        background = list[Entry]()
         for entry in filter(None, (each.entry for each in kept)):
             is_background = entry.is_foreign and not entry.key.startswith(deleted)
             (background if is_background else entries).append(entry)
@@ -172,15 +173,20 @@ class Reader:
         return _Parsed(entry)
 
     def _object(self, pair: KeyValue, stored: Stored, manifest: dict[str, Any]) -> _Parsed:
-        kind, metadata = manifest["kind"], manifest.get("metadata", {})
+        kind = manifest["kind"]
+        metadata = manifest.get("metadata", {})
         owners = metadata.get("ownerReferences") or ()
-        data, uid, uids = _data(manifest), metadata.get("uid", ""), _owners(manifest)
+        data = _data(manifest)
+        uid = metadata.get("uid", "")
+        uids = _owners(manifest)
         is_foreign = bool(stored.managers) and all(map(self._is_background, stored.managers))
-        entry, is_deleted = None, bool(metadata.get("deletionTimestamp"))
+        entry = None
+        is_deleted = bool(metadata.get("deletionTimestamp"))
         if self._is_compared(pair.key, stored, kind, metadata) and not (is_foreign and is_deleted):
             if any(self._is_background(m) and m.get("subresource") for m in stored.managers):
                 manifest = {name: value for name, value in manifest.items() if name != "status"}
-            first, prefix = self._first_data.get((pair.key, uids), {}), metadata.get("generateName")
+            first = self._first_data.get((pair.key, uids), {})
+            prefix = metadata.get("generateName")
             # A Secret without an owner may be a certificate that is regenerated at each start.
             replaced = [
                 name for name in data if owners and data[name] != first.get(name, data[name])

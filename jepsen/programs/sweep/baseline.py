@@ -31,7 +31,8 @@ class Baseline:
     """
 
     def __init__(self, references: Sequence[Instance]) -> None:
-        self.references, self.sample = references, references[0].sample
+        self.references = references
+        self.sample = references[0].sample
         self.expected: list[Expected] = []
         self.writes: list[list[Write]] = []
         self.fixed_words: set[str] = set()
@@ -165,8 +166,10 @@ async def _run_stage(work: Workload, baselines: Sequence[Baseline]) -> None:
 
 
 async def _end_stage(work: Workload, baselines: Sequence[Baseline]) -> None:
-    instances, plan = _references(baselines), work.run.plan
-    began, unchanged_s = time.monotonic(), 0.0
+    instances = _references(baselines)
+    plan = work.run.plan
+    began = time.monotonic()
+    unchanged_s = 0.0
     while True:
         await work.next_state()
         last_s, unchanged_s = unchanged_s, work.unchanged_s(instances)

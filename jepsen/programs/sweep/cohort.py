@@ -61,7 +61,8 @@ class Cohort:
     @property
     def has_late_writes(self) -> bool:
         """Whether the references got writes that came too late for the baseline to record."""
-        baseline, first = self.baseline, self.references[0]
+        baseline = self.baseline
+        first = self.references[0]
         counts = baseline.count(self.references, first.stage)
         common = {write for write, instances in counts.items() if instances == len(self.references)}
         return bool(common.difference(baseline.writes[first.stage]) and baseline.differences(first))
@@ -99,11 +100,14 @@ class Cohort:
                     if has_stopped
                     else Comparison(disagreements=differences)
                 )
-        checked, expected = self.faulted, self._expected([*self.references, *more])
+        checked = self.faulted
+        expected = self._expected([*self.references, *more])
         if more and any(each.name.kind == SHARED for each in expected.disagreements):
             # Through a shared object, a fault can hurt the references too.
-            checked, expected = self.instances, self._expected(more)
-        unstable, passwords = {each.name for each in expected.disagreements}, Passwords(expected)
+            checked = self.instances
+            expected = self._expected(more)
+        unstable = {each.name for each in expected.disagreements}
+        passwords = Passwords(expected)
         result = Comparison(
             disagreements=expected.disagreements, random=expected.random, checked=checked
         )

@@ -50,7 +50,9 @@ class Round:
     def __init__(
         self, work: Workload, baselines: Sequence[Baseline], passed: Collection[Cell]
     ) -> None:
-        self._work, self._run, self._passed = work, work.run, passed
+        self._work = work
+        self._run = work.run
+        self._passed = passed
         self._baselines = {each.sample: each for each in baselines}
         work.on_change = self._on_change
         self._watched = set(work.watched)
@@ -68,7 +70,8 @@ class Round:
         if CRASH in aimed(self._run.plan):
             await self._crash()
         self._run.progress.phase("creating an instance for each write and fault")
-        lagging, failing = self._aim(STALE_CACHE), self._aim(ERROR) | self._aim(LOST_RESPONSE)
+        lagging = self._aim(STALE_CACHE)
+        failing = self._aim(ERROR) | self._aim(LOST_RESPONSE)
         references: dict[Instance, int] = {}
         for cohort in self.cohorts:
             cohort.references = [
@@ -111,7 +114,8 @@ class Round:
 
     async def prepare(self, goals: Mapping[Instance, int]) -> None:
         """Advance each instance to its goal stage, without faults."""
-        work, baselines = self._work, self._baselines
+        work = self._work
+        baselines = self._baselines
         while behind := [each for each, stage in goals.items() if each.stage < stage]:
             await work.advance(*behind)
             began = time.monotonic()
@@ -134,7 +138,8 @@ class Round:
         """Add an instance for each write. Return each with the stage that precedes its fault."""
         goals = {}
         for cohort in self.cohorts if fault in aimed(self._run.plan) else ():
-            baseline, stage = cohort.baseline, cohort.stage
+            baseline = cohort.baseline
+            stage = cohort.stage
             for write in baseline.targets(stage):
                 is_possible = fault != STALE_CACHE or write.resource.split("/")[0] in self._watched
                 cell = Cell(baseline.sample, stage, write, fault)
@@ -150,7 +155,8 @@ class Round:
         return goals
 
     def _begin(self, *names: str) -> list[Fault]:
-        run, records = self._run, []
+        run = self._run
+        records = []
         for name in (each for each in names if each in aimed(run.plan)):
             instances = [each for cell, each in self.cells.items() if cell.fault == name]
             record = Fault(name, [], run.now(), run.now(), f"at {count(len(instances), 'write')}")
@@ -170,7 +176,8 @@ class Round:
         await self._await_hits(instances)
 
     async def _await_hits(self, instances: Collection[Instance]) -> None:
-        work, began = self._work, time.monotonic()
+        work = self._work
+        began = time.monotonic()
 
         def should_give_up() -> bool:
             return work.unchanged_s(instances) > 2 * work.settle_s or work.is_overdue(began)
@@ -184,14 +191,17 @@ class Round:
         goals = {}
         for cohort in (each for each in self.cohorts if each.stage == 0):
             cohort.faulted.append(instance := self._work.instances.add(cohort.baseline.sample))
-            instance.is_bystander, goals[instance] = True, 0
+            instance.is_bystander = True
+            goals[instance] = 0
         return goals
 
     async def _crash(self) -> None:
         """Inject all crashes with one restart, since a restart may wait for a Lease to end."""
-        run, work = self._run, self._work
+        run = self._run
+        work = self._work
         run.progress.phase("crashing the program at each write")
-        crashing, bystanders = self._aim(CRASH), self.add_bystanders()
+        crashing = self._aim(CRASH)
+        bystanders = self.add_bystanders()
         await self.prepare(crashing | bystanders)
         [record] = self._begin(CRASH)
         for instance in bystanders:

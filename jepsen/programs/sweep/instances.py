@@ -126,7 +126,8 @@ class Instance:
 
     def writes(self, stage: int, fixed_words: Collection[str]) -> list[Write]:
         """Return the program's distinct writes for this instance in a stage, in order."""
-        seen, writes = Counter[Write](), []
+        seen = Counter[Write]()
+        writes = []
         for write in [each.masked(fixed_words) for each in self.stage_writes[stage]]:
             seen[write] += 1
             writes.append(write._replace(ordinal=seen[write]))

@@ -79,7 +79,8 @@ class Parts:
         )
 
     def _shared(self, entry: Entry) -> Iterator[_Piece]:
-        instances, remainder = self._instances, dict[Path, tuple[str, ...]]()
+        instances = self._instances
+        remainder = dict[Path, tuple[str, ...]]()
         for path, values in entry.fields.items():
             in_path = instances.mentioned(field := "".join(path))
             if not (mentions := in_path or instances.mentioned(" ".join(values))):

@@ -39,7 +39,8 @@ class Passwords:
         fields = self._random_fields(state)
         for source, target in self._pairs:
             if {source, target} <= fields.keys() and fields[source][1] not in fields[target][1]:
-                (name, path), entries = target, [fields[target][0]]
+                name, path = target
+                entries = [fields[target][0]]
                 words = f"{''.join(source[1])} of the {fields[source][0].title}"
                 yield Difference(
                     how=How.DIFFERENT,

@@ -58,14 +58,17 @@ class Patience:
     """
 
     def __init__(self, work: Workload) -> None:
-        self._work, self._run = work, work.run
+        self._work = work
+        self._run = work.run
         self.retired: set[Instance] = set()
         self._shown: set[object] = set()
         self._shed_load_at = -math.inf
 
     async def wait(self, round_: Round, cohorts: Sequence[Cohort], settle_s: float) -> _Results:
         """Return the last comparisons. Instances pass only if they match for `settle_s`."""
-        work, patience_s, began = self._work, self._run.plan.patience_s, time.monotonic()
+        work = self._work
+        patience_s = self._run.plan.patience_s
+        began = time.monotonic()
         more: dict[Cohort, list[Instance]] = {}
         is_announced = False
         while True:
@@ -112,7 +115,9 @@ class Patience:
         self, cohorts: Sequence[Cohort], suspects: _Results, more: Iterable[Instance], began: float
     ) -> bool:
         """Return whether the differences are final. Raises Untested if references never settle."""
-        work, plan, deadline = self._work, self._run.plan, self._deadline(suspects)
+        work = self._work
+        plan = self._run.plan
+        deadline = self._deadline(suspects)
         references = [*(each for cohort in cohorts for each in cohort.references), *more]
         have_settled = self._have_settled([*_instances(cohorts), *references])
         are_equally_old = all(c.has_equal_ages(work.read_at - work.settle_s) for c in suspects)

@@ -59,7 +59,9 @@ async def sweep(run: Run) -> None:
 
 class _Sweep:
     def __init__(self, work: Workload, found: Sequence[Sample]) -> None:
-        self._work, self._run, self._samples = work, work.run, found
+        self._work = work
+        self._run = work.run
+        self._samples = found
         self._cells: dict[Cell, Result] = {}
         self._random: set[tuple[str, Path]] = set()
         self._unknown: set[str] = set()
@@ -68,7 +70,9 @@ class _Sweep:
         self._learned_anonymous: set[str] = set()
 
     async def run(self) -> None:
-        run, work, outcome = self._run, self._work, self._run.outcome
+        run = self._run
+        work = self._work
+        outcome = self._run.outcome
         await self._round(is_first=True)
         anonymous = work.writes.anonymous.copy()  # the next round clears the set
         if self._has_late_writes and not outcome.found:
@@ -92,7 +96,8 @@ class _Sweep:
         await ending.run_on(run, run.restarts.healing or 0)
 
     async def _round(self, *, is_first: bool) -> None:
-        run, work = self._run, self._work
+        run = self._run
+        work = self._work
         run.progress.phase("learning the program's writes, without faults")
         learned, remainder = await baseline.learn(work, self._samples)
         baselines = self._with_writes(learned, remainder) if is_first else learned
@@ -123,7 +128,8 @@ class _Sweep:
         self, learned: Sequence[Baseline], remainder: Remainder | None
     ) -> Sequence[Baseline]:
         """Return the baselines that have writes to test, and add notes on what cannot be tested."""
-        notes, is_tracked = self._run.outcome.notes, bool(remainder and remainder.tracked)
+        notes = self._run.outcome.notes
+        is_tracked = bool(remainder and remainder.tracked)
         anonymous = self._learned_anonymous = self._work.writes.anonymous.copy()
         if anonymous:
             notes.append(results.anonymous_note(anonymous, is_tracked=is_tracked))
@@ -148,7 +154,8 @@ class _Sweep:
 
     async def _compare(self, round_: Round, cohorts: Sequence[Cohort], settle_s: float) -> None:
         """Compare the cohorts in their present stage, and record the results."""
-        run, compared = self._run, await self._patience.wait(round_, cohorts, settle_s)
+        run = self._run
+        compared = await self._patience.wait(round_, cohorts, settle_s)
         wrong = {
             instance: diffs for each in compared.values() for instance, diffs in each.wrong.items()
         }
@@ -173,7 +180,8 @@ class _Sweep:
                 self._cells[cell] = Result.FAILED if instance in wrong else Result.PASSED
 
     async def _compare_remainder(self, remainder: Remainder) -> None:
-        work, run = self._work, self._run
+        work = self._work
+        run = self._run
         run.progress.phase("comparing what the instances have shared")
         await work.delete(work.instances.by_number.values())
         end = time.monotonic() + run.plan.patience_s

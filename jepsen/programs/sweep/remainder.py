@@ -22,7 +22,8 @@ class Remainder:
 
     def __init__(self, full: Sequence[State], empty: Sequence[State]) -> None:
         """`full` and `empty` are the remainders before and after deleting the references."""
-        self._populated, self._empty = Expected(full), Expected(empty)
+        self._populated = Expected(full)
+        self._empty = Expected(empty)
         unstable = {each.name for each in self._empty.disagreements}
         self.tracked = {
             (each.name, each.path)
@@ -42,7 +43,8 @@ class Remainder:
             yield from (replace(each, path=path, is_replaced=False) for path in each.other_paths)
 
     def _is_damage(self, difference: Difference) -> bool:
-        name, path = difference.name, difference.path
+        name = difference.name
+        path = difference.path
         if difference.how is not How.DIFFERENT or (name, path) in self.tracked:
             return True
         # A map can have one key per instance, such as a hash, without naming the instance.

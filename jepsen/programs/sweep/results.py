@@ -48,7 +48,9 @@ def describe(instance: Instance, differences: Sequence[Difference], *, shows_val
 
 
 def cause(instance: Instance) -> str:
-    stages, aim, fault = instance.sample.stages, instance.aim, instance.fault
+    stages = instance.sample.stages
+    aim = instance.aim
+    fault = instance.fault
     if aim and aim.call:
         effect = _EFFECTS[aim.fault].format(instance.with_number(str(aim.write)))
         later = ""
@@ -81,7 +83,9 @@ def found(run: Run, wrong: Mapping[Instance, Sequence[Difference]]) -> list[Foun
     results = []
     for instances in sorted(by_symptom.values(), key=lambda each: min(map(_rank, each))):
         instance = min(instances, key=_rank)
-        worst, aim, fault = _most_severe(wrong[instance]), instance.aim, instance.fault
+        worst = _most_severe(wrong[instance])
+        aim = instance.aim
+        fault = instance.fault
         calls = [aim.call] if aim and aim.call else []
         finding = Finding(
             level=Level.ERROR,

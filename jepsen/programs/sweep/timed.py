@@ -79,7 +79,8 @@ async def inject(work: Workload, round_: Round) -> None:
 
 
 async def _faults(work: Workload, plan: Plan) -> None:
-    run, injector = work.run, await work.run.inject(plan)
+    run = work.run
+    injector = await work.run.inject(plan)
     # The check "two-leaders" tolerates a former leader's writes for one Lease duration.
     end = time.monotonic() + past_lease_s(run.activity.ttl_s)
     while _may_have_two_leaders(work) and time.monotonic() < end and not run.over.is_set():
@@ -99,7 +100,9 @@ async def _keep_busy(
     work: Workload, task: asyncio.Task[None], spares: Mapping[Cohort, list[Instance]]
 ) -> None:
     """During each fault, update and delete a spare instance, and keep creating new instances."""
-    nemesis, newest, due = work.run.nemesis, list[Instance](), 0.0
+    nemesis = work.run.nemesis
+    newest = list[Instance]()
+    due = 0.0
     last: Fault | None = None
 
     def has_just_begun() -> bool:
@@ -114,7 +117,9 @@ async def _keep_busy(
         return has_just_begun() or bool(needs_work and keeps_up and time.monotonic() > due)
 
     while await work.until(lambda: task.done() or is_due(), math.inf) and not task.done():
-        fault, is_new, newest = nemesis.current or last, has_just_begun(), []
+        fault = nemesis.current or last
+        is_new = has_just_begun()
+        newest = []
         last = fault if is_new else last
         for cohort, own in spares.items():
             if cohort.stage == 0 and len(cohort.faulted) < _MAX_TIMED:
@@ -123,7 +128,8 @@ async def _keep_busy(
                 instance = own.pop()
             else:
                 continue
-            instance.fault, instance.fault_stage = fault, cohort.stage
+            instance.fault = fault
+            instance.fault_stage = cohort.stage
             cohort.faulted.append(instance)
             await work.advance(instance)
         due = time.monotonic() + _WORK_EVERY * work.run.plan.fault_s

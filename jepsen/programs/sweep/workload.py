@@ -55,7 +55,9 @@ class Workload:
 
     def __init__(self, run: Run, all_samples: Sequence[Sample]) -> None:
         assert run.plane is not None
-        self.run, self._api, self._proxy = run, run.plane._api, faults.proxy(run.plane)
+        self.run = run
+        self._api = run.plane._api
+        self._proxy = faults.proxy(run.plane)
         self.instances = Instances(all_samples)
         self.parts = Parts(self.instances)
         self.writes = Writes(self.instances, run.plan.fault_s)
@@ -89,12 +91,11 @@ class Workload:
         await self.advance(*existing)
 
     async def _advance(self, instance: Instance) -> None:
-        plan, since = self.run.plan, time.monotonic()
-        instance.stage, instance.previous_state, instance.has_matched = (
-            instance.stage + 1,
-            instance.state,
-            False,
-        )
+        plan = self.run.plan
+        since = time.monotonic()
+        instance.stage += 1
+        instance.previous_state = instance.state
+        instance.has_matched = False
         while True:
             try:
                 await asyncio.to_thread(
@@ -125,7 +126,8 @@ class Workload:
         return True
 
     async def next_state(self) -> None:
-        began, plan = time.monotonic(), self.run.plan
+        began = time.monotonic()
+        plan = self.run.plan
         if not await self.until(lambda: self.read_at > began, plan.patience_s + plan.timeout_s):
             raise Untested("the cluster's keys could not be read")
 
@@ -165,7 +167,8 @@ class Workload:
 
     def _allow_for_restart(self) -> None:
         """Extend the deadlines while a supervised program restarts, as it may after each fault."""
-        run, now = self.run, time.monotonic()
+        run = self.run
+        now = time.monotonic()
         aims = (each.aim for each in self.instances.by_number.values() if each.aim)
         last = max(aims, key=lambda aim: aim.hit_at, default=None)
         if not (run.plan.supervised and run.deployment and last and last.call):
@@ -191,7 +194,8 @@ class Workload:
             return
         # Collect only garbage that the last read saw too, so that a real collector can go first.
         garbage = {*state.garbage} & {*self.state.garbage} - self._undeletable
-        self.state, self.read_at = state, began
+        self.state = state
+        self.read_at = began
         self._allow_for_restart()
         self.watched = {watch.request.full_resource for watch in self._proxy.watches()}
         parts = self.parts.split(state)

@@ -44,7 +44,8 @@ class Writes(WriteRule):
     """
 
     def __init__(self, instances: Instances, fault_s: float) -> None:
-        self._instances, self._fault_s = instances, fault_s
+        self._instances = instances
+        self._fault_s = fault_s
         self.anonymous: set[str] = set()
         self.tried_at: dict[str, float] = {}
         self.progress_at = self.lag_end = self._busy_since = 0.0
@@ -54,7 +55,8 @@ class Writes(WriteRule):
 
     def busy_s(self) -> float:
         """Return for how long the program has been writing without a pause."""
-        now, last = time.monotonic(), max(self.tried_at.copy().values(), default=0.0)
+        now = time.monotonic()
+        last = max(self.tried_at.copy().values(), default=0.0)
         return now - self._busy_since if now < last + _PAUSE_S else 0.0
 
     def refuses(self, attempt: Attempt) -> str:
@@ -84,12 +86,14 @@ class Writes(WriteRule):
         return ""
 
     def loses(self, attempt: Attempt, response: bytes) -> bool:
-        request, facts = attempt.request, bodies.facts(response)
+        request = attempt.request
+        facts = bodies.facts(response)
         object_id = request.full_resource, request.namespace, request.name or facts.name
         earlier = self._revisions.get(object_id), bodies.facts(attempt.body).revision
         is_a_change = bool(attempt.call.revision) and facts.revision not in earlier
         is_a_change |= request.verb == "delete" and not facts.revision
-        instances, is_lost = self._instances_of(attempt), False
+        instances = self._instances_of(attempt)
+        is_lost = False
         self._revisions[object_id] = facts.revision
         if not self._named(attempt):
             mentions = self._in_body(response)
@@ -99,7 +103,8 @@ class Writes(WriteRule):
         if not instances and is_a_change and not self._instances.names_a_sample(attempt.name):
             self.anonymous.add(f"{request.verb} {request.resource} {attempt.name}")
         for instance in instances:
-            write, recorded = self._write(instance, attempt), instance.stage_writes[instance.stage]
+            write = self._write(instance, attempt)
+            recorded = instance.stage_writes[instance.stage]
             # Ignore repeated no-op writes, since their number depends on timing.
             if write in recorded and not is_a_change:
                 continue
@@ -161,7 +166,9 @@ class Writes(WriteRule):
 
 
 def _hit(aim: Aim, instance: Instance, attempt: Attempt) -> None:
-    aim.hit_at, aim.caller, aim.call = time.monotonic(), attempt.caller, attempt.call
+    aim.hit_at = time.monotonic()
+    aim.caller = attempt.caller
+    aim.call = attempt.call
     if (record := instance.fault) is not None:
         record.effect += 1
         record.end = max(record.end, attempt.call.start)

@@ -115,7 +115,8 @@ async def _force_new_cluster(site: Site, adviser: Host) -> None:
     chosen = max(log_ends, key=lambda host: tuple(map(int, log_ends[host].groups())))
     if "data you want to keep" in adviser.advice:
         chosen = site.random.choice(list(log_ends))
-    others, before = [host for host in site.members if host is not chosen], chosen.directory.cluster
+    others = [host for host in site.members if host is not chosen]
+    before = chosen.directory.cluster
     for host in site.members:
         host.kill()
     site.members = [chosen]

@@ -45,7 +45,8 @@ async def first_member_alone(site: Site) -> None:
     [host] = site.members
     await _found_beside_newcomers(site, host)
     host.kill()
-    clone, right = site.clone(host.directory), host.directory
+    clone = site.clone(host.directory)
+    right = host.directory
     clone.cluster = ClusterIncarnation("a copy that has gone its own way", right.cluster.committed)
     await site.settle()
     await grow_to(site, 3)

@@ -217,15 +217,16 @@ class Host:
 
     def _observe(self, parts: Parts) -> None:
         """Hook into the member, to check what it receives, applies and refuses."""
-        truth, run, machine = self.observer, self.server_run, parts.member.machine
-        deliver, publish, applied = (
-            parts.transport.deliver,
-            parts.store.on_events,
-            machine.on_applied,
-        )
+        truth = self.observer
+        run = self.server_run
+        machine = parts.member.machine
+        deliver = parts.transport.deliver
+        publish = parts.store.on_events
+        applied = machine.on_applied
         assert parts.identities is not None
         identities = parts.identities
-        meet, checked_index = identities.meet, parts.member.applied_index
+        meet = identities.meet
+        checked_index = parts.member.applied_index
         self.directory.is_provisional = lambda: identities.own.provisional
 
         def receive(messages: Sequence[Message]) -> None:
@@ -258,7 +259,8 @@ class Host:
             return objection
 
         parts.transport.deliver = receive
-        parts.store.on_events, machine.on_applied = on_events, on_applied
+        parts.store.on_events = on_events
+        machine.on_applied = on_applied
         parts.identities.meet = met  # type: ignore[method-assign]
         parts.router.on_failure = self.loop.fail
 
@@ -271,7 +273,8 @@ class Host:
 
     def _applied(self) -> None:
         """If this member is the first to apply this index, check promotions and alarms."""
-        member, cluster = self.parts.member, self.directory.cluster
+        member = self.parts.member
+        cluster = self.directory.cluster
         if member.applied_index <= max(cluster.committed, FIRST_INDEX) or cluster.may_fork:
             return
         members = self.parts.core.cluster.members
@@ -337,7 +340,8 @@ class _Outside:
             lambda token: host.aio.enter(partial(persisted, token)),
             self.fatal,
         )
-        self.submit, self.release = self._writer.submit, self._writer.release
+        self.submit = self._writer.submit
+        self.release = self._writer.release
         return self
 
     async def close(self) -> None:

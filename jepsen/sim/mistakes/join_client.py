@@ -51,7 +51,8 @@ class JoinClient:
 
     async def _call(self, method: str, request: Any) -> bytes:
         """Call the first serving endpoint. A failed endpoint moves to the end of the list."""
-        host, endpoints = self._host, self._endpoints
+        host = self._host
+        endpoints = self._endpoints
         for _ in range(len(endpoints)):
             target = host.hosts.at(endpoints[0])
             if target is not None and target.serves and host.hosts.are_linked(host, target):

@@ -87,7 +87,8 @@ class Hosts(Streams):
 
 def _track_sender(end: End) -> None:
     """Wrap `end.read`, so that `Host.sender` is the process that sent the bytes being read."""
-    host, read = cast("Host", end.node), end.read
+    host = cast("Host", end.node)
+    read = end.read
     sender = cast("Host", end.other.node).server_run
 
     def named(data: bytes) -> None:

@@ -17,7 +17,8 @@ async def second_newcomer(site: Site) -> None:
     """A voter is added and another removed, but some members miss the removal's commit. The new
     voter starts among the informed members, and again on an empty disk among the uninformed."""
     await grow_to(site, 3)
-    host, twin = await upkeep.newcomer(site), site.new_host()
+    host = await upkeep.newcomer(site)
+    twin = site.new_host()
     await upkeep.announce(site, host, "voter")
     await site.settle()
     twin.command = host.command

@@ -110,7 +110,8 @@ class Mistakes:
         return task
 
     async def _operate(self) -> None:
-        plan, site = self.plan, self._site
+        plan = self.plan
+        site = self._site
         size = site.random.choice((1, 2, 3, 3, 3, 3, 4, 5))
         upkeep.plan_founding(site, [site.new_host() for _ in range(plan.members or size)])
         await upkeep.found(site)

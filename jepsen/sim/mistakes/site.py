@@ -60,7 +60,8 @@ class Site:
     def new_host(self, name: str = "") -> Host:
         """Return a host with an empty disk, and a command that names no cluster yet."""
         host = Host(self.loop, self.hosts, self.truth, self.name)
-        name, count = name or host.name, self.random.choice((10, 1000))
+        name = name or host.name
+        count = self.random.choice((10, 1000))
         host.command = Config(
             name=name,
             initial_cluster=((name, (host.url,)),),
@@ -117,7 +118,8 @@ class Site:
 
     async def change(self, method: str, request: Any, done: Callable[[Any], object]) -> None:
         """Retry a membership change until it succeeds or `done(member list)` is true."""
-        deadline, listing = self.loop.now + PATIENCE_S, rpc_pb2.MemberListRequest(linearizable=True)
+        deadline = self.loop.now + PATIENCE_S
+        listing = rpc_pb2.MemberListRequest(linearizable=True)
         while self.loop.now < deadline:
             host = self.random.choice(self.members)
             if listed := await self.ask(host, "Cluster/MemberList", listing):
@@ -129,7 +131,8 @@ class Site:
         raise Violation(f"not settled: {method} does not succeed")
 
     async def write(self, host: Host, value: bytes = b"") -> bool:
-        directory, cluster = host.directory, host.directory.cluster
+        directory = host.directory
+        cluster = host.directory.cluster
         since_rollback = cluster.acknowledged
         self.truth.count("write")
         key = b"k%d" % self.truth.counts["write"]
@@ -141,8 +144,10 @@ class Site:
         return bool(response)
 
     async def read(self, host: Host) -> bool:
-        run, expected_keys = host.server_run, list(host.directory.cluster.acknowledged)
-        leader, cluster = host.leader, host.directory.cluster
+        run = host.server_run
+        expected_keys = list(host.directory.cluster.acknowledged)
+        leader = host.leader
+        cluster = host.directory.cluster
         since_rollback = cluster.acknowledged
         request = rpc_pb2.RangeRequest(key=b"k", range_end=b"l", keys_only=True)
         response = await self.ask(host, "KV/Range", request)
@@ -170,7 +175,9 @@ class Site:
 
     async def disturb(self, seconds: float, *others: Host) -> None:
         """Kill, restart, pause and partition members and other hosts for a while, or only wait."""
-        random, hosts, end = self.random, [*self.members, *others], self.loop.now + seconds
+        random = self.random
+        hosts = [*self.members, *others]
+        end = self.loop.now + seconds
         if self.chance(0.25):
             await asyncio.sleep(seconds)
         while self.loop.now < end:
@@ -210,7 +217,8 @@ class Site:
         Args:
             spares: the directory to mount if a host reports that its member id is taken.
         """
-        hosts, spares_left = some or self.members, dict(spares or {})
+        hosts = some or self.members
+        spares_left = dict(spares or {})
         deadline = self.loop.now + PATIENCE_S
         while problem := await self._problem(hosts):
             if self.loop.now > deadline:

@@ -95,7 +95,8 @@ class Start(threading.Thread):
 
     def wait(self, work: Callable[[], Coroutine[Any, Any, T]]) -> T:
         """From the thread, run a coroutine in the host's event loop and return its result."""
-        host, tasks = self.host, []
+        host = self.host
+        tasks = []
 
         def begin() -> None:
             tasks.append(host.aio.create_task(work()))
@@ -137,7 +138,8 @@ def simulated_starts(random: Random) -> Iterator[None]:
     clock = SimpleNamespace(
         monotonic=lambda: _start().host.loop.now, sleep=lambda seconds: _start().sleep(seconds)
     )
-    open_backend, open_wal = LmdbBackend.__init__, Wal.__init__
+    open_backend = LmdbBackend.__init__
+    open_wal = Wal.__init__
 
     def small_backend(backend: LmdbBackend, path: str, map_size: int = MAP_BYTES) -> None:
         open_backend(backend, path, map_size)

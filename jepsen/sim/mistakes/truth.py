@@ -45,7 +45,8 @@ class ClusterIncarnation:
 
     def roll_back(self) -> None:
         """Allow forks, and stop expecting the past and in-flight writes to survive."""
-        self.may_fork, self.acknowledged = True, []
+        self.may_fork = True
+        self.acknowledged = []
 
     def end_forks(self, members: Iterable[Host]) -> None:
         """Continue with the fork on which all these members serve."""
@@ -114,7 +115,8 @@ class GroundTruth:
             _take_over(sender, message.from_)
 
     def _merge_clusters(self, receiver: ServerRun, sender: ServerRun) -> None:
-        kept, absorbed = receiver.directory.cluster, sender.directory.cluster
+        kept = receiver.directory.cluster
+        absorbed = sender.directory.cluster
         if kept is absorbed:
             return
         origins = {kept.origin, absorbed.origin} - {None}

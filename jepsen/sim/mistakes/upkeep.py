@@ -137,7 +137,8 @@ async def member_add(site: Site) -> None:
 async def member_update(site: Site) -> None:
     """Move a member's directory to another host, before or after its URL is updated."""
     old = site.random.choice(site.members)
-    new, member_id = site.new_host(old.command.name), old.parts.member.raft.id
+    new = site.new_host(old.command.name)
+    member_id = old.parts.member.raft.id
     update_first = site.chance()
     if update_first:
         await update_urls(site, member_id, new)

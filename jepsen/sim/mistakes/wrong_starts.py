@@ -128,7 +128,8 @@ async def early_empty_disks(site: Site) -> None:
 
 async def command_twice(site: Site) -> None:
     """The command of a new member runs on a second host as well."""
-    host, twin = await upkeep.newcomer(site), site.new_host()
+    host = await upkeep.newcomer(site)
+    twin = site.new_host()
     await upkeep.announce(site, host, site.random.choice(("join", "voter", "learner")))
     twin.command = host.command
     for each in site.shuffled((host, twin)):
@@ -142,7 +143,8 @@ async def command_twice(site: Site) -> None:
 async def founder_twice(site: Site) -> None:
     """The command of a founder of a new cluster runs on a second host as well."""
     plan_new_cluster(site, site.random.randint(2, 5))
-    host, twin = site.random.choice(site.members), site.new_host()
+    host = site.random.choice(site.members)
+    twin = site.new_host()
     twin.command = host.command
     for each in site.shuffled((*site.members, twin)):
         await site.start_with_kills(each)
@@ -209,7 +211,8 @@ async def wrong_endpoint(site: Site) -> None:
     upkeep.plan_founding(other, [other.new_host(name) for name in names])
     await other.settle()
     other.members[0].kill()
-    command, own_dir = host.command, host.directory
+    command = host.command
+    own_dir = host.directory
     for directory in site.shuffled((own_dir, site.truth.new_directory())):
         host.mount(directory)
         join = other.join_flag(host, replaces=directory is not own_dir or site.chance())
@@ -324,7 +327,8 @@ async def partial_restore(site: Site) -> None:
     older = site.snapshot()
     await asyncio.sleep(1.0)
     await site.settle()
-    snapshot, commands = site.snapshot(), {host: host.command for host in site.members}
+    snapshot = site.snapshot()
+    commands = {host: host.command for host in site.members}
     upkeep.plan_founding(site, site.members)
     hosts = site.members if site.chance() else _random_members(site)
     wrong_dirs = {host: site.restored(host, snapshot) for host in hosts}

@@ -47,7 +47,8 @@ def write_lines(lines: Iterable[bytes], stream: BinaryIO) -> None:
 
 class _Output:
     def __init__(self, raw: BinaryIO, cleanup: ExitStack) -> None:
-        self._raw, self._pending = raw, bytearray()
+        self._raw = raw
+        self._pending = bytearray()
         self._file = _rewritable(raw, cleanup)
         self._start: int | None = None
         """The file offset at which `UNFINISHED_SENTINEL` was written."""

@@ -46,7 +46,8 @@ class Importer:
 
     def __init__(self, progress: Callable[[str, int, int], None]) -> None:
         self.total = self.leased = self.new = self.different = self.equal = self.written = 0
-        self._progress, self._batch_keys = progress, BATCH_KEYS
+        self._progress = progress
+        self._batch_keys = BATCH_KEYS
         self._differing: list[bytes] = []
         self._db = sqlite3.connect("")
         self._db.execute("create table rows (key blob primary key, value blob, line, revision)")
@@ -125,7 +126,8 @@ class Importer:
 
     def _changed(self, client: Client, batch: list[_Row]) -> list[_Row]:
         """Return the rows that are new or differ, and check write permission with a dry run."""
-        puts, gets = [Put(row.key) for row in batch], [Get(row.key) for row in batch]
+        puts = [Put(row.key) for row in batch]
+        gets = [Get(row.key) for row in batch]
         entries = _dry_run(client, batch[0].key, puts, gets)
         return [
             row._replace(compared_revision=entry.mod_revision if entry else 0)
@@ -183,7 +185,8 @@ class Importer:
                 after = batch[-1].key
 
     def _batch(self, after: bytes) -> Iterator[_Row]:
-        size, query = 0, "select * from rows where key > ? order by key limit ?"
+        size = 0
+        query = "select * from rows where key > ? order by key limit ?"
         for number, row in enumerate(map(_Row._make, self._run(query, after, self._batch_keys))):
             size += 2 * len(row.key) + len(row.value)
             if number and size > BATCH_BYTES:

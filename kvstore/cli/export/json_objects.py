@@ -43,11 +43,15 @@ class Reader:
     """An incremental reader of a JSON file in UTF-8, UTF-16 or UTF-32."""
 
     def __init__(self, file: BinaryIO) -> None:
-        self._file, self._json = file, json.JSONDecoder(object_pairs_hook=_reject_duplicates)
+        self._file = file
+        self._json = json.JSONDecoder(object_pairs_hook=_reject_duplicates)
         first = file.read(4)
         self._encoding = json.detect_encoding(first)
         self._decoder = codecs.getincrementaldecoder(self._encoding)()
-        self._text, self._position, self._line, self._ended = "", 0, 1, False
+        self._text = ""
+        self._position = 0
+        self._line = 1
+        self._ended = False
         self._decode(first)
 
     def at_end(self) -> bool:
@@ -75,7 +79,8 @@ class Reader:
             yield listing, *self._value()
 
     def _response(self, listing: int) -> Iterator[tuple[int, int, Any]]:
-        fields, has_keys = {}, False
+        fields = {}
+        has_keys = False
         for _ in self._items("{}"):
             _, name = self._value()
             self._expect(":")

@@ -52,11 +52,14 @@ def ask(peer: Member | str, folder: Folder | None, timeout_s: float = TIMEOUT_S)
     members = tuple(remote.members.values())
     if isinstance(peer, str):
         info = remote.members.get(remote.responder_id)
-        owner, name = "", label(info) if info else url
+        owner = ""
+        name = label(info) if info else url
         client_url = info.client_urls[0] if info and info.client_urls else ""
     else:
         info = entry_of(peer.name, peer.peer_url, members)
-        owner, name, client_url = peer.name, peer.name, f"{scheme}://{peer.own_endpoint}"
+        owner = peer.name
+        name = peer.name
+        client_url = f"{scheme}://{peer.own_endpoint}"
     answer = Answer(
         name=name,
         owner=owner,

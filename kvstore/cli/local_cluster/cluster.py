@@ -58,7 +58,8 @@ def check_log_is_inside(member: Member) -> None:
 
     The user has to copy the log, because the variable may now name a real server's log.
     """
-    wal_dir, root = os.environ.get("ETCD_WAL_DIR"), member.data_dir / "member"
+    wal_dir = os.environ.get("ETCD_WAL_DIR")
+    root = member.data_dir / "member"
     if wal_dir and has_data(member.data_dir) and not segments(member.data_dir):
         copy = shlex.join(["cp", "-R", wal_dir, str(root / "wal")])
         raise LocalError(
@@ -102,9 +103,12 @@ class LocalCluster(Cluster):
             call_faults=faults,
             tls="mutual" if folder else False,
         )
-        self.folder, self.client_address, self.user_flags = folder, client_address, user_flags
+        self.folder = folder
+        self.client_address = client_address
+        self.user_flags = user_flags
         self.busy = threading.Lock()
-        self.stopping, self.say = False, say
+        self.stopping = False
+        self.say = say
         self.record = Record(directory)
         self.reports = {member.name: ReportPipe(member) for member in self.members}
         self._working_dir = Path.cwd() if not directory.is_absolute() else None
@@ -135,7 +139,8 @@ class LocalCluster(Cluster):
 
     def command(self, number: int) -> list[str]:
         """Return a member's full command line. If a flag is repeated, the last one wins."""
-        member, scheme = self.members[number], self._layout.scheme
+        member = self.members[number]
+        scheme = self._layout.scheme
         command = super().command(number)
         if self.client_address != HOST:
             command.append(f"--advertise-client-urls={self.client_url(member)}")

@@ -46,7 +46,8 @@ def handled_signals() -> list[int]:
 
 def _search_path() -> str:
     """Return PATH, extended so that it has ``kvstore`` even if our environment is not active."""
-    path, scripts = os.environ.get("PATH", os.defpath), Path(sys.executable).parent
+    path = os.environ.get("PATH", os.defpath)
+    scripts = Path(sys.executable).parent
     is_needed = not shutil.which("kvstore", path=path) and (scripts / "kvstore").exists()
     return f"{path}{os.pathsep}{scripts}" if is_needed else path
 

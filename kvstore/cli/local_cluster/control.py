@@ -33,7 +33,9 @@ class Control:
     def __init__(
         self, cluster: LocalCluster, plane: LocalControlPlane | None, options: Mapping[str, object]
     ) -> None:
-        self._cluster, self._plane, self._options = cluster, plane, options
+        self._cluster = cluster
+        self._plane = plane
+        self._options = options
         self._data_dir = cluster.directory.absolute()
         self._tls_files: dict[str, str] = {}
         if tls := cluster.tls:
@@ -75,7 +77,8 @@ class Control:
 
     def _check(self) -> Response:
         """List what is amiss, as an error if the cluster does not serve."""
-        cluster, error = self._cluster, ""
+        cluster = self._cluster
+        error = ""
         with suppress(NotInTime):
             wait_until(lambda: self._serves() or not cluster.majority_may_run(), ELECTION_S, "")
         lines = [f"The fault '{fault}' is active.\n" for fault in cluster.faults]

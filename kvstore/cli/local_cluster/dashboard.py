@@ -31,7 +31,8 @@ class LocalDashboard:
 
     def __init__(self, cluster: LocalCluster, port: int, *, faults: bool) -> None:
         """Raises OSError if the port is in use. With `faults`, the dashboard can inject faults."""
-        self._cluster, self._faults = cluster, faults
+        self._cluster = cluster
+        self._faults = faults
         self._socket = _listen(cluster, port)
         self._url = f"http://{HOST}:{self._socket.getsockname()[1]}/"
         self._process: subprocess.Popen[bytes] | None = None
@@ -40,7 +41,8 @@ class LocalDashboard:
 
     def start(self) -> str:
         """Start the process; return the address to open."""
-        cluster, token = self._cluster, secrets.token_urlsafe(24)
+        cluster = self._cluster
+        token = secrets.token_urlsafe(24)
         # A short timeout shows faults promptly, but an overloaded member may seem to be down.
         command = [sys.executable, "-P", "-m", "kvstore", "ui", "--write", "--dial-timeout=1s"]
         command += [f"--endpoints={','.join(cluster.client_urls)}"]

@@ -70,7 +70,8 @@ def gather_facts(cluster: LocalCluster, attempts: Attempts, *, for_repair: bool)
         return
     states = zip(cluster.members, facts.members, strict=True)
     running = [member for member, local in states if local.state.runs]
-    paths, dialers = [member.data_dir for member in running], set()
+    paths = [member.data_dir for member in running]
+    dialers = set()
     if for_repair:
         local_dirs = {member.data_dir for member in cluster.members}
         paths += sorted(set(cluster.directory.glob("*.etcd")) - local_dirs)

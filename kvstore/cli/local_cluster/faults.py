@@ -41,7 +41,8 @@ class LocalFaults:
     """The faults of a running cluster. `write` prints on the cluster's terminal."""
 
     def __init__(self, cluster: LocalCluster, write: Callable[[str], None]) -> None:
-        self._cluster, self._write = cluster, write
+        self._cluster = cluster
+        self._write = write
         self._active: dict[Injection, threading.Timer | None] = {}
         self._heals_at: dict[Injection, float] = {}
         self._ended: deque[Injection] = deque(maxlen=MAX_ENDED)
@@ -165,7 +166,8 @@ class LocalFaults:
 
         timer = threading.Timer(min(when - time.monotonic(), threading.TIMEOUT_MAX), heal)
         timer.daemon = True
-        self._active[injection], self._heals_at[injection] = timer, when
+        self._active[injection] = timer
+        self._heals_at[injection] = when
         timer.start()
 
     def _repair(self, request: Request, caller: Caller) -> Response:
@@ -232,7 +234,8 @@ class LocalFaults:
             flags = f"--ephemeral {as_flags(layout)}{' --tls' if cluster.folder else ''}"
         else:
             flags = stored_flags(cluster.directory.absolute())
-        names, active = [member.name for member in cluster.members], cluster.faults
+        names = [member.name for member in cluster.members]
+        active = cluster.faults
         injected = dict.fromkeys([*self._ended.copy(), *self._active.copy()])
         return {
             "links": cluster.links is not None,

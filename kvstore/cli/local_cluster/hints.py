@@ -45,7 +45,8 @@ def _data_dir_flag(directory: Path) -> str:
 def repair_command(arguments: Sequence[str]) -> str:
     """Return the command that repairs and starts a stopped cluster."""
     at = arguments.index("--") if "--" in arguments else len(arguments)
-    own, command = arguments[:at], arguments[at:]
+    own = arguments[:at]
+    command = arguments[at:]
     words = arguments if "--repair" in own else [*own, "--repair", *command]
     text = f"{kvstore_command()} local {shlex.join(words)}"
     if not os.path.exists(sys.executable):

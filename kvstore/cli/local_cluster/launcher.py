@@ -33,7 +33,9 @@ from kvstore.system.stop_signals import blocking
 SOCKET_VARIABLE: Final = "KVSTORE_LAUNCHER_FD"
 DETACHED_LOG: Final = "local.log"
 """The file in the data directory that gets the supervisor's output once it has detached."""
-_STDIN, _STDOUT, _STDERR = 0, 1, 2
+_STDIN = 0
+_STDOUT = 1
+_STDERR = 2
 
 
 class SupervisorProcess:

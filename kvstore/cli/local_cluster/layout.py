@@ -49,7 +49,8 @@ class LocalLayout(Layout):
     """Members on fixed client ports, in a directory that may hold an earlier run's data."""
 
     def __init__(self, ports: Sequence[int], folder: Folder | None, *arguments: Any) -> None:
-        self._ports, self._folder = ports, folder
+        self._ports = ports
+        self._folder = folder
         super().__init__(*arguments)
 
     def flags(self, member: Member, cluster: Sequence[Member]) -> list[str]:

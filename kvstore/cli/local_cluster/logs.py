@@ -17,7 +17,8 @@ class Logs:
     """Tails the members' logs. `show` is called with the member's name and each new line."""
 
     def __init__(self, members: Sequence[Member], show: Callable[[str, str], None]) -> None:
-        self._members, self._show = members, show
+        self._members = members
+        self._show = show
         self._offsets = {member.name: log_size(member) for member in members}
 
     def show_new_lines(self) -> None:
@@ -27,7 +28,8 @@ class Logs:
                     self._show(member.name, line)
 
     def _new_lines(self, member: Member) -> Iterator[str]:
-        size, offset = log_size(member), self._offsets[member.name]
+        size = log_size(member)
+        offset = self._offsets[member.name]
         if size < offset:  # the user has emptied or deleted the file
             offset = 0
         if size > offset:

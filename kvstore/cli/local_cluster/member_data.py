@@ -153,7 +153,8 @@ def _with_data(found: Directory, database: _Database, log: Recovered | None) -> 
     applied = database.applied
     unapplied = log.entries[applied.index - log.snapshot.index :] if log else []
     committed = max(applied.index, log.hard_state.commit if log else 0)
-    terms, lists = [*database.terms, (applied.index, applied.term)], [database.members]
+    terms = [*database.terms, (applied.index, applied.term)]
+    lists = [database.members]
     for index, entry in enumerate(unapplied, applied.index + 1):
         if entry[0] != terms[-1][1]:
             terms.append((index, entry[0]))
@@ -174,7 +175,8 @@ def _changed_list(members: MemberList, entry: Entry) -> Iterator[MemberList]:
     _, entry_type, data = entry
     if entry_type != CONF_CHANGE or (change := conf_changes.read(data)) is None:
         return
-    [(_, member_id)], kind = change.changes, change.context[0]
+    [(_, member_id)] = change.changes
+    kind = change.context[0]
     others = tuple(info for info in members if info.id != member_id)
     if kind == Kind.MEMBER_REMOVE:
         yield others
@@ -198,7 +200,8 @@ def _read_database(path: Path, verify: bool, is_paused: bool) -> _Database | Non
                 return None
             has_rows = any(any(tables.scan(each, b"", None)) for each in (REVISIONS, LEASES, AUTH))
             is_empty = applied.index <= FIRST_INDEX and not has_rows
-            members, removed = tuple(load_members(tables)), load_removed(tables)
+            members = tuple(load_members(tables))
+            removed = load_removed(tables)
             return _Database(applied, members, removed, [*load_terms(tables)], is_empty)
     except SnapshotError as error:
         if not is_damage(error):

@@ -69,7 +69,9 @@ class ReportPipe:
         with self._lock:
             if self._reader is not None:
                 os.close(self._reader)
-            self._reader, self._partial_line, self._latest = None, b"", None
+            self._reader = None
+            self._partial_line = b""
+            self._latest = None
 
     def _read(self) -> None:
         with suppress(BlockingIOError):

@@ -108,7 +108,8 @@ def how_it_ended(cluster: LocalCluster, member: Member, *, can_restart: bool) ->
     """Say how and why a member with intact data has exited, and how to start it again."""
     code = member.process.returncode if member.process else 0
     how = f"was killed by {signal.Signals(-code).name}" if code < 0 else f"ended with {code}"
-    ended, cause = f"{member.name} (pid {pid(member)}) {how}", cluster.cause(member)
+    ended = f"{member.name} (pid {pid(member)}) {how}"
+    cause = cluster.cause(member)
     if not can_restart:
         return f"{ended}:{cause}\n" if cause else f"{ended}.\n"
     advice = f"Start it again: kill -USR1 {os.getpid()}\n"

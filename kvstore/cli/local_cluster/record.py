@@ -54,9 +54,11 @@ class Record:
     def advance(self, answer: Answer) -> None:
         """Note how far a member has come, unless it is behind or of another cluster."""
         with self._lock:
-            seen, log = self.last_seen, answer.log
+            seen = self.last_seen
+            log = answer.log
             if answer.incarnation == seen.incarnation and log and log.committed > seen.committed:
-                revision, members = max(seen.revision, answer.revision), answer.committed_members
+                revision = max(seen.revision, answer.revision)
+                members = answer.committed_members
                 self.set(
                     replace(
                         seen,
@@ -103,8 +105,10 @@ def _load(path: Path) -> LastSeen:
             MemberInfo(m["id"], m["name"], tuple(m["peer_urls"]), is_learner=m["is_learner"])
             for m in stored["members"]
         )
-        incarnation, committed = int(stored["incarnation"]), int(stored["committed"])
-        is_running, warnings = bool(stored["is_running"]), tuple(stored["warnings"])
+        incarnation = int(stored["incarnation"])
+        committed = int(stored["committed"])
+        is_running = bool(stored["is_running"])
+        warnings = tuple(stored["warnings"])
         return LastSeen(
             incarnation, committed, int(stored["revision"]), members, is_running, warnings
         )

@@ -128,7 +128,8 @@ def _as_root(cluster: LocalCluster, serving: Answer, login: RepairOptions) -> It
     # either, but it would drop the added members.
     [member] = cluster.named([serving.owner])
     with swap.scratch_in(cluster.directory) as scratch:
-        folder, url = temporary_certificates(scratch), f"https://{HOST}:{free_ports(1)[0]}"
+        folder = temporary_certificates(scratch)
+        url = f"https://{HOST}:{free_ports(1)[0]}"
         flags = [flag for flag in folder.server_flags() if not flag.startswith("--peer-")]
         flags.append(f"--listen-client-urls={','.join([*cluster.listen_urls(member), url])}")
         cluster.say(

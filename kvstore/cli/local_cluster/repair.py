@@ -69,8 +69,11 @@ class _Repair:
     def __init__(
         self, cluster: LocalCluster, options: RepairOptions, confirm: Confirm | None, backup: Path
     ) -> None:
-        self._cluster, self._options, self._backup = cluster, options, backup
-        self._say, self._confirm = cluster.say, confirm
+        self._cluster = cluster
+        self._options = options
+        self._backup = backup
+        self._say = cluster.say
+        self._confirm = confirm
         self._attempts = Attempts()
         self._said: set[str] = set()
         self._has_rebuilt = False
@@ -125,7 +128,8 @@ class _Repair:
             self._say(f"The database of {name} is unusable: {error}\n")
             self._attempts.unusable_databases.add(name)
         else:
-            self._attempts, self._has_rebuilt = Attempts(), True
+            self._attempts = Attempts()
+            self._has_rebuilt = True
 
     def _say_once(self, lines: list[str]) -> bool:
         """Print the lines that are new, and return whether there were any."""
@@ -141,7 +145,8 @@ class _Repair:
 
     def _gone(self, facts: Facts) -> frozenset[str]:
         """Return the members in ``--gone``, unless their ports show that they are still there."""
-        found, named = Diagnosis(facts), set(self._options.gone)
+        found = Diagnosis(facts)
+        named = set(self._options.gone)
         added = {label(info): info for each in found.possible_lists for info in found.added(each)}
         # Once they are dropped, the names are unknown too.
         unknown = () if self._has_rebuilt or self._attempts.started else named - added.keys()

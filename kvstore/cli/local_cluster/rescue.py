@@ -85,7 +85,8 @@ class OpenFiles:
     def are_in_place(self) -> bool:
         """Return whether the directory that was open last is there, even if it was away."""
         with suppress(OSError, KeyError):
-            now, then = (self._data_dir / IDENTITY).stat(), self._stats[IDENTITY]
+            now = (self._data_dir / IDENTITY).stat()
+            then = self._stats[IDENTITY]
             return os.path.samestat(now, then) and now.st_ctime_ns == then.st_ctime_ns
         return False
 

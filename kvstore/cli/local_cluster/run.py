@@ -83,7 +83,9 @@ class _Run:
     def __init__(
         self, options: argparse.Namespace, arguments: Sequence[str], launcher: Launcher | None
     ) -> None:
-        self._options, self._arguments, self._launcher = options, arguments, launcher
+        self._options = options
+        self._arguments = arguments
+        self._launcher = launcher
         self._printer = Printer(sys.stdout, len(member_name(options.size - 1)), os.environ)
         self.say = self._printer.write
         self.stack = ExitStack()
@@ -185,7 +187,8 @@ class _Run:
 
     def _prepare_directory(self) -> None:
         """Choose the ports, and check that they are free and that the data fits them."""
-        options, data_dir = self._options, self.data_dir
+        options = self._options
+        data_dir = self.data_dir
         stored = read_options(data_dir)
         if not self._base_port:
             self._base_port = stored.get("base_port") or directory.base_port_of_members(data_dir)
@@ -239,7 +242,8 @@ class _Run:
     # The cluster.
 
     def _supervise(self, repairs: RepairOptions | None) -> None:
-        options, stack = self._options, self.stack
+        options = self._options
+        stack = self.stack
         folder = Folder(self.data_dir / directory.CERTS_DIR) if options.tls else None
         if folder is not None:
             _make_certificates(folder, options.client_address)

@@ -100,7 +100,8 @@ def wait_serving(
     on_poll: Callable[[], object] | None = None,
 ) -> Outcome:
     """Wait until all members serve, or until one ends or is refused, which needs a new plan."""
-    give_up_at, pending = time.monotonic() + timeout_s, list(members)
+    give_up_at = time.monotonic() + timeout_s
+    pending = list(members)
     accepted = [member for member in members if not is_refused(cluster, member)]
     serving: set[str] = set()
     while pending and all(member.running for member in pending):

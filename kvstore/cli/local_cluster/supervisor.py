@@ -65,8 +65,11 @@ class Supervisor:
         dashboard: LocalDashboard | None = None,
         plane: LocalControlPlane | None = None,
     ) -> None:
-        self._dashboard, self._plane = dashboard, plane
-        self._cluster, self._printer, self._control = cluster, printer, control
+        self._dashboard = dashboard
+        self._plane = plane
+        self._cluster = cluster
+        self._printer = printer
+        self._control = control
         self._members = cluster.members
         self._arguments = arguments
         self.outlives_members = False
@@ -229,7 +232,8 @@ class Supervisor:
 
     def _diagnose(self, *, always: bool) -> None:
         """Update `_problems`. That reads directories, so it happens only on a sign of damage."""
-        cluster, saved = self._cluster, rescued(self._cluster.directory)
+        cluster = self._cluster
+        saved = rescued(self._cluster.directory)
         suspects = [
             (member.name, pid(member), member.running, has_data(member.data_dir))
             for member in self._members
@@ -239,7 +243,8 @@ class Supervisor:
         symptoms = suspects, saved, self._pids
         if symptoms == self._symptoms and not runs_again and not always:
             return
-        self._symptoms, self._problems = symptoms, {}
+        self._symptoms = symptoms
+        self._problems = {}
         if suspects or saved or always:
             found = cluster.diagnose()
             self._problems = found.problems

@@ -69,10 +69,14 @@ class _Party:
         lease: AsyncLease,
         deadline: float,
     ) -> None:
-        self._client, self._name, self._parties = client, name, parties
+        self._client = client
+        self._name = name
+        self._parties = parties
         self._prefix = prefix = prefix_of(name)
-        self._lease, self._deadline = lease, deadline
-        self._round, self._waiting = prefix + b"round", prefix + b"waiting/"
+        self._lease = lease
+        self._deadline = deadline
+        self._round = prefix + b"round"
+        self._waiting = prefix + b"waiting/"
         self._id = b"%x" % lease.id
         self._waiter_key = self._waiting + (
             self._id if party_name is None else encode(party_name, "party")

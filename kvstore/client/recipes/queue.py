@@ -70,7 +70,9 @@ class AsyncJob(AsyncLock, Generic[V]):
     """A claimed job. It is a lock, so its writes are fenced. `release` returns it to the queue."""
 
     def __init__(self, queue: AsyncQueue[V], lease: AsyncLease, number: int) -> None:
-        self._queue, self._job, self._data = queue, queue._key(b"jobs", number), b""
+        self._queue = queue
+        self._job = queue._key(b"jobs", number)
+        self._data = b""
         super().__init__(queue._client._connection, self._job, lease)
         self.key = queue._key(b"claims", number)
         self.number = number
@@ -106,7 +108,8 @@ class AsyncJob(AsyncLock, Generic[V]):
         def is_pending(held: Entry[bytes] | None, *_: object) -> bool:
             return held is not None and (held.create_revision, held.version) == (self.revision, 1)
 
-        client, keys = self._queue._client, (self.key, self._job)
+        client = self._queue._client
+        keys = (self.key, self._job)
         try:
             entries, unknown = await _write_once(
                 client, (*ours, *conditions), writes, keys, is_pending
@@ -146,8 +149,12 @@ class AsyncQueue(Generic[V]):
         dump: Callable[[Any], Data],
     ) -> None:
         require_ttl(ttl)
-        self._client, self._name, self._prefix, self._ttl = client, name, prefix_of(name), ttl
-        self._load, self._dump = load, dump
+        self._client = client
+        self._name = name
+        self._prefix = prefix_of(name)
+        self._ttl = ttl
+        self._load = load
+        self._dump = dump
         self._count = self._prefix + b"count"
         self._head = self._prefix + b"head"
         self._next_number = 0
@@ -162,12 +169,11 @@ class AsyncQueue(Generic[V]):
         if id is not None and not encode(id, "job's id"):
             raise ValueError("the job's id must not be empty")
         ids = [] if id is None else [self._prefix + b"ids/" + encode(id)]
-        data, connection = self._dump(payload), self._client._connection
+        data = self._dump(payload)
+        connection = self._client._connection
         # Only one put can win each number, so the puts of this process run one at a time.
-        waiters, waiter = (
-            self._pending_puts.setdefault(connection, {}),
-            connection.runtime.condition(),
-        )
+        waiters = self._pending_puts.setdefault(connection, {})
+        waiter = connection.runtime.condition()
         thread = threading.get_ident()
         # A signal handler or the collector may have stopped the very put that this one waits for.
         has_threads = connection.runtime.api is grpc and green.must_delegate()
@@ -183,7 +189,8 @@ class AsyncQueue(Generic[V]):
                 first.notify()
 
     async def _append(self, data: Data, ids: list[bytes]) -> int:
-        client, backoff_s = self._client, 0.0
+        client = self._client
+        backoff_s = 0.0
         while True:
             number = self._next_number
             conditions = [Key(self._count).version == number, *(Key(key).missing for key in ids)]
@@ -212,7 +219,8 @@ class AsyncQueue(Generic[V]):
     @opening
     async def claim(self, *, timeout_s: float | None = None) -> AsyncJob[V]:
         """Wait for the oldest job that nobody has claimed. Raises LockTimeout."""
-        deadline, reached = deadline_of(timeout_s), False
+        deadline = deadline_of(timeout_s)
+        reached = False
         while True:
             try:
                 job, _ = await self._take()
@@ -227,7 +235,8 @@ class AsyncQueue(Generic[V]):
                 raise LockTimeout(f"no job of {self._name!r} was claimed within {timeout_s:g} s")
 
     async def _wait(self, deadline: float) -> AsyncJob[V] | None:
-        client, job = self._client, None
+        client = self._client
+        job = None
         async with contextlib.AsyncExitStack() as undo:
             with contextlib.suppress(LockTimeout):
                 timeout_s = deadline - monotonic()
@@ -239,7 +248,8 @@ class AsyncQueue(Generic[V]):
                         if job:
                             undo.push_async_callback(job.release)
                         else:
-                            claims, end = self._prefix + b"claims/", self._count + b"\0"
+                            claims = self._prefix + b"claims/"
+                            end = self._count + b"\0"
                             await wait_for_change(
                                 client, claims, revision, idle.lost, deadline, range_end=end
                             )
@@ -328,7 +338,8 @@ async def _write_once(
     Returns:
         The entries (None if the transaction was applied), and the last `OutcomeUnknown`, if any.
     """
-    reads, unknown = [Get(key) for key in keys], None
+    reads = [Get(key) for key in keys]
+    unknown = None
     try:
         for _ in range(ATTEMPTS):
             try:

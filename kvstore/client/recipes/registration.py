@@ -23,8 +23,10 @@ class AsyncRegistration(Resource):
     """Keeps a key under a lease, and writes it again whenever it is gone."""
 
     def __init__(self, client: AsyncClient, key: Data, value: Data, ttl: float) -> None:
-        self._client, self._ttl = client, ttl
-        self._key, self._value = encode(key), encode(value, "value")
+        self._client = client
+        self._ttl = ttl
+        self._key = encode(key)
+        self._value = encode(value, "value")
         self._leases: list[AsyncLease] = []
         """The last lease is in use. The key may still be attached to an earlier, lost lease."""
         self._revision = 0

@@ -25,7 +25,9 @@ class AsyncPermit(AsyncLock):
 
     def __init__(self, client: AsyncClient, name: Data, lease: AsyncLease, limit: int) -> None:
         super().__init__(client._connection, name, lease)
-        self._client, self._prefix, self._limit = client, prefix_of(name), limit
+        self._client = client
+        self._prefix = prefix_of(name)
+        self._limit = limit
 
     async def _wait_in_line(self, value: bytes, deadline: float) -> bool:
         self.revision = (await self._client.put(self.key, value, lease=self.lease)).header.revision
@@ -41,7 +43,8 @@ class AsyncPermit(AsyncLock):
 
     async def _acquire_or_wait(self, value: bytes, deadline: float) -> bool:
         """Return True if this caller holds a slot. Otherwise wait for a change and return False."""
-        client, limit = self._client, self._limit
+        client = self._client
+        limit = self._limit
         older = await client.get(
             self._prefix,
             prefix=True,

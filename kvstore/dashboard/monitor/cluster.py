@@ -60,10 +60,12 @@ class ClusterMonitor:
                 return state
             await _refresh([*self._given, *self._discovered.values()])
             await _refresh(await self._discover())
-            state, now = self._responses().combined(self._comparison), monotonic()
+            state = self._responses().combined(self._comparison)
+            now = monotonic()
             if self._last and 0 < self._last.revision <= state.revision:
                 state.writes_per_s = (state.revision - self._last.revision) / (now - self._last_at)
-            self._last, self._last_at = state, now
+            self._last = state
+            self._last_at = now
             return state
 
     async def compare(self) -> ClusterState:

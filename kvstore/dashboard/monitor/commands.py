@@ -53,7 +53,8 @@ def exports(settings: Settings, endpoints: str) -> str:
 def on_key(verb: str, key: str, *flags: str) -> str:
     """Return a command such as ``get``, ``del`` or ``watch`` for a key."""
     if "\0" in key and verb == "watch":  # arguments cannot hold NUL, so watch an enclosing range
-        start, words = key.partition("\0")[0], [flag for flag in flags if flag != "--prefix"]
+        start = key.partition("\0")[0]
+        words = [flag for flag in flags if flag != "--prefix"]
         return " ".join(["kvstore watch", *words, "--", *map(shell_word, (start, f"{start}\x01"))])
     if "\0" in key:
         return _txn("", " ".join([verb, *flags, "--", go_string(key)]))

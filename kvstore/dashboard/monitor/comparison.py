@@ -102,7 +102,8 @@ class _Run:
             except ClientError as error:
                 return error
 
-        ids, responses = list(only or self._replicas), {}
+        ids = list(only or self._replicas)
+        responses = {}
         for id_, response in zip(ids, await asyncio.gather(*map(ask, ids)), strict=True):
             if isinstance(response, Compacted | PermissionDenied | AuthenticationFailed):
                 raise response
@@ -142,7 +143,8 @@ class _Run:
             return hashed if hashed and hashed.groups else sample
         if unhashed := [id_ for id_ in sample.members if id_ not in hashed.members]:
             hashed.only_sampled = unhashed
-            hashed.keys, hashed.sampled_keys = sample.keys, sample.sampled_keys
+            hashed.keys = sample.keys
+            hashed.sampled_keys = sample.sampled_keys
         return hashed
 
     async def _hash(self, revision: int) -> Comparison | None:
@@ -166,15 +168,20 @@ class _Run:
 
     async def _sample(self, revision: int) -> Comparison:
         request = rpc_pb2.RangeRequest(revision=revision, limit=PAGE_KEYS, serializable=True)
-        plan, deadline = spans(), monotonic() + SAMPLE_S
-        span, counts, keys, size = next(plan), [], 0, 0
+        plan = spans()
+        deadline = monotonic() + SAMPLE_S
+        span = next(plan)
+        counts = []
+        keys = 0
+        size = 0
         for _ in range(MAX_PAGES):
             request.key, request.range_end = span
             pages = await self._ask("KV/Range", lambda _: request)
             digests = {id_: _digest(page) for id_, page in pages.items()}
             page = max(pages.values(), key=lambda each: each.count)
             counts.append(page.count)
-            keys, size = keys + len(page.kvs), size + page.ByteSize()
+            keys = keys + len(page.kvs)
+            size = size + page.ByteSize()
             if _sample_is_done(digests, size, deadline):
                 break
             try:
@@ -182,7 +189,8 @@ class _Run:
             except StopIteration:
                 break
         result = _verdict("sample", revision, digests)
-        result.keys, result.sampled_keys = counts[0], keys
+        result.keys = counts[0]
+        result.sampled_keys = keys
         return result
 
     async def _recent(self, revision: int) -> Comparison:
@@ -192,12 +200,15 @@ class _Run:
         if not keys:
             return Comparison(reason="counting keys may be slow, and no recent change is readable")
         request = rpc_pb2.RangeRequest(revision=revision, serializable=True)
-        deadline, keys_read, size = monotonic() + SAMPLE_S, 0, 0
+        deadline = monotonic() + SAMPLE_S
+        keys_read = 0
+        size = 0
         for key in keys:
             request.key = key
             pages = await self._ask("KV/Range", lambda _: request)
             digests = {id_: _digest(page) for id_, page in pages.items()}
-            keys_read, size = keys_read + 1, size + max(page.ByteSize() for page in pages.values())
+            keys_read += 1
+            size = size + max(page.ByteSize() for page in pages.values())
             if _sample_is_done(digests, size, deadline):
                 break
         result = _verdict("recent", revision, digests)

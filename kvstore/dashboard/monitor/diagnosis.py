@@ -49,7 +49,8 @@ def summary_of(
 
 
 def _availability(state: ClusterState) -> str:
-    quorum, responders = quorum_of(state), len(answering(state))
+    quorum = quorum_of(state)
+    responders = len(answering(state))
     if quorum is Quorum.CONFIRMED:
         leader = next((m.name for m in state.members if m.id and m.id == state.leader), "")
         serving = _count_phrase(sum(member.serves for member in state.members), state, "serve")
@@ -68,7 +69,8 @@ def _availability(state: ClusterState) -> str:
 
 
 def _count_phrase(count: int, state: ClusterState, verb: str) -> str:
-    total, noun = len(state.members), "endpoint" if state.member_list == "unknown" else "member"
+    total = len(state.members)
+    noun = "endpoint" if state.member_list == "unknown" else "member"
     if total != 1:
         noun += "s"
     if count == 1:

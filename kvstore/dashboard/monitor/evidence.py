@@ -116,7 +116,8 @@ def _silent(state: ClusterState) -> set[str]:
 
 
 def _can_elect(state: ClusterState) -> bool:
-    voters, waiting = _voters(state), reasons(state)
+    voters = _voters(state)
+    waiting = reasons(state)
     halves = {id_: _HALF_VOTES.get(waiting.get(id_), 0) for id_ in voters - _silent(state)}
     return any(
         sum(halves.get(id_, 0) for id_ in {member.id, *_connected(member)}) > len(voters)

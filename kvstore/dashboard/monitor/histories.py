@@ -129,5 +129,6 @@ def _refusal_problems(
         text = f"{listing(who)} {refuse} {processes} to be {whom}: {why}"
         if reason != "directory" and len(ids) >= len(who):
             text += f" The wrong one may be {listing(who)}."
-        quorum, command = _any_serves(endpoints), "kvstore member list -w table"
+        quorum = _any_serves(endpoints)
+        command = "kvstore member list -w table"
         yield with_quorum(quorum, "refused", f"{text} {_CHECK}", _REPLACE_WRONG, command)

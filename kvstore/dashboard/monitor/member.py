@@ -157,7 +157,8 @@ class MemberMonitor:
         elif state.serves and not (state.alarms_known or state.login_error or state.learner):
             await self._list_alarms(state)
         if self.state is not None and not state.id:
-            state.id, state.cluster_id = self.state.id, self.state.cluster_id
+            state.id = self.state.id
+            state.cluster_id = self.state.cluster_id
         self.state = state
 
     async def _list_alarms(self, state: MemberState) -> None:
@@ -166,7 +167,8 @@ class MemberMonitor:
             self._alarms = await self._try("Maintenance/Alarm", rpc_pb2.AlarmRequest())
             self._alarms_at = monotonic()
         if self._alarms is not None:
-            name, listed = rpc_pb2.AlarmType.Name, self._alarms.alarms
+            name = rpc_pb2.AlarmType.Name
+            listed = self._alarms.alarms
             state.alarms = [(name(each.alarm), f"{each.memberID:x}") for each in listed]
             state.alarms_known = True
 
@@ -210,21 +212,27 @@ class MemberMonitor:
 
     async def _scrape(self) -> None:
         before, self._metrics = self._metrics, await self._scraper.scrape()
-        metrics, now = self._metrics, monotonic()
+        metrics = self._metrics
+        now = monotonic()
 
         def growth(name: str) -> float | None:
-            old, new = before.value(name), metrics.value(name)
+            old = before.value(name)
+            new = metrics.value(name)
             return None if old is None or new is None or new < old else new - old
 
         reads_per_s = fsync_ms = None
         if (ranges := growth("etcd_mvcc_range_total")) is not None:
             reads_per_s = max(ranges - self._own_reads, 0) / (now - self._scraped_at)
-        seconds, count = growth(f"{_FSYNC}_sum"), growth(f"{_FSYNC}_count")
+        seconds = growth(f"{_FSYNC}_sum")
+        count = growth(f"{_FSYNC}_count")
         if not count:  # no recent fsync, so use the mean since the member's start
-            seconds, count = metrics.value(f"{_FSYNC}_sum"), metrics.value(f"{_FSYNC}_count")
+            seconds = metrics.value(f"{_FSYNC}_sum")
+            count = metrics.value(f"{_FSYNC}_count")
         if count and seconds is not None:
             fsync_ms = 1000 * seconds / count
-        self._rates, self._scraped_at, self._own_reads = (reads_per_s, fsync_ms), now, 0
+        self._rates = (reads_per_s, fsync_ms)
+        self._scraped_at = now
+        self._own_reads = 0
         self._scrape_at = now if reads_per_s is None else now + SCRAPE_S  # rates need two scrapes
 
 
@@ -238,12 +246,16 @@ def _take_header(state: MemberState, header: rpc_pb2.ResponseHeader) -> None:
 
 def _take_status(state: MemberState, status: rpc_pb2.StatusResponse) -> None:
     _take_header(state, status.header)
-    state.version, state.term, state.learner = status.version, status.raftTerm, status.isLearner
+    state.version = status.version
+    state.term = status.raftTerm
+    state.learner = status.isLearner
     state.claims_to_lead = status.leader == status.header.member_id
     state.leader = f"{status.leader:x}" if status.leader else ""
     state.has_leader = state.has_leader or bool(status.leader)
-    state.commit_index, state.applied_index = status.raftIndex, status.raftAppliedIndex
-    state.db_bytes, state.db_in_use_bytes = status.dbSize, status.dbSizeInUse
+    state.commit_index = status.raftIndex
+    state.applied_index = status.raftAppliedIndex
+    state.db_bytes = status.dbSize
+    state.db_in_use_bytes = status.dbSizeInUse
     state.quota_bytes = max(status.dbSizeQuota, 0) or state.quota_bytes
     alarms = _ALARM.findall(" ".join(status.errors))
     state.alarms = [(kind, f"{int(member or 0):x}") for member, kind in alarms]

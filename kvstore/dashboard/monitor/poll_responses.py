@@ -98,7 +98,8 @@ class PollResponses:
         state.revision = max((member.revision for member in own), default=0)
         leaders = [member for member in own if member.claims_to_lead and member.serves]
         if leader := max(leaders, key=lambda member: member.term, default=None):
-            state.leader, state.term = leader.id, leader.term
+            state.leader = leader.id
+            state.term = leader.term
             for member in own:
                 forked = (member.id, FORK) in leader.refused_peers  # its log is not comparable
                 if (
@@ -134,9 +135,11 @@ class PollResponses:
 
     def _members(self) -> tuple[list[MemberState], list[MemberState]]:
         """Return the members, and the given endpoints that belong to none of them."""
-        members, strays = [], self._given
+        members = []
+        strays = self._given
         for member in self._member_list:
-            id_, urls = f"{member.ID:x}", self._advertised(member)
+            id_ = f"{member.ID:x}"
+            urls = self._advertised(member)
             matches = [
                 s
                 for s in self._states
@@ -156,7 +159,8 @@ class PollResponses:
             (sorted(members, key=lambda m: m.name), strays) if members else (strays, [])
         )
         for state in filter(self._foreign, members):
-            state.serves, state.error = False, OTHER_INCARNATION
+            state.serves = False
+            state.error = OTHER_INCARNATION
         return members, strays
 
 

@@ -49,7 +49,8 @@ def quorum_problem(state: ClusterState, *, comparable: bool) -> Problem | None:
 
 
 def _claimed(members: list[MemberState]) -> Problem:
-    who, errors = listing([m.name for m in members]), sorted({m.error for m in members})
+    who = listing([m.name for m in members])
+    errors = sorted({m.error for m in members})
     report = "reports" if len(members) == 1 else "report"
     text = (
         f"{who} {report} a leader, but no read was answered"

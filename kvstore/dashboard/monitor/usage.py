@@ -85,7 +85,8 @@ def _folder(name: bytes) -> bytes:
 
 class _Counts:
     def __init__(self) -> None:
-        self.keys, self.folders = defaultdict[bytes, Row](Row), defaultdict[bytes, Row](Row)
+        self.keys = defaultdict[bytes, Row](Row)
+        self.folders = defaultdict[bytes, Row](Row)
 
     def add(self, key: bytes, row: Row) -> None:
         self.keys[key].add(row)
@@ -102,7 +103,8 @@ class _Counts:
                 self.folders[_folder(name[:-1])].add(merged)
 
     def prefixes(self) -> dict[bytes, Row]:
-        shared, last = min(self.folders, default=b""), max(self.folders, default=b"")
+        shared = min(self.folders, default=b"")
+        last = max(self.folders, default=b"")
         while not last.startswith(shared):
             shared = _folder(shared[:-1])
         rows = defaultdict[bytes, Row](Row)
@@ -125,8 +127,11 @@ async def measure(
     progress: Callable[[str, int, int], None] = lambda *_: None,
 ) -> Usage:
     """Read all keys under a prefix, and their history. Raises ClientError."""
-    counted, counts, oldest = await client.get(prefix, prefix=True, count_only=True), _Counts(), 1
-    revision, done = counted.header.revision, 0
+    counted = await client.get(prefix, prefix=True, count_only=True)
+    counts = _Counts()
+    oldest = 1
+    revision = counted.header.revision
+    done = 0
     while oldest < revision:
         events = replay(client._connection, prefix, oldest, revision, prefix=True, prev_kv=True)
         try:
@@ -140,7 +145,8 @@ async def measure(
             break
         except Compacted as error:
             oldest = error.compact_revision or oldest + 1
-    pages, done = Pages(client, 0, revision=revision, **with_range(prefix, True, {})), 0
+    pages = Pages(client, 0, revision=revision, **with_range(prefix, True, {}))
+    done = 0
     while pages.more:
         for kv in (await pages.read()).kvs:
             counts.add(kv.key, Row("", stored_bytes(kv), 0, 1, 0))
@@ -148,7 +154,9 @@ async def measure(
     total = Row(decode(prefix, ""))
     for row in counts.folders.values():
         total.add(row)
-    db_bytes, free_bytes, compactable = None, None, total.history_bytes
+    db_bytes = None
+    free_bytes = None
+    compactable = total.history_bytes
     with contextlib.suppress(PermissionDenied):
         status = await client.status()
         db_bytes = status.dbSize

@@ -70,7 +70,8 @@ def refuses_fork(state: MemberState) -> bool:
 
 
 def _text(member: MemberState, reason: str, state: ClusterState) -> str:
-    name, quorum = member.name, state.quorum or serves_elsewhere(state)
+    name = member.name
+    quorum = state.quorum or serves_elsewhere(state)
     if reason == FORK and quorum:
         cause = f"{name} is on another branch than the members that serve: {FORK_CAUSE}"
         if (member.id, FORK) not in member.waiting:  # it may belong to a second side that serves

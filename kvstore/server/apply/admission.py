@@ -54,7 +54,8 @@ def admit_txn(request: TxnRequest, index: KeyIndex, max_ops: int, max_keys: int)
 def admit_simple(txn: SimpleTxn, max_ops: int) -> Admitted | None:
     """Admit a simple transaction. Returns None if `admit_txn` would refuse it."""
     compares, puts, gets, otherwise, deleted = txn
-    compare_count, failure_count = len(compares), len(otherwise)
+    compare_count = len(compares)
+    failure_count = len(otherwise)
     success_count = 1 if deleted else len(puts or gets)
     if compare_count > max_ops or success_count > max_ops or failure_count > max_ops:
         return None

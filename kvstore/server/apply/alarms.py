@@ -86,7 +86,8 @@ class Alarms:
         An unknown type or action does nothing. Such a request is refused before it is proposed; if
         it is in the log anyway, every member must ignore it.
         """
-        member_id, alarm = request.memberID, request.alarm
+        member_id = request.memberID
+        alarm = request.alarm
         if request.action == AlarmRequest.GET:
             return self.active(alarm)
         if request.action == AlarmRequest.ACTIVATE and alarm in TYPES:

@@ -127,8 +127,12 @@ def _walk(
         What remains of `left`, the number of intervals, whether there are operations and all ranges
         are serializable, and the writes of each branch.
     """
-    compares, success, failure = request.compare, request.success, request.failure
-    compare_count, success_count, failure_count = len(compares), len(success), len(failure)
+    compares = request.compare
+    success = request.success
+    failure = request.failure
+    compare_count = len(compares)
+    success_count = len(success)
+    failure_count = len(failure)
     longest = success_count if success_count > failure_count else failure_count
     budget -= compare_count if compare_count > longest else longest
     left -= compare_count + success_count + failure_count

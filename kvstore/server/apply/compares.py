@@ -13,8 +13,12 @@ from kvstore.server.mvcc.store import Store
 
 Comparable = TypeVar("Comparable", int, bytes)
 
-_VERSION, _CREATE, _MOD = Compare.VERSION, Compare.CREATE, Compare.MOD
-_VALUE, _LEASE, _EQUAL = Compare.VALUE, Compare.LEASE, Compare.EQUAL
+_VERSION = Compare.VERSION
+_CREATE = Compare.CREATE
+_MOD = Compare.MOD
+_VALUE = Compare.VALUE
+_LEASE = Compare.LEASE
+_EQUAL = Compare.EQUAL
 
 
 def all_hold(store: Store, compares: Iterable[Compare], at: int, work: Slice) -> Steps[bool]:
@@ -37,7 +41,8 @@ def all_hold(store: Store, compares: Iterable[Compare], at: int, work: Slice) ->
 def _interval_holds(store: Store, compare: Compare, at: int, work: Slice) -> Steps[bool]:
     cursor: bytes | None
     cursor, end = interval(compare.key, compare.range_end)
-    empty, max_keys = True, 1
+    empty = True
+    max_keys = 1
     while cursor is not None:
         keys, cursor = keys_at(store, cursor, end, at, max_keys)
         max_keys = min(8 * max_keys, work.keys)  # start small: the first key often decides
@@ -55,7 +60,8 @@ def _interval_holds(store: Store, compare: Compare, at: int, work: Slice) -> Ste
 
 def _key_holds(store: Store, compare: Compare, key: bytes, at: int) -> tuple[bool, int]:
     """Return whether a compare holds for a key, and how many bytes were read for that."""
-    record, target = store.index.records.get(key), compare.target
+    record = store.index.records.get(key)
+    target = compare.target
     if record is None:
         return _missing_holds(compare), 0
     mod_revision = record.revisions[-1] >> 1

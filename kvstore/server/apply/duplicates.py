@@ -51,7 +51,8 @@ class WriteSet:
             if known_end < start:
                 first += 1
                 continue
-            start, end = min(start, known_start), max(end, known_end)
+            start = min(start, known_start)
+            end = max(end, known_end)
             del deletes[known_start]
         deletes[start] = end
 
@@ -105,7 +106,8 @@ def collect_writes(branch: Writes | None) -> WriteSet:
     for success, failure in nested:
         # Only one of the two branches runs. So check both against the earlier writes, but not
         # against each other.
-        then, otherwise = collect_writes(success), collect_writes(failure)
+        then = collect_writes(success)
+        otherwise = collect_writes(failure)
         writes.refuse_puts(then.puts)
         writes.refuse_puts(otherwise.puts)
         then.merge(otherwise)

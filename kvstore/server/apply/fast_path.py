@@ -19,8 +19,11 @@ from kvstore.server.mvcc.keyvalue import length_delimited, varint
 from kvstore.server.mvcc.steps import SLICE_BYTES
 from kvstore.server.mvcc.store import Store
 
-_CREATE, _MOD = Compare.CREATE, Compare.MOD
-_EQUAL, _GREATER, _LESS = Compare.EQUAL, Compare.GREATER, Compare.LESS
+_CREATE = Compare.CREATE
+_MOD = Compare.MOD
+_EQUAL = Compare.EQUAL
+_GREATER = Compare.GREATER
+_LESS = Compare.LESS
 
 _COUNT_ONE: Final = b"\x20\x01"
 """The encoded field `count = 1` of a RangeResponse."""
@@ -37,7 +40,8 @@ def is_permitted(txn: SimpleTxn, grants: Grants, leases: Leases) -> bool:
     if grants.root:
         return True
     compares, puts, gets, otherwise, deleted = txn
-    read, write = grants.read, grants.write
+    read = grants.read
+    write = grants.write
     if deleted and not write.covers(deleted):
         return False
     for reads in (compares, gets, otherwise):
@@ -108,8 +112,10 @@ def are_readable(store: Store, gets: list[Get]) -> bool:
 
 def gets_response(store: Store, gets: list[Get], succeeded: bool) -> bytes | None:
     """Return the TxnResponse for `gets` without its header, or None if it exceeds SLICE_BYTES."""
-    header, records = inner_header(store.revision), store.index.records
-    parts, total = [SUCCEEDED] if succeeded else [], 0
+    header = inner_header(store.revision)
+    records = store.index.records
+    parts = [SUCCEEDED] if succeeded else []
+    total = 0
     for key, revision, _ in gets:
         record = records.get(key)
         if record is None:

@@ -129,7 +129,8 @@ def _current_range_body(store: Store, request: RangeRequest) -> bytes | None:
     start, end = interval(request.key, request.range_end)
     if end is not None and end <= start:
         return b""
-    limit, live = max(request.limit, 0), store.index.live
+    limit = max(request.limit, 0)
+    live = store.index.live
     if limit > SLICE_KEYS:
         return None
     keys = list(islice(live.irange(start, end, (True, False)), limit or SLICE_KEYS + 1))
@@ -150,7 +151,8 @@ def _current_range_body(store: Store, request: RangeRequest) -> bytes | None:
 
 def _encode_steps(found: Range) -> Steps[list[bytes]]:
     """Like `encode_range`, but return pieces. Clears the KeyValues in `found` as it goes."""
-    key_values, first = found.key_values, 0
+    key_values = found.key_values
+    first = 0
     pieces: list[bytes] = []
     while first < len(key_values):
         if pieces:
@@ -207,7 +209,9 @@ def put_in(
     txn: WriteTxn, store: Store, lessor: Lessor, request: PutRequest, answered: bool
 ) -> bytes:
     """Write a checked Put in an open transaction. Return the PutResponse without its header."""
-    key, value, lease = request.key, request.value, request.lease
+    key = request.key
+    value = request.value
+    lease = request.lease
     body = b""
     if request.ignore_value or (answered and request.prev_kv):
         previous = store.get(key)
@@ -242,7 +246,8 @@ def delete_range_steps(
     store: Store, lessor: Lessor, request: DeleteRangeRequest, answered: bool
 ) -> Steps[Pieces]:
     """Like `apply_delete_range`, but in steps. Nothing else may write between the steps."""
-    txn, budget = store.begin(), response_budget(answered)
+    txn = store.begin()
+    budget = response_budget(answered)
     pieces = yield from delete_range_in(
         txn, store, lessor, request, budget, Slice(store.slice_keys)
     )
@@ -272,7 +277,8 @@ def delete_range_in(
     store.deletes += 1
     start, end = interval(request.key, request.range_end)
     pieces: list[bytes] = []
-    deleted, max_keys = 0, work.keys // DELETE_COST or 1
+    deleted = 0
+    max_keys = work.keys // DELETE_COST or 1
     while keys := list(islice(store.index.live.irange(start, end, (True, False)), max_keys)):
         if request.prev_kv:
             yield from _append_prev_kvs(store, keys, budget, work, pieces)
@@ -326,11 +332,9 @@ def delete_keys_in(
     txn: WriteTxn, store: Store, lessor: Lessor, sorted_keys: Iterable[bytes]
 ) -> Steps[None]:
     """Do `apply_delete_keys` in steps, in an open transaction."""
-    records, remaining_keys, max_keys = (
-        store.index.records,
-        iter(sorted_keys),
-        store.slice_keys // DELETE_COST or 1,
-    )
+    records = store.index.records
+    remaining_keys = iter(sorted_keys)
+    max_keys = store.slice_keys // DELETE_COST or 1
     while keys := list(islice(remaining_keys, max_keys)):
         live = [key for key in keys if (record := records.get(key)) and record.version]
         if live:

@@ -147,7 +147,8 @@ class Sessions:
 
     def restore(self, backend: Backend) -> None:
         """Load the state, also after a snapshot has replaced the backend."""
-        self._by_member, self._windows = {}, {}
+        self._by_member = {}
+        self._windows = {}
         for member, session, nonce, next_number, gaps in json.loads(
             backend.get(META, _SESSIONS_KEY) or b"[]"
         ):

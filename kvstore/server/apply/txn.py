@@ -42,7 +42,10 @@ SUCCEEDED = b"\x10\x01"
 
 _EMPTY_HEADER = b"\n\x00"
 # Tags of the members of ResponseOp, and of TxnResponse.responses.
-_RANGE, _PUT, _DELETE_RANGE, _TXN = b"\n", b"\x12", b"\x1a", b'"'
+_RANGE = b"\n"
+_PUT = b"\x12"
+_DELETE_RANGE = b"\x1a"
+_TXN = b'"'
 _RESPONSE = b"\x1a"
 _PUTS = b"puts"
 """A plan's tag for a run of puts that do not depend on their keys' previous values."""
@@ -99,7 +102,8 @@ def txn_steps(store: Store, lessor: Lessor, request: TxnRequest, answered: bool)
     store.txns += 1
     if not answered and all(tag is _RANGE for tag, _ in plan.ops):
         return store.revision, []
-    txn, budget = store.begin(), response_budget(answered)
+    txn = store.begin()
+    budget = response_budget(answered)
     pieces = yield from _run(txn, store, lessor, plan, budget, work)
     return finish(txn, budget, answered), pieces
 
@@ -123,14 +127,17 @@ def read_only_txn_steps(store: Store, request: TxnRequest) -> Steps[Response]:
 
 def read_only_response_steps(store: Store, request: TxnRequest) -> Steps[Pieces]:
     """Like `read_only_txn_steps`, but return the body in pieces."""
-    now, work, budget = store.revision, Slice(), ResponseBudget(MAX_RESPONSE_BYTES)
+    now = store.revision
+    work = Slice()
+    budget = ResponseBudget(MAX_RESPONSE_BYTES)
     compacted = store.compact_revision
     with store.pinned(max(compacted, 0)):  # pin every revision that may be read
         succeeded = yield from all_hold(store, request.compare, now, work)
         reads = [op.request_range for op in (request.success if succeeded else request.failure)]
         for read in reads:
             _check_range(read, now, compacted)
-        header, pieces = inner_header(now), [SUCCEEDED] if succeeded else []
+        header = inner_header(now)
+        pieces = [SUCCEEDED] if succeeded else []
         for read in reads:
             _, body = yield from range_response_steps(store, read, budget, now)
             size = _respond(pieces, _RANGE, header, body)

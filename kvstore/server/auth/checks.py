@@ -71,7 +71,8 @@ def _may_put_key(grants: Grants, request: rpc_pb2.PutRequest) -> bool:
 
 def may_delete_range(grants: Grants, request: rpc_pb2.DeleteRangeRequest, leases: Leases) -> bool:
     """Require WRITE on the whole interval, READ as well for the previous values (AUT-24)."""
-    key, end = request.key, request.range_end
+    key = request.key
+    end = request.range_end
     return grants.write.covers(key, end) and (not request.prev_kv or grants.read.covers(key, end))
 
 
@@ -230,7 +231,9 @@ def _content(allows: Check) -> Rule:
     return Rule(Access.CONTENT, allows)
 
 
-_OPEN, _IDENTITY, _ROOT = Rule(Access.OPEN), Rule(Access.IDENTITY), Rule(Access.ROOT)
+_OPEN = Rule(Access.OPEN)
+_IDENTITY = Rule(Access.IDENTITY)
+_ROOT = Rule(Access.ROOT)
 
 RULES: Final[dict[str, Rule]] = {
     **_service(

@@ -80,7 +80,8 @@ def _open_jwt(
 ) -> Tokens:
     from kvstore.server.auth import jwt_tokens  # slow to import, and few servers need it
 
-    private, public = options.get("priv-key", ""), options.get("pub-key", "")
+    private = options.get("priv-key", "")
+    public = options.get("pub-key", "")
     ttl = options.get("ttl", "")
     try:
         ttl_s = parse_duration_ns(ttl) / 1e9 if ttl else jwt_tokens.TTL_S

@@ -28,7 +28,10 @@ ROLES: Final = b"authRoles\0"
 MAX_NAME_BYTES: Final = MAX_KEY_BYTES - len(USERS)
 """Maximum length of the name of a user or role, in UTF-8. etcd has no limit."""
 
-_NAME, _PASSWORD, _ROLE, _OPTIONS = 1, 2, 3, 4
+_NAME = 1
+_PASSWORD = 2
+_ROLE = 3
+_OPTIONS = 4
 _PERMISSION: Final = 2
 _LENGTH_DELIMITED: Final = 2
 
@@ -64,7 +67,10 @@ def encode_user(user: User) -> bytes:
 
 def decode_user(value: bytes) -> User:
     """Parse a user. Raises ValueError or protobuf's DecodeError."""
-    name, password, roles, no_password = "", b"", [], False
+    name = ""
+    password = b""
+    roles = []
+    no_password = False
     for number, content in _fields(value):
         if number == _NAME:
             name = content.decode()
@@ -85,7 +91,8 @@ def encode_role(role: Role) -> bytes:
 
 def decode_role(value: bytes) -> Role:
     """Parse a role. Raises ValueError or protobuf's DecodeError."""
-    name, permissions = "", []
+    name = ""
+    permissions = []
     for number, content in _fields(value):
         if number == _NAME:
             name = content.decode()

@@ -69,7 +69,8 @@ class AuthStore:
         self._users.clear()
         self._roles.clear()
         self.permissions.forget()
-        self.enabled, self.revision = False, INITIAL_REVISION
+        self.enabled = False
+        self.revision = INITIAL_REVISION
         for key, value in backend.scan(AUTH, b"", None):
             try:
                 self._load(key, value)
@@ -199,7 +200,8 @@ class AuthStore:
         Raises:
             EtcdError: USER_NOT_FOUND, ROLE_NOT_FOUND.
         """
-        user, role = self._user(request.user), request.role
+        user = self._user(request.user)
+        role = request.role
         if role != ROOT:
             self._role(role)
         if role in user.roles:

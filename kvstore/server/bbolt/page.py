@@ -31,7 +31,10 @@ class Page:
 
     def leaf_elements(self, low: bytes = b"", high: bytes | None = None) -> list[LeafElement]:
         """Return the elements by key; all keys must lie in [low, high). Raises `BoltDamaged`."""
-        content, end, offset, last_key = self.content, len(self.content), 0, b""
+        content = self.content
+        end = len(self.content)
+        offset = 0
+        last_key = b""
         elements: list[LeafElement] = []
         table = self._table(LEAF_ELEMENT)
         for flags, position, key_size, value_size in LEAF_ELEMENT.iter_unpack(table):
@@ -56,7 +59,10 @@ class Page:
         self, low: bytes = b"", high: bytes | None = None
     ) -> list[tuple[bytes, int]]:
         """Return each child's first key and page number. Raises BoltDamaged."""
-        content, end, offset, last_key = self.content, len(self.content), 0, b""
+        content = self.content
+        end = len(self.content)
+        offset = 0
+        last_key = b""
         elements: list[tuple[bytes, int]] = []
         for position, key_size, child in BRANCH_ELEMENT.iter_unpack(self._table(BRANCH_ELEMENT)):
             key_at = offset + position
@@ -75,9 +81,11 @@ class Page:
 
     def free_pages(self) -> tuple[int, ...]:
         """Return the page numbers on a freelist page. Raises `BoltDamaged`."""
-        count, at = self.count, 0
+        count = self.count
+        at = 0
         if count == LONG_FREELIST:
-            count, at = int.from_bytes(self.content[:_PAGE_ID_BYTES], "little"), _PAGE_ID_BYTES
+            count = int.from_bytes(self.content[:_PAGE_ID_BYTES], "little")
+            at = _PAGE_ID_BYTES
         if at + count * _PAGE_ID_BYTES > len(self.content):
             raise BoltDamaged(self.number, f"a freelist of {count} pages does not fit on the page")
         return struct.unpack_from(f"<{count}Q", self.content, at)

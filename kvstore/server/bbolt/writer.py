@@ -97,7 +97,8 @@ class BoltWriter:
 
     def append(self, kind: int, count: int, content: bytes) -> int:
         """Write a page, with overflow pages if it needs them; return its number."""
-        number, page_bytes = self._next_page, self.page_bytes
+        number = self._next_page
+        page_bytes = self.page_bytes
         size = _HEADER + len(content)
         pages = -(-size // page_bytes)
         self._next_page += pages
@@ -122,7 +123,8 @@ class BoltWriter:
         page_bytes = self.page_bytes
         keys: list[bytes] = []
         values: list[bytes] = []
-        used, last = _HEADER, b""
+        used = _HEADER
+        last = b""
         for key, value in pairs:
             if key <= last:
                 raise BoltRefused(f"key {key.hex()} does not come after {last.hex()}")
@@ -132,7 +134,9 @@ class BoltWriter:
             size += _ELEMENT
             if used + size > page_bytes and keys:
                 level.add(keys[0], self.append(LEAF, len(keys), _leaf(keys, values, flag)))
-                keys, values, used = [], [], _HEADER
+                keys = []
+                values = []
+                used = _HEADER
             keys.append(key)
             values.append(value)
             used += size
@@ -203,7 +207,8 @@ def _leaf(keys: Sequence[bytes], values: Sequence[bytes], flag: int) -> bytes:
     data: list[bytes] = []
     position = _ELEMENT * len(keys)
     for key, value in zip(keys, values, strict=True):
-        key_size, value_size = len(key), len(value)
+        key_size = len(key)
+        value_size = len(value)
         fields += (flag, position, key_size, value_size)
         data += (key, value)
         position += key_size + value_size - _ELEMENT

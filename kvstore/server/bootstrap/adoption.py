@@ -177,7 +177,8 @@ def _make_aside(folder: Path, preferred: Path, fallback: Path) -> Path:
 
 def finish_adoption(snap_dir: Path, wal_dir: Path) -> None:
     """Finish the renames in the `PLAN` file, if it exists. Raises DataDirError, OSError."""
-    plan, root = snap_dir / PLAN, snap_dir.parent.parent
+    plan = snap_dir / PLAN
+    root = snap_dir.parent.parent
     if not plan.exists():
         return
     try:

@@ -32,7 +32,8 @@ def create_and_open(
     store_format(backend)
     store_applied(backend, position)
     backend.commit()
-    is_founder, alone = position.index > 0, len(cluster.members) == 1
+    is_founder = position.index > 0
+    alone = len(cluster.members) == 1
     header = {
         "member_id": member_id,
         "cluster_id": cluster.cluster_id,

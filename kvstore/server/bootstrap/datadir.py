@@ -292,7 +292,8 @@ def _check_and_open(
 
 def log_mismatch(applied: SnapshotMeta, recovered: Recovered, wal_dir: Path) -> str:
     """Return why the log lacks the database's last applied entry, or "" if the log has it."""
-    start, entries = recovered.snapshot, recovered.entries
+    start = recovered.snapshot
+    entries = recovered.entries
     count = applied.index - start.index
     if not 0 <= count <= len(entries):
         edge = f"to {start.index + len(entries)}" if count > 0 else f"from {start.index}"

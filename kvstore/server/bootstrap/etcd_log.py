@@ -100,7 +100,8 @@ def request_of(entry: pb.Entry) -> pb.Request:
 def _records(segments: Sequence[Path]) -> Iterator[pb.Record]:
     crc = 0
     for path in segments:
-        data, at = path.read_bytes(), 0
+        data = path.read_bytes()
+        at = 0
         while size := int.from_bytes(data[at : at + _HEAD_BYTES - 1], "little"):
             end = at + _HEAD_BYTES + size
             try:
@@ -125,7 +126,8 @@ def read_snapshot(snap_dir: Path, record: pb.SnapshotRecord) -> tuple[set[int], 
     Raises ValueError, DecodeError, OSError.
     """
     path = snap_dir / f"{record.term:016x}-{record.index:016x}.snap"
-    conf, v2_keys = record.conf_state, False
+    conf = record.conf_state
+    v2_keys = False
     if record.index and (path.exists() or not conf.voters):
         file = pb.SnapFile.FromString(path.read_bytes())
         if not file.snapshot or google_crc32c.value(file.snapshot) != file.crc:

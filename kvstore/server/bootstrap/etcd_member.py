@@ -55,7 +55,8 @@ def examine(database: Database, segments: Sequence[Path], snap_dir: Path) -> Ori
     """Return the `Origin` of an etcd member. Raises ValueError if it cannot be adopted."""
     applied = int.from_bytes(_bucket(database, schema.META).get(schema.CONSISTENT_INDEX, b""))
     log = read_log(segments, applied)
-    cluster_id, own_id = log.identity.cluster_id, log.identity.member_id
+    cluster_id = log.identity.cluster_id
+    own_id = log.identity.member_id
     restored = _restored_members(log)
     if own_id in restored:
         return Origin(cluster_id, own_id, list(restored.values()), first_position(restored))
@@ -110,7 +111,8 @@ def confirm(requests: Sequence[pb.Request], backend: Backend) -> None:
     """Raise ValueError unless `backend` reflects all `requests`. Discard it after an error."""
     if not requests:
         return
-    store, alarms = Store(backend), Alarms(backend)
+    store = Store(backend)
+    alarms = Alarms(backend)
     lessor = Lessor(backend, min_ttl=1)
     lessor.restore(store.take_attachments())
     agrees: dict[object, bool] = {}  # for each lease and alarm, only the last request counts
@@ -120,7 +122,8 @@ def confirm(requests: Sequence[pb.Request], backend: Backend) -> None:
                 lease = encode_id(request.lease_grant.ID or request.lease_revoke.ID)
                 agrees[lease] = (backend.get(LEASES, lease) is None) == (kind == "lease_revoke")
             case "alarm":
-                alarm, action = (request.alarm.memberID, request.alarm.alarm), request.alarm.action
+                alarm = (request.alarm.memberID, request.alarm.alarm)
+                action = request.alarm.action
                 if action != AlarmRequest.GET:
                     agrees[alarm] = alarms.has(*alarm) == (action == AlarmRequest.ACTIVATE)
             case "auth_enable":

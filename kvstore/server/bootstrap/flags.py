@@ -116,7 +116,8 @@ def _check_restored_members(config: Config, state: State) -> None:
 
 def _defragment(backend: Backend, threshold: int) -> None:
     """Pack the backend if that frees `threshold` bytes. Skip it if the disk is too full."""
-    size, used = backend.size(), backend.size_in_use()
+    size = backend.size()
+    used = backend.size_in_use()
     fields = {"size": size, "size-in-use": used, "threshold": threshold}
     if size - used < threshold:
         log.info("Skipping defragmentation", extra=fields)

@@ -46,10 +46,12 @@ def require_lost_quorum(config: Config, state: State) -> None:
 
     That happens when the operator forgets to remove the flag. A clone under other URLs is exempt.
     """
-    own, voters = state.identity, state.cluster.voters()
+    own = state.identity
+    voters = state.cluster.voters()
     if own is None or own.cluster_incarnation is None or own.moved:
         return
-    running, own_cluster = [], (state.cluster.cluster_id, own.cluster_incarnation.id)
+    running = []
+    own_cluster = (state.cluster.cluster_id, own.cluster_incarnation.id)
     for info in (each for each in voters if each.id != state.member_id):
         remote = fetch(info.peer_urls, BOOTSTRAP_TIMEOUT_S, config.peer_tls)
         if (
@@ -91,7 +93,8 @@ def stand_alone(state: State, wal: Wal) -> State:
 
     Raises StorageError.
     """
-    recovered, own = state.recovered, state.member_id
+    recovered = state.recovered
+    own = state.member_id
     applied = state.applied.index - recovered.snapshot.index
     voters, others = _members(state.applied.conf_state, recovered.entries[applied:], own)
     bodies = [] if own in voters else [(Kind.MEMBER_PROMOTE, own)]

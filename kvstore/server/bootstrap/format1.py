@@ -32,7 +32,8 @@ VERSION: Final = 1
 _HEADER: Final = struct.Struct(">BQ")
 _CHECKPOINT: Final = struct.Struct(">qq")
 """Lease id and remaining seconds."""
-_CLUSTER_VERSION, _LEASE_CHECKPOINT = 8, 10
+_CLUSTER_VERSION = 8
+_LEASE_CHECKPOINT = 10
 _SAME_BODY: Final = frozenset(
     {
         Kind.PUT,

@@ -48,7 +48,8 @@ def seed_of(tables: Readable, *, alone: bool) -> str:
 
     A sole founder (`alone`) has nobody to compare with, so only each table's first row is read.
     """
-    digest, compacted = hashlib.sha256(), load_meta(tables, META_SCHEDULED, NEVER)
+    digest = hashlib.sha256()
+    compacted = load_meta(tables, META_SCHEDULED, NEVER)
     digest.update(b"%d" % compacted)
     empty = compacted == NEVER
     for table in (REVISIONS, LEASES, ALARMS, AUTH):
@@ -109,7 +110,8 @@ def for_start(
     Raises:
         DataDirError, OSError
     """
-    path, urls = snap_dir / NAME, config.initial_advertise_peer_urls
+    path = snap_dir / NAME
+    urls = config.initial_advertise_peer_urls
     recorded = cluster.members[member_id].dir_incarnation if member_id in cluster.members else None
     try:
         stored = load(snap_dir)

@@ -128,7 +128,8 @@ def _finish(wal_dir: Path, database: Path) -> None:
 
 def _prepare_database(database: Path, old: Recovered) -> None:
     """Check that the database fits the log. Install a pending snapshot, as 0.1.0 would have."""
-    first, last = old.snapshot.index, old.snapshot.index + len(old.entries)
+    first = old.snapshot.index
+    last = old.snapshot.index + len(old.entries)
     received = received_snapshot(database.parent, first)
     applied = _check(database, old)
     if applied < first and received.exists() and _check(received, old) == first:
@@ -173,7 +174,8 @@ def _convert(wal_dir: Path, old: Recovered, min_ttl_s: int) -> list[Batch]:
     bytes_left = 0
     for index, entry in enumerate(old.entries, old.snapshot.index + 1):
         if bytes_left <= 0:
-            entries, bytes_left = [], _BATCH_BYTES
+            entries = []
+            bytes_left = _BATCH_BYTES
             batches.append(Batch(first_index=index, entries=entries))
         try:
             entries.append(format1.convert_entry(entry, min_ttl_s))

@@ -45,7 +45,9 @@ def _request(connection: socket.socket, authority: str, path: str) -> tuple[byte
     sent = [("Host", authority), ("Accept-Encoding", "identity")]
     request = h11.Request(method="GET", target=path, headers=sent)
     connection.sendall(http.send(request))
-    status, headers, body = 0, {}, bytearray()
+    status = 0
+    headers = {}
+    body = bytearray()
     while len(body) <= MAX_RESPONSE_BYTES:
         match http.next_event():
             case h11.NEED_DATA:

@@ -75,7 +75,8 @@ class Reader:
 
     def _receive(self) -> None:
         """Drain the pipe into the queue, so that the reader process never blocks."""
-        read, put = self._pipe.read, self._slices.put
+        read = self._pipe.read
+        put = self._slices.put
         with suppress(OSError, MemoryError):  # without the final `put`, `contents` would hang
             while len(head := read(_SIZE.size)) == _SIZE.size:
                 size = _SIZE.unpack(head)[0]

@@ -100,7 +100,8 @@ def _fill(
     backend = LmdbBackend(root / "snap" / "db")
     try:
         loaded = load(database, backend, restore.bump_revision, restore.progress)
-        initial, token = dict(config.initial_cluster), config.initial_cluster_token
+        initial = dict(config.initial_cluster)
+        token = config.initial_cluster_token
         cluster = Cluster.bootstrap(backend, initial, token)
         member_id = compute_member_id(initial[config.name], token)
         create_member(wal_dir or root / "wal", backend, cluster, member_id)

@@ -90,7 +90,9 @@ def join(config: Config, incarnation: DirectoryIncarnation | None = None) -> tup
     """
     assert config.join is not None
     endpoints = config.join.endpoints
-    logged_reason, logged_at, give_up_at = "", 0.0, math.inf
+    logged_reason = ""
+    logged_at = 0.0
+    give_up_at = math.inf
     with _connect(config, endpoints) as client:
         while True:
             try:
@@ -121,7 +123,8 @@ def join(config: Config, incarnation: DirectoryIncarnation | None = None) -> tup
                 if why not in _TRANSIENT_ERRORS:
                     raise JoinError(f"{_REFUSED}{why}") from None
             if why != logged_reason or time.monotonic() > logged_at + REPEAT_S:
-                logged_reason, logged_at = why, time.monotonic()
+                logged_reason = why
+                logged_at = time.monotonic()
                 log.warning("cannot join yet: %s", why, extra={"endpoints": endpoints})
             time.sleep(RETRY_S)
 
@@ -145,7 +148,8 @@ def _step(
         step = next_step(_members(listed), config.name, has_own_url)
         if step not in [Start(each.id) for each in _members(listed) if not each.is_learner]:
             raise
-    members, cluster_id = _members(listed), listed.header.cluster_id
+    members = _members(listed)
+    cluster_id = listed.header.cluster_id
 
     # The member that has answered comes first, because it has the newest list.
     others = [each for each in members if each.name and not has_own_url(each)]
@@ -224,7 +228,8 @@ def _add(config: Config, client: Client, members: Sequence[MemberInfo]) -> None:
 
 def _require_quota(config: Config, status: rpc_pb2.StatusResponse) -> None:
     """Raise JoinError if the cluster has more data than this member's smaller quota allows."""
-    quota, theirs = config.quota_backend_bytes, status.dbSizeQuota
+    quota = config.quota_backend_bytes
+    theirs = status.dbSizeQuota
     if 0 < quota <= status.dbSizeInUse and not 0 < theirs <= quota:
         raise JoinError(
             f"--join: the cluster has {status.dbSizeInUse} bytes of data, and this member's quota"
@@ -266,7 +271,8 @@ def _require_lost(
 def _require_same_cluster(config: Config, others: Sequence[MemberInfo], cluster_id: int) -> None:
     """Raise JoinError if ``--initial-cluster`` names peers, and none of them is in `others`."""
     assert config.join is not None
-    token, initial = config.initial_cluster_token, dict(config.initial_cluster)
+    token = config.initial_cluster_token
+    initial = dict(config.initial_cluster)
     named = [url for name, urls in initial.items() if name != config.name for url in urls]
     listed = [url for each in others for url in each.peer_urls]
     founded = compute_cluster_id(compute_member_id(urls, token) for urls in initial.values())
@@ -292,7 +298,8 @@ def check_own_cluster(config: Config, cluster: Cluster, member_id: int, own: Ide
         except (ClientError, JoinError) as error:
             log.info("--join: %s does not say which cluster it is of: %s", endpoint, error)
             continue
-        members, responder_id = {m.id: m for m in _members(listed)}, listed.header.member_id
+        members = {m.id: m for m in _members(listed)}
+        responder_id = listed.header.member_id
         if listed.header.cluster_id != cluster.cluster_id:
             mismatches.append(f"{endpoint} is of cluster {listed.header.cluster_id:x}")
             continue

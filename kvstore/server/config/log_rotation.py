@@ -174,7 +174,8 @@ class RotatingFile(logging.Handler):
 
     def _backups(self) -> dict[Path, str]:
         """Return the regular files that are named exactly as rotated ones, with their times."""
-        stem, suffix = re.escape(self._path.stem), re.escape(self._path.suffix)
+        stem = re.escape(self._path.stem)
+        suffix = re.escape(self._path.suffix)
         name = re.compile(rf"{stem}-({_STAMP_PATTERN}){suffix}(\.gz)?", re.ASCII)
         return {
             path: match[1]

@@ -106,7 +106,8 @@ def _verify_advertised_matches(config: Config, listed: tuple[str, ...]) -> None:
 
 
 def _verify_timing(config: Config) -> Iterator[str]:
-    heartbeat, election = config.heartbeat_ms, config.election_ms
+    heartbeat = config.heartbeat_ms
+    election = config.election_ms
     if heartbeat <= 0:
         yield f"--heartbeat-interval must be >0 (set to {heartbeat}ms)"
     if election <= 0:
@@ -210,7 +211,8 @@ def _verify_advertised(flag: str, urls: tuple[str, ...]) -> Iterator[str]:
 
 def _verify_tls(config: Config) -> Iterator[str]:
     """Check the TLS flags. `kvstore.tls.contexts` reads their files when the ports open."""
-    client, peer = config.client_tls, config.peer_tls
+    client = config.client_tls
+    peer = config.peer_tls
     yield from _verify_ciphers(client)
     for tls in (client, peer):
         yield from _verify_certificate_flags(tls)

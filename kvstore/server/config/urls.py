@@ -20,7 +20,8 @@ def normal_url(text: str) -> str:
 
 def same_addresses(some: Iterable[str], others: Iterable[str]) -> bool:
     """Return whether each URL in either list leads to the same address as one in the other."""
-    left, right = tuple(some), tuple(others)
+    left = tuple(some)
+    right = tuple(others)
     return all(any(same_address(a, b) for b in right) for a in left) and all(
         any(same_address(a, b) for a in left) for b in right
     )

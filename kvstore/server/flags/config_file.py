@@ -171,7 +171,8 @@ def _key(node: Node) -> str:
 
 
 def _add_key(settings: Settings, key: str, node: Node, report: Report) -> None:
-    path, flag = settings.config_file, _KEYS.get(key.lower())
+    path = settings.config_file
+    flag = _KEYS.get(key.lower())
     if flag is None:
         settings.warn(f'ignored unknown key "{key}" in {path}{_hint(key)}')
         return
@@ -239,18 +240,21 @@ def _text(node: Node, expected: str) -> str:
 
 def _number(flag: Flag, text: str) -> int:
     """Parse an integer. Helm and other tools write large ones as floats: ``8.589934592e+09``."""
-    kind, form = flag.kind, expected_form(flag, text)
+    kind = flag.kind
+    form = expected_form(flag, text)
     expected = f"an integer: {form}" if "unit" in form else "an integer"
     if kind is Kind.DURATION:
         expected = "a duration such as 5s, or an integer number of nanoseconds"
         with suppress(ValueError):
             return parse_duration_ns(text)
-    number, is_float = Decimal("NaN"), False
+    number = Decimal("NaN")
+    is_float = False
     try:
         number = Decimal(SafeConstructor().construct_yaml_int(ScalarNode("", text.lower())))
     except (ValueError, IndexError):
         with suppress(ArithmeticError):
-            number, is_float = Decimal(text), True
+            number = Decimal(text)
+            is_float = True
     if not number.is_finite() or number != number.to_integral_value():
         raise ValueError(f"must be {expected}")
     low, high = _RANGES[kind]

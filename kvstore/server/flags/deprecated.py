@@ -64,7 +64,8 @@ def move_to_successors(settings: Settings, report: Report = fail) -> None:
     """
     for name in [name for name in settings.values if name in DEPRECATED]:
         old = DEPRECATED[name]
-        value, source = settings.values.pop(name), settings.sources.pop(name)
+        value = settings.values.pop(name)
+        source = settings.sources.pop(name)
         if name == "debug" and not value:
             continue
         if _has_effect(old, value):  # flags without effect get their only warning later
@@ -75,7 +76,8 @@ def move_to_successors(settings: Settings, report: Report = fail) -> None:
             value = "debug"
         elif name == "log-output" and old.successor in settings.values:
             continue
-        settings.values[old.successor], settings.sources[old.successor] = value, source
+        settings.values[old.successor] = value
+        settings.sources[old.successor] = source
 
 
 def _has_effect(old: Deprecated, value: Value) -> bool:

@@ -19,7 +19,8 @@ def read_discovery(settings: Settings, read: Reader) -> Discovery | None:
     Raises:
         ConfigError: as in etcd, if half of a pair of flags is missing or two ways are combined.
     """
-    endpoints, token = read.texts(_PREFIX + "endpoints"), read.text(_PREFIX + "token")
+    endpoints = read.texts(_PREFIX + "endpoints")
+    token = read.text(_PREFIX + "token")
     if bool(token) != bool(endpoints):
         raise ConfigError("both --discovery-token and --discovery-endpoints must be set")
     if not endpoints:
@@ -31,7 +32,8 @@ def read_discovery(settings: Settings, read: Reader) -> Discovery | None:
             "multiple discovery or bootstrap flags are set. "
             'Choose one of "initial-cluster", "discovery-endpoints" or "discovery-srv"'
         )
-    cert, key = read.text(_PREFIX + "cert"), read.text(_PREFIX + "key")
+    cert = read.text(_PREFIX + "cert")
+    key = read.text(_PREFIX + "key")
     if bool(cert) != bool(key):
         raise ConfigError("--discovery-cert and --discovery-key must be set together")
     return Discovery(

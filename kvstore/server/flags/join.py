@@ -19,7 +19,8 @@ def read_join(read: Reader) -> Join | None:
         return None
     if read.text("discovery-token"):
         raise ConfigError("--join and --discovery-token cannot be used together")
-    cert, key = read.text("join-cert"), read.text("join-key")
+    cert = read.text("join-cert")
+    key = read.text("join-key")
     if bool(cert) != bool(key):
         raise ConfigError("--join-cert and --join-key must be set together")
     user = read.text("join-user")

@@ -190,7 +190,8 @@ def _convert(settings: Settings, report: Report) -> Config:
 def _initial_cluster(settings: Settings, read: Reader) -> InitialCluster:
     if read.text("discovery") or read.text("discovery-srv"):
         return ()  # this member must never form a cluster alone
-    name, text = read.text("name"), read.text("initial-cluster")
+    name = read.text("name")
+    text = read.text("initial-cluster")
     # As in etcd, the default --initial-cluster follows --name, even if it was passed explicitly.
     renamed = name != DEFAULT_NAME and text == BY_NAME["initial-cluster"].default
     if renamed or "initial-cluster" not in settings.values:
@@ -231,10 +232,8 @@ def _client_sockets(read: Reader) -> SocketOptions:
     The kernel's keepalive probes begin after our default interval at the latest, whatever the flag
     says: gRPC's own pings begin after two hours by default.
     """
-    interval_s, timeout_s = (
-        read.seconds("grpc-keepalive-interval"),
-        read.seconds("grpc-keepalive-timeout"),
-    )
+    interval_s = read.seconds("grpc-keepalive-interval")
+    timeout_s = read.seconds("grpc-keepalive-timeout")
     default = SocketOptions()
     keepalive_on = interval_s > 0 and timeout_s > 0
     return SocketOptions(

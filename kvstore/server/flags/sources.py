@@ -130,7 +130,8 @@ def _add_environment(settings: Settings, environment: Mapping[str, str], report:
     for key in sorted(environment):
         if not key.startswith("ETCD_") or key in _UNNOTICED_ENV:
             continue
-        flag, text = BY_ENV.get(key) or DEPRECATED_BY_ENV.get(key), environment[key]
+        flag = BY_ENV.get(key) or DEPRECATED_BY_ENV.get(key)
+        text = environment[key]
         if key == "ETCD_VERSION":
             fields = {"key": key, "value": text}
             notice = Notice("warn", "cannot set special environment variable", fields)
@@ -191,7 +192,8 @@ def usage() -> str:
 
 def help_text() -> str:
     """Return the usage and every flag with its default, by group."""
-    lines, group = [usage()], ""
+    lines = [usage()]
+    group = ""
     for flag in FLAGS:
         if flag.group != group:
             group = flag.group

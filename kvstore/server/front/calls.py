@@ -301,7 +301,8 @@ class Call:
             return
         self.over = True
         plan = self._plan
-        method, router = plan.method, plan.router
+        method = plan.method
+        router = plan.router
         if self.deadline is not None:
             router.deadlines.discard(self)
         took = perf_counter() - self._began

@@ -135,7 +135,8 @@ class GrpcConnection(Connection):
         Some clients send their requests one by one, so progress on one upload keeps later ones
         alive.
         """
-        self._now, received_at = now, 0.0
+        self._now = now
+        received_at = 0.0
         for upload in self.uploads(now):
             received_at = max(received_at, upload.received_at)
             upload.active_at = max(upload.active_at, received_at) if upload.queue is None else now

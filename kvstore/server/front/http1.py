@@ -195,7 +195,8 @@ class Http1Protocol(asyncio.Protocol):
 
     def _advance(self, *, scheduled: bool = False) -> None:
         """Process buffered input until the current request blocks it or the time slice ends."""
-        coalescer, begun = self._coalescer, False
+        coalescer = self._coalescer
+        begun = False
         while not self._transport.is_closing():
             if (begun or not scheduled) and not coalescer.scheduler.has_time():
                 self._deferred = True

@@ -48,7 +48,8 @@ def framed(messages: Sequence[bytes]) -> bytes:
 
 def unframed(data: bytes) -> list[bytes]:
     """Split length-prefixed messages: the inverse of `framed`."""
-    messages, offset = [], 0
+    messages = []
+    offset = 0
     while offset < len(data):
         start = offset + PREFIX_BYTES
         offset = start + read_prefix(data, offset)[1]
@@ -135,7 +136,8 @@ class Splitter:
 
     def next_batch(self, most: int) -> list[bytes]:
         """Return up to `most` buffered messages. Compressed or invalid ones are left to `next`."""
-        buffer, offset = self._buffer, self._at
+        buffer = self._buffer
+        offset = self._at
         messages: list[bytes] = []
         while len(messages) < most and offset + PREFIX_BYTES <= len(buffer):
             flag, size = read_prefix(buffer, offset)

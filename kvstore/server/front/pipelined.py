@@ -71,7 +71,8 @@ class Batch:
 
     def reply(self, outcome: list[bytes] | Exception) -> None:
         """Give each request its response, or end the call after the earlier batches."""
-        self.outcome, self.on_cancel = outcome, nothing
+        self.outcome = outcome
+        self.on_cancel = nothing
         self._pipeline.advance()
 
 
@@ -92,7 +93,9 @@ class Pipeline:
     )
 
     def __init__(self, router: GrpcRouter, call: Call, duplex: Duplex) -> None:
-        self._router, self._call, self._duplex = router, call, duplex
+        self._router = router
+        self._call = call
+        self._duplex = duplex
         self._batches: deque[Batch] = deque()
         self._unanswered = 0
         self._unchecked: list[Any] = []
@@ -105,7 +108,8 @@ class Pipeline:
 
     def begin(self, timeout: bytes) -> None:
         """Serve the call until it ends."""
-        router, call = self._router, self._call
+        router = self._router
+        call = self._call
         call.serve_in(self)
         self._duplex.on_change = self.advance
         try:
@@ -127,7 +131,8 @@ class Pipeline:
         self._rerun = True
         if self._busy:  # re-entered from a write or a handler
             return
-        self._busy, call = True, self._call
+        self._busy = True
+        call = self._call
         try:
             while self._rerun and not call.over:
                 self._rerun = False
@@ -145,7 +150,8 @@ class Pipeline:
             self._busy = False
 
     def _send(self) -> None:
-        batches, duplex = self._batches, self._duplex
+        batches = self._batches
+        duplex = self._duplex
         while batches and (outcome := batches[0].outcome) is not None and not duplex.full:
             self._unanswered -= len(batches.popleft().requests)
             if isinstance(outcome, Exception):
@@ -156,7 +162,8 @@ class Pipeline:
             duplex.write(data)
 
     def _read(self, *, scheduled: bool) -> None:
-        router, method = self._router, self._call.method
+        router = self._router
+        method = self._call.method
         while self._final_status is None and not self._paused and self._unanswered < MAX_UNANSWERED:
             if not (scheduled or router.scheduler.has_time()):  # a body may hold 100,000 messages
                 self._paused = True

@@ -240,7 +240,8 @@ class GrpcRouter:
             if len(body) > self.max_recv_bytes:
                 check_size(len(body), self.max_recv_bytes)
             self.received_bytes += len(body) + PREFIX_BYTES
-            fast_path, token = method.fast_path, plan.credentials
+            fast_path = method.fast_path
+            token = plan.credentials
             if token is not None and self.gatekeeper is None:
                 fast_path = None  # the fast path would ignore the token
             if failover is not None:

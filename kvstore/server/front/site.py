@@ -153,7 +153,8 @@ class Site:
 
         Returns whether requests remain.
         """
-        router, requests = self._router, connection.take_requests()
+        router = self._router
+        requests = connection.take_requests()
         for served, (number, ((head, timeout), body)) in enumerate(requests.items()):
             if served and scheduler is not None and not scheduler.has_time():
                 connection.return_requests(dict(islice(requests.items(), served, None)))

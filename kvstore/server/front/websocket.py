@@ -129,7 +129,8 @@ class WebsocketProtocol(asyncio.Protocol):
         self._coalescer = coalescer
         self._request = request
         self._socket = WSConnection(ConnectionType.SERVER)
-        self._peer, self._secure = peer, secure
+        self._peer = peer
+        self._secure = secure
         self._task: asyncio.Task[None] | None = None
         self._transport: asyncio.Transport
         self._messages: deque[bytes] = deque()
@@ -174,7 +175,8 @@ class WebsocketProtocol(asyncio.Protocol):
 
     def _advance(self, arrived: Iterator[events.Event]) -> None:
         """Handle events until the time slice ends, and defer the rest."""
-        self._events, coalescer = None, self._coalescer
+        self._events = None
+        coalescer = self._coalescer
         try:
             for event in arrived:
                 self._handle(event)
@@ -211,7 +213,8 @@ class WebsocketProtocol(asyncio.Protocol):
             elif event.message_finished:
                 self._messages.append(b"".join(self._parts))
                 self._unread += len(self._messages[-1]) + PART_BYTES
-                self._parts, self._size = [], 0
+                self._parts = []
+                self._size = 0
                 _wake(self._reader)
         elif isinstance(event, events.Ping):
             self.send(event.response())

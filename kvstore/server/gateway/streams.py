@@ -72,7 +72,8 @@ class Requests:
             if self._at >= len(self._piece):
                 if self._ended:
                     return None
-                self._piece, self._at = await self._exchange.read(), 0
+                self._piece = await self._exchange.read()
+                self._at = 0
                 self._ended = not self._piece
             part = self._piece[self._at : self._at + STEP_BYTES]
             self._at += len(part)

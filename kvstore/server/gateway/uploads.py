@@ -29,7 +29,8 @@ class JsonUpload(Upload):
         super().__init__(source, self._loop.time(), self._loop.time())
         length = exchange.field(b"content-length")
         self.size = min(int(length), limit) if length.isdigit() else limit
-        self._exchange, self._memory = exchange, memory
+        self._exchange = exchange
+        self._memory = memory
         self._granted = asyncio.Event()
         self._idle_timeout: asyncio.Timeout | None = None
         self._refused = False
@@ -96,7 +97,8 @@ class _Source:
 
 class JsonUploads:
     def __init__(self, memory: UploadMemory, limit: int) -> None:
-        self._memory, self._limit = memory, limit
+        self._memory = memory
+        self._limit = limit
         self._sources: WeakValueDictionary[str, _Source] = WeakValueDictionary()
 
     @contextmanager

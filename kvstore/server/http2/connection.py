@@ -294,7 +294,8 @@ class Connection(Sender):
         if self._unreturned_credit and not self._holds_credit:
             self.emit(frames.window_update(0, self._unreturned_credit))
             self._credit += self._unreturned_credit
-            self._unreturned_credit, self._credit_returned_at = 0, self._now
+            self._unreturned_credit = 0
+            self._credit_returned_at = self._now
 
     def hold_credit(self, holds: bool) -> None:
         """Suspend or resume the WINDOW_UPDATE frames for the connection."""
@@ -345,7 +346,9 @@ class Connection(Sender):
             at = self._read_preface(data)
             if not at:
                 return 0
-        waiting, blocks, requests = self._waiting, self._blocks, self.requests
+        waiting = self._waiting
+        blocks = self._blocks
+        requests = self.requests
         decoder = self._decoder
         free_streams = self._free_streams()
         share += at
@@ -411,7 +414,8 @@ class Connection(Sender):
             state = waiting.get(stream) if kind == DATA and between_blocks else None
             if type(state) is tuple:
                 # Clients with many calls often send all header blocks first, then the bodies.
-                length, first = end - start, first_frames.get(stream, b"")
+                length = end - start
+                first = first_frames.get(stream, b"")
                 if flags == END_STREAM and state[0].length in (None, len(first) + length):
                     del waiting[stream]
                     requests[stream] = (state, first_frames.pop(stream, b"") + data[start:end])
@@ -484,7 +488,8 @@ class Connection(Sender):
             _HANDLERS[kind](self, flags, stream, payload)
 
     def _data(self, flags: int, stream: int, payload: bytes) -> None:
-        size, ended = len(payload), bool(flags & END_STREAM)
+        size = len(payload)
+        ended = bool(flags & END_STREAM)
         self._use_credit(size)
         payload = _unpadded(flags, payload)
         if not payload and not ended:
@@ -513,7 +518,8 @@ class Connection(Sender):
         upload.complete = ended
         if data:
             upload.received_at = self._now
-        head, length = upload.section[0], len(upload.data)
+        head = upload.section[0]
+        length = len(upload.data)
         if upload.credit < 0:
             self.reset(stream, Error.FLOW_CONTROL_ERROR)
         elif head.length is not None and (length > head.length or (ended and length < head.length)):
@@ -597,7 +603,8 @@ class Connection(Sender):
 
     def _section(self, flags: int, stream: int, block: bytes) -> None:
         """Handle a complete header block. It is always decoded, to keep HPACK in sync."""
-        decoder, old_changes = self._decoder, self._decoder.changes
+        decoder = self._decoder
+        old_changes = self._decoder.changes
         fields = decoder.decode(block)
         if decoder.changes != old_changes and self._blocks:
             self._blocks.clear()  # the same bytes may now mean something else

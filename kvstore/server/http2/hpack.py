@@ -114,7 +114,8 @@ class Decoder:
             return None
         size = block[begin]
         end = begin + 1 + (size & 0x7F)
-        inserted, dynamic = self._inserted, self._dynamic
+        inserted = self._inserted
+        dynamic = self._dynamic
         references = block[:begin] + block[end:]
         cached = self._repeats.get(references.translate(_TO_SERIAL[inserted % _SERIALS]))
         if cached is None or not begin + 1 < end <= min(len(block), begin + 1 + _SHORT_BYTES):
@@ -140,7 +141,8 @@ class Decoder:
         size = block[at + 1] & 0x7F
         if size > _SHORT_BYTES:  # also excludes 127, which begins a multi-byte length
             return
-        before, after = block[:at], block[at + 2 + size :]
+        before = block[:at]
+        after = block[at + 2 + size :]
         if not (_REFERENCES.fullmatch(before) and _REFERENCES.fullmatch(after)):
             return
         inserted = self._inserted - 1  # before this block's own insertion
@@ -156,7 +158,8 @@ class Decoder:
         dynamic = self._dynamic
         fields: list[Field] = []
         self.varied = b""
-        offset, end = 0, len(block)
+        offset = 0
+        end = len(block)
         while offset < end:
             byte = block[offset]
             offset += 1
@@ -169,14 +172,16 @@ class Decoder:
                     raise BadBlock("a header block names entry 0")
                 continue
             if byte & 0x40:  # a literal that becomes an entry (section 6.2.1)
-                index, prefix_max = byte & 0x3F, 0x3F
+                index = byte & 0x3F
+                prefix_max = 0x3F
             elif byte & 0x20:  # a new size of the table (section 6.3)
                 if fields or self.varied:
                     raise BadBlock("the table changes its size after the first field")
                 offset = self._resize(block, offset, byte & 0x1F)
                 continue
             else:  # any other literal (sections 6.2.2 and 6.2.3)
-                index, prefix_max = byte & 0x0F, 0x0F
+                index = byte & 0x0F
+                prefix_max = 0x0F
             if index == prefix_max:
                 index, offset = _read_integer(block, offset, prefix_max)
             if index:
@@ -212,7 +217,8 @@ class Decoder:
             self._evict()
 
     def _evict(self) -> None:
-        dynamic, evicted = self._dynamic, 0
+        dynamic = self._dynamic
+        evicted = 0
         while self._size > self._limit:
             name, value = dynamic[evicted]
             self._size -= ENTRY_BYTES + len(name) + len(value)
@@ -257,7 +263,10 @@ _steps: dict[int, tuple[int, bytes, bool]] = {}
 
 def huffman_decode(text: bytes) -> bytes:
     """Decode a Huffman-coded string (section 5.2). Raises BadBlock."""
-    steps, state, parts, complete = _steps, 0, [], True
+    steps = _steps
+    state = 0
+    parts = []
+    complete = True
     for byte in text:
         try:
             state, part, complete = steps[state | byte]
@@ -270,7 +279,9 @@ def huffman_decode(text: bytes) -> bytes:
 
 
 def _build_step(state: int, byte: int) -> tuple[int, bytes, bool]:
-    decoded, flags, next_state = bytearray(), 0, state >> 8
+    decoded = bytearray()
+    flags = 0
+    next_state = state >> 8
     for bits in (byte >> 4, byte & 0x0F):
         next_state, flags, symbol = HUFFMAN_TABLE[next_state * 16 + bits]
         if flags & HUFFMAN_FAIL:

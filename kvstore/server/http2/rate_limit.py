@@ -76,7 +76,8 @@ class ControlFrameLimiter:
         early = now - self._pinged_at < min_interval_s
         self._pinged_at = now
         if self._answered:
-            self._answered, self._strikes = False, 0
+            self._answered = False
+            self._strikes = 0
         elif self.ping_s and early:
             self._strikes += 1
             if self._strikes > PING_STRIKES:

@@ -153,7 +153,8 @@ class Sender:
         if self._size_update:
             block, self._size_update = self._size_update + block, b""
         self._sent += len(block)
-        kind, flags = HEADERS, END_STREAM if last else 0
+        kind = HEADERS
+        flags = END_STREAM if last else 0
         while len(block) > FRAME_BYTES:
             self.emit(head(FRAME_BYTES, kind, flags, number), block[:FRAME_BYTES])
             block = block[FRAME_BYTES:]

@@ -190,7 +190,8 @@ class UploadMemory:
 
     def _count(self, upload: Upload, sign: int) -> None:
         """Add an upload to the accounts (1), or take it out (-1)."""
-        connection, held = upload.connection, upload.held
+        connection = upload.connection
+        held = upload.held
         self._held.add(connection, sign * held)
         self._ungranted += sign * max(0, held - upload.granted)
         for lane in self._lanes:

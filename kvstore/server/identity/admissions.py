@@ -56,7 +56,8 @@ class Admissions:
         """Grant ids where that is safe. For the other applicants, return entries to propose."""
         proposals = []
         for member_id, (applicant, seen_at) in list(self.pending.items()):
-            info, incarnation = view.cluster.members.get(member_id), applicant.dir_incarnation
+            info = view.cluster.members.get(member_id)
+            incarnation = applicant.dir_incarnation
             # A running applicant keeps asking. Forget one that has stopped, or it would take over
             # the id when the currently connected member restarts.
             stale = view.now > seen_at + INTRODUCTION_TTL_S or member_id in self._connected
@@ -84,7 +85,8 @@ def effective_incarnation(view: View, member_id: int) -> DirectoryIncarnation | 
 
 def last_logged(view: View, member_id: int) -> DirectoryIncarnation | None:
     """Return an id's directory incarnation as it would be with the whole log applied."""
-    info, latest = view.cluster.members.get(member_id), view.recorded(member_id)
+    info = view.cluster.members.get(member_id)
+    latest = view.recorded(member_id)
     if info is not None:
         for incarnation, new in dir_incarnations_in(view.unapplied(), member_id):
             if not (new and info.started) and not incarnation.is_superseded_by(latest):
@@ -94,7 +96,8 @@ def last_logged(view: View, member_id: int) -> DirectoryIncarnation | None:
 
 def _may_grant(view: View, member_id: int) -> bool:
     """Return whether this member and `member_id` vote in a stable configuration of even size."""
-    raft, voters = view.raft, set(view.raft.conf_state.voters)
+    raft = view.raft
+    voters = set(view.raft.conf_state.voters)
     if len(voters) % 2 or not voters >= {raft.id, member_id} or raft.log.snapshot_pending:
         return False
     if view.own.provisional:  # it may have lost writes itself, so it cannot vouch for another
@@ -110,7 +113,8 @@ def next_start(
     draw: Callable[[], int],
 ) -> Identity:
     """Return a directory's identity for a new start. `logged`: its incarnations in the log."""
-    is_recorded, urls_changed = last.dir_incarnation == recorded, urls != last.urls
+    is_recorded = last.dir_incarnation == recorded
+    urls_changed = urls != last.urls
     # A moved directory may be a clone, so give it a new incarnation. The original may have had the
     # old one recorded in the meantime.
     just_moved = urls_changed and not last.moved and last.cluster_incarnation is not None

@@ -92,7 +92,8 @@ def explain(
     decision: Decision, view: View, theirs: Introduction, directories: str, has_quorum: bool
 ) -> str:
     """Return a decision's message. `has_quorum`: this member is in a quorum without the peer."""
-    own_id, urls = view.raft.id, ",".join(theirs.identity.urls)
+    own_id = view.raft.id
+    urls = ",".join(theirs.identity.urls)
     if_obsolete = f"If the cluster at {urls} is obsolete, stop its members, and this one can run"
     match decision:
         case Decision.STOP_BOOTSTRAPPED:
@@ -157,7 +158,8 @@ def _explain_fork(urls: str, has_quorum: bool, peer_has_quorum: bool) -> str:
 
 
 def _explain_other_data(own: Identity, theirs: Introduction, has_quorum: bool) -> str:
-    other, join = theirs.identity, _replace_steps()
+    other = theirs.identity
+    join = _replace_steps()
     if own.cluster_incarnation is None or other.cluster_incarnation is None:
         text = f"it {_describe_origin(other)}, and this member {_describe_origin(own)}"
         restore = f"{_RESTORE} from the same snapshot"
@@ -315,7 +317,8 @@ def not_admitted(own: Identity, cluster_exists: bool, others_serve: bool) -> str
 
 
 def moved(view: View, others_serve: bool) -> str:
-    own_id, members = view.raft.id, view.cluster.members
+    own_id = view.raft.id
+    members = view.cluster.members
     text = "this data directory last ran under other peer URLs, so it may be a copy"
     if others_serve:
         update = update_steps(own_id, view.own.urls, members.values())

@@ -142,9 +142,11 @@ class Founding:
                 self._pledge_lapses_at = now + self._pledge_s
             if _is_binding(own.pledge, seen) and now < self._pledge_lapses_at:
                 return own
-            own, self._pledge_lapses_at = replace(own, pledge=None), None
+            own = replace(own, pledge=None)
+            self._pledge_lapses_at = None
         peers = {i: p for i, p in seen.items() if p.cluster_incarnation is None and p.seed == seed}
-        present, majority = {**peers, self._own_id: own}, len(self._founders) // 2 + 1
+        present = {**peers, self._own_id: own}
+        majority = len(self._founders) // 2 + 1
         if len(present) < majority or self.is_postponed(now):
             return own
         lowest_id = min(member for member, each in present.items() if each.pledge is None)
@@ -161,7 +163,8 @@ class Founding:
 
 def are_rival_foundings(one: Identity, other: Identity) -> bool:
     """Return whether two directories come from different foundings with the same initial data."""
-    first, second = one.cluster_incarnation, other.cluster_incarnation
+    first = one.cluster_incarnation
+    second = other.cluster_incarnation
     if first is None or second is None or not (first.founders and second.founders):
         return False
     return first.id != second.id and first.seed == second.seed
@@ -176,7 +179,8 @@ def has_lost_founding(
         last_index: the end of the founder's log.
         winner: the peer's introduction to the founder.
     """
-    own, theirs = founder.cluster_incarnation, winner.identity.cluster_incarnation
+    own = founder.cluster_incarnation
+    theirs = winner.identity.cluster_incarnation
     if own is None or theirs is None or not are_rival_foundings(founder, winner.identity):
         return False
     is_founder = (member_id, founder.dir_incarnation.nonce) in own.founders

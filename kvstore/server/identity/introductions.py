@@ -67,7 +67,8 @@ class Introductions:
         )
 
     def has_quorum_without(self, view: View, peer: int) -> bool:
-        raft, voters = view.raft, view.raft.conf_state.voters
+        raft = view.raft
+        voters = view.raft.conf_state.voters
         live_voters = [
             i for i in voters if i == raft.id or (i != peer and self.processes.live_process(i))
         ]
@@ -128,7 +129,9 @@ class Introductions:
 
     def _gather_facts(self, view: View, peer: int, theirs: Introduction, facts: Facts) -> Facts:
         """Complete `facts` with what this member knows itself. This changes no state."""
-        identity, info, processes = theirs.identity, view.cluster.members.get(peer), self.processes
+        identity = theirs.identity
+        info = view.cluster.members.get(peer)
+        processes = self.processes
         unconfirmed = (
             view.has_moved(view.raft.id, view.own) and theirs.recorded != view.own.dir_incarnation
         )
@@ -144,7 +147,8 @@ class Introductions:
     def _record_decision(
         self, view: View, peer: int, theirs: Introduction, decision: Decision
     ) -> Outcome:
-        outcome, processes = Outcome(decision, view.own), self.processes
+        outcome = Outcome(decision, view.own)
+        processes = self.processes
         self.waiting.note_decision(view, peer, theirs, decision)
         if view.own.cluster_incarnation and decision.action in (Action.ACCEPT, Action.WAIT):
             self.moves.note_introduction(view, peer, theirs)

@@ -85,7 +85,9 @@ class Moves:
     def other_urls(self, view: View, config: Config) -> dict[int, list[str]]:
         """Return further URLs at which to dial each peer, which may have moved too. If this member
         has not moved, it needs none, because its peers can dial it."""
-        own, members, initial = view.own, view.cluster.members, dict(config.initial_cluster)
+        own = view.own
+        members = view.cluster.members
+        initial = dict(config.initial_cluster)
         if view.is_listed_at(view.raft.id, own.urls) or own.urls == (DEFAULT_LISTEN_PEER_URL,):
             self._relayed_urls.clear()
             return {}

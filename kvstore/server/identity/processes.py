@@ -90,7 +90,8 @@ class Processes:
 
     def tick(self, members: Container[int]) -> None:
         """Note which processes have sent data, and forget non-members that have disconnected."""
-        stats, now = self.stats, self._clock()
+        stats = self.stats
+        now = self._clock()
         for peer, (received, at) in list(self._last_traffic.items()):
             if peer not in stats.processes:
                 del self._last_traffic[peer]

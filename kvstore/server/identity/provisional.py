@@ -64,7 +64,8 @@ def offer(view: View, member_id: int, applicant: Identity) -> int:
 
     If half a vote cannot complete a quorum, the directory waits to be committed instead.
     """
-    incarnation, voters = view.own.cluster_incarnation, view.raft.conf_state.voters
+    incarnation = view.own.cluster_incarnation
+    voters = view.raft.conf_state.voters
     if incarnation is None or applicant.cluster_incarnation is not None:
         return 0
     # A founder has a full vote even before its directory incarnation is committed.
@@ -94,7 +95,8 @@ class Provisional:
         for peer, identity in list(self._accepted.items()):
             if identity.is_recorded_by(view.recorded(peer)) or peer in view.cluster.removed:
                 del self._accepted[peer]
-        own_id, own = view.raft.id, view.own
+        own_id = view.raft.id
+        own = view.own
         counts_half = own.provisional and not own.is_recorded_by(view.recorded(own_id))
         return self._accepted | ({own_id: own} if counts_half else {})
 

@@ -224,7 +224,9 @@ def decode_introduction(data: bytes) -> Introduction:
 
 
 def _parse_identity(record: Any) -> Identity:
-    incarnation, seed, pledge = record["history"], record["seed"], record["pledge"]
+    incarnation = record["history"]
+    seed = record["seed"]
+    pledge = record["pledge"]
     return Identity(
         parse_uint64(record["directory"]),
         parse_dir_incarnation(record["claim"]),
@@ -244,7 +246,8 @@ def _parse_optional_incarnation(record: Any) -> DirectoryIncarnation | None:
 
 def _parse_cluster_incarnation(record: Any) -> ClusterIncarnation:
     founders = tuple(map(parse_pair, record["founders"]))
-    inherited, seed = bool(record["inherited"]), str(record["seed"])
+    inherited = bool(record["inherited"])
+    seed = str(record["seed"])
     level = parse_uint64(record.get("level", INCARNATIONS_LEVEL))
     return ClusterIncarnation(parse_uint64(record["id"]), inherited, seed, founders, level)
 

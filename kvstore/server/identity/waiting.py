@@ -62,7 +62,8 @@ class Waiting:
     def __init__(self, directories: str, election_s: float, now: float) -> None:
         self.reason: Reason | None = None
         self.others_serve = self.is_refused = False
-        self.advice, self._log_at = "", 0.0
+        self.advice = ""
+        self._log_at = 0.0
         self._directories = directories
         self._advice_delay_s = max(ADVICE_DELAY_S, ADVICE_DELAY_ELECTIONS * election_s)
         self._decisions: dict[int, tuple[Introduction, Decision, float]] = {}
@@ -98,14 +99,18 @@ class Waiting:
         Args:
             cluster_exists: this directory is not admitted, and a peer has data that it may need.
         """
-        now, self._provisional = view.now, view.raft.tracker.provisional
+        now = view.now
+        self._provisional = view.raft.tracker.provisional
         self._decisions = {
             i: recent
             for i, recent in self._decisions.items()
             if now < recent[2] + INTRODUCTION_TTL_S
         }
         if view.raft.leader:
-            self._had_leader_at, self.reason, self.others_serve, self.advice = now, None, False, ""
+            self._had_leader_at = now
+            self.reason = None
+            self.others_serve = False
+            self.advice = ""
             self.is_refused = False
             return False
         others_serve = any(theirs.has_quorum for theirs, _, _ in self._decisions.values())
@@ -116,14 +121,18 @@ class Waiting:
             # Delay changed advice: a member may just have returned, and an election may follow.
             is_urgent = not self.advice or reason is Reason.FORKED
             self._log_at = now + (0 if is_urgent else self._advice_delay_s / 2)
-        self.reason, self.others_serve, self.advice = reason, others_serve, text
+        self.reason = reason
+        self.others_serve = others_serve
+        self.advice = text
         self.is_refused = is_refused
         if due := now >= self._log_at:
             self._log_at = now + REPEAT_S
         return due
 
     def _diagnose(self, view: View, others_serve: bool, cluster_exists: bool) -> _Diagnosis:
-        own, raft, recent = view.own, view.raft, self._decisions.values()
+        own = view.own
+        raft = view.raft
+        recent = self._decisions.values()
         if raft.id in view.cluster.removed:
             return _Diagnosis(None, advice.retiring(raft.id))
         forked = [each for each, decision, _ in recent if decision is Decision.REFUSE_FORKED]
@@ -148,7 +157,8 @@ class Waiting:
             return _Diagnosis(None, advice.others_have_moved(moved))
         new = {i for i, reason in waits if reason is Reason.NEW} - {raft.id}
         new = (new | self._provisional) & set(raft.conf_state.voters)
-        term, diverged = untagged(raft.log.last_term), bool(forked or other_data)
+        term = untagged(raft.log.last_term)
+        diverged = bool(forked or other_data)
         missing = [i for i in view.cluster.voters() if i.id not in (raft.id, *self._decisions)]
         text = advice.no_quorum(term, raft.last_index, diverged=diverged, new=new, missing=missing)
         return _Diagnosis(None, text, is_refused=diverged)

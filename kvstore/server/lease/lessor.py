@@ -189,7 +189,8 @@ class Lessor:
         Afterwards the member does not lead until `promote` is called.
         """
         previous = StoredLeases(self._leases, self._lease_of, self.dangling)
-        self._leases, self._lease_of = stored.leases, stored.lease_of
+        self._leases = stored.leases
+        self._lease_of = stored.lease_of
         self.dangling = stored.dangling
         self._primary = False
         self._heap = []
@@ -378,7 +379,8 @@ class Lessor:
             for lease in self._leases.values():
                 if lease.expiry < latest and not (lease.extended or lease.revoking):
                     # The heap entry may stay too early: `expired` corrects it when it is due.
-                    lease.expiry, lease.extended = min(lease.expiry + seconds, latest), True
+                    lease.expiry = min(lease.expiry + seconds, latest)
+                    lease.extended = True
 
     def renew(self, lease_id: int, now: float, waited_s: float = 0.0) -> int:
         """Restart the TTL and return it in seconds (LSE-05, LSE-08).

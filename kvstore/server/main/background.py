@@ -74,7 +74,9 @@ class Ticker:
         self._quota_warning = QuotaWarning(core.member.quota)
 
     async def run(self) -> None:
-        interval, core, loop = self._interval, self._core, self._core.loop
+        interval = self._interval
+        core = self._core
+        loop = self._core.loop
         due = loop.time() + interval
         leaderless_since = loop.time()
         while True:

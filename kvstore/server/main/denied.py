@@ -66,7 +66,8 @@ def _obstacle(path: Path) -> Path:
 
 
 def _permission_remedy(obstacle: Path, directory: Path | None) -> str:
-    status, user = obstacle.stat(), os.geteuid()
+    status = obstacle.stat()
+    user = os.geteuid()
     state = (
         f"This member runs as {_name(user)}, and {obstacle} is {stat.filemode(status.st_mode)}"
         f" and belongs to {_name(status.st_uid)}"

@@ -75,7 +75,8 @@ def build_sites(
     )
 
     def page() -> str:
-        raft, members = core.member.raft, core.cluster.members
+        raft = core.member.raft
+        members = core.cluster.members
         lost = [peer for peer in members if peer != raft.id and not core.member.reaches(peer)]
         alarms = core.member.applier.alarms.active()
         dashboard = os.environ.get(DASHBOARD_VARIABLE, "")
@@ -115,7 +116,8 @@ def client_listeners(config: Config, sites: Sites, coalescer: WriteCoalescer) ->
         OSError: an address cannot be bound, a certificate cannot be used, or the process may open
             too few descriptors; the text says which.
     """
-    urls, http_urls = config.listen_client_urls, config.listen_client_http_urls
+    urls = config.listen_client_urls
+    http_urls = config.listen_client_http_urls
     per_port = client_connections(len(_addresses(urls)) + len(_addresses(http_urls)))
     grpc = Service(sites.clients, http1=not http_urls, max_connections=per_port)
     http = Service(sites.http, http1=True, max_connections=per_port)

@@ -78,7 +78,8 @@ class Membership:
 
     def changed(self) -> None:
         """React to a changed member list, Raft configuration or cluster level."""
-        cluster, core = self._cluster, self._core
+        cluster = self._cluster
+        core = self._core
         if cluster.level != self._known_level:
             self._known_level = cluster.level
             fields = {"cluster-level": cluster.level, "supported-level": LEVEL}

@@ -26,7 +26,8 @@ async def become_voter(
     Args:
         new_urls: its peer URLs, if they have changed since it added itself.
     """
-    own_id, logged_reason = core.member.raft.id, ""
+    own_id = core.member.raft.id
+    logged_reason = ""
     while own_id not in core.member.raft.conf_state.voters:
         if own_id in core.cluster.removed:
             return

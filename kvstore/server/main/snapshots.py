@@ -103,7 +103,8 @@ class MemberSnapshots:
         self.core.member.snapshot_sent(message.to, ok)
 
     async def _stream(self, message: Message) -> bool:
-        raft, backend = self.core.member.raft, self._backend
+        raft = self.core.member.raft
+        backend = self._backend
         commit = backend.last_commit()
         message.snapshot = meta = load_applied(commit) or SnapshotMeta()
 
@@ -132,7 +133,8 @@ class MemberSnapshots:
 
         Raises StorageError and whatever `chunks` raises; nothing is left of the snapshot then.
         """
-        meta, member = message.snapshot, self.core.member
+        meta = message.snapshot
+        member = self.core.member
         assert meta is not None
         path = received_snapshot(self._folder, meta.index)
         abortable = self.thread.reclaimable.until_reclaimed(partial(CopyFailed, str(path)))

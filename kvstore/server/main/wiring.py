@@ -39,8 +39,13 @@ class PeerEvents:
 
 
 def connect(parts: Parts, server: Server) -> None:
-    member, hub, driver, users = parts.member, parts.hub, parts.driver, parts.applier.users
-    transport, snapshots, membership = parts.transport, parts.snapshots, parts.membership
+    member = parts.member
+    hub = parts.hub
+    driver = parts.driver
+    users = parts.applier.users
+    transport = parts.transport
+    snapshots = parts.snapshots
+    membership = parts.membership
 
     def applied() -> None:
         # Flush early, so that a lone client reads its response during the rest of this iteration.
@@ -71,7 +76,8 @@ def connect(parts: Parts, server: Server) -> None:
     member.machine.publish = Pacer(hub, parts.loop.time, driver.later, member.publish_soon).fan_out
     hub.on_behind = Wakeup(parts.scheduler, Work.WATCHES, hub.catch_up).later
 
-    snapshots.core, snapshots.thread = parts.core, parts.thread
+    snapshots.core = parts.core
+    snapshots.thread = parts.thread
     snapshots.on_installed = installed
     snapshots.on_damage = parts.defragmenter.on_damage = parts.corruption.damaged
     parts.defragmenter.on_freed = parts.auto_defrag.note_freed

@@ -67,7 +67,9 @@ class AutoDefrag:
     """Runs rounds as leader, and answers them. Unless `on`, this member never volunteers."""
 
     def __init__(self, core: Core, calls: PeerCalls, defragmenter: Defragmenter, on: bool) -> None:
-        self._core, self._defragmenter, self._on = core, defragmenter, on
+        self._core = core
+        self._defragmenter = defragmenter
+        self._on = on
         self._backend = core.member.backend
         self._interval_s = ROUND_ELECTIONS * core.election_s
         self._rounds = 0
@@ -107,7 +109,8 @@ class AutoDefrag:
         return _SPACE.pack(*Space(self._wants_defrag(), running, well_below, freed))
 
     def _wants_defrag(self) -> bool:
-        core, backend = self._core, self._backend
+        core = self._core
+        backend = self._backend
         return (
             self._on
             and core.loop.time() > self._failed_at + RETRY_ROUNDS * self._interval_s
@@ -144,7 +147,8 @@ class AutoDefrag:
 
     async def _round(self) -> bool:
         """Run one round. Return whether it freed space, in which case the next starts early."""
-        raft, self._rounds = self._core.member.raft, self._rounds + 1
+        raft = self._core.member.raft
+        self._rounds += 1
         round_ = _ROUND.pack(raft.term, self._rounds)
         ids = sorted(self._core.cluster.members, key=lambda each: (each == raft.id, each))
         responses = await asyncio.gather(*(self._ask(i, PeerMethod.SPACE, round_) for i in ids))

@@ -20,7 +20,8 @@ async def compact_forever(config: Config, core: Core, due: asyncio.Event, observ
 
     As in etcd, it pauses after each batch of revisions. With large values, a batch is many steps.
     """
-    store, batch = core.store, config.compaction_batch_limit
+    store = core.store
+    batch = config.compaction_batch_limit
     due.set()  # the last stop may have interrupted a compaction (CMP-09)
     while True:
         await due.wait()

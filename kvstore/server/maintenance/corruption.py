@@ -54,7 +54,8 @@ class CorruptionChecker:
 
     async def _serve_hash(self, payload: bytes) -> bytes:
         """Answer a peer's HashKV call, waiting up to `CATCH_UP_S` for the requested revision."""
-        store, loop = self._core.store, self._core.loop
+        store = self._core.store
+        loop = self._core.loop
         revision = rpc_pb2.HashKVRequest.FromString(payload).revision
         deadline = loop.time() + CATCH_UP_S
         while revision > store.revision and loop.time() < deadline:
@@ -114,7 +115,8 @@ class CorruptionChecker:
             except EtcdError as error:
                 if error.status != LEADER_CHANGED:
                     raise  # LEADER_CHANGED means that a snapshot was installed, so hash again
-        loop, own_id = self._core.loop, self._core.member.raft.id
+        loop = self._core.loop
+        own_id = self._core.member.raft.id
         deadline = loop.time() + CONNECT_S
         others = [peer for peer in self._core.cluster.members if peer != own_id]
         while not all(map(connected, others)) and loop.time() < deadline:
@@ -162,7 +164,8 @@ class CorruptionChecker:
     async def _check_compactions(self) -> int:
         """Compare compactions, newest first, until one could be compared on all members. Return
         how many were tried."""
-        own_id, checked = self._core.member.raft.id, 0
+        own_id = self._core.member.raft.id
+        checked = 0
         for own_hash in self._core.store.compaction_hashes.newest_first():
             if own_hash.hash_revision <= self._checked_revision:
                 break

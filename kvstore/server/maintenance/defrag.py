@@ -74,7 +74,8 @@ class Defragmenter:
 
     async def _run(self) -> Status | None:
         self._set_running(True)
-        started, size = time.perf_counter(), self._backend.size()
+        started = time.perf_counter()
+        size = self._backend.size()
         log.info("starting defragment", extra={"size": size})
         try:
             await self._thread.defragment(lambda: self._stopping)

@@ -62,7 +62,8 @@ class CompactionPass:
         # Collect before deleting: a table must not change during a scan.
         pairs, next_key = scan_slice(self._backend, REVISIONS, self._cursor, self._end, limit)
         scanned = [(stored, key_of(value)) for stored, value in pairs]
-        self.scanned, self.removed = len(scanned), 0
+        self.scanned = len(scanned)
+        self.removed = 0
         budget = limit
         records = self._index.records
         for stored, key in scanned:

@@ -57,7 +57,9 @@ def read_revisions(tables: Readable) -> Iterator[list[Revision]]:
     scanned = tables.scan(REVISIONS, b"", None)
     decoded: dict[bytes, int] = {}
     """Encoded varint -> create revision."""
-    current, main_varint, mod_field = 0, b"", b""
+    current = 0
+    main_varint = b""
+    mod_field = b""
     while True:
         if len(decoded) > _KNOWN_VARINTS:
             decoded.clear()
@@ -69,7 +71,8 @@ def read_revisions(tables: Readable) -> Iterator[list[Revision]]:
                 add((key_of(value), main << 1 | 1, sub, 0, 0, 0))
                 continue
             if main != current:
-                current, main_varint = main, varint(main)
+                current = main
+                main_varint = varint(main)
                 mod_field = b"\x18" + main_varint + b" "
             # Most values have a short key, a version below 2^14, a value, and no lease. Parsing
             # these by hand is three times as fast as protobuf.

@@ -157,9 +157,12 @@ def hash_backend_steps(tables: Readable) -> Steps[tuple[int, int]]:
     Args:
         tables: must not change between slices and must hold whole entries, as a commit does.
     """
-    crc, revision, budget = 0, 1, Slice()
+    crc = 0
+    revision = 1
+    budget = Slice()
     for table in HASHED_TABLES:
-        crc, key = crc32c(crc, str(table).encode()), b""
+        crc = crc32c(crc, str(table).encode())
+        key = b""
         for key, value in tables.scan(table, b"", None):
             crc = crc32c(crc32c(crc, key), value)
             if budget.fills(1, len(value)):

@@ -54,7 +54,8 @@ class KeyRecord:
 
     def append(self, revision: int, sub: int) -> None:
         """Add the newest revision: `main << 1 | tombstone` and its sub-revision."""
-        revisions, subs = self.revisions, self.subs
+        revisions = self.revisions
+        subs = self.subs
         if subs is None and sub:
             subs = (0,) if len(revisions) == 1 else array("Q", bytes(8 * len(revisions)))
         if isinstance(revisions, tuple):
@@ -150,7 +151,8 @@ class KeyIndex:
         if record is None:
             self.records[key] = KeyRecord(main << 1, sub, main, 1, lease)
         elif record.version:
-            revisions, subs = record.revisions, record.subs
+            revisions = record.revisions
+            subs = record.subs
             previous = revisions[-1] >> 1
             previous_sub = 0 if subs is None else subs[-1]
             if subs is None and not sub and type(revisions) is array:
@@ -203,7 +205,8 @@ class KeyIndex:
             revision: the store's newest revision.
             slice_keys: keys in one step. None sorts all at once, which is faster.
         """
-        keys, records = iter(self.records), iter(self.records.values())
+        keys = iter(self.records)
+        records = iter(self.records.values())
         while batch := list(islice(keys, slice_keys)):
             versions = [record.version for record in islice(records, len(batch))]
             self.live.update(compress(batch, versions))

@@ -91,7 +91,9 @@ def encode_key_value(
 
     `mod_field` comes from `mod_revision_field`. All puts of one transaction share it.
     """
-    small, key_size, size = _VARINTS, len(key), len(value)
+    small = _VARINTS
+    key_size = len(key)
+    size = len(value)
     return b"".join(
         (
             b"\n",
@@ -111,7 +113,8 @@ def encode_key_value(
 
 def encode_without_value(key: bytes, create: int, main: int, version: int, lease: int) -> bytes:
     """Return `encode_key_value` for an empty value. A keys-only range calls this for each key."""
-    small, created = _VARINTS, varint(create)
+    small = _VARINTS
+    created = varint(create)
     return b"".join(
         (
             b"\n",
@@ -149,7 +152,8 @@ def long_put(data: bytes, start: int = 0) -> int:
     """Like `plain_put`, for longer keys and values. The request must end where `data` ends."""
     if len(data) < start + 0x80 or data[start] != 0x0A:
         return 0
-    low, high = data[start + 1], data[start + 2]
+    low = data[start + 1]
+    high = data[start + 2]
     if not low or (low > 0x7F and not 0 < high < 0x80):
         return 0
     at = start + 2 + low if low < 0x80 else start + 3 + low - 0x80 + high * 0x80
@@ -211,7 +215,8 @@ def key_span(key_value: bytes) -> tuple[int, int]:
     if size < 0x80:
         return 2, 2 + size
     size &= 0x7F
-    shift, position = 7, 2
+    shift = 7
+    position = 2
     while True:
         byte = key_value[position]
         position += 1

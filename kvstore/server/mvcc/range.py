@@ -98,9 +98,11 @@ def range_steps(
         EtcdError: FUTURE_REV, COMPACTED, RESPONSE_TOO_LARGE.
     """
     if now is None:
-        at, revision = store.read_revision(request.revision), store.newest
+        at = store.read_revision(request.revision)
+        revision = store.newest
     else:
-        at, revision = request.revision if request.revision > 0 else now, now
+        at = request.revision if request.revision > 0 else now
+        revision = now
     start, end = interval(request.key, request.range_end)
     if end is not None and end <= start:
         return Range([], False, 0, revision)
@@ -152,7 +154,9 @@ def range_parts(store: Store, request: RangeRequest) -> Parts[None]:
     if end is not None and end <= start:
         yield Part([], last=True)
         return
-    limit, sent, cursor = max(request.limit, 0), 0, start
+    limit = max(request.limit, 0)
+    sent = 0
+    cursor = start
     if request.count_only:
         count = yield from _while_readable(store, revision, _count(store, start, end, revision))
         yield Part([], last=True, count=count)
@@ -183,12 +187,18 @@ def _fetch_parts(
 ) -> Parts[list[bytes]]:
     """Append the KeyValues of `found` to `key_values`. Yield each full part that another key
     follows, and return the remaining KeyValues."""
-    size, read_bytes, start, batch_size = sum(map(len, key_values)), 0, 0, 1
+    size = sum(map(len, key_values))
+    read_bytes = 0
+    start = 0
+    batch_size = 1
     while start < len(found):
         if size >= PART_BYTES or read_bytes >= SLICE_BYTES:
             yield Part(key_values)
             _check_readable(store, at)
-            key_values, size, read_bytes, batch_size = [], 0, 0, 1
+            key_values = []
+            size = 0
+            read_bytes = 0
+            batch_size = 1
         values, batch_bytes = _read(store, found[start : start + batch_size], keys_only)
         read_bytes += batch_bytes
         for value in values:
@@ -304,7 +314,9 @@ def _fetch(
     budget: ResponseBudget | None,
 ) -> Steps[None]:
     """Append the KeyValues of `found` to `out`."""
-    size, start, count = 0, 0, 1
+    size = 0
+    start = 0
+    count = 1
     while start < len(found):
         values, read = _read(store, found[start : start + count], keys_only)
         start += count
@@ -324,7 +336,8 @@ def _read(store: Store, found: list[SelectedKey], keys_only: bool) -> tuple[list
     if not keys_only:
         values = store.values_at([entry[1:] for entry in found])
         return values, sum(map(len, values))
-    key_values, read_bytes = store.index.without_values(found), 0
+    key_values = store.index.without_values(found)
+    read_bytes = 0
     if not all(key_values):
         for position, (_, main, sub) in enumerate(found):
             if key_values[position] is None:
@@ -349,8 +362,11 @@ def _sorted(
     """
     runs: list[list[tuple[int | bytes, SelectedKey]]] = []
     """The selected keys of each slice, sorted. Sorting a million in one go would take too long."""
-    reader, count, limit = _Reader(store), 0, max(request.limit, 0)
-    filtered, target = is_filtered(request), request.sort_target
+    reader = _Reader(store)
+    count = 0
+    limit = max(request.limit, 0)
+    filtered = is_filtered(request)
+    target = request.sort_target
     # Sorting and merging are stable, even reversed, so equal keys stay in ascending order (RNG-21).
     order: dict[str, Any] = {"key": _first, "reverse": request.sort_order == RangeRequest.DESCEND}
     cursor: bytes | None = start

@@ -69,7 +69,8 @@ def join_steps(pieces: list[bytes]) -> Steps[bytes]:
     longer than a heartbeat interval."""
     if len(pieces) < 3 or sum(map(len, pieces)) <= 8 * SLICE_BYTES:
         return b"".join(pieces)
-    out, budget = BytesIO(), Slice()
+    out = BytesIO()
+    budget = Slice()
     pieces.reverse()
     while pieces:
         if budget.fills(0, out.write(pieces.pop())):

@@ -271,7 +271,9 @@ class Store:
         if all(values):
             return values
         missing = [position for position, value in enumerate(values) if not value]
-        read_bytes, start, batch_size = 0, 0, 1
+        read_bytes = 0
+        start = 0
+        batch_size = 1
         while start < len(missing) and read_bytes < SLICE_BYTES:
             positions = missing[start : start + batch_size]
             start += batch_size
@@ -315,7 +317,9 @@ class Store:
         caller checks the leases and updates attachments.
         """
         self.newest = self.revision = main = self.revision + 1
-        index, mod_field, size = self.index, mod_revision_field(main), 0
+        index = self.index
+        mod_field = mod_revision_field(main)
+        size = 0
         events: list[Event] = []
         for key, value, lease in puts:
             create, version, previous, previous_sub = index.put(key, main, len(events), lease)
@@ -476,9 +480,11 @@ class Store:
         if start < self.compact_revision:
             raise EtcdError(errors.COMPACTED)
         current = size = revisions = 0
-        compacted, records = self.compact_revision, self.index.records
+        compacted = self.compact_revision
+        records = self.index.records
         cursor: bytes | None = revision_key(start, first_sub)
-        end, limit = revision_key(max(start, stop), 0), min(max_revisions + 1, SLICE_KEYS)
+        end = revision_key(max(start, stop), 0)
+        limit = min(max_revisions + 1, SLICE_KEYS)
         while cursor is not None:
             pairs, cursor = scan_slice(self.backend, REVISIONS, cursor, end, limit)
             for stored, value in pairs:
@@ -486,9 +492,11 @@ class Store:
                 if main != current:
                     if revisions == max_revisions or (max_bytes is not None and size >= max_bytes):
                         return
-                    current, revisions = main, revisions + 1
+                    current = main
+                    revisions += 1
                 key = key_of(value)
-                previous, previous_sub = 0, 0
+                previous = 0
+                previous_sub = 0
                 if main > compacted:
                     previous, previous_sub = records[key].previous(main, sub)
                 kind = DELETE if len(stored) == TOMBSTONE_KEY_SIZE else PUT
@@ -521,9 +529,16 @@ class WriteTxn:
 
     def put_many(self, puts: Sequence[tuple[bytes, bytes, int]]) -> list[bytes]:
         """Do `put` for each (key, value, lease), at least one. Return the keys."""
-        store, main, events, mod_field = self._store, self.main, self._events, self._mod_field
-        index_put, keys, revisions, values = store.index.put, [], [], []
-        sub, size = len(events), 0
+        store = self._store
+        main = self.main
+        events = self._events
+        mod_field = self._mod_field
+        index_put = store.index.put
+        keys = []
+        revisions = []
+        values = []
+        sub = len(events)
+        size = 0
         for key, value, lease in puts:
             create, version, previous, previous_sub = index_put(key, main, sub, lease)
             stored = encode_key_value(key, create, mod_field, version, value, lease)
@@ -544,8 +559,14 @@ class WriteTxn:
 
     def delete_many(self, keys: Sequence[bytes]) -> None:
         """Do `delete` for each key, at least one."""
-        store, main, events, mod_field = self._store, self.main, self._events, self._mod_field
-        index_delete, forget, revisions, values = store.index.delete, store.written.forget, [], []
+        store = self._store
+        main = self.main
+        events = self._events
+        mod_field = self._mod_field
+        index_delete = store.index.delete
+        forget = store.written.forget
+        revisions = []
+        values = []
         for sub, key in enumerate(keys, len(events)):
             previous, previous_sub = index_delete(key, main, sub)
             stored = encode_tombstone(key, mod_field)

@@ -98,7 +98,8 @@ def check(users: Users, identity: Identity | None, data: bytes, request: Any = N
     Raises:
         EtcdError: USER_EMPTY, PERMISSION_DENIED, AUTH_OLD_REVISION or UNREADABLE_ENTRY.
     """
-    kind, spec = data[0], KINDS[data[0]]
+    kind = data[0]
+    spec = KINDS[data[0]]
     is_server = identity is not None and not identity.user
     if not spec.rpc or is_server:
         return
@@ -130,7 +131,8 @@ def _is_usual_txn(body: bytes) -> bool:
     txn = parse_simple(body)
     if txn is None or len(txn[0]) != 1 or len(txn[1]) != 1:
         return False
-    compared, (key, value, lease) = txn[0][0][0], txn[1][0]
+    compared = txn[0][0][0]
+    key, value, lease = txn[1][0]
     short = len(compared) < 124 and len(key) < 128 and 0 < len(value) < 16_376 - len(key)
     return short and not lease and txn[3] in ([], [(compared, 0, False)])
 

@@ -89,7 +89,8 @@ class ProposalBatching:
             self._pause -= 1
         elif self._later is not None and self._clients >= MIN_CLIENTS:
             self.expected = round(self._clients * TARGET_SHARE)
-            self._round_s, self._held_since = self._clock() - self._began_at, None
+            self._round_s = self._clock() - self._began_at
+            self._held_since = None
             self._later(WAIT_S, partial(self._on_timeout, self._round))
 
     def leader_changed(self) -> None:

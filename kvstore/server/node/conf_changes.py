@@ -143,7 +143,8 @@ class ChangeQueue:
                     raft.propose_conf_change(pending.change)
                 except ProposalDropped:
                     return
-                pending.sent_at, pending.ever_sent = now, True
+                pending.sent_at = now
+                pending.ever_sent = True
 
     def _start_as_leader(self, raft: Raft, now: float) -> None:
         for request_id, pending in self._own.items():

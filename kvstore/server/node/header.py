@@ -15,7 +15,8 @@ class HeaderEncoder:
 
     def __init__(self, cluster_id: int, member_id: int) -> None:
         self._ids = b"\x08" + varint(cluster_id) + b"\x10" + varint(member_id)
-        self._term, self._revision = EntryTerm(-1), -1
+        self._term = EntryTerm(-1)
+        self._revision = -1
         self._term_bytes = self._last = b""
 
     def encode(self, revision: int, entry_term: EntryTerm) -> bytes:

@@ -73,7 +73,8 @@ class LeaseKeeper:
         Until such an entry is applied, clients may revoke the lease and grant its id again. The
         entry therefore also names the grant.
         """
-        lessor, member = self._lessor, self._member
+        lessor = self._lessor
+        member = self._member
         if error is not None:
             return
         for lease_id in lessor.expired(expired_by):
@@ -100,7 +101,8 @@ class LeaseKeeper:
         that the caller asks again and the other leases need not wait. Its TTL restarts all the
         same.
         """
-        lessor, arrived = self._lessor, self._now()
+        lessor = self._lessor
+        arrived = self._now()
 
         def confirmed(error: Status | None) -> None:
             if error is not None or not lessor.is_primary:
@@ -118,7 +120,8 @@ class LeaseKeeper:
         return None
 
     def _renew_confirmed(self, lease_ids: Sequence[int], arrived: float) -> list[int]:
-        lessor, now = self._lessor, self._now()
+        lessor = self._lessor
+        now = self._now()
         ttls = [lessor.renew(lease_id, now, now - arrived) for lease_id in lease_ids]
         checkpointed = set(filter(lessor.is_checkpointed, lease_ids))
         if new := checkpointed - self._cancelling:
@@ -134,7 +137,8 @@ class LeaseKeeper:
         Applying may take seconds, and clients give up after one TTL. The promotion restarts every
         TTL anyway, unless a checkpoint shortens it or one of those entries ends the lease.
         """
-        lessor, raft = self._lessor, self._member.raft
+        lessor = self._lessor
+        raft = self._member.raft
         if not self._member.is_leader or raft.commit_index < raft.term_start:
             return NO_LEADER
         undecided = self._leases_in_flux().union(*map(_expired_or_checkpointed, self._unapplied()))
@@ -152,7 +156,8 @@ class LeaseKeeper:
 
     def _unapplied(self) -> list[bytes]:
         """Return the requests that are committed and not applied."""
-        first, log = self._member.applied_index + 1, self._member.raft.log
+        first = self._member.applied_index + 1
+        log = self._member.raft.log
         if first > log.commit_index:
             return []
         entries = log.slice(first, log.commit_index + 1, sys.maxsize)

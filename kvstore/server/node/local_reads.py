@@ -44,7 +44,8 @@ class LocalReads:
 
     def _release(self, waiting: list[ReadDone], error: object = None) -> None:
         if waiting is self._waiting:
-            self.behind, self._waiting = False, []
+            self.behind = False
+            self._waiting = []
             for done in waiting:
                 done(None)
             waiting.clear()  # free the callbacks now: the read index may take seconds more

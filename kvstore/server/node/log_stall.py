@@ -71,7 +71,9 @@ class LogStall:
         """How long the followers took to store the last two entries that were timed."""
 
     def write_ended(self) -> None:
-        self._ticks, self._ticks_behind, self.is_stalled = 0, 0, False
+        self._ticks = 0
+        self._ticks_behind = 0
+        self.is_stalled = False
 
     def leader_changed(self) -> None:
         self._stalled_followers.clear()
@@ -108,11 +110,13 @@ class LogStall:
         as `reject_hint`. Raft ignores both fields there, and releases up to 0.9.0 the second."""
         for message in messages:
             if message.kind == MessageKind.HEARTBEAT_RESPONSE:
-                message.reject, message.reject_hint = self.is_stalled, self._unreached
+                message.reject = self.is_stalled
+                message.reject_hint = self._unreached
 
     def note_response(self, response: Message) -> bool:
         """Note what a heartbeat response reports. Return whether to pass it to Raft."""
-        follower, tracker = response.from_, self._raft.tracker
+        follower = response.from_
+        tracker = self._raft.tracker
         if follower in tracker.progress:
             self._unreached_by[follower] = response.reject_hint
         if not response.reject or not tracker.is_voter(follower):
@@ -158,14 +162,16 @@ class LogStall:
         last_index = self._raft.last_index
         # An entry from before the last tick may be stored already, and would look fast.
         if not self._timed_index and last_index > self._last_index:
-            self._timed_index, self._timed_ticks = last_index, 0
+            self._timed_index = last_index
+            self._timed_ticks = 0
         self._last_index = last_index
         return successor
 
     def _successor(self, index: int) -> int:
         """Return a voter that has stored an entry, and can be elected without any disk that has
         not, or this member's. Return 0 if there is none."""
-        raft, progress = self._raft, self._raft.tracker.progress
+        raft = self._raft
+        progress = self._raft.tracker.progress
         # A silent voter may be cut off from this member alone, and a snapshot waits for this disk.
         heard = [i for i in raft.conf_state.voters if i != raft.id and progress[i].is_heard]
         ahead = [i for i in heard if progress[i].match >= index]

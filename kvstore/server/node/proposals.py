@@ -132,7 +132,8 @@ class Proposals:
 
     def backlog(self) -> int:
         """Return the bytes in large requests, counted from the oldest that is unanswered."""
-        large, waiting = self._large, self.waiting
+        large = self._large
+        waiting = self.waiting
         while large and not (large[0][0] in waiting and waiting[large[0][0]][3]):
             self._large_bytes -= large.popleft()[1]
         return self._large_bytes
@@ -190,7 +191,8 @@ class Proposals:
         body = encode_begin(self._member_id, self.nonce, self._unsent)
         with suppress(ProposalDropped):
             raft.propose([encode(Kind.BEGIN_SESSION, body)])
-            self._proposed_to, self._begun_at = (raft.term, raft.leader), now
+            self._proposed_to = (raft.term, raft.leader)
+            self._begun_at = now
 
     def _requeue(self) -> None:
         """Queue all proposed requests again whose callers still wait, in their original order."""

@@ -125,10 +125,12 @@ class ReadQueue:
 
     def tick(self, raft: Raft, now: float) -> None:
         """Resend a lost round, and fail reads past their deadline."""
-        waiting, in_flight = self._expire(self.waiting, now), self._expire(self._round, now)
+        waiting = self._expire(self.waiting, now)
+        in_flight = self._expire(self._round, now)
         if len(waiting) < len(self.waiting) or len(in_flight) < len(self._round):
             self.failed += 1
-        self.waiting, self._round = waiting, in_flight
+        self.waiting = waiting
+        self._round = in_flight
         unexpired = ((index, self._expire(waiting, now)) for index, waiting in self._ready)
         self._ready = deque((index, waiting) for index, waiting in unexpired if waiting)
         if self._round and now - self._sent_at >= RETRY_S:
@@ -148,7 +150,8 @@ class ReadQueue:
         for _, reads in self._ready:
             waiting += reads
         waiting += self.servable
-        self.waiting, self._round = [], []
+        self.waiting = []
+        self._round = []
         self._ready.clear()
         self.servable.clear()
         for done, _ in waiting:

@@ -41,7 +41,8 @@ def seconds_left(files: Mapping[str, Path]) -> dict[str, float]:
     Files without a certificate are left out: one may be half written at the moment, and at start
     they are an error.
     """
-    now, seconds = datetime.now(UTC), {}
+    now = datetime.now(UTC)
+    seconds = {}
     for name, path in files.items():
         try:
             first, *_ = der.read_pem(path.read_bytes())

@@ -99,8 +99,11 @@ class ServerMetrics:
         }
 
     def _server_metrics(self) -> dict[str, Value]:
-        core, config, cluster = self._core, self._config, self._services.cluster
-        member, raft = core.member, core.member.raft
+        core = self._core
+        config = self._config
+        cluster = self._services.cluster
+        member = core.member
+        raft = core.member.raft
         values: dict[str, Value] = {
             "etcd_server_version": {(VERSION,): 1},
             "etcd_server_id": {(f"{raft.id:x}",): 1},
@@ -180,8 +183,11 @@ class ServerMetrics:
         return durations
 
     def _mvcc(self) -> dict[str, Value]:
-        store, hub, backend = self._core.store, self._core.hub, self._core.member.backend
-        maintenance, measured = self._services.maintenance, self._measured
+        store = self._core.store
+        hub = self._core.hub
+        backend = self._core.member.backend
+        maintenance = self._services.maintenance
+        measured = self._measured
         return {
             "etcd_mvcc_put_total": store.puts,
             "etcd_mvcc_delete_total": store.deletes,
@@ -217,7 +223,8 @@ class ServerMetrics:
         }
 
     def _disk(self) -> dict[str, Value]:
-        measured, defragmenter = self._measured, self._defragmenter
+        measured = self._measured
+        defragmenter = self._defragmenter
         received = self._peers.snapshots_received
         return {
             "etcd_disk_wal_fsync_duration_seconds": measured.wal_sync,
@@ -232,10 +239,12 @@ class ServerMetrics:
         }
 
     def _network(self) -> dict[str, Value]:
-        stats, local = self._peers, f"{self._core.member.raft.id:x}"
+        stats = self._peers
+        local = f"{self._core.member.raft.id:x}"
         member_ids = [f"{member:x}" for member in self._core.cluster.members]
         ever_connected = {*stats.connected, *stats.disconnects}
-        sent, received = stats.snapshots_sent, stats.snapshots_received
+        sent = stats.snapshots_sent
+        received = stats.snapshots_received
         return {
             "etcd_network_known_peers": {(local, peer): 1 for peer in member_ids},
             "etcd_network_active_peers": {

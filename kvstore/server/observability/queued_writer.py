@@ -104,7 +104,8 @@ class QueuedWriter:
         """Wait for a line. Return it with the number of lines dropped before it; None if closed."""
         with self._changed:
             if not self._lines:
-                self._is_idle, self._is_behind = True, False
+                self._is_idle = True
+                self._is_behind = False
                 self._changed.notify_all()
                 self._changed.wait_for(lambda: self._lines or self._is_closed)
             if not self._lines:
@@ -121,7 +122,8 @@ class QueuedStream(io.TextIOBase):
     def __init__(self, descriptor: int, encoding: str = "utf-8") -> None:
         self._descriptor = os.dup(descriptor)
         self._encoding = encoding
-        write, close = partial(_write_all, self._descriptor), partial(os.close, self._descriptor)
+        write = partial(_write_all, self._descriptor)
+        close = partial(os.close, self._descriptor)
         self.writer = QueuedWriter(write, close)
 
     def write(self, text: str) -> int:

@@ -23,7 +23,8 @@ class QuotaWarning:
         self._above = False
 
     def check(self) -> None:
-        size, limit = self._quota.size, self._quota.limit
+        size = self._quota.size
+        limit = self._quota.limit
         above = 100 * size >= WARNING_PERCENT * limit
         if above and not self._above:
             log.warning(

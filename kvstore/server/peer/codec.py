@@ -29,7 +29,9 @@ _MESSAGE = struct.Struct(">BBQQQQQQQQ")
 _CALL = struct.Struct(">QB")
 _REPLY = struct.Struct(">QB")
 
-_REJECT, _SNAPSHOT, _ENTRIES = 1, 2, 4
+_REJECT = 1
+_SNAPSHOT = 2
+_ENTRIES = 4
 _KINDS = {int(kind): kind for kind in MessageKind}
 
 PING = 0
@@ -52,7 +54,8 @@ def encode_message(message: Message) -> bytes:
 
 def message_parts(message: Message) -> tuple[bytes, bytes]:
     """Return the frame of a raft message in two parts: its head, and its entries or snapshot."""
-    flags, tail = (_REJECT if message.reject else 0), b""
+    flags = _REJECT if message.reject else 0
+    tail = b""
     if message.entries:
         flags |= _ENTRIES
         tail = message.block or encode_entries(message.index + 1, message.entries)
@@ -191,7 +194,10 @@ class FrameReader:
             if self.held < 4 + length:
                 return []
             buffer, self._rest, self.held = self._rest, bytearray(), 0
-        view, offset, size, frames = memoryview(buffer), 0, len(buffer), []
+        view = memoryview(buffer)
+        offset = 0
+        size = len(buffer)
+        frames = []
         while size - offset >= FRAME_HEAD.size:
             length, frame_type = FRAME_HEAD.unpack_from(view, offset)
             if not 1 <= length <= MAX_FRAME_BYTES:

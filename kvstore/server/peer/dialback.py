@@ -98,7 +98,8 @@ class DialBack:
             self._owner.keep(asyncio.ensure_future(self._dial(peer, url)))
 
     async def _dial(self, peer: int, url: str) -> None:
-        owner, transport = self._owner, None
+        owner = self._owner
+        transport = None
         try:
             async with asyncio.timeout(owner.connect_timeout_s(url)):
                 transport, _ = await self._connect(peer, url, lambda: Outgoing(owner, peer))

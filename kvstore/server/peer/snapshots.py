@@ -30,7 +30,9 @@ paused, cut off or gone, and the next snapshot must not wait for it."""
 BUSY_S = IDLE_S / 6
 """Time between two ``busy`` lines of the receiver, seconds."""
 
-_READY, _KEPT, _BUSY = b"ready\n", b"kept\n", b"busy\n"
+_READY = b"ready\n"
+_KEPT = b"kept\n"
+_BUSY = b"busy\n"
 _MAX_REASON_BYTES = 1000
 
 
@@ -117,7 +119,8 @@ def take_over(transport: asyncio.Transport, rest: bytes = b"") -> asyncio.Stream
 
 async def _read_exactly(reader: asyncio.StreamReader, count: int) -> bytes:
     """Read `count` bytes. Raises IncompleteReadError; TimeoutError after `IDLE_S` without any."""
-    parts, left = [], count
+    parts = []
+    left = count
     while left:
         try:
             async with asyncio.timeout(IDLE_S):
@@ -175,7 +178,8 @@ async def _send_chunks(
     source: Source, transport: asyncio.Transport, outcome: asyncio.Future[None]
 ) -> int:
     """Send the body, or stop early if the receiver has already decided; return the bytes sent."""
-    loop, sent = asyncio.get_running_loop(), 0
+    loop = asyncio.get_running_loop()
+    sent = 0
     while not outcome.done():
         chunk = await loop.run_in_executor(None, source.read)
         transport.write(len(chunk).to_bytes(4, "big") + chunk)
@@ -190,7 +194,8 @@ async def _send_chunks(
 async def _drained(transport: asyncio.Transport, outcome: asyncio.Future[None]) -> None:
     """Wait until the write buffer has drained to `BUFFER_BYTES`. Raises TimeoutError."""
     clock = asyncio.get_running_loop().time
-    buffered, progress_at = transport.get_write_buffer_size(), clock()
+    buffered = transport.get_write_buffer_size()
+    progress_at = clock()
     while buffered > BUFFER_BYTES and not outcome.done():
         if clock() > progress_at + IDLE_S:
             raise TimeoutError(f"the receiver has read nothing for {IDLE_S:g} s")

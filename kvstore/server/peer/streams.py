@@ -426,7 +426,8 @@ class Outgoing(Connection):
     def _take_response(self, response: HandshakeResponse) -> None:
         if self.accepted.done():
             return
-        introducer, objection = self._owner.introducer, self._objection
+        introducer = self._owner.introducer
+        objection = self._objection
         # Check again: another process with this id may have connected meanwhile. Also, a peer from
         # another cluster incarnation must not be able to remove this member.
         if introducer and not objection and response.status in (Verdict.ACCEPTED, Verdict.REMOVED):

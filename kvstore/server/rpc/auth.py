@@ -55,7 +55,9 @@ class AuthService:
 
     async def _run_queued(self, call: Call, work: Callable[[], Result]) -> Result:
         """Queue `work` for the password thread, and await it. Raises REQUEST_TOO_MANY_REQUESTS."""
-        loop, waiting, client = self._core.loop, self._waiting, call.client
+        loop = self._core.loop
+        waiting = self._waiting
+        client = call.client
         size = 3 * len(call.body)  # the bytes, the parsed request and the password
         queued = len(waiting.clients.get(client, ()))
         if queued >= MAX_WAITING or not waiting.has_capacity(client, size):
@@ -122,10 +124,12 @@ class AuthService:
         Raises:
             EtcdError: AUTH_NOT_ENABLED (clients then go on without a token, AUT-03), AUTH_FAILED.
         """
-        core, store = self._core, self._users.store
+        core = self._core
+        store = self._users.store
         while True:
             await core.read_index()
-            revision, hashed = store.revision, store.password_hash(request.name)
+            revision = store.revision
+            hashed = store.password_hash(request.name)
             check = partial(passwords.is_correct, request.password, hashed, self._cost)
             if not await self._run_queued(call, check):
                 raise EtcdError(AUTH_FAILED)

@@ -60,7 +60,8 @@ class Callers:
 
     def identify(self, call: Call) -> Identity | None:
         """Return the caller, or None without credentials. Raises EtcdError: INVALID_AUTH_TOKEN."""
-        users, token = self._users, call.credentials
+        users = self._users
+        token = call.credentials
         revision = users.store.revision
         if token is None:
             name = call.common_name
@@ -131,7 +132,8 @@ class Callers:
     def _current(self, call: Call) -> Identity | None:
         """Return the caller if it was identified at the current auth revision."""
         users = self._users
-        store, token = users.store, call.credentials
+        store = users.store
+        token = call.credentials
         try:
             if token is None:
                 return self.identify(call)
@@ -190,7 +192,8 @@ class Callers:
         That check fails once the user has lost the permission or the password. Unlike in etcd, the
         token may expire meanwhile, or be outdated by a change of other users.
         """
-        store, read = self._users.store, rpc_pb2.RangeRequest(key=key, range_end=end)
+        store = self._users.store
+        read = rpc_pb2.RangeRequest(key=key, range_end=end)
         self.check_again(call, read)
         caller = self.identify(call) if self.on else None
         hashed = caller and store.stored_hash(caller.user)

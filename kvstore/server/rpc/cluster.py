@@ -71,7 +71,8 @@ class ClusterService:
 
     async def member_add(self, call: Call, request: rpc_pb2.MemberAddRequest) -> bytes:
         """Add a voter or a learner (CLU-03..08)."""
-        core, learner = self._core, request.isLearner
+        core = self._core
+        learner = request.isLearner
         has_caught_up = await core.admit(call, request)
         urls = rules.check_peer_urls(request.peerURLs)
         self._strict(
@@ -142,12 +143,14 @@ class ClusterService:
 
     async def _learner_ready(self, payload: bytes) -> bytes:
         """Check, as leader, that a member may be promoted; change nothing."""
-        core, member_id = self._core, int.from_bytes(payload, "big")
+        core = self._core
+        member_id = int.from_bytes(payload, "big")
         await core.read_index()
         if not core.cluster.get(member_id).is_learner:
             raise EtcdError(MEMBER_NOT_LEARNER)
         raft = core.member.raft
-        learner, leader = raft.progress(member_id), raft.progress(raft.id)
+        learner = raft.progress(member_id)
+        leader = raft.progress(raft.id)
         if learner is None or leader is None:
             raise EtcdError(LEADER_CHANGED)
         rules.check_ready(learner.match, leader.match)

@@ -108,7 +108,8 @@ class ElectionService:
 
     async def _leader_key(self, call: Call, name: bytes) -> bytes | None:
         """Return the election leader's key, or None. The result is current when this returns."""
-        store, (start, end) = self._core.store, interval_of(name)
+        store = self._core.store
+        start, end = interval_of(name)
 
         def find() -> Steps[tuple[bytes | None, int]]:
             key = yield from first_created_steps(store, start, end)
@@ -132,7 +133,8 @@ class ElectionService:
 
         A slow client misses what was compacted before it could be sent; it gets nothing twice.
         """
-        core, seen = self._core, (b"", 0)
+        core = self._core
+        seen = (b"", 0)
         request = await single_request(requests)
         await core.read_index_with_retry()
         with errors_as_unknown():

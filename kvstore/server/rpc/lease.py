@@ -97,7 +97,8 @@ class LeaseService:
         if isinstance(outcome, Exception):
             batch.reply(outcome)
             return
-        head, pairs = self._core.header(revision), zip(outcome.ids, outcome.ttls, strict=True)
+        head = self._core.header(revision)
+        pairs = zip(outcome.ids, outcome.ttls, strict=True)
         batch.reply([head + _encode_renewal(*pair) for pair in pairs])
 
     # The leader's side.

@@ -68,7 +68,8 @@ class MaintenanceService:
 
     def status(self, call: Call, request: rpc_pb2.StatusRequest) -> bytes:
         """Return this member's own status; needs no leader (MNT-01..04)."""
-        core, raft = self._core, self._core.member.raft
+        core = self._core
+        raft = self._core.member.raft
         backend = self._backend
         response = rpc_pb2.StatusResponse(
             version=VERSION,
@@ -140,7 +141,8 @@ class MaintenanceService:
         Unknown actions, and unknown types to raise, fail with an error that names them; they crash
         etcd.
         """
-        core, action = self._core, request.action
+        core = self._core
+        action = request.action
         if action not in rpc_pb2.AlarmRequest.AlarmAction.values():
             raise EtcdError(
                 Status(Code.INVALID_ARGUMENT, f"etcdserver: unknown alarm action {action}")
@@ -165,7 +167,8 @@ class MaintenanceService:
 
         Raises EtcdError: NOT_LEADER, BAD_LEADER_TRANSFEREE, LEADER_TRANSFER_TIMEOUT.
         """
-        member, loop = self._core.member, self._core.loop
+        member = self._core.member
+        loop = self._core.loop
         if not member.is_leader:
             raise EtcdError(NOT_LEADER)
         try:

@@ -112,7 +112,8 @@ async def try_leader(
     Raises:
         EtcdError: the call's own error.
     """
-    raft, now = core.member.raft, core.loop.time
+    raft = core.member.raft
+    now = core.loop.time
     leader = raft.leader
     if not leader or now() >= deadline:
         return None
@@ -137,7 +138,9 @@ class _LeaderWatch:
 
     def __init__(self, core: Core, deadline: float) -> None:
         self.limit = asyncio.timeout(None)
-        self._core, self._leader, self._deadline = core, core.member.raft.leader, deadline
+        self._core = core
+        self._leader = core.member.raft.leader
+        self._deadline = deadline
         self._poll_later()
 
     def _poll_later(self) -> None:

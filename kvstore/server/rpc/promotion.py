@@ -43,7 +43,8 @@ class PromotionChecks:
             raise EtcdError(Status(LEARNER_NOT_READY.code, text))
 
     async def _unreachable(self, learner: int) -> str:
-        core, process = self._core, self._peers.processes.get(learner, 0)
+        core = self._core
+        process = self._peers.processes.get(learner, 0)
         payload = learner.to_bytes(8, "big") + process.to_bytes(8, "big")
         others = [i for i in core.member.raft.conf_state.voters if i in self._peers.connected]
         responses = await asyncio.gather(
@@ -68,7 +69,8 @@ class PromotionChecks:
 
     def _reaches(self, learner: int, process: int) -> str:
         """Return why this member cannot reach the learner's process at its peer URLs, or ""."""
-        peers, members = self._peers, self._core.cluster.members
+        peers = self._peers
+        members = self._core.cluster.members
         if learner not in peers.connected:
             why = "they are not connected"
         elif process and peers.processes.get(learner, process) != process:

@@ -140,7 +140,8 @@ class WaitQueues:
         Raises:
             EtcdError: STOPPED, NO_SPACE.
         """
-        core, waiters = self._core, self._waiters
+        core = self._core
+        waiters = self._waiters
         start, end = interval_of(waiter.name)
         await core.scheduler.turn()
         while True:
@@ -167,7 +168,8 @@ class WaitQueues:
 
     async def _wait_for_deletion(self, waiter: Waiter, older: bytes) -> None:
         """Return once either key has been deleted, or may have been."""
-        watch, store = LocalWatch(self._core), self._core.store
+        watch = LocalWatch(self._core)
+        store = self._core.store
         try:
             watch.add(older)
             watch.add(waiter.key)

@@ -112,7 +112,8 @@ class Renewals:
         self._scheduled = False
         if not self._waiting:
             return
-        core, ids = self._core, list[int]()
+        core = self._core
+        ids = list[int]()
         call = self._call = _Call(core.member.raft.leader)
         while self._waiting and len(ids) < CALL_RENEWALS:
             renewal = next(iter(self._waiting))
@@ -137,7 +138,8 @@ class Renewals:
 
     def _poll(self) -> None:
         """Abandon a call that is late or whose leader was replaced: that leader may be paused."""
-        core, call = self._core, self._call
+        core = self._core
+        call = self._call
         self._polling = call is not None
         if call is None:
             return
@@ -163,14 +165,17 @@ class Renewals:
         """End the renewals that are complete or have failed. The others keep waiting."""
         if call is not self._call:  # `_poll` has abandoned this call
             return
-        self._call, core = None, self._core
+        self._call = None
+        core = self._core
         if isinstance(outcome, EtcdError) and outcome.status in RETRYABLE:
             outcome = None
         if isinstance(outcome, Exception):  # the streams raise it, so none of them waits forever
             for renewal, _ in call.asked:
                 renewal.end(outcome)
         else:
-            ttls, now, retries = iter(outcome or ()), core.loop.time(), []
+            ttls = iter(outcome or ())
+            now = core.loop.time()
+            retries = []
             for renewal, missing in call.asked:
                 for position in missing:
                     renewal.ttls[position] = next(ttls, RENEW_EXPIRED)

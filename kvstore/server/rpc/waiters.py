@@ -191,7 +191,8 @@ class Waiters:
 
         The write may still happen after the call is cancelled; `Waiter.outcome` reports that.
         """
-        core, key = self._core, waiter.key
+        core = self._core
+        key = waiter.key
         put = rpc_pb2.PutRequest(key=key, value=value or b"", lease=waiter.lease)
         put.ignore_value = bool(before) and value is None
         compare = rpc_pb2.Compare(key=key, target=rpc_pb2.Compare.MOD, mod_revision=before)
@@ -235,7 +236,8 @@ class Waiters:
 
     async def _outcome(self, waiter: Waiter) -> None:
         """Wait until the last write has happened or no longer can, however long that takes."""
-        core, outcome = self._core, waiter.outcome
+        core = self._core
+        outcome = waiter.outcome
         while outcome is not None and not outcome.done():
             if (await asyncio.wait((outcome,), timeout=LEASE_CHECK_S))[0]:
                 return
@@ -247,7 +249,9 @@ class Waiters:
                 outcome.cancel()
 
     async def _removable(self, waiter: Waiter) -> bool:
-        key_state, store, older = waiter.key_state, self._core.store, b""
+        key_state = waiter.key_state
+        store = self._core.store
+        older = b""
         find = partial(last_created_before_steps, store, *interval_of(waiter.name))
         while (
             not (key_state.calls or key_state.granted)

@@ -42,7 +42,8 @@ def is_etcd_database(path: str | os.PathLike[str]) -> bool:
 
 def sha256_of(file: BinaryIO, size: int, progress: Progress = unreported) -> bytes:
     """Return the SHA-256 of the first `size` bytes of a file."""
-    digest, left = hashlib.sha256(), size
+    digest = hashlib.sha256()
+    left = size
     file.seek(0)
     while left and (piece := file.read(min(left, _READ_BYTES))):
         digest.update(piece)

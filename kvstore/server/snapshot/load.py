@@ -90,7 +90,8 @@ def load(
     def load_alarm(_: Backend, key: bytes, value: bytes) -> None:
         alarm = rpc_pb2.AlarmMember.FromString(key)
         request = rpc_pb2.AlarmRequest(action=rpc_pb2.AlarmRequest.ACTIVATE)
-        request.memberID, request.alarm = alarm.memberID, alarm.alarm
+        request.memberID = alarm.memberID
+        request.alarm = alarm.alarm
         alarms.apply(request)
 
     _load_bucket(buckets, schema.LEASE, backend, _load_lease)
@@ -109,7 +110,9 @@ class _Newest(NamedTuple):
 
 def _load_revisions(bucket: Bucket, backend: Backend, report: Callable[[int], None]) -> _Newest:
     """Load the bucket 'key'. `report` gets the number of pages loaded so far."""
-    main, is_placeholder, pages = 0, False, 0
+    main = 0
+    is_placeholder = False
+    pages = 0
     for page, elements in bucket.leaves():
         report(pages)
         pages += page.pages

@@ -47,7 +47,9 @@ def status(database: Database) -> Status:
     Raises:
         SnapshotError: it is damaged, or not a database of etcd.
     """
-    checksum, revision, version = 0, 0, b""
+    checksum = 0
+    revision = 0
+    version = b""
     live: set[bytes] = set()
     try:
         check(database)

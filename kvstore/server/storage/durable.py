@@ -28,7 +28,8 @@ def write_all(fd: int, data: bytes, offset: int) -> None:
         written = os.pwrite(fd, data, offset)
         if not written:
             raise OSError(errno.EIO, "nothing was written")
-        data, offset = data[written:], offset + written
+        data = data[written:]
+        offset = offset + written
 
 
 def make_directory(path: str) -> None:

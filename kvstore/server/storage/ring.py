@@ -95,8 +95,11 @@ class Ring:
         self._address = ctypes.addressof(ctypes.c_char.from_buffer(self._buffer))
         # The kernel shares these counters, so each must be accessed as one 32-bit word.
         self._counters = memoryview(self._rings).cast("I")
-        self._sq_tail, self._cq_head, self._cq_tail = sq_tail // 4, cq_head // 4, cq_tail // 4
-        self._results, self._result_mask = cq_results, settings[1] - 1
+        self._sq_tail = sq_tail // 4
+        self._cq_head = cq_head // 4
+        self._cq_tail = cq_tail // 4
+        self._results = cq_results
+        self._result_mask = settings[1] - 1
 
     def fileno(self) -> int:
         """Return the descriptor that is readable once a write has finished."""

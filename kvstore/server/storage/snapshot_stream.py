@@ -103,7 +103,8 @@ def _chunks(commit: Commit, chunk_bytes: int) -> Iterator[bytes]:
             size += len(pair[0]) + len(pair[1])
             if size >= chunk_bytes:
                 yield encode_chunk(table, pairs)
-                pairs, size = [], 0
+                pairs = []
+                size = 0
         if pairs:
             yield encode_chunk(table, pairs)
 

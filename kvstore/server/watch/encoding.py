@@ -128,7 +128,8 @@ def merged(messages: Sequence[Message], events: Sequence[int]) -> list[Message]:
             open_messages.clear()
             out.append(current)
             continue
-        header, id_field = current[1], current[-1]
+        header = current[1]
+        id_field = current[-1]
         size = int.from_bytes(current[0]) - len(header) - len(id_field)
         position, prior_bytes, prior_count = open_messages.get(id_field, (0, MERGED_BYTES, 0))
         if prior_bytes + size > MERGED_BYTES or prior_count + count > MERGED_EVENTS:
@@ -169,11 +170,13 @@ def fragments(parts: Sequence[bytes], id_size: int, limit: int) -> list[tuple[by
     head = parts[0]
     empty_size = len(head) + id_size + len(FRAGMENT)
     pieces: list[tuple[bytes, ...]] = []
-    piece, size = [head], empty_size
+    piece = [head]
+    size = empty_size
     for part in parts[1:]:
         if len(piece) > 1 and size + len(part) >= limit:
             pieces.append((*piece, FRAGMENT))
-            piece, size = [head], empty_size
+            piece = [head]
+            size = empty_size
         piece.append(part)
         size += len(part)
     pieces.append((*piece, LAST_FRAGMENT))

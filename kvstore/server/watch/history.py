@@ -150,7 +150,8 @@ class Cohort:
         ):
             responses.append(Response(revision, revision, [event], 1, len(event), [revision]))
             return
-        fields, size = response.fields, response.size + len(event)
+        fields = response.fields
+        size = response.size + len(event)
         if revision != response.last:
             response.before_last = len(fields)
             response.revisions.append(revision)
@@ -158,13 +159,15 @@ class Cohort:
             if size > self.most_bytes:
                 response = response.split_off_last()
                 responses.append(response)
-                fields, size = response.fields, response.size + len(event)
+                fields = response.fields
+                size = response.size + len(event)
         elif response.events >= LONG_RESPONSE and size - response.packed_size > PACKED_BYTES:
             if response.unpacked:
                 fields[response.unpacked :] = (b"".join(fields[response.unpacked :]),)
             response.unpacked = len(fields)
             response.packed_size = response.size
-        response.last, response.size = revision, size
+        response.last = revision
+        response.size = size
         response.events += 1
         fields.append(event)
 
@@ -180,7 +183,8 @@ def count_few_changes(store: Store, watcher: Watcher) -> int | None:
     keys = list(islice(store.index.keys(watcher.key, watcher.end), SHORT_EVENTS + 1))
     if len(keys) > SHORT_EVENTS:
         return None
-    records, seen = map(store.index.records.__getitem__, keys), watcher.next_revision - 1
+    records = map(store.index.records.__getitem__, keys)
+    seen = watcher.next_revision - 1
     changes = sum(r.position_at(store.revision) - r.position_at(seen) for r in records)
     return changes if changes <= SHORT_EVENTS else None
 
@@ -200,7 +204,8 @@ def read_keys(store: Store, cohort: Cohort, give_up_bytes: float = math.inf) -> 
     Returns the last revision up to which the history is complete. Above `give_up_bytes` it returns
     0 at once, and the responses are useless: they may end within a revision.
     """
-    index, compacted = store.index, store.compact_revision
+    index = store.index
+    compacted = store.compact_revision
     keys = index.keys(cohort.key, cohort.end)
     changes = [_changes(key, index.records[key], cohort.next_revision) for key in keys]
     revisions = last = size = 0
@@ -210,7 +215,8 @@ def read_keys(store: Store, cohort: Cohort, give_up_bytes: float = math.inf) -> 
                 break  # this revision belongs to a half-applied entry
             if revisions == CATCH_UP_REVISIONS or size >= CATCH_UP_BYTES:
                 return last
-            revisions, last = revisions + 1, main
+            revisions += 1
+            last = main
         if cohort.drop & 1 << kind:
             continue
         if kind == DELETE:
@@ -256,7 +262,9 @@ def read_slice(
     index: WatchIndex[Cohort] = WatchIndex()
     for cohort in cohorts:
         index.add(cohort)
-    end, budget, encoded_bytes = stop - 1, Slice(store.slice_keys), 0
+    end = stop - 1
+    budget = Slice(store.slice_keys)
+    encoded_bytes = 0
     with store.pinned(start - 1):
         for revision, event in store.history(start, stop, CATCH_UP_REVISIONS, CATCH_UP_BYTES):
             if revision != end and encoded_bytes >= CATCH_UP_BYTES:
@@ -272,7 +280,9 @@ def read_slice(
 
 def add_event(store: Store, revision: int, event: Event, cohorts: Iterable[Cohort]) -> int:
     """Add an event to the cohorts that want it. Return the bytes of its longest encoding."""
-    encoded, kind_bit, size = EncodedEvent(store, event), 1 << event[0], 0
+    encoded = EncodedEvent(store, event)
+    kind_bit = 1 << event[0]
+    size = 0
     for cohort in cohorts:
         if not cohort.drop & kind_bit and revision >= cohort.next_revision:
             field = encoded.field(cohort.prev_kv)

@@ -147,7 +147,8 @@ class _Node(Generic[T]):
 
     def split(self) -> _Node[T]:
         """Move the later half of the entries to a new node, and return that."""
-        entries, half = self.by_start, len(self.by_start) // 2
+        entries = self.by_start
+        half = len(self.by_start) // 2
         self._fill(entries[:half])
         return _Node(entries[half:], is_leaf=self.is_leaf)
 
@@ -210,7 +211,8 @@ class WatchIndex(Generic[T]):
 
     def add(self, item: T) -> None:
         """Add an item. Its range must not be empty."""
-        key, end = item.key, item.end
+        key = item.key
+        end = item.end
         if end == key + b"\x00":
             self._exact.setdefault(key, {})[item] = None
         elif key == _FIRST_KEY and end is None:
@@ -226,7 +228,8 @@ class WatchIndex(Generic[T]):
 
     def remove(self, item: T) -> None:
         """Remove an item. Raises KeyError if it is not in the index."""
-        key, end = item.key, item.end
+        key = item.key
+        end = item.end
         if end == key + b"\x00":
             del self._exact[key][item]
             if not self._exact[key]:

@@ -41,7 +41,8 @@ class Admin:
     def __init__(self, cluster: _Cluster, users: Mapping[str, User], send: Send) -> None:
         self.users = users
         self.users_pending = bool(users)
-        self._cluster, self._send = cluster, send
+        self._cluster = cluster
+        self._send = send
         self._metadata: Metadata = ()
 
     def call(self, number: int, rpc: str, request: Any, timeout_s: float = CALL_S) -> Any:

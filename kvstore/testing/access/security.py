@@ -66,7 +66,8 @@ def enable_auth(call: Callable[[str, Any], Any], users: Mapping[str, User]) -> N
 
 
 def _permissions(user: User) -> list[auth_pb2.Permission]:
-    read, write = _encoded(user.read), _encoded(user.write)
+    read = _encoded(user.read)
+    write = _encoded(user.write)
     kinds = {"READ": read - write, "WRITE": write - read, "READWRITE": read & write}
     return [
         auth_pb2.Permission(permType=kind, key=prefix or b"\0", range_end=prefix_end(prefix))

@@ -102,7 +102,9 @@ class Breakpoint:
         location: returns a key for a write's location in the code, or None to ignore the write.
         on_hit: acts on the caller. If it returns False, the write passes.
         """
-        self.name, self.location, self.on_hit = name, location, on_hit
+        self.name = name
+        self.location = location
+        self.on_hit = on_hit
         self.hit: Write | None = None
         self.passed: set[object] = set()
         self._released = asyncio.Event()
@@ -131,7 +133,9 @@ class Activity:
 
     def __init__(self) -> None:
         self.shown = {Need.NOTHING, Need.COPY, Need.CALL}
-        self.member, self.ttl_s, self.chains = "", 0, False
+        self.member = ""
+        self.ttl_s = 0
+        self.chains = False
         self.works_as_holder = False
         self.leased_keys: dict[bytes, LeasedKey] = {}
         self.breakpoints: list[Breakpoint] = []
@@ -283,10 +287,8 @@ class Activity:
 
         So a leader's key comes before the keys with which all copies register.
         """
-        leased_keys, callers = (
-            list(self.leased_keys.copy().values()),
-            defaultdict[bytes, set[str]](set),
-        )
+        leased_keys = list(self.leased_keys.copy().values())
+        callers = defaultdict[bytes, set[str]](set)
         for leased in leased_keys:
             callers[leased.key.rpartition(b"/")[0]].add(leased.caller)
         return sorted(leased_keys, key=lambda leased: len(callers[leased.key.rpartition(b"/")[0]]))

@@ -58,7 +58,8 @@ class Connections:
 
 
 async def _accept(sock: socket.socket, context: ssl.SSLContext | None) -> Accepted:
-    loop, reader = asyncio.get_running_loop(), asyncio.StreamReader()
+    loop = asyncio.get_running_loop()
+    reader = asyncio.StreamReader()
     transport, protocol = await loop.connect_accepted_socket(
         lambda: asyncio.StreamReaderProtocol(reader), sock, ssl=context
     )
@@ -67,7 +68,8 @@ async def _accept(sock: socket.socket, context: ssl.SSLContext | None) -> Accept
 
 async def begins_with_tls(sock: socket.socket) -> bool:
     """Wait for a client's first byte, and leave it unread. Closes the socket if it raises."""
-    loop, readable = asyncio.get_running_loop(), asyncio.Event()
+    loop = asyncio.get_running_loop()
+    readable = asyncio.Event()
     with contextlib.ExitStack() as on_error:
         on_error.callback(sock.close)
         sock.setblocking(False)

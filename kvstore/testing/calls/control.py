@@ -21,7 +21,8 @@ class Control(Interceptor[Shared]):
 
     def changed(self, change: Change) -> None:
         """Record an event of the store, and report it to `Activity`."""
-        recorder, activity = self._shared.recorder, self._shared.activity
+        recorder = self._shared.recorder
+        activity = self._shared.activity
         assert recorder is not None and activity is not None
         recorder.change(change)
         if change.key in activity.leased_keys:

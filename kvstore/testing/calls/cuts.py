@@ -18,7 +18,9 @@ class WatchCut:
     """
 
     def __init__(self, shared: Shared, prefix: bytes, delay_s: float, again: int) -> None:
-        self._shared, self._prefix, self._extra_cuts = shared, prefix, again
+        self._shared = shared
+        self._prefix = prefix
+        self._extra_cuts = again
         self._rule = Rule("cut-watch", frozenset({"Watch"}), prefix, None, 1.0, 0, error="stopped")
         self._rule.quota = self._quota = Counter[str]()
         self._silenced = self._watches()

@@ -115,7 +115,8 @@ class _Side(Stream):
 
 async def relay(client: Socket, member: Socket, start: StartCall, first: bytes) -> None:
     """Relay until one side closes. `first` has been read from the client."""
-    downstream, upstream = _Side(client, h11.SERVER), _Side(member, h11.CLIENT)
+    downstream = _Side(client, h11.SERVER)
+    upstream = _Side(member, h11.CLIENT)
     downstream.other = upstream
     downstream.http.receive_data(first)
     readers = [asyncio.create_task(downstream.read()), asyncio.create_task(upstream.read())]

@@ -74,10 +74,13 @@ class _Side:
     def write_headers(self, stream: int, head: Head) -> None:
         block = self.table_update + b"".join(literal(*field) for field in head.fields)
         self.table_update = b""
-        kind, flags = frames.HEADERS, frames.END_STREAM if head.last else 0
+        kind = frames.HEADERS
+        flags = frames.END_STREAM if head.last else 0
         while len(block) > frames.FRAME_BYTES:
             self.write(frames.frame(kind, flags, stream, block[: frames.FRAME_BYTES]))
-            kind, flags, block = frames.CONTINUATION, 0, block[frames.FRAME_BYTES :]
+            kind = frames.CONTINUATION
+            flags = 0
+            block = block[frames.FRAME_BYTES :]
         self.write(frames.frame(kind, flags | frames.END_HEADERS, stream, block))
 
     def grow(self, stream: int, size: int) -> None:
@@ -100,7 +103,8 @@ class _Side:
 class _Stream(Stream):
     def __init__(self, side: _Side, number: int) -> None:
         super().__init__()
-        self._side, self._number = side, number
+        self._side = side
+        self._number = number
         self.granted = 0
         """The credit from WINDOW_UPDATE frames, minus the bytes sent."""
         self.has_head = self.received_all = self.sent_all = False
@@ -124,7 +128,8 @@ class _Stream(Stream):
             self._unacked_bytes = 0
 
     async def send(self, part: Part) -> None:
-        side, number = self._side, self._number
+        side = self._side
+        number = self._number
         if self.request is not None:
             self._open()
         if isinstance(part, bytes):
@@ -153,7 +158,8 @@ class _Stream(Stream):
                 stream.request = None
 
     async def _send_data(self, data: bytes) -> None:
-        side, offset = self._side, 0
+        side = self._side
+        offset = 0
         while offset < len(data) and not self.sent_all:
             capacity = min(side.window, side.initial_window + self.granted)
             if (size := min(len(data) - offset, frames.FRAME_BYTES, capacity)) <= 0:
@@ -171,7 +177,9 @@ class _Stream(Stream):
         if self.request is None and not (self.sent_all and self.received_all):
             code = frames.Error.NO_ERROR if self.is_server else frames.Error.CANCEL
             self._side.write(frames.rst_stream(self._number, code))
-        self.request, self.sent_all, self.received_all = None, True, True
+        self.request = None
+        self.sent_all = True
+        self.received_all = True
 
     is_server = False
     """Whether the proxy plays the server, which may answer before the request has ended."""
@@ -179,10 +187,8 @@ class _Stream(Stream):
 
 class _Relay:
     def __init__(self, client: Socket, member: Socket, start: StartCall) -> None:
-        self._client, self._member = (
-            _Side(client, has_settings=False),
-            _Side(member, has_settings=True),
-        )
+        self._client = _Side(client, has_settings=False)
+        self._member = _Side(member, has_settings=True)
         self._start = start
         self._calls: dict[int, asyncio.Task[None]] = {}
         self._last_stream_id = 0
@@ -286,7 +292,8 @@ class _Relay:
             self._call(number, head)
 
     def _call(self, number: int, head: Head) -> None:
-        client, member = _Stream(self._client, number), _Stream(self._member, number)
+        client = _Stream(self._client, number)
+        member = _Stream(self._member, number)
         client.is_server = client.has_head = True
         if head.last:
             client.deliver(End())

@@ -42,7 +42,8 @@ class Interceptor(ABC, Generic[S_co]):
 
     def follow(self, recorder: Recorder, activity: Activity) -> None:
         """Record all calls from now on, and report them to `activity`."""
-        self._shared.recorder, self._shared.activity = recorder, activity
+        self._shared.recorder = recorder
+        self._shared.activity = activity
 
     def recorded(self, read: Callable[[Recorder], T]) -> T:
         """Call `read` on the recorder in the proxy's loop, so that no call changes it meanwhile."""

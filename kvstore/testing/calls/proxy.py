@@ -145,7 +145,8 @@ class CallProxy(Control):
 
     async def _relay(self, member: _Member, caller: str, client: Accepted) -> None:
         reader, writer = client
-        source, target = writer.get_extra_info("peername"), writer.get_extra_info("sockname")
+        source = writer.get_extra_info("peername")
+        target = writer.get_extra_info("sockname")
         if caller == PROGRAM and self.identify and source:
             caller = await asyncio.to_thread(self.identify, source, target) or caller
         connection = Connection(caller, member.name, partial(connections.reset, writer))

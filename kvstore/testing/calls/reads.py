@@ -36,7 +36,9 @@ class StreamedResponse:
     """
 
     def __init__(self, read: Operation) -> None:
-        self._read, self._keys, self._count = read, 0, 0
+        self._read = read
+        self._keys = 0
+        self._count = 0
         self.revision = 0
 
     def add(self, part: Any) -> None:

@@ -27,7 +27,8 @@ class Record:
         recorder.call(caller, self.call)
 
     def hit(self, fault: str) -> None:
-        call, now = self.call, self._recorder.now()
+        call = self.call
+        now = self._recorder.now()
         if call.fault != fault or call.hits[-1].time < now - _SAME_HIT_NS:
             call.hits += (Hit(now, fault),)
 
@@ -54,7 +55,8 @@ class Record:
         """Note the member's response to a unary call, even if a fault keeps it from the client."""
         call = self.call
         if call.method in ("LeaseGrant", "LeaseTimeToLive"):
-            call.lease, call.ttl = response.ID, response.TTL
+            call.lease = response.ID
+            call.ttl = response.TTL
         elif call.request is not None:
             call.read_at = response.header.revision
             wrote = summaries.complete(call.request, response)
@@ -98,7 +100,8 @@ class Record:
     def end(self, watch: Watch, ending: Ending) -> None:
         """Record the end of a watch, unless it has already ended."""
         if watch.ending is Ending.OPEN:
-            watch.end, watch.ending = self._recorder.now(), ending
+            watch.end = self._recorder.now()
+            watch.ending = ending
 
     def finish(self, status: Status) -> None:
         """Record the end of the call and its watches, unless it has already ended."""
@@ -114,7 +117,9 @@ class Record:
         if call.code == OPEN:
             for watch in call.watches:
                 self.end(watch, Ending.CLOSED if given_up else Ending.CUT)
-            call.end, call.code, call.message = self._recorder.now(), code, message
+            call.end = self._recorder.now()
+            call.code = code
+            call.message = message
             call.given_up = given_up
 
 

@@ -52,7 +52,8 @@ class Refusal(Rule):
     def selects(self, caller: str, names: Sequence[str], ranges: Collection[Range]) -> bool:
         if not self.has_begun():
             return False
-        now, first_tries = monotonic(), self._first_tries[caller]
+        now = monotonic()
+        first_tries = self._first_tries[caller]
         if names[0] not in self.tried:
             self._last_progress = now
             self.tried.add(names[0])

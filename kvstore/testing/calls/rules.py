@@ -155,9 +155,16 @@ class Rule:
             raise ValueError(f"count: expected a whole number above 0, not {count!r}")
         if not 0 < rate <= 1:
             raise ValueError(f"rate: expected a share above 0 and at most 1, not {rate!r}")
-        self.name, self.error, self.delay_s, self.caller = name, error, delay_s, caller
-        self._methods, self._prefix, self._count, self._rate = methods, prefix, count, rate
-        self.mixed, self._random = mixed, random.Random(seed)
+        self.name = name
+        self.error = error
+        self.delay_s = delay_s
+        self.caller = caller
+        self._methods = methods
+        self._prefix = prefix
+        self._count = count
+        self._rate = rate
+        self.mixed = mixed
+        self._random = random.Random(seed)
         self.hits = self._holding = 0
         self.quota: Counter[str] | None = None
         self.healed = asyncio.Event()

@@ -59,7 +59,9 @@ class WatchStream:
     """
 
     def __init__(self, codec: Codec, record: Record | None, wake: Callable[[str], None]) -> None:
-        self._codec, self._record, self._wake = codec, record, wake
+        self._codec = codec
+        self._record = record
+        self._wake = wake
         self._creating: deque[Watch] = deque()
         self._open: dict[int, Watch] = {}
         self._silent: set[Watch] = set()
@@ -161,7 +163,8 @@ class WatchStream:
 
     def drop(self) -> None:
         """Discard all unsent responses, because the stream is ending."""
-        self._ready, self._held_bytes = [], 0
+        self._ready = []
+        self._held_bytes = 0
         self._silent.clear()
         self._released.set()
 

@@ -62,7 +62,8 @@ def find(run: Run, *, unspent_ns: int, is_service: bool) -> Absence | None:
     recording = run.recording
     if not recording.faults or recording.healing is None or run.since:
         return None
-    first, last = recording.faults[0].start, recording.healing + unspent_ns
+    first = recording.faults[0].start
+    last = recording.healing + unspent_ns
     start, end = max(_silences(run), key=lambda gap: min(gap[1], last) - max(gap[0], first))
     share = (min(end, last) - max(start, first)) / max(1, last - first)
     if share <= 0.5 or not (unspent_ns or _misses_a_fault(run, start, end)):

@@ -52,7 +52,8 @@ def _watch(held: Holding) -> Watch:
 
 def _renews_without_key(run: Run, lost: Holding, due: int) -> bool:
     """Return whether a process renews a new lease that has no key, or only the old one's others."""
-    copy, keys = lost.copy, run.leased_keys[lost.copy]
+    copy = lost.copy
+    keys = run.leased_keys[lost.copy]
     old = {each.binding.lease for each in keys if each.binding.key == lost.span.key}
     siblings = {each.binding.key for each in keys if each.binding.lease in old}
     restored = {each.binding.lease for each in keys if each.binding.key in siblings}

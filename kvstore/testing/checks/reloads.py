@@ -35,7 +35,8 @@ class Reloads:
     """Indexes one process's reads, to detect reloads."""
 
     def __init__(self, run: Run, copy: RecordedCopy) -> None:
-        self._run, self._copy = run, copy
+        self._run = run
+        self._copy = copy
         self._reads = [r for r in copy.reads if r.action is Action.GET and not r.partial]
         self._starts: dict[Span, list[int]] = defaultdict(list)
         self._repeats: list[Read] = []

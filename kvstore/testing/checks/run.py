@@ -127,15 +127,14 @@ class RecordedCopy:
 
     def key_holding(self, key: LeasedKey) -> Holding:
         """Return a key's `Holding`. If it expired, it ends when the process could have noticed."""
-        lease, end = key.binding.lease, key.end
+        lease = key.binding.lease
+        end = key.end
         renewal = self.renewals[lease][-1][0] if lease in self.renewals else None
         has_expired = bool(key.last and key.last.expired)
         if has_expired and (last := renewal or self.grants.get(lease)):
             # Clients renew a lease after at most half of its TTL.
-            notified, next_renewal = (
-                self.notified_at(lease),
-                last.time + (last.ttl or 0) * NS_PER_S // 2,
-            )
+            notified = self.notified_at(lease)
+            next_renewal = last.time + (last.ttl or 0) * NS_PER_S // 2
             end = max(end, next_renewal if notified == NEVER else notified)
         last_used = renewal.time if renewal else 0
         span = Span(key.binding.key)
@@ -178,7 +177,8 @@ class Run:
     """
 
     def __init__(self, recording: Recording, patience_s: float | None = None) -> None:
-        self.recording, self.causes = recording, causes.Causes(recording)
+        self.recording = recording
+        self.causes = causes.Causes(recording)
         self.since, self.blind_spot = _reliable_since(recording)
         self.on_kubernetes = any(p.role is Role.SERVER for p in recording.processes)
         default_s = patience.default_s(kubernetes=self.on_kubernetes)
@@ -246,7 +246,8 @@ class Run:
 
     def has_stepped_down(self, lost: Holding, due: int) -> bool:
         """Return whether a watch or key ended together with a lock not reacquired by `due`."""
-        copy, reaction = lost.copy, patience.REACTION_NS
+        copy = lost.copy
+        reaction = patience.REACTION_NS
         locks = [each for each in self.leased_keys[copy] if each.may_be_lock]
         terms = (each for each in locks if each.start < lost.start < each.end)
         ended = {t.binding.lock for t in terms if copy.key_holding(t).end > lost.end - reaction}
@@ -289,7 +290,8 @@ class Run:
 
     @cached_property
     def _holes(self) -> list[tuple[int, int]]:
-        changes, settled = self._changes, self.recording.end - _EVENT_LAG_NS
+        changes = self._changes
+        settled = self.recording.end - _EVENT_LAG_NS
         holes = [(a.time, b.time) for a, b in pairwise(changes) if b.revision > a.revision + 1]
         revisions = (c.revision for p in self._processes for c in p.calls if c.end < settled)
         if changes and max(revisions, default=0) > changes[-1].revision:

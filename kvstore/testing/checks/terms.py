@@ -55,7 +55,8 @@ def of(copies: Iterable[RecordedCopy], paths: set[bytes]) -> list[Term]:
 
 def _in_order(changes: list[tuple[RecordedCopy, Call]]) -> list[tuple[RecordedCopy, Call]]:
     """Sort by revision, since faults delay requests and responses. A deletion may have none."""
-    ordered, newest = [], 0
+    ordered = []
+    newest = 0
     for copy, call in sorted(changes, key=lambda each: each[1].end):
         newest = max(newest, call.revision)
         ordered.append((call.revision or newest, copy, call))
@@ -72,7 +73,8 @@ def _on_one_lease(changes: list[tuple[RecordedCopy, Call]]) -> Iterator[Term]:
             continue
         for term in list(holders.values()):
             if term is not own and term.renewal.holder != call.holder:
-                term.ending, term.successor = call, copy
+                term.ending = call
+                term.successor = copy
                 del holders[term.copy]
         if own is None:
             holders[copy] = own = Term(copy, call.start, call)

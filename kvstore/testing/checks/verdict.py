@@ -124,7 +124,9 @@ def judge(
 ) -> Verdict:
     """Judge by the exits, by the checks if `strict`, and by whether a fault had an impact."""
     run = Run(recording, patience_s)
-    results, crashes, control_run = [], [], Run(control, patience_s) if control else None
+    results = []
+    crashes = []
+    control_run = Run(control, patience_s) if control else None
     for check in (check for name, check in CHECKS.items() if name not in allowed):
         try:
             results.append(_apply(check, run, control_run, strict=strict, denied=denied))
@@ -135,7 +137,8 @@ def judge(
     still_open = [finding for each in results for finding in each.open]
     failure, circumstances, touching = _first_failure(run)
     if failure or errors:
-        validity, reason = Validity.INVALID, (failure + circumstances) or _errors_words(errors)
+        validity = Validity.INVALID
+        reason = (failure + circumstances) or _errors_words(errors)
     else:
         doubt = _why_unknown(run, crashes, strict=strict) if touching else "no fault touched it"
         reason = (never_wrote(recording) if run.on_kubernetes else "") or doubt
@@ -185,7 +188,9 @@ def _came_back(run: Run, lost: Holding) -> bool:
 def _apply(
     check: Check, run: Run, control: Run | None, *, strict: bool, denied: Collection[str]
 ) -> _Result:
-    certain, still_open, findings = [], [], list(check.find(run))
+    certain = []
+    still_open = []
+    findings = list(check.find(run))
     if is_denied := check.name in denied:  # a mere count waits for its control run
         findings = [f if f.is_count else replace(f, level=Level.ERROR) for f in findings]
     if not strict or any(each.level is Level.ERROR and not each.suspect for each in findings):
@@ -265,7 +270,8 @@ def _circumstances(
         return " before any fault had an effect", []
     whom = "the program"
     if process.role is Role.PROGRAM:
-        whom, callers = "it", [process, *(each for each in callers if each.role is Role.SHARED)]
+        whom = "it"
+        callers = [process, *(each for each in callers if each.role is Role.SHARED)]
     whom += "".join(f" or {each.name}" for each in callers if each.role is Role.SHARED)
     if touching := run.causes.touching(callers, end.time):
         which = f"Faults that had touched {whom}: {causes.listed(touching)}"

@@ -155,7 +155,8 @@ class Cluster:
         )
         self._clients_made = Clients(self, layout.scheme, parsed)
         self.tls = layout.certificates.client if layout.certificates else None
-        self.links, self.calls = layout.links, layout.calls
+        self.links = layout.links
+        self.calls = layout.calls
         self.to_clients = client_links or network == "namespaces"
         try:
             self.members = [self._member(i) for i in range(size)]

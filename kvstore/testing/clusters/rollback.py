@@ -96,7 +96,8 @@ def replace_data(self: Cluster, members: Sequence[Member], restored: Path) -> Pa
 def _restore(
     cluster: Cluster, number: int, snapshot: Path, directory: Path, extra_flags: Sequence[str]
 ) -> None:
-    member, peers = cluster.members[number], [cluster.members[i] for i in cluster.numbers]
+    member = cluster.members[number]
+    peers = [cluster.members[i] for i in cluster.numbers]
     flags = argparse.ArgumentParser(add_help=False, allow_abbrev=False)
     flags.add_argument("--initial-cluster-token", dest="token", default="etcd-cluster")
     command = [

@@ -63,8 +63,13 @@ class Injection:
         undo: Callable[[], object] | None,
         lasts: Callable[[], bool] | None,
     ) -> None:
-        self.name, self.targets, self.detail, self.unit = name, list(targets), detail, unit
-        self._hits, self._undo, self._lasts = hits, undo, lasts
+        self.name = name
+        self.targets = list(targets)
+        self.detail = detail
+        self.unit = unit
+        self._hits = hits
+        self._undo = undo
+        self._lasts = lasts
         self._heal_lock = threading.RLock()
 
     def __str__(self) -> str:
@@ -81,7 +86,8 @@ class Injection:
     @property
     def proof(self) -> str:
         """`hits` with its unit, such as "3 calls"."""
-        hits, plural = self.hits, "es" if self.unit.endswith("ch") else "s"
+        hits = self.hits
+        plural = "es" if self.unit.endswith("ch") else "s"
         return f"{hits:,} {self.unit}{'' if hits == 1 else plural}"
 
     @property
@@ -126,7 +132,8 @@ class Injections:
     """The faults of one cluster that are not healed yet."""
 
     def __init__(self, members: Sequence[Member], log: Callable[[str], object]) -> None:
-        self._members, self._log = members, log
+        self._members = members
+        self._log = log
         self._lock = threading.Lock()
         self._unhealed: list[Injection] = []
 

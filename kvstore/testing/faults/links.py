@@ -59,7 +59,8 @@ def slow(self: Backend, number: Target, delay_s: float, jitter_s: float = 0.0) -
     """
 
     def delay(link: Link) -> None:
-        link.delay_s, link.jitter_s = delay_s, jitter_s
+        link.delay_s = delay_s
+        link.jitter_s = jitter_s
 
     if isinstance(delay_s, str) or isinstance(jitter_s, str):
         raise ValueError("delay and jitter must be numbers of seconds")
@@ -107,7 +108,8 @@ class LinkFaults:
         def held() -> int:
             return sum(count for pair, count in network.held().items() if pair in change.pairs)
 
-        before, after = held(), None
+        before = held()
+        after = None
 
         def undo() -> None:
             nonlocal after

@@ -33,7 +33,8 @@ _on_calls = partial(kind, Reach.CALLS, requires=Requires.PROXY)
 def _choose_member(scene: Scene) -> int:
     """Choose the leader, or the member that the program uses, or else a follower."""
     cluster = scene.cluster
-    role, leader = scene.random.choice(["leader", "follower"]), cluster.leader_now()
+    role = scene.random.choice(["leader", "follower"])
+    leader = cluster.leader_now()
     if not (active := [n for n in cluster.numbers if cluster.members[n].active]):
         raise FaultMissed("no member runs")
     used = [n for n in active if cluster.members[n].name == scene.activity.member]
@@ -102,7 +103,8 @@ def partition(scene: Scene) -> Script:
 @kind(Reach.MEMBERS, method=links.cut, requires=Requires.LINKS, idle_without=Need.CALL, weight=0.5)
 def cut(scene: Scene) -> Script:
     """Cut the link between the leader and a follower, in one direction only."""
-    cluster, member = scene.cluster, _choose_member(scene)
+    cluster = scene.cluster
+    member = _choose_member(scene)
     others = [number for number in cluster.numbers if number != member]
     other = leader if (leader := cluster.leader_now()) in others else scene.random.choice(others)
     assert other is not None
@@ -247,7 +249,8 @@ def rollback(scene: Scene) -> Script:
 
 def roll_back(scene: Scene, restore: Callable[[Any], Injection]) -> Script:
     """The script of rollback, with `restore` as the function that restores the snapshot."""
-    cluster, hits = scene.cluster, 0
+    cluster = scene.cluster
+    hits = 0
     snapshot = cluster.snapshot()
     if any(fault.name == "nospace" for fault in cluster.faults):
         raise FaultMissed("the snapshot would bring back an alarm that nothing disarms")

@@ -22,7 +22,9 @@ class FailingWrites(WriteRule):
     """Treats writes as equal if their objects' names differ only in numbers or a random suffix."""
 
     def __init__(self, usual_s: float) -> None:
-        self.hits, self.failing_until, self._linger_s = 0, monotonic(), FAILING_SHARE * usual_s
+        self.hits = 0
+        self.failing_until = monotonic()
+        self._linger_s = FAILING_SHARE * usual_s
         self._failed_writes: list[tuple[str, bytes]] = []
 
     @property
@@ -31,7 +33,8 @@ class FailingWrites(WriteRule):
         return list(dict.fromkeys(kind for kind, _ in self._failed_writes))
 
     def refuses(self, attempt: Attempt) -> str:
-        request, now = attempt.request, monotonic()
+        request = attempt.request
+        now = monotonic()
         kind = f"{request.verb} {request.full_resource}/{request.subresource}".rstrip("/")
         write = kind, key_shape(request.shape(attempt.name))
         is_due = (

@@ -170,7 +170,8 @@ def kind(reach: Reach, **facts: Any) -> Callable[[Callable[[Scene], Script]], Ki
     """Decorator that turns a script into a `Kind`, using the script's name and docstring."""
 
     def make(script: Callable[[Scene], Script]) -> Kind:
-        name, meaning = script.__name__.replace("_", "-"), inspect.getdoc(script) or ""
+        name = script.__name__.replace("_", "-")
+        meaning = inspect.getdoc(script) or ""
         return Kind(name=name, meaning=meaning, script=script, reach=reach, **facts)
 
     return make

@@ -70,7 +70,8 @@ def _outage(scene: Scene, inject: Callable[[str], Injection]) -> Script:
     name, leased_keys = _leader(scene)
     if not (names := [name] if leased_keys else [copy.name for copy in scene.copies()]):
         raise FaultMissed("no process of the program runs")
-    injection, end = inject(scene.random.choice(names)), monotonic()
+    injection = inject(scene.random.choice(names))
+    end = monotonic()
     if leased_keys:
         ttl_s = max((leased.ttl_s for leased in leased_keys), key=past_lease_s)
         end += past_lease_s(ttl_s)
@@ -157,7 +158,8 @@ def fail(scene: Scene) -> Script:
 @_on_requests(needs=Need.WRITE, length=0, closing=3)
 def fail_write(scene: Scene) -> Script:
     """Fail one write and its retries with 500 for a second, then move on to a different write."""
-    plane, rule = _plane(scene), failing_writes.FailingWrites(scene.usual_s)
+    plane = _plane(scene)
+    rule = failing_writes.FailingWrites(scene.usual_s)
     undo = faults.proxy(plane).add_write_rule(rule)
     injection = plane.etcd._injections.add(
         failing_writes.NAME, [], unit="request", hits=lambda: rule.hits, undo=undo

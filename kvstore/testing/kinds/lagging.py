@@ -44,7 +44,8 @@ def silence_each(scene: Scene, plane: ControlPlane) -> Script:
     """Silence each chosen resource for its share of the time."""
     proxy = faults.proxy(plane)
     resources = yield from retrying(partial(_choose, proxy, draw_seed(scene)))
-    silence, end = _Silence(proxy), monotonic() + MAX_RESOURCES * scene.usual_s
+    silence = _Silence(proxy)
+    end = monotonic() + MAX_RESOURCES * scene.usual_s
     silence.move_to(resources[0])
     injection = plane.etcd._injections.add(
         NAME, [], _describe(resources), unit="watch", hits=lambda: silence.hits, undo=silence.end
@@ -77,7 +78,8 @@ class _Silence:
     """Holds back one resource. `hits` counts the watches silenced so far."""
 
     def __init__(self, proxy: RequestProxy) -> None:
-        self._proxy, self.hits = proxy, 0
+        self._proxy = proxy
+        self.hits = 0
         self._watches: list[OpenWatch] = []
         self._resume: Callable[[], None] = lambda: None
 

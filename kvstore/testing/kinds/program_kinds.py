@@ -64,7 +64,8 @@ def _register(
 @_on_copies(mixes=Mix.COPIES | Mix.SIMULATION, length=3, outlasts_leases=True)
 def pause_copy(scene: Scene) -> Script:
     """Freeze one copy of the program, for three times the usual fault duration."""
-    copy, paused = _draw_copy(scene, list(scene.copies())), list[Injection]()
+    copy = _draw_copy(scene, list(scene.copies()))
+    paused = list[Injection]()
 
     def pause(_: str, line: str) -> None:
         detail = f"at {line}" if line else ""
@@ -114,7 +115,8 @@ def _proxy(scene: Scene) -> Interceptor[Interception]:
 
 def freeze_holder(scene: Scene, expiry_s: Callable[[int], float]) -> Script:
     """Run pause-holder. `expiry_s` maps a lease's TTL to how long to wait for its expiry."""
-    activity, paused = scene.activity, list[tuple[Injection, LeasedKey]]()
+    activity = scene.activity
+    paused = list[tuple[Injection, LeasedKey]]()
 
     def pause(leased: LeasedKey | None, remark: str = "") -> bool:
         if leased is None or (copy := _find_copy(list(scene.copies()), leased.caller)) is None:
@@ -170,7 +172,8 @@ def kill_copy(scene: Scene) -> Script:
 
 def kill_at_write(scene: Scene, at_work: Callable[[], bool]) -> Script:
     """The script of kill-copy. It waits longer for a write while `at_work` returns True."""
-    activity, killed = scene.activity, list[Injection]()
+    activity = scene.activity
+    killed = list[Injection]()
     recovering = scene.exact is not None and scene.exact.recovering
 
     def recovered() -> list[Copy]:

@@ -23,7 +23,8 @@ class Settling:
     """Compares the program's watches and Leases with those that it had before the faults."""
 
     def __init__(self, proxy: RequestProxy, activity: Activity) -> None:
-        self._proxy, self._activity = proxy, activity
+        self._proxy = proxy
+        self._activity = activity
         self._expected: set[tuple[str, _WatchTarget]] = set()
         self._overlap_until = 0.0
 
@@ -44,7 +45,8 @@ class Settling:
         """
         if monotonic() < self._overlap_until:
             return "the former leader to give up"
-        expected, stable = self._expected, self._open(STABLE_S)
+        expected = self._expected
+        stable = self._open(STABLE_S)
         if Need.LEASE in self._activity.shown:
             leased_keys = self._activity.leased_keys.copy().values()
             if not (leaders := {leased.caller for leased in leased_keys if leased.renewed > since}):
@@ -57,7 +59,8 @@ class Settling:
         return "the program to watch again" if lacks_watch else ""
 
     def _open(self, for_s: float) -> set[tuple[str, _WatchTarget]]:
-        watches, cutoff = set(), monotonic() - for_s
+        watches = set()
+        cutoff = monotonic() - for_s
         for watch in self._proxy.watches():
             if watch.opened <= cutoff:
                 query = watch.request.query

@@ -33,7 +33,8 @@ class Api:
     """A client with admin rights. Its methods raise ApiError, and any thread may call them."""
 
     def __init__(self, port: int, authority: Path, token: str) -> None:
-        self._port, self._token = port, token
+        self._port = port
+        self._token = token
         self._context = ssl.create_default_context(cafile=authority)
 
     def request(

@@ -32,7 +32,9 @@ class Component:
         *,
         _under_test: bool = False,
     ) -> None:
-        self.name, self.command, self.log_path = name, list(command), log_path
+        self.name = name
+        self.command = list(command)
+        self.log_path = log_path
         self.process: ProcessGroup | None = None
         self._environment = dict(environment or {})
         self._under_test = _under_test

@@ -98,7 +98,8 @@ class ControlPlane:
             raise ValueError(f"nodes: {nodes!r} is not in 0..{simulated.MAX_NODES}")
         if etcd.root_password and _store is None:
             raise ControlPlaneError(f"{APISERVER} has no password for a cluster with users")
-        self.etcd, self._nodes = etcd, nodes
+        self.etcd = etcd
+        self._nodes = nodes
         self._registered = self._closed = False
         self._directory = directory = etcd.directory.absolute() / "kubernetes"
         self._credentials = credentials = Credentials(directory, _users)
@@ -130,7 +131,8 @@ class ControlPlane:
         proxies: Mapping[str, str] = {}
         if not egress.is_overridden(flags):
             self._egress_proxy = egress.EgressProxy(directory / "egress.json", credentials)
-            flags, proxies = [*self._egress_proxy.flags, *flags], egress.NO_PROXY
+            flags = [*self._egress_proxy.flags, *flags]
+            proxies = egress.NO_PROXY
         command = [apiserver, *store, *self._flags(APISERVER), *flags]
         self._components = {APISERVER: self._component(APISERVER, command, proxies)}
         for name, words in commands.items():
@@ -277,11 +279,18 @@ class ControlPlane:
         self._copies[name] = copy
         return copy
 
-    lose_answer, fail, delay = faults.lose_answer, faults.fail, faults.delay
-    silence_watch, cut_watch = faults.silence_watch, faults.cut_watch
-    compact_watch, rollback = faults.compact_watch, faults.rollback
-    cut_copy, refuse_copy, kill_copy = faults.cut_copy, faults.refuse_copy, faults.kill_copy
-    pause_copy, pause_holder = faults.pause_copy, faults.pause_holder
+    lose_answer = faults.lose_answer
+    fail = faults.fail
+    delay = faults.delay
+    silence_watch = faults.silence_watch
+    cut_watch = faults.cut_watch
+    compact_watch = faults.compact_watch
+    rollback = faults.rollback
+    cut_copy = faults.cut_copy
+    refuse_copy = faults.refuse_copy
+    kill_copy = faults.kill_copy
+    pause_copy = faults.pause_copy
+    pause_holder = faults.pause_holder
 
     def kill_apiserver(self) -> None:
         """Kill kube-apiserver. `start` restarts it on the same port."""

@@ -41,10 +41,12 @@ class Credentials:
         folder = Folder(directory)
         holders = [_SIGNER, _EGRESS]
         make_certificates(folder, DEFAULT_HOSTS, holders, utc_now(), years=MAX_YEARS)
-        self.authority, self._signer = folder.files(AUTHORITY)[0], folder.of_user(_SIGNER)
+        self.authority = folder.files(AUTHORITY)[0]
+        self._signer = folder.of_user(_SIGNER)
         self.signing_key = self._signer.key
         self.egress = folder.of_user(_EGRESS)
-        self.serving, self._tokens = folder.files(SERVER), directory / "tokens.csv"
+        self.serving = folder.files(SERVER)
+        self._tokens = directory / "tokens.csv"
         secret = directory / "secret"
         if not secret.exists():
             _write_private(secret, secrets.token_hex())

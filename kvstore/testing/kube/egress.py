@@ -56,7 +56,8 @@ class EgressProxy:
     """
 
     def __init__(self, config: Path, credentials: Credentials) -> None:
-        self._config, self._credentials = config, credentials
+        self._config = config
+        self._credentials = credentials
         self._running = contextlib.ExitStack()
         self._is_open = False
         # For a node's host name, kube-apiserver would ask a name server before it dials.

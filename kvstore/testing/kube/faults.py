@@ -232,7 +232,8 @@ def kill_copy(
     `resource` select the write, as in `ControlPlane.lose_answer`. Writes to Leases and Events do
     not trigger the kill. The method returns at once; `Injection.wait` waits for the kill.
     """
-    verbs, prefix = _verbs(verb, WRITE_VERBS), _target(self, resource)
+    verbs = _verbs(verb, WRITE_VERBS)
+    prefix = _target(self, resource)
 
     def location(write: Write) -> object:
         chosen = write.shape[0] in verbs and selection.selects(prefix, write.targets)
@@ -258,7 +259,9 @@ def _at_a_write(
     forward: bool,
 ) -> Injection:
     _processes(plane, copy)
-    name, victims, targets = _name(plane, copy), list[Component](), list[str]()
+    name = _name(plane, copy)
+    victims = list[Component]()
+    targets = list[str]()
 
     def on_hit(write: Write) -> bool:
         if name in ("", write.caller) and (process := plane._copies.get(write.caller)):
@@ -316,7 +319,8 @@ def _add(
     mixed: Sequence[str] = (),
     delay_s: float = 0.0,
 ) -> Injection:
-    caller, prefix = _name(plane, copy), _target(plane, resource)
+    caller = _name(plane, copy)
+    prefix = _target(plane, resource)
     rule = Rule(
         name,
         verbs,
@@ -349,7 +353,8 @@ def _add(
 
 
 def _watches(plane: ControlPlane, resource: str, copy: Copy) -> tuple[Selects, str]:
-    caller, prefix = _name(plane, copy), _target(plane, resource)
+    caller = _name(plane, copy)
+    prefix = _target(plane, resource)
 
     def selects(watch: OpenWatch) -> bool:
         is_callers = caller in ("", watch.connection.caller)
@@ -400,7 +405,8 @@ def _target(plane: ControlPlane, resource: str) -> bytes:
 
 
 def _name(plane: ControlPlane, copy: Copy) -> str:
-    name, known = copy.name if isinstance(copy, Component) else copy, proxy(plane).callers
+    name = copy.name if isinstance(copy, Component) else copy
+    known = proxy(plane).callers
     if name and name not in known:
         close = did_you_mean(meant(str(name), known))
         raise ValueError(f"copy: {name!r} is not one of {', '.join(known)}{close}")

@@ -69,7 +69,8 @@ class Manifest:
 
 def read(path: str | os.PathLike[str]) -> list[Manifest]:
     """Return the objects in a file, or in the files of a folder. Raises ValueError."""
-    path, hint = Path(path), ""
+    path = Path(path)
+    hint = ""
     try:
         files = [path]
         if path.is_dir():
@@ -134,7 +135,8 @@ def _objects(file: Path, document: Document, node: yaml.Node) -> Iterator[Manife
         for item in items.value:
             yield from _objects(file, document, item)
         return
-    where, metadata = f"{file}, line {document.line_of(node)}", fields_of(fields.get("metadata"))
+    where = f"{file}, line {document.line_of(node)}"
+    metadata = fields_of(fields.get("metadata"))
     if api_version.startswith("kustomize.config") or (file.name in _KUSTOMIZATIONS and not kind):
         raise ValueError(f"{where}: this is a file for kustomize. {_kustomize_advice(file.parent)}")
     name, namespace = (text_of(metadata.get(each)) for each in ("name", "namespace"))

@@ -80,7 +80,8 @@ def enlarge(api: Api, count: int) -> None:
 
 
 def _heartbeat(api: Api, name: str) -> None:
-    node, now = api.request("GET", f"{_NODES}/{name}"), _now()
+    node = api.request("GET", f"{_NODES}/{name}")
+    now = _now()
     spec = {"holderIdentity": name, "leaseDurationSeconds": LEASE_S, "renewTime": _now(micro=True)}
     owner = {"apiVersion": "v1", "kind": "Node", "name": name, "uid": node["metadata"]["uid"]}
     lease = {"apiVersion": "coordination.k8s.io/v1", "kind": "Lease", "spec": spec}
@@ -111,7 +112,8 @@ class Kubelets:
     """Plays the kubelet of every simulated node: sends heartbeats and updates pod status."""
 
     def __init__(self, api: Api, count: int) -> None:
-        self._api, self._nodes = api, names(count)
+        self._api = api
+        self._nodes = names(count)
         self._addresses: dict[str, str] = {}
         """The pods' IP addresses, by uid."""
         self._next_address = map(str, itertools.cycle(_POD_NETWORK.hosts()))
@@ -131,7 +133,8 @@ class Kubelets:
     def _follow(self) -> None:
         """List the pods, and watch them until an error."""
         pod_list = self._api.request("GET", "/api/v1/pods")
-        version, pods = pod_list["metadata"]["resourceVersion"], pod_list["items"]
+        version = pod_list["metadata"]["resourceVersion"]
+        pods = pod_list["items"]
         self._addresses = {p["metadata"]["uid"]: p["status"].get("podIP", "") for p in pods}
         for pod in pods:
             self._sync(pod)
@@ -149,11 +152,13 @@ class Kubelets:
 
     def _sync(self, pod: Object) -> None:
         """Advance a pod's status by one step. The resulting watch event triggers the next step."""
-        metadata, phase = pod["metadata"], pod["status"].get("phase")
+        metadata = pod["metadata"]
+        phase = pod["status"].get("phase")
         if pod["spec"].get("nodeName") not in self._nodes:
             return
         is_job_pod = any(owner["kind"] == "Job" for owner in metadata.get("ownerReferences", ()))
-        deleted, status = "deletionTimestamp" in metadata, None
+        deleted = "deletionTimestamp" in metadata
+        status = None
         if phase in ("Succeeded", "Failed"):
             if deleted and metadata.get("deletionGracePeriodSeconds"):
                 options = {"gracePeriodSeconds": 0, "preconditions": {"uid": metadata["uid"]}}
@@ -182,7 +187,8 @@ def _path(pod: Object) -> str:
 
 
 def _running_status(pod: Object, address: str) -> Object:
-    spec, start_time = pod["spec"], pod["status"].get("startTime") or _now()
+    spec = pod["spec"]
+    start_time = pod["status"].get("startTime") or _now()
     running = {"running": {"startedAt": start_time}}
     done = {"terminated": {"exitCode": 0, "reason": "Completed", "finishedAt": start_time}}
     passed = ("PodScheduled", "PodReadyToStartContainers", "Initialized", "ContainersReady")

@@ -21,7 +21,8 @@ def exemptions(environment: Mapping[str, str]) -> dict[str, str]:
     if not any(value for name, value in environment.items() if name.lower() in PROXIES):
         return {}
     # Clients prefer one spelling, so a newly set spelling must include the other's hosts.
-    lower, upper = environment.get("no_proxy", ""), environment.get("NO_PROXY", "")
+    lower = environment.get("no_proxy", "")
+    upper = environment.get("NO_PROXY", "")
     lists = {"no_proxy": lower or upper, "NO_PROXY": upper or lower}
     # "*" matches all hosts only if it stands alone. gRPC ignores "*", and prefers no_grpc_proxy.
     wanted = {

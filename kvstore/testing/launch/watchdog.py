@@ -94,7 +94,8 @@ def _spawn() -> int:
 
 def _wait_for_exit(parent: int) -> list[Any]:
     """Return the last complete list that the parent sent before it ended."""
-    last, partial = b"[]", b""
+    last = b"[]"
+    partial = b""
     while True:
         orphaned = os.getppid() != parent  # a fork of the parent may keep the pipe open
         if select.select([0], [], [], 0 if orphaned else _POLL_S)[0]:

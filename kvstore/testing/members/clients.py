@@ -16,7 +16,8 @@ class Clients:
     """Fills in the endpoints, certificates and login of new clients."""
 
     def __init__(self, cluster: ClusterView, scheme: str, users: Mapping[str, User]) -> None:
-        self._cluster, self._scheme = cluster, scheme
+        self._cluster = cluster
+        self._scheme = scheme
         self._passwords = {name: user.password for name, user in users.items()}
         self._open = contextlib.ExitStack()
 

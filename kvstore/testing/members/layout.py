@@ -56,8 +56,10 @@ class Layout:
         directory.mkdir(parents=True, exist_ok=True)
         self._require_unused(directory)
         self._directory = directory
-        self._between_members, self._to_clients = links, client_links
-        self._peer_tls, self._client_ports = peer_tls, client_ports
+        self._between_members = links
+        self._to_clients = client_links
+        self._peer_tls = peer_tls
+        self._client_ports = client_ports
         self._tls_flags: dict[str, list[str]] = {}
         self.scheme = "https" if tls else "http"
         self._advertised_scheme = own_user.scheme if own_user else self.scheme
@@ -71,7 +73,8 @@ class Layout:
 
     def member(self, number: int, flags: Sequence[str]) -> Member:
         """Return a new member that will run with `flags`."""
-        name, place = self._name(number), self._place(number)
+        name = self._name(number)
+        place = self._place(number)
         if self.certificates is not None:
             self._tls_flags[name] = self.certificates.issue_to_member(name, place.host)
         has_own_peer_tls = any(flag.startswith(_PEER_TLS) for flag in flags)
@@ -82,7 +85,8 @@ class Layout:
 
     def flags(self, member: Member, cluster: Sequence[Member]) -> list[str]:
         """Return the flags that make a process this member of the cluster."""
-        host, peer_port = member.place.host, member.place.peer_port
+        host = member.place.host
+        peer_port = member.place.peer_port
         initial = member.joins or ",".join(f"{m.name}={m.peer_url}" for m in cluster)
         return [
             f"--name={member.name}",
@@ -131,7 +135,8 @@ class Layout:
         if links is None and self.calls is None:
             client = dialed or client
         # Calls pass through the proxy for calls, then through the link, then reach the member.
-        port, probe = client, Probe(("127.0.0.1", client))
+        port = client
+        probe = Probe(("127.0.0.1", client))
         if links is not None:
             address = ("127.0.0.1", dialed if self.calls is None else 0)
             port = links.listen(address, ("127.0.0.1", port), number, dialer=CLIENTS)

@@ -38,7 +38,8 @@ def add(cluster: ClusterView, number: int, learner: bool, timeout_s: float) -> N
         if cluster.members[other].running:
             knows_member = partial(_lists_peer, cluster, other, member.peer_url)
             retry(knows_member, timeout_s, f"{cluster.members[other].name} knows {member.name}")
-    member.removed, member.learner = False, learner
+    member.removed = False
+    member.learner = learner
     initial_cluster = [cluster.members[i] for i in cluster.numbers]
     member.joins = ",".join(f"{m.name}={m.peer_url}" for m in initial_cluster)
 

@@ -138,7 +138,8 @@ def _read(
 
 def claims_to_lead(cluster: ClusterView, number: int) -> bool:
     """Return whether a member reports itself as leader; False if it does not answer."""
-    call, request = Rpcs(cluster.channel(number))["Maintenance/Status"], rpc_pb2.StatusRequest()
+    call = Rpcs(cluster.channel(number))["Maintenance/Status"]
+    request = rpc_pb2.StatusRequest()
     try:
         status = call(request, timeout=CallTimeout(PROBE_TIMEOUT_S), wait_for_ready=True)
     except grpc.RpcError as error:

@@ -58,7 +58,8 @@ class Dialers:
 
     async def identify(self, reader: asyncio.StreamReader, connection: Connection) -> bytes:
         """Identify the dialer, and return the bytes that were consumed to do so."""
-        first, flags = b"", self.flags.get(connection.member)
+        first = b""
+        flags = self.flags.get(connection.member)
         address = connection.near.get_extra_info("peername")
         if flags is not None and not (flags.secure and self.owners.available):
             if flags.secure:

@@ -94,7 +94,9 @@ class Links:
         self._listeners: dict[int, list[Listener]] = {}
         self._peers: dict[int, Probe] = {}
         self._thread = LoopThread("links")
-        self._loop, self._run, self._spawn = self._thread.loop, self._thread.run, self._thread.spawn
+        self._loop = self._thread.loop
+        self._run = self._thread.run
+        self._spawn = self._thread.spawn
 
     # Set-up.
 
@@ -247,7 +249,8 @@ class Links:
         self._connections.add(connection)
         try:
             first = await self._dialers.identify(reader, connection) if dialer is None else b""
-            to_member, to_dialer = _Chunks(_QUEUE_CHUNKS), _Chunks(_QUEUE_CHUNKS)
+            to_member = _Chunks(_QUEUE_CHUNKS)
+            to_dialer = _Chunks(_QUEUE_CHUNKS)
             async with asyncio.TaskGroup() as tasks:
                 tasks.create_task(self._receive(reader, to_member, connection, first, forward=True))
                 await self._direction(connection, forward=True)._wait_open()  # a cut blocks SYN

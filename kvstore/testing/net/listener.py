@@ -66,7 +66,8 @@ class Listener:
         accepted: Callable[[socket.socket], None],
     ) -> None:
         self.address = (address[0], address[1] or free_ports(1)[0])
-        self._wanted, self._accepted = wanted, accepted
+        self._wanted = wanted
+        self._accepted = accepted
         self._loop = asyncio.get_running_loop()
         self._socket: socket.socket | None = None
         self._listening = self._closed = False
@@ -114,7 +115,8 @@ class Listener:
             with contextlib.suppress(OSError):  # a forked child may share the socket
                 self._socket.shutdown(socket.SHUT_RDWR)
             self._socket.close()
-        self._socket, self._listening = None, False
+        self._socket = None
+        self._listening = False
 
     def _accept(self, listening: socket.socket) -> None:
         # Drain the backlog: one accept per event-loop iteration is too slow for a busy proxy.

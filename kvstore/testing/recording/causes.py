@@ -109,7 +109,8 @@ class Causes:
         """Return the fault that explains why a lease of a process ended at a moment."""
 
         def suspicion(fault: Fault) -> int:
-            reach, in_force = self._reach[fault.name], fault.end + AFTERMATH_NS >= time
+            reach = self._reach[fault.name]
+            in_force = fault.end + AFTERMATH_NS >= time
             if reach is Reach.PROCESSES and process.name not in fault.targets:
                 return -1
             if not in_force:

@@ -123,7 +123,8 @@ class KeyHistory:
             self._revokes.setdefault(call.lease, (who, call.start))
 
     def _on_revision(self, changes: list[Change]) -> None:
-        first, expired = changes[0], False
+        first = changes[0]
+        expired = False
         known_writer = self._writers.get(first.revision)
         lease = 0 if known_writer else self._ended_lease(changes)
         senders = [Sent(*known_writer)] if known_writer else self._senders.of(changes, lease)
@@ -132,7 +133,8 @@ class KeyHistory:
         in_flight = [each for each in senders if _is_on_keys(each.call)]
         is_certain = not lease and len({each.who for each in in_flight}) == 1
         writer, call = known_writer or (in_flight[-1] if is_certain else ("", None))
-        writer, binding = writer or self._owners.get(first.lease, ""), self.bindings.get(first.key)
+        writer = writer or self._owners.get(first.lease, "")
+        binding = self.bindings.get(first.key)
         writer_text = writer or UNKNOWN
         if not writer and binding and first.value is None and not in_flight:
             writer_text, expired = self._end_lease(binding, changes)
@@ -193,14 +195,18 @@ class KeyHistory:
 
     def _apply(self, version: Version, writer: str, changed_locks: dict[bytes, None]) -> None:
         change = version.change
-        key, lease, old = change.key, change.lease, self.bindings.get(change.key)
+        key = change.key
+        lease = change.lease
+        old = self.bindings.get(change.key)
         if old is not None and old.lease == lease:
             return
         if old is not None:
             del self.bindings[key], self._queues[old.lock][key]
-            version.ended, changed_locks[old.lock] = old, None
+            version.ended = old
+            changed_locks[old.lock] = None
         if lease:
-            lock, owner = lock_of(key, lease), writer or UNKNOWN
+            lock = lock_of(key, lease)
+            owner = writer or UNKNOWN
             self.bindings[key] = self._queues[lock][key] = LeaseBinding(
                 key, lease, owner, lock, change
             )
@@ -208,14 +214,16 @@ class KeyHistory:
             changed_locks[lock] = None
 
     def _note_holder(self, lock: bytes, change: Change) -> None:
-        holder, handovers = next(iter(self._queues[lock].values()), None), self.handovers[lock]
+        holder = next(iter(self._queues[lock].values()), None)
+        handovers = self.handovers[lock]
         if not handovers or handovers[-1].holder is not holder:
             handovers.append(Handover(change.revision, holder))
             self.holders[lock].append((change.time, holder.owner if holder else ""))
         if holder is None:
             del self._queues[lock]
             return
-        before, self._last_holders[lock] = self._last_holders.get(lock, holder.owner), holder.owner
+        before = self._last_holders.get(lock, holder.owner)
+        self._last_holders[lock] = holder.owner
         if before != holder.owner:
             text = f"holds {quoted(lock)} from revision {change.revision}, after {before}"
             self.notices.append(Notice(change.time, holder.owner, text))

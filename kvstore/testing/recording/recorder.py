@@ -30,7 +30,9 @@ class Recorder:
         self.counts: defaultdict[str, int] = defaultdict(int)
         self._calls: defaultdict[str, list[Call]] = defaultdict(list)
         self._changes: deque[Change] = deque(maxlen=limit)
-        self._limit, self._capacity, self._whole_from = limit, limit, 0
+        self._limit = limit
+        self._capacity = limit
+        self._whole_from = 0
 
     def call(self, caller: str, call: Call) -> None:
         """Add a call as it begins. The proxy fills in the same object later."""
@@ -77,7 +79,8 @@ class Recorder:
 
     def calls_of(self, caller: str, since: int = 0) -> list[Call]:
         """Return a snapshot of the calls that one caller has begun since a given time."""
-        now, calls = self.now(), self._calls.get(caller, [])
+        now = self.now()
+        calls = self._calls.get(caller, [])
         later = calls[bisect_left(calls, since, key=lambda call: call.start) :] if since else calls
         return [_frozen(call, now) if call.code == OPEN else call for call in later]
 

@@ -126,7 +126,8 @@ def parse(method: str, url: str) -> Request:
     query = dict(reversed(parse_qsl(rest, keep_blank_values=True)))  # the first value counts
     parts = unquote(path).strip("/").split("/")
     root = {"api": 2, "apis": 3}.get(parts[0], len(parts))
-    group, words = parts[1] if root == 3 and parts[1:] else "", parts[root:]
+    group = parts[1] if root == 3 and parts[1:] else ""
+    words = parts[root:]
     is_watch_path = words[:1] == ["watch"]  # the deprecated /watch/ path prefix
     if is_watch_path:
         words = words[1:]

@@ -67,7 +67,9 @@ def _bars(tenures: Sequence[Tenure], axis: Timeline) -> dict[str, list[list[Tenu
 
 
 def _bar(turns: Sequence[Tenure], axis: Timeline) -> str:
-    who, start, end = turns[0].who, turns[0].start, turns[-1].end
+    who = turns[0].who
+    start = turns[0].start
+    end = turns[-1].end
     style, times = ("turns", f" {len(turns):,} times") if turns[1:] else ("holder", "")
     title = f"{who} held it{times} from {start / NS_PER_S:.3f} to {end / NS_PER_S:.3f} s"
     return axis.bar(style, start, end, title, who)

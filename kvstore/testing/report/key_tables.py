@@ -70,7 +70,8 @@ def _value(version: Version) -> str:
 
 def _object(earlier: Version | None, version: Version, shows_values: bool) -> str:
     """Return the changed fields of a Kubernetes object as HTML, or the whole of a new one."""
-    change, old = version.change, earlier and earlier.change.stored
+    change = version.change
+    old = earlier and earlier.change.stored
     diff = change.stored and compare(change.key, old or None, change.stored, text=shows_values)
     if not diff:
         return ""

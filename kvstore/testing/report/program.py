@@ -136,7 +136,8 @@ def _timeline(
     keys: Sequence[bytes],
     writes: Sequence[UnansweredWrite],
 ) -> str:
-    run, failure = report.recording, log.failure.time if log.failure else None
+    run = report.recording
+    failure = log.failure.time if log.failure else None
     causes = [*(f.first.time for f in report.found), *(w.time for w in history.unanswered)]
     axis = Timeline(0, max(chain(_times(run), causes)))
     processes = list(run.processes)
@@ -184,19 +185,15 @@ def _lanes(process: Process, axis: Timeline) -> Iterator[str]:
     rows = cycle(STREAM_ROWS)
     for call in process.calls:
         if stays_open(call):
-            left, right, y = (
-                interval(call.start) / BARS,
-                (interval(call.end) + 1) / BARS,
-                next(rows),
-            )
+            left = interval(call.start) / BARS
+            right = (interval(call.end) + 1) / BARS
+            y = next(rows)
             streams.append((left, right, y))
             ends[style_of(call)].append((right, y))
         else:
             calls[style_of(call)][interval(call.start)] += 1
-    name, peak = (
-        f"<b>{text(process.name, 40)}</b>",
-        max(map(sum, zip(*calls.values(), strict=True))),
-    )
+    name = f"<b>{text(process.name, 40)}</b>"
+    peak = max(map(sum, zip(*calls.values(), strict=True)))
     if peak:
         plot = svg.columns(calls, peak, CALLS_HEIGHT, least=8)
         yield lane(f"{name} calls", svg.drawing("calls", CALLS_HEIGHT, plot))

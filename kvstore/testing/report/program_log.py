@@ -214,7 +214,8 @@ class Log:
         """Return the indexes of the failure and of the entries that may explain it."""
         who = self.entries[failure].who
         shown = set(range(max(0, failure - _NEAR_FAILURE), failure + 1))
-        own, others = Counter(_BEFORE_FAILURE), Counter(_OTHERS_BEFORE_FAILURE)
+        own = Counter(_BEFORE_FAILURE)
+        others = Counter(_OTHERS_BEFORE_FAILURE)
         latest = 0
         for number in reversed(range(failure)):
             entry = self.entries[number]
@@ -261,7 +262,8 @@ def _of_process(process: Process, tied: Mapping[Call, UnansweredWrite]) -> Itera
     for call in process.calls:
         if stays_open(call):
             yield Entry(call.start, Kind.OPENED, process.name, "ok", call)
-        style, write = style_of(call), tied.get(call)
+        style = style_of(call)
+        write = tied.get(call)
         yield Entry(max(call.start, call.end), kinds[style], process.name, style, call, write)
         if write is not None and write.late_ns:
             yield Entry(write.time, Kind.LATE, process.name, "late", call, write)

@@ -58,7 +58,8 @@ class ProgramRun:
 
 def by_anchor(found: Sequence[Found]) -> dict[str, Found]:
     """Map a unique HTML id to each finding. A sweep can have several findings of one check."""
-    counts, anchored = Counter[str](), {}
+    counts = Counter[str]()
+    anchored = {}
     for each in found:
         counts[each.check] += 1
         suffix = f"-{counts[each.check]}" if counts[each.check] > 1 else ""

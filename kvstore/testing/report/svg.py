@@ -35,7 +35,8 @@ def columns(counts: Mapping[str, Sequence[int]], most: int, height: int, least: 
     width = WIDTH / len(stacks)
     for number, stack in enumerate(stacks):
         heights = [max(least, height * n / most) if n else 0.0 for n in stack]
-        scale, y = height / max(height, sum(heights)), float(height)
+        scale = height / max(height, sum(heights))
+        y = float(height)
         for style, high in zip(counts, heights, strict=True):
             if high:
                 top = y - high * scale

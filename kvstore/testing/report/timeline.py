@@ -76,7 +76,8 @@ class Timeline:
         return f'<div class="timeline">{bands}{"".join(parts)}</div>'
 
     def _position(self, start: float, end: float) -> str:
-        left, right = self.share(start), self.share(max(start, end))
+        left = self.share(start)
+        right = self.share(max(start, end))
         return f'style="left:{left:.2%};width:{right - left:.2%}"'
 
     def _axis(self) -> str:
@@ -106,7 +107,8 @@ class Timeline:
     def _leaders(self, samples: Sequence[Sample]) -> list[str]:
         bars: dict[str, list[str]] = {}
         for reign in reigns(samples):
-            start, end = reign.start * NS_PER_S, reign.end * NS_PER_S
+            start = reign.start * NS_PER_S
+            end = reign.end * NS_PER_S
             title = f"{reign.member} leads term {reign.term}"
             bar = self.bar("leader", start, end, title, f"term {reign.term}")
             bars.setdefault(reign.member, []).append(bar)

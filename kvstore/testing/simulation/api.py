@@ -51,7 +51,10 @@ class Simulation:
         self, world: World, cluster: SimulatedCluster, chaos: Chaos, users: Mapping[str, User]
     ) -> None:
         self.endpoints = list(ENDPOINTS)
-        self._world, self._cluster, self._chaos, self._users = world, cluster, chaos, users
+        self._world = world
+        self._cluster = cluster
+        self._chaos = chaos
+        self._users = users
 
     def spawn(
         self, name: str, function: Callable[..., Any], /, *args: Any, **kwargs: Any

@@ -72,7 +72,8 @@ class Channel:
     def stream_stream(self, *args: Any, **kwargs: Any) -> Callable[..., Call]:
         return self._method(True, *args, **kwargs)
 
-    unary_stream, stream_unary = unary_unary, stream_stream
+    unary_stream = unary_unary
+    stream_unary = stream_stream
 
     def get_state(self, try_to_connect: bool = False) -> grpc.ChannelConnectivity:
         states = grpc.ChannelConnectivity
@@ -122,7 +123,9 @@ class Call:
         loop = self._loop = channel.loop
         if running().incarnation is not loop.incarnation and not loop.dead:
             refuse("a gRPC channel that two processes share", "open one in each process")
-        self._channel, self._serialize, self._parse = channel, serialize, parse
+        self._channel = channel
+        self._serialize = serialize
+        self._parse = parse
         self._responses: deque[bytes] = deque()
         self._status: Status | None = None
         self._readers: list[asyncio.Future[None]] = []

@@ -66,10 +66,14 @@ class Chaos:
     ) -> None:
         self.begun: list[Step] = []
         self.named: set[str] = set()
-        self.seconds, self.healed = 0.0, 0
-        self._world, self._cluster, self._seed = world, cluster, seed
+        self.seconds = 0.0
+        self.healed = 0
+        self._world = world
+        self._cluster = cluster
+        self._seed = seed
         self._only_steps = None if only is None else dict(only)
-        self._gaps, self._steps = Random(f"{seed}/gaps"), 0
+        self._gaps = Random(f"{seed}/gaps")
+        self._steps = 0
         has_all_kinds = Random(f"{seed}/kinds").random() < ALL_KINDS_SHARE
         self._disabled = {
             name for name in KINDS if Random(f"{seed}/{name}").random() < 0.5 and not has_all_kinds
@@ -86,7 +90,9 @@ class Chaos:
         if not names:
             raise ValueError("chaos: every kind of fault is left out")
         self.seconds += seconds
-        test, ends, end = running(), [], monotonic() + seconds
+        test = running()
+        ends = []
+        end = monotonic() + seconds
         start_s = self._gaps.uniform(0.0, min(GAP_S, seconds))
         if self._gaps.random() < IMMEDIATE_START_SHARE:
             start_s = 0.0
@@ -116,7 +122,8 @@ class Chaos:
         running().create_task(self._run_step_pair(number, period)).add_done_callback(finish)
 
     async def _run_step_pair(self, number: int, period: _Period) -> None:
-        random, activity = Random(f"{self._seed}/kind {number}"), self._world.activity
+        random = Random(f"{self._seed}/kind {number}")
+        activity = self._world.activity
         kinds = (KINDS[name] for name in period.names)
         drawn = sorted(
             kinds, key=lambda k: (k.name in period.disabled, random.expovariate(k.weight))
@@ -162,7 +169,8 @@ def _set_freeze_trap(
 
 
 async def _inject(kind: Kind, scene: Scene, end: float) -> Injection | None:
-    usual_s, injection = scene.random.uniform(*USUAL_S), None
+    usual_s = scene.random.uniform(*USUAL_S)
+    injection = None
     with (
         contextlib.suppress(FaultMissed, NotInTime, grpc.RpcError),
         contextlib.closing(kind.script(scene)) as script,

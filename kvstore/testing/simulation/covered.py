@@ -38,7 +38,8 @@ def measuring(inherited: Any, report: Callable[[Measured], None]) -> Iterator[No
     finally:
         coverage.stop()
     data = _data_of(coverage)
-    read, files = data.arcs if data.has_arcs() else data.lines, data.measured_files()
+    read = data.arcs if data.has_arcs() else data.lines
+    files = data.measured_files()
     plugins = {file: data.file_tracer(file) for file in files}
     report(Measured({file: read(file) for file in files}, data.has_arcs(), plugins))
 

@@ -28,7 +28,8 @@ def refuse(what: str, remedy: str) -> NoReturn:
     """Fail the run because `what` cannot be simulated, even if the program catches the error."""
     __tracebackhide__ = True
     loop = running()
-    stack, loop_code = traceback.walk_stack(inspect.currentframe()), ProgramLoop._run_ready.__code__
+    stack = traceback.walk_stack(inspect.currentframe())
+    loop_code = ProgramLoop._run_ready.__code__
     frames = list(takewhile(lambda each: each[0].f_code is not loop_code, stack))
     for task in reversed(loop.incarnation.tasks()):  # a library may connect in a task of its own
         frames += reversed([(frame, frame.f_lineno) for frame in suspended(task.get_coro())])

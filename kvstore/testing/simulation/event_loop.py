@@ -78,14 +78,15 @@ class ProgramLoop(SimEventLoop):
         """Pass `incarnation` to add a loop to a running process. By default, a new one begins."""
         self.incarnation = incarnation = incarnation or Incarnation(loop, name, pid)
         incarnation.loops.append(self)
-        self.state, self.random_source, self.thread = (
-            incarnation.scheduling,
-            incarnation.random_source,
-            incarnation.main_thread,
-        )
+        self.state = incarnation.scheduling
+        self.random_source = incarnation.random_source
+        self.thread = incarnation.main_thread
         super().__init__(loop, self.state, name)
         self._incarnation_number = 0  # so a loop that a dead process makes is dead too
-        self.world, self.name, self.pid, self.may_block = loop, name, pid, may_block
+        self.world = loop
+        self.name = name
+        self.pid = pid
+        self.may_block = may_block
         self.tasks: dict[asyncio.Task[Any], None] = {}
         self._handler: Any = None
         self._no_context = Context()
@@ -139,7 +140,10 @@ class ProgramLoop(SimEventLoop):
         ):
             self.incarnation.run_in_greenlet(self, partial(self._run_ready, in_greenlet=True))
             return
-        ready, world, state, iterations = self._ready, self.world, self.state, 0
+        ready = self._ready
+        world = self.world
+        state = self.state
+        iterations = 0
         while ready:
             if (iterations := iterations + 1) > FREE_ITERATIONS:
                 self.state.paused_until = world.now + SPIN_S

@@ -70,5 +70,6 @@ def writer(version: Version) -> str:
 
 
 def words(version: Version) -> str:
-    change, by = version.change, "" if version.call else f", by {version.writer}"
+    change = version.change
+    by = "" if version.call else f", by {version.writer}"
     return f"{changed(change)} at revision {change.revision}{by}"

@@ -39,7 +39,9 @@ class _Pool:
     """The state of an executor in one incarnation. An idle worker has no greenlet."""
 
     def __init__(self, incarnation: Incarnation, executor: Any, name: str) -> None:
-        self._incarnation, self._executor, self._name = incarnation, executor, name
+        self._incarnation = incarnation
+        self._executor = executor
+        self._name = name
         self._queue: deque[tuple[_Job, Callable[[], object]]] = deque()
         self._idle: deque[tuple[Thread, Context]] = deque()
         self._workers = 0
@@ -206,7 +208,8 @@ def tracking_exit(kind: type[Exception]) -> Wrap:
     """
 
     def leave(original: Function, manager: object, *raised: Any) -> Any:
-        failures, error = running().incarnation.failures, raised[1]
+        failures = running().incarnation.failures
+        error = raised[1]
         if isinstance(error, kind) and not isinstance(error, FAULT_ERRORS):
             failures.add_job(manager, error)
         try:

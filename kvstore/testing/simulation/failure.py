@@ -27,7 +27,8 @@ def pass_on_skips(outcome: Outcome) -> None:
 def smallest(test: Test, found: Outcome) -> tuple[Outcome, list[str]]:
     """Return the shrunk failure, with a note if it does not reproduce."""
     pass_on_skips(found)
-    rerun, shrunk = test.run(found.drawn), found
+    rerun = test.run(found.drawn)
+    shrunk = found
     if _same_failure(found, rerun) and not isinstance(found.error, Escape | SimulationError):
         shrunk = shrink(found, test.run)
         rerun = rerun if shrunk is found else test.run(shrunk.drawn)

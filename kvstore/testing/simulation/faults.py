@@ -52,7 +52,8 @@ def _send(
     timeout_s: float,
     metadata: Metadata,
 ) -> Any:
-    method, node = find_rpc(rpc), members[number].node
+    method = find_rpc(rpc)
+    node = members[number].node
     responses: list[bytes] = []
     statuses: list[Status] = []
     exchange = Exchange(
@@ -95,7 +96,8 @@ class _RecordedInjections(Injections):
 
     def records(self) -> list[Fault]:
         for injection, fault in self._all:
-            fault.targets, fault.detail = injection.targets, injection.detail
+            fault.targets = injection.targets
+            fault.detail = injection.detail
             fault.effect = injection.hits
             if injection.active:
                 fault.end = self._world.now_ns
@@ -107,7 +109,8 @@ class SimulatedCluster:
 
     def __init__(self, world: World, users: Mapping[str, User]) -> None:
         self._world = world
-        self.members, self.calls = world.members.all, world.proxy
+        self.members = world.members.all
+        self.calls = world.proxy
         self.links = world.members.links
         self.numbers = list(range(len(self.members)))
         self.root_password = users[ROOT].password if users else ""
@@ -238,7 +241,8 @@ class SimulatedCluster:
 
     def snapshot(self) -> bytes:
         node = self.members[self.leader()].node
-        applied, file = node.member.applied_index, io.BytesIO()
+        applied = node.member.applied_index
+        file = io.BytesIO()
         if not _block(START_S, partial(_has_committed, node, applied)):
             raise NotInTime(f"not within {START_S:g} s: {node.name} has committed its data")
         export(node.backend.last_commit(), file)

@@ -95,7 +95,8 @@ def start(thread: Thread, function: Callable[[], T]) -> asyncio.Task[T]:
 
 async def _drive(loop: ProgramLoop, thread: Thread, function: Callable[[], T]) -> T:
     greenlet = importlib.import_module("greenlet").greenlet(function)
-    greenlet.simulated_in, greenlet.thread = loop, thread
+    greenlet.simulated_in = loop
+    greenlet.thread = thread
     loop.incarnation.greenlets[greenlet] = None
     try:
         result = _resume(greenlet, greenlet.switch)

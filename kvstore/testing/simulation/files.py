@@ -80,7 +80,8 @@ class _Files:
 def _lose_buffer(file: Any) -> None:
     if file.writable():
         descriptor = file.fileno()
-        saved_fd, null = os.dup(descriptor), os.open(os.devnull, os.O_RDWR)
+        saved_fd = os.dup(descriptor)
+        null = os.open(os.devnull, os.O_RDWR)
         try:
             os.dup2(null, descriptor)
             file.flush()

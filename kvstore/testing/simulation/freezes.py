@@ -37,7 +37,9 @@ class Trap:
     def __init__(
         self, wanted: Callable[[str], bool], on_hit: Callable[[str, str], object], skip: int
     ) -> None:
-        self._wanted, self._on_hit, self._skip = wanted, on_hit, skip
+        self._wanted = wanted
+        self._on_hit = on_hit
+        self._skip = skip
         self._location: object = None
         self._since = 0.0
 
@@ -46,7 +48,8 @@ class Trap:
         if not self._wanted(loop.name) or (frame := _programs_frame(sys._getframe())) is None:
             return False
         # One call of the client reads the clock many times, and counts as one location.
-        location, now = (frame.f_code, frame.f_lasti), loop.world.now
+        location = (frame.f_code, frame.f_lasti)
+        now = loop.world.now
         if location != self._location or now > self._since + SAME_CALL_S:
             self._location = location
             self._since = now
@@ -85,7 +88,8 @@ def _wait(loop: ProgramLoop) -> None:
     # A coroutine has no stack of its own, so the simulation continues in a nested call. The extra
     # pause defers the process's other callbacks until that call returns.
     process = loop.owner
-    resume, process.on_stack = process.pause(), True
+    resume = process.pause()
+    process.on_stack = True
     try:
         loop.block(MAX_FREEZE_S, lambda: process.pauses == 1 or loop.dead)
     finally:

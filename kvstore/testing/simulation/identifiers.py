@@ -41,7 +41,8 @@ class _State:
 
 
 def _with_own_state(original: Function, *args: Any, **kwargs: Any) -> Any:
-    state, shared = running().incarnation.singleton(_State).uuid_globals, vars(uuid)
+    state = running().incarnation.singleton(_State).uuid_globals
+    shared = vars(uuid)
     before = {name: shared[name] for name in state}
     shared.update(state)
     try:

@@ -46,7 +46,8 @@ class Contents:
                 self.pairs[pair.key] = pair
 
     def restore(self, revision: int, events: Iterable[tuple[KeyValue, bool]]) -> None:
-        self.pairs, self.keys = {}, []
+        self.pairs = {}
+        self.keys = []
         self.apply(revision, events)
 
 
@@ -54,7 +55,8 @@ class View:
     """The store at one revision. Like the client, it returns str or bytes to match the key."""
 
     def __init__(self, contents: Contents) -> None:
-        self._contents, self.revision = contents, contents.revision
+        self._contents = contents
+        self.revision = contents.revision
         self._spans_read: dict[Span, None] = {}
 
     def value(self, key: AnyStr) -> AnyStr | None:
@@ -98,7 +100,8 @@ class Invariants:
     def __init__(self, contents: Contents, fail: Callable[[BaseException], None]) -> None:
         self.reached: dict[str, bool] = {}
         self.broken: tuple[str, int, list[Span]] | None = None
-        self._contents, self._fail = contents, fail
+        self._contents = contents
+        self._fail = fail
         self._always: list[Callable[[View], object]] = []
         self._warned: set[str] = set()
         self._sometimes: dict[str, list[Callable[[View], object]]] = {}
@@ -139,7 +142,8 @@ class Invariants:
         self._sometimes.clear()
 
     def _run_check(self, check: Callable[[View], object]) -> None:
-        view, name = View(self._contents), _name(check)
+        view = View(self._contents)
+        name = _name(check)
         try:
             result = _require_plain("always", result_of(check, view))
             if result is not NOTHING and not _is_true(result):

@@ -29,8 +29,10 @@ __tracebackhide__ = True
 
 _LOCK: Final[Any] = _thread.LockType
 _RLOCK: Final[Any] = type(threading.RLock())
-_acquire, _release = _LOCK.acquire, _LOCK.release
-_real_rlock_acquire, _real_rlock_release = _RLOCK.acquire, _RLOCK.release
+_acquire = _LOCK.acquire
+_release = _LOCK.release
+_real_rlock_acquire = _RLOCK.acquire
+_real_rlock_release = _RLOCK.release
 
 _waiters: Final[dict[object, list[asyncio.Future[None]]]] = {}
 _holders: Final[dict[Any, Incarnation]] = {}
@@ -113,7 +115,8 @@ def _acquire_lock(lock: Any, blocking: bool = True, timeout: float = -1) -> bool
     if (loop := current()) is None or (timeout != -1 and (timeout < 0 or not blocking)):
         return _acquire(lock, blocking, timeout)  # type: ignore[no-any-return]
     if not _acquire(lock, False):
-        holder, timeout_s = _holders.get(lock), _timeout_s(blocking, timeout)
+        holder = _holders.get(lock)
+        timeout_s = _timeout_s(blocking, timeout)
         if not timeout_s:
             return False
         if holder is None:  # a real thread holds it
@@ -128,7 +131,8 @@ def _acquire_lock(lock: Any, blocking: bool = True, timeout: float = -1) -> bool
             return False
     held = loop.incarnation.singleton(_HeldLocks)
     if held.taken_at != loop.world.now:
-        held.taken, held.taken_at = [], loop.world.now
+        held.taken = []
+        held.taken_at = loop.world.now
     held.taken.append(lock)
     _holders[lock] = loop.incarnation
     return True
@@ -144,7 +148,8 @@ def _release_lock(lock: Any, *_: object) -> None:
 def _acquire_rlock(lock: Any, blocking: bool = True, timeout: float = -1) -> bool:
     if (loop := current()) is None:
         return _real_rlock_acquire(lock, blocking, timeout)  # type: ignore[no-any-return]
-    held, thread = loop.incarnation.singleton(_HeldLocks), fibers.this_thread(loop)
+    held = loop.incarnation.singleton(_HeldLocks)
+    thread = fibers.this_thread(loop)
     if lock in held and held[lock][0] is not thread:
         timeout_s = _timeout_s(blocking, timeout)
         if not timeout_s or not wait_until(lock, lambda: lock not in held, timeout_s):

@@ -79,7 +79,8 @@ class Links(Network):
     def send(self, messages: Sequence[Message]) -> None:
         """Deliver messages without encoding them. The program under test cannot tell."""
         for message in messages:
-            from_, to = message.from_, message.to
+            from_ = message.from_
+            to = message.to
             if self._faulty and (pair := self._faulty.get((from_, to))):
                 self._affected[pair] += _MESSAGE_BYTES
                 if not self._delivery_count(message):
@@ -105,7 +106,9 @@ class Member:
     learner = False
 
     def __init__(self, node: Node, endpoint: str) -> None:
-        self.node, self.name, self.endpoint = node, node.name, endpoint
+        self.node = node
+        self.name = node.name
+        self.endpoint = endpoint
 
     @property
     def running(self) -> bool:
@@ -126,15 +129,19 @@ class Members(Observer):
     def __init__(
         self, loop: Loop, now: Callable[[], int], on_change: Callable[[Change], None]
     ) -> None:
-        self._now, self.contents = now, Contents()
+        self._now = now
+        self.contents = Contents()
         self.on_revision: Callable[[], None] = lambda: None
         self.links = Links(loop)
         self.all: list[Member] = []
         self.samples: list[Sample] = []
-        self._loop, self._on_change, self._revision = loop, on_change, 0
+        self._loop = loop
+        self._on_change = on_change
+        self._revision = 0
         self._targets = {endpoint: number for number, endpoint in enumerate(ENDPOINTS)}
         for (name, urls), endpoint in zip(_PEERS.items(), ENDPOINTS, strict=True):
-            member_id, state = compute_member_id(urls, "sim"), bootstrapped(_PEERS)
+            member_id = compute_member_id(urls, "sim")
+            state = bootstrapped(_PEERS)
             node = Node(
                 name, member_id, loop, self.links, self, 0, state, pre_vote=True, around=_CONFIG
             )

@@ -17,7 +17,9 @@ class _Stream(io.TextIOBase):
     encoding = "utf-8"
 
     def __init__(self, real: TextIO, *, stderr: bool, echo: bool) -> None:
-        self._real, self._stderr, self._echo = real, stderr, echo
+        self._real = real
+        self._stderr = stderr
+        self._echo = echo
 
     def write(self, text: str) -> int:
         loop = current()

@@ -60,10 +60,12 @@ def _trampoline(cells: int) -> types.CodeType:
 @contextmanager
 def _patch_python_function(function: types.FunctionType, wrap: Wrap) -> Iterator[None]:
     """Swap a function's code. It may be a closure if a tool such as coverage has wrapped it."""
-    code, cells = function.__code__, function.__closure__
+    code = function.__code__
+    cells = function.__closure__
     original = types.FunctionType(code, function.__globals__, None, function.__defaults__, cells)
     original.__kwdefaults__ = function.__kwdefaults__
-    replacement, template = wrap(original), _trampoline(len(code.co_freevars))
+    replacement = wrap(original)
+    template = _trampoline(len(code.co_freevars))
     constants = tuple(replacement if each == "TARGET" else each for each in template.co_consts)
     function.__code__ = template.replace(co_consts=constants)
     try:

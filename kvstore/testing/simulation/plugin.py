@@ -88,7 +88,8 @@ def pytest_report_header(config: pytest.Config) -> list[str]:
 
 @pytest.hookimpl(hookwrapper=True)
 def pytest_runtest_call(item: pytest.Item) -> Generator[None, Any, None]:
-    config, cache = item.config, getattr(item.config, "cache", None)
+    config = item.config
+    cache = getattr(item.config, "cache", None)
     key = f"kvstore/simulate/{hashlib.sha256(item.nodeid.encode(errors='replace')).hexdigest()}"
     saved = cache.get(key, {}) if cache is not None else {}
     item.stash[_SETTINGS] = settings = Settings(
@@ -111,7 +112,8 @@ def pytest_runtest_call(item: pytest.Item) -> Generator[None, Any, None]:
 def _show(config: pytest.Config, text: str) -> None:
     """Show progress after pytest's own, then move the cursor back so that it gets overwritten."""
     manager = config.pluginmanager
-    terminal, capture = manager.get_plugin("terminalreporter"), manager.get_plugin("capturemanager")
+    terminal = manager.get_plugin("terminalreporter")
+    capture = manager.get_plugin("capturemanager")
     if terminal is None or capture is None or not terminal.isatty or os.getenv("TERM") == "dumb":
         return
     writer = config.get_terminal_writer()

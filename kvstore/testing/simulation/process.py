@@ -39,14 +39,19 @@ class Process:
     def __init__(
         self, world: World, name: str, function: Callable[[], Any], *, is_test: bool = False
     ) -> None:
-        self.name, self.running, self.finished = name, False, False
+        self.name = name
+        self.running = False
+        self.finished = False
         self.output: deque[Line] = deque(maxlen=MAX_LINES)
         self.exits: list[Exit] = []
         self.result: Any = None
-        self._world, self.function, self.is_test = world, function, is_test
+        self._world = world
+        self.function = function
+        self.is_test = is_test
         self._calls: dict[Sender, Link] = {}
         self.pauses = self._cuts = 0
-        self._paused_at, self.on_stack = 0.0, False
+        self._paused_at = 0.0
+        self.on_stack = False
         self._held: deque[Callable[[], None]] = deque()
         self._partial_lines = {False: "", True: ""}
         self._waiting: list[Callable[[], None]] = []
@@ -63,7 +68,9 @@ class Process:
     def start(self) -> None:
         self.loop = loop = self._world.new_loop(self.name, may_block=self.is_test)
         loop.owner = self
-        self.running, self.finished, self.pauses = True, False, 0
+        self.running = True
+        self.finished = False
+        self.pauses = 0
         loop.call_later(
             loop.random_source.uniform(0.0, START_S),
             lambda: loop.create_task(self._run(loop)),
@@ -74,11 +81,13 @@ class Process:
         __tracebackhide__ = True
         try:
             try:
-                result, how = await self._call(loop), "returned"
+                result = await self._call(loop)
+                how = "returned"
             except SystemExit as end:
                 if end.code:
                     raise
-                result, how = None, "exited with code 0"
+                result = None
+                how = "exited with code 0"
             if not loop.dead and not self.is_test:
                 await executors.finish_jobs(loop)
         except (GeneratorExit, KeyboardInterrupt):

@@ -83,13 +83,11 @@ class Link:
         calls: dict[Sender, Link],
     ) -> None:
         """Args: calls: the process's open calls, shared by all its links."""
-        self.proxy, self.loop, self.node, self.transmit, self.calls = (
-            proxy,
-            loop,
-            node,
-            transmit,
-            calls,
-        )
+        self.proxy = proxy
+        self.loop = loop
+        self.node = node
+        self.transmit = transmit
+        self.calls = calls
         self.connection = Connection(loop.name, node.name, self.reset)
 
     def accepts(self) -> bool:
@@ -130,8 +128,12 @@ class Sender(Stream):
         on_end: Callable[[Status], None],
     ) -> None:
         super().__init__()
-        self._link, self._head, self._member_side, self._wait = link, head, member_side, wait
-        self._on_response, self.on_end = on_response, on_end
+        self._link = link
+        self._head = head
+        self._member_side = member_side
+        self._wait = wait
+        self._on_response = on_response
+        self.on_end = on_end
         self._task: asyncio.Task[None] | None = None
         self._abandoned = self._complete = False
         link.calls[self] = link
@@ -145,7 +147,8 @@ class Sender(Stream):
         self._link.transmit(partial(self._link.loop.deliver, work))
 
     def _connect(self) -> None:
-        link, proxy = self._link, self._link.proxy
+        link = self._link
+        proxy = self._link.proxy
         if self._abandoned:
             return
         if link.accepts():
@@ -213,7 +216,9 @@ class _MemberSide(Stream):
 
     def __init__(self, link: Link, path: str, timeout_s: float) -> None:
         super().__init__()
-        self._link, self.path, self._timeout_s = link, path, timeout_s
+        self._link = link
+        self.path = path
+        self._timeout_s = timeout_s
         self._exchange: Exchange | None = None
         self._has_sent_head = False
 
@@ -224,7 +229,8 @@ class _MemberSide(Stream):
         if self.request is None:
             return
         if self._exchange is None:
-            link, fields = self._link, self.request.fields[3:]
+            link = self._link
+            fields = self.request.fields[3:]
             self._exchange = Exchange(
                 link.loop.world,
                 link.node,

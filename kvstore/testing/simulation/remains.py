@@ -55,7 +55,8 @@ def end_greenlets(greenlets: list[Any], shared: object) -> None:
 
 def _reachable(roots: Iterable[object], seen: dict[int, object]) -> list[object]:
     """Return the unseen objects reachable from `roots`, stopping at modules and our own objects."""
-    found, pending = [], list(roots)
+    found = []
+    pending = list(roots)
     while pending:
         each = pending.pop()
         if id(each) in seen or not gc.is_tracked(each) or issubclass(type(each), _SHARED_TYPES):

@@ -179,7 +179,8 @@ class _ValueLocations(NamedTuple):
     variables: frozenset[str]
 
     def after(self, instruction: dis.Instruction, *, jump: bool) -> _ValueLocations:
-        name, operand = instruction.opname, instruction.argval
+        name = instruction.opname
+        operand = instruction.argval
         if name == "SWAP":
             swapped = {0: operand - 1, operand - 1: 0}
             return self._replace(slots=frozenset(swapped.get(s, s) for s in self.slots))
@@ -191,7 +192,8 @@ class _ValueLocations(NamedTuple):
 
     def _after_access(self, name: str, operand: str | tuple[str, str]) -> _ValueLocations:
         """Load, store or delete variables. From Python 3.13 on, one instruction can do two."""
-        locations, names = self, [operand] if isinstance(operand, str) else operand
+        locations = self
+        names = [operand] if isinstance(operand, str) else operand
         for verb, variable in zip(name.split("_FAST"), names, strict=False):
             if verb.endswith("LOAD"):
                 loaded = {0} if variable in locations.variables else set()

@@ -46,7 +46,8 @@ class ThreadLoop(ProgramLoop):
         try:
             fibers.wait(self._stopped)
         finally:
-            self._stopped, self._stopping = None, False
+            self._stopped = None
+            self._stopping = False
             self.stall()
 
     def run_until_complete(self, future: Awaitable[T]) -> T:  # type: ignore[override]

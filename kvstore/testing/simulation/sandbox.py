@@ -132,7 +132,8 @@ def _start_thread(_: Function, thread: threading.Thread) -> None:
 
 def _seed(original: Function, *args: Any, **kwargs: Any) -> None:
     """Supply a deterministic seed where `Random.seed` would use the system's entropy."""
-    receiver, seed = args[0], args[1] if args[1:] else kwargs.get("a")
+    receiver = args[0]
+    seed = args[1] if args[1:] else kwargs.get("a")
     if seed is None:
         original(receiver, running().random_source.getrandbits(128))
     else:

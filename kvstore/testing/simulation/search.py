@@ -132,7 +132,8 @@ def _sandboxed() -> Iterator[tuple[Sandbox, Watchdog]]:
     if current() is not None:
         raise SimulationError("one simulation cannot run inside another")
     with contextlib.ExitStack() as stack:
-        was_frozen, watchdog = gc.get_freeze_count(), Watchdog()
+        was_frozen = gc.get_freeze_count()
+        watchdog = Watchdog()
         stack.enter_context(watchdog.watching())
         gc.unfreeze()  # or the sandbox would not find all objects
         sandbox = Sandbox(stack)
@@ -147,8 +148,10 @@ def _sandboxed() -> Iterator[tuple[Sandbox, Watchdog]]:
 
 class _Search:
     def __init__(self, test: Test, name: str) -> None:
-        self._test, self._name = test, name
-        self._settings, self._tally = settings.current(), Tally()
+        self._test = test
+        self._name = name
+        self._settings = settings.current()
+        self._tally = Tally()
         self._began = self._shown_at = monotonic()
 
     def run(self, seeds: int | list[int]) -> None:
@@ -174,12 +177,15 @@ class _Search:
         return [f"The saved failure of seed {plan.seed} has passed. {explain.hits(outcome)}"]
 
     def _first_failure(self, seeds: int | list[int]) -> Result | None:
-        options, tally, untouched = self._settings, self._tally, 0
+        options = self._settings
+        tally = self._tally
+        untouched = 0
         if isinstance(seeds, int):
             target = options.seeds or (math.inf if options.seconds else seeds)
             numbers: Iterator[int] = itertools.count(options.first_seed)
         else:  # an explicit list of seeds overrides pytest's options
-            target, numbers = math.inf, iter(seeds)
+            target = math.inf
+            numbers = iter(seeds)
         end = self._began + (options.seconds or math.inf if isinstance(seeds, int) else math.inf)
         results = workers.results(
             self._test, numbers, options.processes, lambda: target - tally.passed
@@ -245,7 +251,8 @@ class _Search:
             raise SimulationError(f"sometimes: {' and '.join(never)} never came true in {seeds}")
 
     def _print_summary(self, heading: list[str]) -> None:
-        tally, lines = self._tally, [*heading, *self._tally.lines()]
+        tally = self._tally
+        lines = [*heading, *self._tally.lines()]
         for check, result in sorted(tally.examples.items(), key=lambda e: e[1].found[e[0]]):
             result.outcome = self._outcome(result)
             lines += explain.finding(result.outcome, self._name, check, tally.found[check])
@@ -257,7 +264,8 @@ class _Search:
             plan, digest = Plan.parse(text)
         except ValueError as error:
             raise SimulationError(f"{explain.REPLAY}: {error}") from None
-        outcome, notes = self._test.run(plan, echo=True), []
+        outcome = self._test.run(plan, echo=True)
+        notes = []
         unnamed = plan.steps is None or not all(step.name for step in plan.steps)
         if unnamed and (plan.steps or outcome.steps) and digest != outcome.digest:
             notes.append(unnamed_note(outcome.steps))

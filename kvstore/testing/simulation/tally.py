@@ -44,7 +44,8 @@ class Work:
     @classmethod
     def of(cls, recording: Recording, history: KeyHistory) -> Work:
         """Count a run's calls. The test's own calls count only if no other process made any."""
-        work, callers = cls(), [each for each in recording.processes if each.calls]
+        work = cls()
+        callers = [each for each in recording.processes if each.calls]
         lock_keys = work._count_locks(history)
         for process in [each for each in callers if each.name != "test"] or callers:
             work.successes[process.name] += 0
@@ -147,7 +148,8 @@ class Result:
 
     @classmethod
     def of(cls, outcome: Outcome) -> Result:
-        recording, verdict = outcome.recording, outcome.verdict
+        recording = outcome.recording
+        verdict = outcome.verdict
         if outcome.error is not None:
             return cls(outcome.plan.seed, repr(outcome.error), outcome=outcome)
         unknown = verdict.validity is Validity.UNKNOWN
@@ -222,7 +224,8 @@ class Tally:
         return "" if own_calls else self.work.idle()
 
     def heading(self) -> str:
-        first, last = self.seeds[0], self.seeds[-1]
+        first = self.seeds[0]
+        last = self.seeds[-1]
         which = f" ({first} to {last})" if last - first + 1 == len(self.seeds) else ""
         which = f" ({first})" if len(self.seeds) == 1 else which
         others = len(self.seeds) - self.passed

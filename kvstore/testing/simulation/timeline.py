@@ -30,7 +30,8 @@ _Row = tuple[Entry, bool]
 
 def lines(outcome: Outcome) -> Iterator[str]:
     """Yield the rows in order of time, and then the count of the writes that were omitted."""
-    history, found = outcome.verdict.history, outcome.verdict.found
+    history = outcome.verdict.history
+    found = outcome.verdict.found
     relevant_keys = evidence.keys(outcome, history)
     suspects = [*relevant_keys, *(key for each in found for key in each.first.keys)]
     unanswered, others = unanswered_writes.choose(history.unanswered, suspects, MAX_UNANSWERED)

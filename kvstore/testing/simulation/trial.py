@@ -182,7 +182,9 @@ class Test:
 class _Trial:
     def __init__(self, test: Test, world: World, plan: Plan) -> None:
         world.start()
-        self._test, self._world, self._plan = test, world, plan
+        self._test = test
+        self._world = world
+        self._plan = plan
         self._cluster = SimulatedCluster(world, test.users)
         self._chaos = Chaos(world, self._cluster, plan.seed, plan.steps)
         self._passed = False
@@ -193,7 +195,8 @@ class _Trial:
         self._judged: tuple[Recording, Verdict] | None = None
 
     def run(self) -> Outcome:
-        world, loop = self._world, self._world.loop
+        world = self._world
+        loop = self._world.loop
         test = world.processes["test"] = Process(world, "test", self._main, is_test=True)
         test.start()
         began = loop.now
@@ -223,14 +226,16 @@ class _Trial:
         recording, verdict = self._judged
         if error is None and verdict.errors:
             error = CheckFailed(verdict.reason)
-        digest, chaos = loop.trace_hash()[:DIGEST_CHARACTERS], self._chaos
+        digest = loop.trace_hash()[:DIGEST_CHARACTERS]
+        chaos = self._chaos
         invariants = world.invariants
         ended = (self._plan, error, digest, chaos.begun, chaos.unfelt())
         return Outcome(*ended, recording, verdict, invariants.reached, invariants.broken)
 
     def run_control(self, duration_ns: int) -> Recording | None:
         """Run the test without faults for a fixed time. Return None if a process fails."""
-        world, loop = self._world, self._world.loop
+        world = self._world
+        loop = self._world.loop
         test = world.processes["test"] = Process(world, "test", self._control_main, is_test=True)
         test.start()
         try:
@@ -241,7 +246,8 @@ class _Trial:
         return None if loop.failure else self._recording()
 
     async def _control_main(self) -> None:
-        world, test = self._world, self._test
+        world = self._world
+        test = self._test
         self._cluster.add_users()
         try:
             await test.body(WithoutFaults(world, self._cluster, self._chaos, test.users))
@@ -255,7 +261,9 @@ class _Trial:
 
     async def _main(self) -> None:
         __tracebackhide__ = True
-        world, cluster, test = self._world, self._cluster, self._test
+        world = self._world
+        cluster = self._cluster
+        test = self._test
         cluster.add_users()
         await test.body(Simulation(world, cluster, self._chaos, test.users))
         for process in world.processes.values():
@@ -269,7 +277,9 @@ class _Trial:
 
     async def _run_fault_free(self) -> None:
         """Let the processes run on without faults, so that the last incidents can be judged."""
-        world, cluster, strict = self._world, self._cluster, self._test.strict
+        world = self._world
+        cluster = self._cluster
+        strict = self._test.strict
         if cluster.faults and not strict:
             return
         if cluster.faults:

@@ -66,7 +66,8 @@ class Watchdog:
         return (id(world), world.loop.now) if (world := self.world) else None
 
     def _interrupt(self, _: int, frame: FrameType | None) -> None:
-        frames, loop = list(traceback.walk_stack(frame)), current()
+        frames = list(traceback.walk_stack(frame))
+        loop = current()
         modules = {each.f_globals.get("__name__", "").partition(".")[0] for each, _ in frames}
         if loop is None or self.world is None or not modules.isdisjoint(_DEBUGGERS):
             return

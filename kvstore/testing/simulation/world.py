@@ -32,7 +32,8 @@ class World:
         self.processes: dict[str, Process] = {}
         self.culprit: Process | None = None
         self._began = 0.0
-        self.recorder, self.activity = Recorder(lambda: self.now_ns), Activity()
+        self.recorder = Recorder(lambda: self.now_ns)
+        self.activity = Activity()
         self.proxy = Proxy(self.new_loop("proxy"))
         self.proxy.follow(self.recorder, self.activity)
         self.members = Members(self.loop, self.recorder.now, self.proxy.changed)

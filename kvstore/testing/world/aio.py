@@ -315,7 +315,8 @@ class SimEventLoop(asyncio.AbstractEventLoop):
         No virtual time passes, so no other member's message can interleave. Inside another
         callback, or while the process is paused, only `work` runs, and ready callbacks run later.
         """
-        loop, outer = self._loop, self._loop.entered
+        loop = self._loop
+        outer = self._loop.entered
         loop.touched.append(self._process)
         loop.switch_to(self)
         if self.on_event is not None and outer is not self:
@@ -339,7 +340,8 @@ class SimEventLoop(asyncio.AbstractEventLoop):
     def deliver(self, work: Callable[[], object]) -> None:
         """Run external input after the ready callbacks, or when the process resumes. A dead process
         drops it. An exception in `work` fails the run."""
-        loop, process = self._loop, self._process
+        loop = self._loop
+        process = self._process
         if process.incarnation != self._incarnation_number:
             return
         if process.paused_until > loop.now:
@@ -356,12 +358,10 @@ class SimEventLoop(asyncio.AbstractEventLoop):
                 self.call_exception_handler({"exception": error})
 
     def _run_ready(self) -> None:
-        loop, ready, process, incarnation = (
-            self._loop,
-            self._ready,
-            self._process,
-            self._incarnation_number,
-        )
+        loop = self._loop
+        ready = self._ready
+        process = self._process
+        incarnation = self._incarnation_number
         while ready and process.incarnation == incarnation and loop.failure is None:
             handle = ready.popleft()
             if not handle.is_cancelled:

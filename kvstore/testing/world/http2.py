@@ -232,17 +232,20 @@ class Connection:
 
     def flush(self) -> None:
         """Send h2's pending bytes. Writes at the same instant share a packet, as with TCP."""
-        data, random = self.h2.data_to_send(), self._loop.random
+        data = self.h2.data_to_send()
+        random = self._loop.random
         cut = random.randrange(len(data)) if data and random.random() < SPLIT_PROBABILITY else 0
         for part, may_coalesce in ((data[:cut], True), (data[cut:], not cut)):
             if may_coalesce and self._packet and self._packet_at == self._loop.now:
                 self._packet += part
             elif part:
-                self._packet, self._packet_at = bytearray(part), self._loop.now
+                self._packet = bytearray(part)
+                self._packet_at = self._loop.now
                 self._to_member.transmit(partial(self._arrive, self._packet))
 
     def _arrive(self, packet: bytearray) -> None:
-        node, data = self._node, bytes(packet)
+        node = self._node
+        data = bytes(packet)
         packet.clear()
         if self.over and self.socket is None:
             return
@@ -281,7 +284,8 @@ class Connection:
         """Parse the member's bytes. GOAWAY bypasses h2, which would reject later responses."""
         if self not in self._node.connections:
             return
-        data, offset = self._unparsed + data, 0
+        data = self._unparsed + data
+        offset = 0
         while offset + HEAD_BYTES <= len(data):
             length_and_type = read_head(data, offset)[0]
             end = offset + HEAD_BYTES + (length_and_type >> 8)
@@ -296,7 +300,8 @@ class Connection:
         self.flush()
 
     def _on_goaway(self, payload: bytes) -> None:
-        last, code = int.from_bytes(payload[:4], "big") & MAX_STREAM, payload[4:8]
+        last = int.from_bytes(payload[:4], "big") & MAX_STREAM
+        code = payload[4:8]
         if any(code):
             self._loop.fail(Violation(f"{self._node.name} ended a connection: {payload[8:]!r}"))
         self.over = True
@@ -408,7 +413,8 @@ class ClientCall(ResponseReader):
 
     def on_data(self, data: bytes, size: int) -> None:
         """Handle a DATA frame. `size` is its flow-controlled length."""
-        received, messages = self._received + data, []
+        received = self._received + data
+        messages = []
         while len(received) >= PREFIX_BYTES:
             end = PREFIX_BYTES + int.from_bytes(received[1:PREFIX_BYTES], "big")
             if len(received) < end:

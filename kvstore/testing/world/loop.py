@@ -91,7 +91,8 @@ class Loop:
 
     def block(self, process: Process, end: float, done: Callable[[], bool] | None) -> bool:
         """Like `run_until`, but called inside an event of `process`, which is paused meanwhile."""
-        entered, process.paused_until = self.entered, math.inf
+        entered = self.entered
+        process.paused_until = math.inf
         self.entered = None
         try:
             return self._run_until(end, done)
@@ -100,7 +101,9 @@ class Loop:
             self.switch_to(entered)
 
     def _run_until(self, end: float, done: Callable[[], bool] | None) -> bool:
-        queue, at_once, touched = self._queue, self._at_once, self.touched
+        queue = self._queue
+        at_once = self._at_once
+        touched = self.touched
         while done is None or not done():
             if at_once:
                 process, incarnation, label, run = at_once.popleft()

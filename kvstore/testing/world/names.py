@@ -46,7 +46,8 @@ class Names:
 
     def _mark_durable(self) -> None:
         """Record the directory's current entries as durable."""
-        current, durable = _inodes(self._folder), _inodes(self._durable_links)
+        current = _inodes(self._folder)
+        durable = _inodes(self._durable_links)
         for name in durable:
             if current.get(name) != durable[name]:
                 os.unlink(self._durable_links / name)
@@ -56,7 +57,8 @@ class Names:
 
     def crash(self) -> int:
         """Revert a random subset of the unsynced entries, and return their number."""
-        current, durable = _inodes(self._folder), _inodes(self._durable_links)
+        current = _inodes(self._folder)
+        durable = _inodes(self._durable_links)
         changed = sorted(
             n for n in current.keys() | durable.keys() if current.get(n) != durable.get(n)
         )

@@ -160,7 +160,8 @@ class Network:
 
     def _send_frame(self, message: Message, frame: bytes) -> None:
         random = self._loop.random
-        from_, to = message.from_, message.to
+        from_ = message.from_
+        to = message.to
         delay = self._latency(from_, to)
         if random.random() < self.late:
             delay += random.uniform(0.02, 1.0)
@@ -218,7 +219,8 @@ class Network:
     ) -> None:
         """Send a snapshot on its own connection, and call `report` with whether it arrived."""
         random = self._loop.random
-        from_, to = message.from_, message.to
+        from_ = message.from_
+        to = message.to
         if to not in self.endpoints:
             self._loop.after(self.delay_s, f"no {to:x} to send a snapshot", lambda: report(False))
             return

@@ -73,7 +73,8 @@ class SimOutside:
         return SimLogWriter(node)
 
     def transport(self, state: State) -> PeerTransport:
-        node, streams = self._node, self._node.network.streams
+        node = self._node
+        streams = self._node.network.streams
         if streams is None:
             self._transport = SimTransport(node, state.cluster.cluster_id)
         else:
@@ -116,11 +117,9 @@ def assemble(node: Node, state: State, outside: SimOutside) -> Server:
     raft = parts.member.raft
     raft.config = replace(raft.config, max_message_bytes=node.around.message_bytes)
     parts.snapshots.chunk_bytes = node.around.chunk_bytes
-    publish, applied, installed = (
-        parts.store.on_events,
-        parts.member.machine.on_applied,
-        parts.snapshots.on_installed,
-    )
+    publish = parts.store.on_events
+    applied = parts.member.machine.on_applied
+    installed = parts.snapshots.on_installed
 
     indexes: dict[int, int] = {}
     """Revision -> log index, for puts whose events are not published yet."""

@@ -93,7 +93,8 @@ class Processor:
     def _spend(self, steps: float = 1.0) -> None:
         """Charge CPU time for `steps`, and fail the run if the event exceeds its budget."""
         self.spent_s += steps * self._step_s
-        took_s, node = self.spent_s - self._event_began_s, self._node
+        took_s = self.spent_s - self._event_began_s
+        node = self._node
         # A stopping member is exempt, because it finishes its entry without yielding.
         if took_s > BUDGET_S + EXTRA_STEPS * self._longest_s and not node.stopping:
             text = f"{node.name} exceeds its budget: {took_s:.4f} s in steps of {self._longest_s} s"
@@ -103,8 +104,10 @@ class Processor:
         """Renew the scheduler's budget, unless the previous iteration would still be running."""
         node = self._node
         if took_s := self.spent_s - self._event_began_s:
-            self._idle_at, self._budget_renewed = self._event_at + took_s, False
-            self._event_began_s, self._longest_s = self.spent_s, self._step_s
+            self._idle_at = self._event_at + took_s
+            self._budget_renewed = False
+            self._event_began_s = self.spent_s
+            self._longest_s = self._step_s
         self._event_at = node.loop.now
         if not self._budget_renewed and self._event_at >= self._idle_at:
             self._budget_renewed = True
@@ -112,7 +115,8 @@ class Processor:
 
     def meter(self, parts: Parts) -> None:
         """Wrap the member's work so that it costs CPU time, if the run's `step_s` is set."""
-        machine, node = parts.member.machine, self._node
+        machine = parts.member.machine
+        node = self._node
         if not self._step_s:
             node.aio.on_event = partial(parts.scheduler.renew, alone=self._is_only_input)
             return
@@ -138,8 +142,10 @@ class Processor:
 
     def _entry(self, steps: Steps[Pieces]) -> Steps[Pieces]:
         """Run the steps of an entry. A step that writes too many keys costs more."""
-        node, paused = self._node, False
-        backend, max_writes = node.backend, 2 * node.around.slice_keys
+        node = self._node
+        paused = False
+        backend = node.backend
+        max_writes = 2 * node.around.slice_keys
         try:
             while True:
                 before = backend.pending_ops

@@ -197,7 +197,8 @@ class Exchange(ResponseReader):
 
     def _unpack(self, packet: list[Callable[[], None]]) -> None:
         if self._request is packet:  # break the reference cycle
-            self._request, self._request_at = [], -1.0
+            self._request = []
+            self._request_at = -1.0
         if self._aio.dead or not self._node.up:
             self._lost()
             return
@@ -336,7 +337,8 @@ class Exchange(ResponseReader):
 
     def _arrived(self, packet: list[ResponseBatch]) -> None:
         if self._response is packet:
-            self._response, self._response_at = [], -1.0
+            self._response = []
+            self._response_at = -1.0
         self.arrived(packet)
 
     def _on_consumed(self, size: int) -> None:

@@ -109,7 +109,8 @@ class End(asyncio.Transport):
     def write(self, data: bytes) -> None:  # type: ignore[override]
         if self._closing or not data:
             return
-        config, now = self._streams.around, self._loop.now
+        config = self._streams.around
+        now = self._loop.now
         self._largest_write = max(self._largest_write, len(data))
         # After a leader change, pending proposals are forwarded at once, even into a full buffer.
         burst_bytes = config.burst * (config.value_bytes + 100)
@@ -134,7 +135,8 @@ class End(asyncio.Transport):
         notices the reset after at least `notice_delay_s`."""
         if self._closing:
             return
-        random, sent = self._loop.random, self._sent
+        random = self._loop.random
+        sent = self._sent
         for _ in range(random.randint(0, len(sent))):
             sent.pop()
         if sent and random.random() < 0.5:  # the prefix may end inside a frame
@@ -181,7 +183,8 @@ class End(asyncio.Transport):
             return
         link_is_up = self._network.passes(self.node.id, self._peer.id)
         if link_is_up and self._network.passes(self._peer.id, self.node.id):
-            self._unacknowledged_since, self._retransmit_s = None, RETRANSMIT_S
+            self._unacknowledged_since = None
+            self._retransmit_s = RETRANSMIT_S
         elif self._time_out_if_due():
             return
         if not link_is_up:
@@ -209,7 +212,9 @@ class End(asyncio.Transport):
         return True
 
     def _take_due(self) -> bytes:
-        sent, loop, parts = self._sent, self._loop, []
+        sent = self._sent
+        loop = self._loop
+        parts = []
         while sent and sent[0][0] <= loop.now:
             parts.append(sent.popleft()[1])
         data = b"".join(parts)
@@ -245,7 +250,8 @@ class Streams:
 
     def latency(self, from_: int, to: int) -> float:
         """Return a random one-way latency between two members, in seconds."""
-        random, network = self._loop.random, self._network
+        random = self._loop.random
+        network = self._network
         lost = random.random() < network.drop
         return (
             network.distance(from_, to)
@@ -316,8 +322,10 @@ class Streams:
         Args:
             ours: None if it is set later, when the member knows that it is connected.
         """
-        end, other = End(self, node, peer, ours), End(self, peer, node, theirs)
-        end.other, other.other = other, end
+        end = End(self, node, peer, ours)
+        other = End(self, peer, node, theirs)
+        end.other = other
+        other.other = end
         self._ends = [end for end in self._ends if not end.lost]
         self._ends += [end, other]
         return end

@@ -83,7 +83,8 @@ class SimTransport(PeerTransport):
         self._redial = aio.call_later(seconds, self._dial_all)
 
     def _dial_all(self) -> None:
-        node, stats = self._node, self.stats
+        node = self._node
+        stats = self.stats
         if self._redial is not None:
             self._redial.cancel()
             self._redial = None
@@ -123,8 +124,11 @@ class SimTransport(PeerTransport):
         """Exchange introductions in the order of `peer.streams`. Return whether both accept."""
         if other.paused:
             return False
-        node, remote = self._node, cast(SimTransport, other.parts.transport)
-        ours, theirs, ends = self.introducer, remote.introducer, ((self, other), (remote, node))
+        node = self._node
+        remote = cast(SimTransport, other.parts.transport)
+        ours = self.introducer
+        theirs = remote.introducer
+        ends = ((self, other), (remote, node))
         assert ours is not None and theirs is not None
         for end, peer in ends:
             if end._accepted.get(peer.id) != peer.process.incarnation:
@@ -178,7 +182,8 @@ class SimTransport(PeerTransport):
     ) -> Callable[[], None]:
         if not self._may_send(peer):
             raise ConnectionError(f"no connection to member {peer:x}")
-        callbacks, aio = [done], self._node.aio
+        callbacks = [done]
+        aio = self._node.aio
 
         def on_response(result: bytes | Status | None) -> None:
             reply = EtcdError(result) if isinstance(result, Status) else result

@@ -56,7 +56,8 @@ def compare(
             changes = sorted(field_changes(before.fields, after.fields), key=_is_bookkeeping)
             lines = [_line(change) for change in changes] or [Line("note", "no field has changed")]
         except RecursionError:
-            changes, lines = [], [Line("note", "nested too deeply to be compared")]
+            changes = []
+            lines = [Line("note", "nested too deeply to be compared")]
         return Difference(latest.title, lines, _writer(before, after, changes), hidden)
     texts = [s.text() if s else as_text(v or b"") for s, v in ((before, old), (after, new))]
     texts = [text.removesuffix("\n") for text in texts]

@@ -78,7 +78,8 @@ def _without_text(value: Any) -> Any:
 def decode(key: bytes, value: bytes, *, secrets: bool = False) -> Stored | None:
     """Decode a Kubernetes object; None for other values. `secrets` shows the data of Secrets."""
     if match := _ENCRYPTED.match(value):
-        provider, name = match[1].decode(), match[2].decode()
+        provider = match[1].decode()
+        name = match[2].decode()
         return Stored(f'encrypted by kube-apiserver, with the {provider} key "{name}"')
     is_secret = b"/secrets/" in key
     if value.startswith(MAGIC):

@@ -114,7 +114,8 @@ class Diagnosis:
     @property
     def possible_lists(self) -> list[MemberList]:
         """The member lists that may be in force."""
-        seen, newest = self.facts.last_seen, self.newest
+        seen = self.facts.last_seen
+        newest = self.newest
         lists = [
             *(newest.lists if newest else ()),
             *(a.committed_members for a in self.answers if not a.log),
@@ -134,7 +135,8 @@ class Diagnosis:
 
     def member_id(self, member: LocalMember) -> int:
         """Return the id under which a member would start; 0 if it is unknown."""
-        directory, entry = self.directory(member), self.entry(member)
+        directory = self.directory(member)
+        entry = self.entry(member)
         return (directory.member_id if directory else 0) or (entry.id if entry else 0)
 
     def serves(self, member: LocalMember) -> bool:
@@ -164,7 +166,8 @@ class Diagnosis:
 
     def is_outdated(self, directory: Directory) -> bool:
         """Return whether its member is known to have run on from where a directory ends."""
-        log, identity = directory.log, directory.identity
+        log = directory.log
+        identity = directory.identity
         if log is None:
             return False
         twins = (d.log for d in self.directories if d.member_id == directory.member_id and d.log)
@@ -196,7 +199,8 @@ class Diagnosis:
         return FORKED if member.state is State.REFUSED else ""
 
     def _while_down(self, member: LocalMember) -> str:
-        directory, entry = self.directory(member), self.entry(member)
+        directory = self.directory(member)
+        entry = self.entry(member)
         if directory is None:
             may_join = member.state is State.STOPPED and self._awaits_first_start(entry)
             return "" if may_join else "has no data"

@@ -190,7 +190,8 @@ def _start_quorum(found: Diagnosis, *, awaits_added: bool = False) -> Plan | Non
 
 def _has_all_committed(found: Diagnosis, replica: Replica) -> bool:
     """Return whether a replica has each entry of the newest data that anyone knows as committed."""
-    newest, logs = log_of(found.newest), map(log_of, (*found.directories, *found.answers))
+    newest = log_of(found.newest)
+    logs = map(log_of, (*found.directories, *found.answers))
     return all(log_of(replica).holds(log) for log in logs if newest.holds(log))
 
 
@@ -201,7 +202,8 @@ def _safe_to_start(
 
     If they are old copies, the winner could overwrite acknowledged entries that only `first` has.
     """
-    newest, ranks = log_of(first).rank, {m: log_of(found.directory(m)).rank for m in sound}
+    newest = log_of(first).rank
+    ranks = {m: log_of(found.directory(m)).rank for m in sound}
     behind: list[Replica] = [answer for answer in added if log_of(answer).rank < newest]
     for member in sorted(sound, key=lambda each: (each.state.runs, ranks[each]), reverse=True):
         replica = found.directory(member) or Replica(name="", member_id=found.member_id(member))
@@ -237,7 +239,8 @@ def _rebuild(found: Diagnosis) -> Plan:
 
 
 def _may_have_more_writes(running: Replica, directory: Replica | None) -> bool:
-    theirs, ours = log_of(running), log_of(directory)
+    theirs = log_of(running)
+    ours = log_of(directory)
     # A leader's first entry is empty, as when the local members have handed over at their stop.
     has_only_taken_over = theirs.term > ours.term and theirs.last == ours.committed + 1
     return theirs.rank > ours.rank and not has_only_taken_over

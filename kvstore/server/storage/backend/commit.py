@@ -38,7 +38,8 @@ def write_with_sum(
     changes: Mapping[bytes, bytes | None],
 ) -> None:
     """Write one table's changes, if any, and store its new CRC sum."""
-    (sums, seed), key = tables[SUMS], table.encode()
+    sums, seed = tables[SUMS]
+    key = table.encode()
     total = SUM.pack(_write_table(txn, tables[table], changes, read_sum(txn, sums, table)))
     txn.put(key, CRC.pack(crc32(total, crc32(key, seed))) + total, db=sums)
 

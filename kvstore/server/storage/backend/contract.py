@@ -317,7 +317,8 @@ def merge(
     stored: Iterator[tuple[bytes, bytes]], overlay: list[tuple[bytes, bytes | None]]
 ) -> Iterator[tuple[bytes, bytes]]:
     """Yield stored pairs with the overlay's changes merged in. Both are ascending."""
-    at, count = 0, len(overlay)
+    at = 0
+    count = len(overlay)
     for key, value in stored:
         while at < count and overlay[at][0] < key:
             yield from _present(overlay[at])

@@ -133,7 +133,8 @@ class MemoryBackend:
         Pending writes are dropped. No commit may be in progress. The file at `path` is moved.
         """
         content = self.files.pop(str(path))
-        self._tables, self._bytes = content._tables, content._bytes
+        self._tables = content._tables
+        self._bytes = content._bytes
         self._buffer = WriteBuffer()
         self._committed = False
         return NoFile()
@@ -165,7 +166,8 @@ class MemoryBackend:
         survivor = MemoryBackend(self.files)
         survivor._tables = {name: table.copy() for name, table in self._tables.items()}
         survivor._bytes = self._bytes
-        survivor.free_bytes, survivor.peak_bytes = self.free_bytes, self.peak_bytes
+        survivor.free_bytes = self.free_bytes
+        survivor.peak_bytes = self.peak_bytes
         return survivor
 
     def _write(self, frozen: Writes) -> None:

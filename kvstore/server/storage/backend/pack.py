@@ -105,7 +105,8 @@ class PackedFile:
     def finish(self) -> LmdbFile:
         with self._lock:
             for table in sorted(self._sums):
-                key, value = table.encode(), SUM.pack(self._sums[table])
+                key = table.encode()
+                value = SUM.pack(self._sums[table])
                 crc = CRC.pack(crc32(value, crc32(key, SEEDS[SUMS])))
                 self.append_stored(SUMS, [(key, crc + value)])
             try:
@@ -204,7 +205,8 @@ def _packed_bytes(pairs: Pairs) -> int:
 def _chunks(reader: ReadTransaction, table: str, db: lmdb._Database, seed: int) -> Iterator[Pairs]:
     """Yield all pairs of a table in stored form, checked and ascending."""
     chunk: list[tuple[bytes, bytes]] = []
-    size, key = 0, b""
+    size = 0
+    key = b""
     unpack_from = CRC.unpack_from
     try:
         with reader.cursor(db) as cursor:
@@ -215,7 +217,8 @@ def _chunks(reader: ReadTransaction, table: str, db: lmdb._Database, seed: int) 
                 size += len(raw)
                 if size >= CHUNK_BYTES:
                     yield chunk
-                    chunk, size = [], 0
+                    chunk = []
+                    size = 0
     except (lmdb.Error, struct.error) as error:
         failure = read_failure(table, key, error)
         if isinstance(failure, CorruptBackend):

@@ -43,7 +43,9 @@ _VERSION: Final = 1
 _META_PAGES: Final = 2
 _NO_PAGE: Final = 2**64 - 1
 """The root page number of an empty tree."""
-_BRANCH, _LEAF, _OVERFLOW = 1, 2, 4
+_BRANCH = 1
+_LEAF = 2
+_OVERFLOW = 4
 _BIG = 1
 """Node flag: the value is in overflow pages."""
 _TABLE = 2
@@ -184,7 +186,8 @@ class _Walk:
             raise self._damaged(tree.root, f"the tree below it has the flags {tree.flags}")
         if tree.root == _NO_PAGE:
             return []
-        pages, bounds = [tree.root], [b"", _AFTER_ALL_KEYS]
+        pages = [tree.root]
+        bounds = [b"", _AFTER_ALL_KEYS]
         for _ in range(tree.depth - 1):
             pages, bounds = self._check_branches(pages, bounds)
         entries = self._check_leaves(pages, bounds, ordered=ordered)
@@ -211,7 +214,9 @@ class _Walk:
 
     def _check_leaves(self, pages: list[int], bounds: list[bytes], *, ordered: bool) -> int:
         """Check the lowest level of a tree and return the number of entries."""
-        content, unpack_node, header = self._content, _NODE.unpack_from, _NODE.size
+        content = self._content
+        unpack_node = _NODE.unpack_from
+        header = _NODE.size
         entries = 0
         for page, (start, end) in zip(pages, pairwise(bounds), strict=True):
             self._visit(page)
@@ -226,7 +231,8 @@ class _Walk:
                 low, high, flags, key = unpack_node(content, at)
                 if flags == _BIG:
                     self._check_overflow(page, low | high << 16, at + header + key)
-                    low, high = _NUMBER.size, 0
+                    low = _NUMBER.size
+                    high = 0
                 at += (header + key + low + (high << 16) + 1) & -2
             if at != first + self._page_bytes:
                 raise self._damaged(page, "its entries overlap or leave gaps")

@@ -148,7 +148,10 @@ def scan_pairs(
     Iterating raises `CorruptBackend`. If a whole table lacks values or has outdated ones, the error
     comes after its last pair.
     """
-    key, seed, unpack_from, total = start, SEEDS[table], CRC.unpack_from, 0
+    key = start
+    seed = SEEDS[table]
+    unpack_from = CRC.unpack_from
+    total = 0
     previous = b""
     try:
         with txn.cursor(db) as cursor:

@@ -42,7 +42,8 @@ BATCH = 2
 SEAL = 3
 """The kind of frame that marks the end of a full segment."""
 
-_PLAIN, _STUFFED = 0, 1
+_PLAIN = 0
+_STUFFED = 1
 _MAGIC = 0x57A5
 _MAGIC_BYTES = struct.pack("<H", _MAGIC)
 _HEAD = struct.Struct("<HBBIIII")

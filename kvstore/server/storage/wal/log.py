@@ -218,7 +218,8 @@ class Wal:
             with closing(segment_files(f"{path}/{name}" for name in names)) as files:
                 log = replay(files, retention)
             recovered = log.recovered()
-            wal._metadata, wal._state = recovered.metadata, log.state
+            wal._metadata = recovered.metadata
+            wal._state = log.state
             wal._remove_temporary()
             wal._resume(log)
         except BaseException:
@@ -358,7 +359,8 @@ class Wal:
 
     def _advance(self, write: Write, written: int) -> None:
         """Move the tail past a frame. After a short write, make the rest durable first."""
-        tail, zeros = write.tail, len(write.parts[-1])
+        tail = write.tail
+        zeros = len(write.parts[-1])
         if written != write.size + zeros:
             try:
                 write_all(tail.fd, b"".join(write.parts)[written:], tail.offset + written)
@@ -390,7 +392,8 @@ class Wal:
     def _write_unsynced(self, tail: _Tail, kind: int, payload: bytes) -> Appended:
         """Write one frame at the tail. No zeros follow it, because they only make syncs cheaper."""
         parts, crc = build_frame(kind, payload, tail.number, tail.previous, tail.salt)
-        size, started = frame_bytes(len(parts[1])), perf_counter()
+        size = frame_bytes(len(parts[1]))
+        started = perf_counter()
         try:
             written = write_parts(tail.fd, parts, tail.offset)
             if written != size:

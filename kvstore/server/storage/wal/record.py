@@ -25,7 +25,9 @@ from kvstore.server.storage.codec import decode_entries, encode_entries
 from kvstore.server.storage.errors import CodecError, WrongFormat
 from raft import ConfState, Entry, EntryTerm, HardState, SnapshotMeta
 
-_HARD_STATE, _SNAPSHOT, _ENTRIES = 1, 2, 4
+_HARD_STATE = 1
+_SNAPSHOT = 2
+_ENTRIES = 4
 _HARD_STATE_FIELDS = struct.Struct("<QQQ")
 _INDEX_AND_TERM = struct.Struct("<QQ")
 _COUNTS = struct.Struct("<IIIIB")
@@ -102,7 +104,8 @@ def decode_batches(data: bytes) -> list[Batch]:
         if flags & ~(_HARD_STATE | _SNAPSHOT | _ENTRIES):
             raise CodecError(f"batch has unknown parts: {flags:#x}")
         hard_state = snapshot = None
-        first_index, entries = 0, list[Entry]()
+        first_index = 0
+        entries = list[Entry]()
         try:
             if flags & _HARD_STATE:
                 hard_state = HardState(*_HARD_STATE_FIELDS.unpack_from(data, offset))

@@ -155,7 +155,8 @@ class Replay:
         self.state.check(batch)
         self.state.follow(batch)
         if batch.snapshot is not None:
-            self.base_index, self.base_term = batch.snapshot.index, batch.snapshot.term
+            self.base_index = batch.snapshot.index
+            self.base_term = batch.snapshot.term
             self.entries = []
         if batch.entries:
             _append(self, batch)
@@ -256,12 +257,14 @@ def _scan(segment: Segment, data: Content) -> Iterator[tuple[int, Frame]]:
             raise WalCorrupt(segment.path, segment.end, f"frame of unknown kind {frame.kind}")
         yield segment.end, frame
         segment.last_frame, segment.end = segment.end, frame.end
-        segment.number, segment.crc = segment.number + 1, frame.crc
+        segment.number += 1
+        segment.crc = frame.crc
 
 
 def _join(log: Replay, segment: Segment) -> None:
     """Check that a segment continues the log, or start the log with it."""
-    header, path = segment.header, segment.path
+    header = segment.header
+    path = segment.path
     name = segment_name(header.sequence, header.last_index + 1)
     directory = path.rpartition("/")[0]
     if path.rpartition("/")[2] != name:

@@ -17,7 +17,8 @@ class SegmentFile:
     """An open segment. Taking a slice raises `WalFailed` if it cannot be read."""
 
     def __init__(self, path: str, file: BinaryIO) -> None:
-        self._path, self._file = path, file
+        self._path = path
+        self._file = file
         self._size = os.fstat(file.fileno()).st_size
 
     def __len__(self) -> int:

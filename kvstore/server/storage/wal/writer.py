@@ -80,7 +80,8 @@ class WalWriter:
         """Wait for work and process the queue up to the end of one group. False when closed."""
         queue = self._queue
         batches: list[Batch] = []
-        token, size = 0, 0
+        token = 0
+        size = 0
         item = queue.get()
         while isinstance(item, tuple):
             token, batch = item

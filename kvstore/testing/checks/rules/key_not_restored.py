@@ -55,8 +55,11 @@ def find(run: Run) -> Iterator[Finding]:
 
 def _judge(run: Run, copy: RecordedCopy, leased: LeasedKey) -> Finding | None:
     assert leased.last is not None
-    binding, gone, lost = leased.binding, leased.last.change, copy.key_holding(leased)
-    due, fault = run.due(copy, lost.end), run.causes.of_expiry(copy.process, gone.time)
+    binding = leased.binding
+    gone = leased.last.change
+    lost = copy.key_holding(leased)
+    due = run.due(copy, lost.end)
+    fault = run.causes.of_expiry(copy.process, gone.time)
     # A lease that is never renewed is meant to expire, but its first renewal may be due soon.
     may_yet_renew = copy.end - REACTION_NS < lost.end < gone.time + control.permanent_ns(run)
     if not (lost.last_used or may_yet_renew) or not run.has_all_events(gone.time, due):
@@ -89,7 +92,8 @@ def _judge(run: Run, copy: RecordedCopy, leased: LeasedKey) -> Finding | None:
 def _without_lease(run: Run, copy: RecordedCopy, leased: LeasedKey, due: int) -> Finding | None:
     """Warn if a process has restored a key's value, but has left it without a lease."""
     assert leased.last is not None
-    key, gone = leased.binding.key, leased.last.change
+    key = leased.binding.key
+    gone = leased.last.change
     versions = run.history.versions[key]
     lost = versions[bisect_left(versions, gone.revision, key=lambda v: v.change.revision) - 1]
     latest = _version_at(run, key, due)
@@ -132,7 +136,8 @@ def _is_placeholder(run: Run, lost: Holding) -> bool:
 
 def _has_replacement(run: Run, leased: LeasedKey, lost: Holding, due: int) -> bool:
     """Return whether the process went on to a similar key, perhaps before the loss."""
-    own, stopped = run.leased_keys[lost.copy], max(lost.start, min(lost.last_used, leased.end))
+    own = run.leased_keys[lost.copy]
+    stopped = max(lost.start, min(lost.last_used, leased.end))
     low, high = (bisect_right(own, at, key=lambda each: each.start) for at in (stopped, due))
     for new in (each for each in own[low:high] if each.binding.lease != leased.binding.lease):
         # Restoring one key of a lease does not restore the others.

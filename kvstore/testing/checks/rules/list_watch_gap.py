@@ -41,7 +41,8 @@ def _in_copy(run: Run, copy: RecordedCopy) -> Iterator[Finding]:
     for watch, stream in copy.watches:
         if not watch.first or watch.initial:
             continue
-        reads, earlier_end = lists[watch.span], watched_until[watch.span]
+        reads = lists[watch.span]
+        earlier_end = watched_until[watch.span]
         watched_until[watch.span] = max(earlier_end, watch.end)
         index = bisect_right(reads, watch.start, key=lambda read: read.call.end)
         if not index or watch.end - watch.start < _LASTING_NS:

@@ -72,7 +72,8 @@ def find(run: Run) -> Iterator[Finding]:
 def _judge(
     run: Run, copy: RecordedCopy, leased: LeasedKey, calls: _Calls, failure: _Failure
 ) -> Finding | None:
-    binding, due = leased.binding, run.due(copy, failure.time)
+    binding = leased.binding
+    due = run.due(copy, failure.time)
     if leased.end <= due or _has_recovered(calls, failure, due):
         return None
     if not run.has_all_events(binding.since.time, due):
@@ -85,8 +86,10 @@ def _judge(
     if late is None and (leased.end < NEVER or has_stopped):
         return None
     fault = run.causes.of_call(failure.call, failure.time)
-    key, waited = quoted(binding.key), bool(failure.call.watches)
-    what, effect = f"The release of {key}, which {copy.who} had taken", "the key stayed"
+    key = quoted(binding.key)
+    waited = bool(failure.call.watches)
+    what = f"The release of {key}, which {copy.who} had taken"
+    effect = "the key stayed"
     if not leased.was_put or waited:
         effect = "nobody else could get past that key"
     elif not failure.is_release:

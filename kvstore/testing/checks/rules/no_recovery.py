@@ -83,7 +83,8 @@ def _by_ended_lease(copy: RecordedCopy, calls: Sequence[Call]) -> Iterator[list[
 
 
 def _still_rejected(run: Run, copy: RecordedCopy, series: list[Call]) -> Finding | None:
-    first, due = series[0], run.due(copy, series[0].end)
+    first = series[0]
+    due = run.due(copy, series[0].end)
     late_indexes = (at for at in range(_RETRIES - 1, len(series)) if series[at].start >= due)
     number = next(late_indexes, None)
     if number is None and not _keeps_retrying(series, copy.end):

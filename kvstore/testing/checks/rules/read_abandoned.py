@@ -76,7 +76,8 @@ def _fresh_watches(copy: RecordedCopy) -> Iterator[tuple[Watch, Call, int]]:
     for watch, stream in copy.watches:
         if not watch.first:
             continue
-        old, last[watch.span] = last.get(watch.span), watch
+        old = last.get(watch.span)
+        last[watch.span] = watch
         resumes = old is not None and 0 < watch.start_revision <= old.last + 1
         if not resumes and not watch.initial and watch.start_revision != _WHOLE_HISTORY:
             yield watch, stream, old.end if old and old.broken else 0
@@ -87,7 +88,8 @@ def _end(call: Call) -> int:
 
 
 def _finding(run: Run, copy: RecordedCopy, read: Call, watch: Watch, stream: Call) -> Finding:
-    fault, due = run.causes.of_call(read, read.end), run.due(copy, read.end)
+    fault = run.causes.of_call(read, read.end)
+    due = run.due(copy, read.end)
     return Finding(
         level=LEVEL,
         who=copy.process.name,

@@ -46,7 +46,8 @@ def find(run: Run) -> Iterator[Finding]:
 
 class _Leaders:
     def __init__(self, run: Run, all_terms: Sequence[Term]) -> None:
-        self._run, self._coming = run, deque(all_terms)
+        self._run = run
+        self._coming = deque(all_terms)
         self._last: dict[RecordedCopy, tuple[int, Term]] = {}
         """For each copy, until when it may write, and the term that allows it."""
         self._unelected: set[tuple[str, bytes]] = set()
@@ -113,7 +114,8 @@ def _grace_end(run: Run, term: Term) -> int:
 
 
 def _faults_on(run: Run, copy: RecordedCopy) -> Iterator[Fault]:
-    name, reach = copy.process.name, run.recording.reach
+    name = copy.process.name
+    reach = run.recording.reach
     for fault in run.recording.faults:
         if fault.effect and (name in fault.targets or is_outage(fault, reach[fault.name], name)):
             yield fault
@@ -129,10 +131,12 @@ def _cause(run: Run, term: Term, takeover: Call) -> Fault | None:
 
 
 def _late_write(run: Run, term: Term, call: Call, *, certain_at: int) -> Finding:
-    takeover, successor = term.ending, term.successor
+    takeover = term.ending
+    successor = term.successor
     assert takeover is not None
     assert successor is not None
-    fault, changed = _cause(run, term, takeover), writes.made_a_change(call)
+    fault = _cause(run, term, takeover)
+    changed = writes.made_a_change(call)
     effect = "" if changed else " That changed nothing." if call.answered else " That failed."
     return Finding(
         level=LEVEL if changed else Level.WARNING,

@@ -56,7 +56,8 @@ def _unconfirmed(copy: RecordedCopy) -> Iterator[Finding]:
     lost = {watch.span for watch, _ in copy.watches if watch.first and watch.broken}
     for new, _ in copy.watches:
         if new.span in lost and not new.first and new.ending is Ending.OPEN:
-            who, text = copy.process.name, "The next watch is not confirmed yet."
+            who = copy.process.name
+            text = "The next watch is not confirmed yet."
             yield Finding(level=LEVEL, who=who, time=new.start, certain_at=NEVER, text=text)
 
 
@@ -73,7 +74,8 @@ class _Series:
     """The created watches with one range and the same filters, oldest first."""
 
     def __init__(self, watches: list[tuple[Watch, Call]]) -> None:
-        self._watches, self.example = watches, watches[0][0]
+        self._watches = watches
+        self.example = watches[0][0]
         sent = sorted((watch.first, watch.last) for watch, _ in watches)
         self._firsts = [first for first, _ in sent]
         self._lasts = list(accumulate((last for _, last in sent), max))
@@ -110,7 +112,10 @@ class _Reads(NamedTuple):
 
     @classmethod
     def of(cls, copy: RecordedCopy) -> _Reads:
-        peeks, beginnings, whole, values = [], [], [], []
+        peeks = []
+        beginnings = []
+        whole = []
+        values = []
         for read in copy.reads:
             if read.action is Action.COUNT and not read.span.end:
                 continue  # clients count one key to learn the revision, and not its value
@@ -128,7 +133,9 @@ class _Reads(NamedTuple):
 
 class _Watches:
     def __init__(self, run: Run, copy: RecordedCopy) -> None:
-        self._run, self._copy, self._reloads = run, copy, Reloads(run, copy)
+        self._run = run
+        self._copy = copy
+        self._reloads = Reloads(run, copy)
         alike = defaultdict(list)
         for watch, stream in copy.watches:
             if watch.first:
@@ -173,7 +180,8 @@ class _Watches:
         return self._run.due(self._copy, gap.new.start)
 
     def _is_lost(self, change: Change, gap: _Gap, due: int) -> bool:
-        key, revision = Span(change.key), change.revision
+        key = Span(change.key)
+        revision = change.revision
         # A program that lists any part of the range again may know that it needs no more.
         listed = self._reads.lists.first(gap.old.span, revision) <= due
         read = self._reads.whole.first(key, revision) <= due
@@ -214,7 +222,9 @@ class _Watches:
         return Level.ERROR if is_stale else Level.WARNING
 
     def _finding(self, level: Level, gap: _Gap, lost: list[Change], due: int) -> Finding:
-        copy, old, new = self._copy, gap.old, gap.new
+        copy = self._copy
+        old = gap.old
+        new = gap.new
         fault = self._run.causes.of_call(gap.old_stream, old.end)
         others = f", nor {count(len(lost) - 1, 'other event')}" if len(lost) > 1 else ""
         return Finding(

@@ -67,7 +67,8 @@ def find(run: Run) -> Iterator[Finding]:
 
 class _Writes:
     def __init__(self, run: Run, shapes: set[bytes]) -> None:
-        self._run, history = run, run.history
+        self._run = run
+        history = run.history
         self._shapes = {lock: s for lock in history.users if (s := key_shape(lock)) in shapes}
         self._users = {user for lock in self._shapes for user in history.users[lock]}
         handovers = ((*each, lock) for lock in self._shapes for each in history.handovers[lock])
@@ -109,7 +110,8 @@ class _Writes:
     def _known_for(self, copy: RecordedCopy, version: Version, loss: _Loss) -> int:
         """Return how long a writer had known of its loss, or 0 if the write was in flight."""
         assert version.call is not None
-        run, sent = self._run, version.call.start
+        run = self._run
+        sent = version.call.start
         if loss.binding not in self._known_at:
             self._known_at[loss.binding] = max(loss.version.change.time, _could_know(copy, loss))
         known_at = self._known_at[loss.binding]
@@ -128,7 +130,9 @@ class _Writes:
 
     def _had_successor(self, version: Version, loss: _Loss) -> bool:
         """Return whether another process has held the lock between its loss and a write."""
-        history, lock, lost = self._run.history, loss.binding.lock, loss.version.change.revision
+        history = self._run.history
+        lock = loss.binding.lock
+        lost = loss.version.change.revision
         handovers = history.handovers[lock]
         low, high = (
             bisect_left(handovers, revision, key=lambda each: each.revision)
@@ -149,7 +153,8 @@ class _Writes:
         return next((own_keys[n].start for n in earlier if own_keys[n].shape == lock), 0)
 
     def _overwrites_successor(self, version: Version, loss: _Loss) -> bool:
-        versions, late = self._run.history.versions[version.change.key], version.change.revision
+        versions = self._run.history.versions[version.change.key]
+        late = version.change.revision
         index = bisect_left(versions, late, key=_revision)
         return any(
             each.writer != version.writer and each.change.revision > loss.version.change.revision
@@ -173,7 +178,8 @@ class _Writes:
                 locks.lost.pop(shape, None)
 
     def _on_expiry(self, binding: LeaseBinding, version: Version) -> None:
-        copy, first = self._owner_of(binding), self._first(binding)
+        copy = self._owner_of(binding)
+        first = self._first(binding)
         # A key that was simply put, under a lease that nobody renews, is meant to expire.
         was_put = first.call is not None and first.call.method == "Put"
         is_waiter = binding.lock != binding.key
@@ -205,7 +211,8 @@ class _Writes:
         copy = self._run.copy_at(version.writer, call.start)
         if version.change.lease or copy is None:
             return
-        shape, locks = key_shape(version.change.key), self._locks[copy]
+        shape = key_shape(version.change.key)
+        locks = self._locks[copy]
         if not locks.held and not self._all[shape] and call.compares():
             return  # the process creates the key at its start
         self._all[shape] += 1
@@ -237,14 +244,17 @@ def _compares(call: Call, key: bytes) -> bool:
 def _has_read(copy: RecordedCopy, deletion: Version) -> bool:
     """Return whether a process has read the leased key that it then deletes."""
     assert deletion.ended is not None
-    key, since, until = deletion.ended.key, deletion.ended.since.revision, deletion.change.revision
+    key = deletion.ended.key
+    since = deletion.ended.since.revision
+    until = deletion.change.revision
     reads = (read for read in copy.reads if read.action is Action.GET and read.call.only_reads)
     return any(read.span.covers(key) and since <= read.revision < until for read in reads)
 
 
 def _could_know(copy: RecordedCopy, loss: _Loss) -> int:
     """Return when a process was told of a lease's end, or its last renewal had run out."""
-    lease, deletion = loss.binding.lease, loss.version.change
+    lease = loss.binding.lease
+    deletion = loss.version.change
     renewals = [each for each, _ in copy.renewals.get(lease, ()) if each.ttl]
     last = renewals[-1] if renewals else copy.grants.get(lease)
     ran_out = last.time + (last.ttl or 0) * NS_PER_S if last else NEVER
@@ -261,7 +271,9 @@ def _could_know(copy: RecordedCopy, loss: _Loss) -> int:
 def _finding(
     run: Run, copy: RecordedCopy, version: Version, loss: _Loss, known_for: int
 ) -> Finding:
-    change, lock, ended = version.change, loss.binding.lock, loss.version.change
+    change = version.change
+    lock = loss.binding.lock
+    ended = loss.version.change
     held = run.history.holder(lock, ended.revision - 1) is loss.binding
     lost = "the lock" if held else "its place in the queue for"
     holder = version.ended or run.history.holder(lock, change.revision)

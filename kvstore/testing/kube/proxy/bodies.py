@@ -126,10 +126,12 @@ class Events:
         """Buffer `data`, and return the events that are now complete."""
         if not self.readable:
             return [Event(data)] if data else []
-        searched, events = len(self.unsplit), []
+        searched = len(self.unsplit)
+        events = []
         self.unsplit += data
         while size := self._next_size(searched):
-            framed, searched = bytes(self.unsplit[:size]), 0
+            framed = bytes(self.unsplit[:size])
+            searched = 0
             del self.unsplit[:size]
             events.append(Event(framed, self._facts(framed)))
         return events

@@ -59,11 +59,15 @@ class Exchange:
     def __init__(
         self, shared: Shared, connection: Connection, head: Head, client: Stream, server: Stream
     ) -> None:
-        self._shared, self._connection, self._caller = shared, connection, connection.caller
-        self._client, self._server = client, server
+        self._shared = shared
+        self._connection = connection
+        self._caller = connection.caller
+        self._client = client
+        self._server = server
         method = head.get(b":method").decode("latin-1")
         self._request = requests.parse(method, head.get(b":path").decode(errors="replace"))
-        self._began, self._revision = monotonic(), shared.recorder.revision
+        self._began = monotonic()
+        self._revision = shared.recorder.revision
         self._attempt: Attempt | None = None
         self._was_held = self._may_conflict = False
         fields = [each for each in head.fields if each[0].lower() != b"accept-encoding"]
@@ -71,7 +75,8 @@ class Exchange:
         server.request = Head(fields, last=head.last and not self._request.is_write)
 
     async def run(self) -> None:
-        request, shared = self._request, self._shared
+        request = self._request
+        shared = self._shared
         method = request.verb or request.path
         self._record = record = Record(
             shared.recorder, self._caller, self._connection.member, method
@@ -150,7 +155,8 @@ class Exchange:
         return None
 
     def _lag(self, seconds: float) -> int:
-        opened, fault = self._shared.watches, object()
+        opened = self._shared.watches
+        fault = object()
         silenced = [w for w in opened if w.request.full_resource == self._request.full_resource]
 
         def resume() -> None:
@@ -169,7 +175,8 @@ class Exchange:
 
     async def _pass_breakpoints(self, name: str) -> bool:
         """Return False if a breakpoint drops the request."""
-        activity, request = self._shared.activity, self._request
+        activity = self._shared.activity
+        request = self._request
         if not (activity.breakpoints and self._is_work()):
             return True
         keys = {request.shape(name): 0}
@@ -184,7 +191,8 @@ class Exchange:
             head = await self._server.receive()
         if not isinstance(head, Head):
             return await self._finish([], head, 0)
-        status, request = int(head.get(b":status")), self._request
+        status = int(head.get(b":status"))
+        request = self._request
         if head.last:
             return await self._finish([], head, status)
         if request.verb == "watch" and status == HTTPStatus.OK:
@@ -223,7 +231,9 @@ class Exchange:
 
     def _record_response(self, status: int, body: bytes) -> None:
         """Note kube-apiserver's response, even if a fault keeps it from the client."""
-        request, call, shared = self._request, self._record.call, self._shared
+        request = self._request
+        call = self._record.call
+        shared = self._shared
         succeeded = status < HTTPStatus.MULTIPLE_CHOICES
         facts = bodies.facts(body) if succeeded else bodies.Facts()
         self._record_name(facts.name)

@@ -53,7 +53,8 @@ class RequestProxy(Interceptor[Shared]):
         began = monotonic_ns()
         recorder = Recorder(lambda: monotonic_ns() - began, MAX_RECORDED_REQUESTS)
         super().__init__(Shared(recorder=recorder))
-        self._server, self._probe = server, Probe(server)
+        self._server = server
+        self._probe = Probe(server)
         self._accepting = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
         self._accepting.load_cert_chain(*serving)
         self._accepting.set_alpn_protocols(_PROTOCOLS)
@@ -65,7 +66,8 @@ class RequestProxy(Interceptor[Shared]):
         self._connections = Connections(self._refresh)  # so a redial to a dead server is refused
         self._open: dict[int, Connection] = {}
         self._refused = Counter[str]()
-        self._owns_thread, self._thread = thread is None, thread or LoopThread("requests")
+        self._owns_thread = thread is None
+        self._thread = thread or LoopThread("requests")
 
     @property
     def activity(self) -> Activity:
@@ -156,7 +158,8 @@ class RequestProxy(Interceptor[Shared]):
         """End open watches, and refuse to resume them where they were; return how many."""
 
         def compact(watch: OpenWatch) -> None:
-            oldest, key = self._shared.oldest, (watch.connection.caller, watch.request.prefix)
+            oldest = self._shared.oldest
+            key = (watch.connection.caller, watch.request.prefix)
             oldest[key] = max(oldest.get(key, 0), watch.withheld, watch.sent + 1)
             watch.end("compact-watch", Ending.COMPACTED)
 

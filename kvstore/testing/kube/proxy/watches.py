@@ -51,10 +51,15 @@ class OpenWatch:
         server: Stream,
         on_bookmark: Callable[[int], None],
     ) -> None:
-        self.connection, self.request, self.record = connection, request, record
-        self.withheld, self.ending = 0, False
-        self.opened, self._on_bookmark = monotonic(), on_bookmark
-        self._server, self._watch = server, record.call.watches[0]
+        self.connection = connection
+        self.request = request
+        self.record = record
+        self.withheld = 0
+        self.ending = False
+        self.opened = monotonic()
+        self._on_bookmark = on_bookmark
+        self._server = server
+        self._watch = record.call.watches[0]
         self._silenced_by: set[object] = set()
         self._held: list[Event] = []
         self._held_bytes = 0
@@ -94,7 +99,8 @@ class OpenWatch:
             revision: the store's current revision, where a watch without a resourceVersion starts.
             began: when the request arrived, on the monotonic clock.
         """
-        events, watch = Events(head), self._watch
+        events = Events(head)
+        watch = self._watch
         await send(Head([each for each in head.fields if each[0].lower() != b"content-length"]))
         if events.readable:
             watch.first = watch.start_revision or revision + 1
