@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import re
+
 import pytest
 
 from tests.conformance import report
@@ -26,5 +28,11 @@ def test_tests_and_notes_name_existing_items_only() -> None:
     assert named - set(report.items()) == set()
 
 
-def test_every_item_that_is_no_quirk_has_a_test_or_a_reason() -> None:
+def test_every_item_has_a_test_or_a_reason() -> None:
     assert report.unexplained() == []
+
+
+def test_items_that_differ_from_etcd_are_those_that_the_compatibility_page_links_to() -> None:
+    page = report.DOCUMENT.with_name("compatibility.md").read_text()
+    linked = {anchor.upper() for anchor in re.findall(r"\(conformance\.md#([\w-]+)\)", page)}
+    assert linked == report.differing()
