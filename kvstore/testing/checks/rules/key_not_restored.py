@@ -1,20 +1,24 @@
-"""A process lost a key because a lease that it had been renewing expired. Nobody wrote the key
-again in time, and the process did not replace it with another leased key whose name differs in
-one segment. A strict run also counts the leased keys, to find those that a process abandoned after
-an error. It reports them if they are missing at the end, or came back late and only after another
-fault.
+"""A process lost a key when its lease expired, and did not bring the key back. For example, a
+service stays out of a registry after an outage. The check applies only to a lease that the process
+had been renewing. The key counts as restored if anybody writes it again in time, or if the process
+replaces it with a similar leased key.
 
-Not every key must be restored: a process may have held it for a single job, of any length. If the
-check is denied, the finding is an error whenever the control run keeps more similar keys. Otherwise
-the control run must also release none of them, and one of these must be true:
+A process may also abandon a leased key itself, after an error. To find such keys, a strict run
+compares the number of leased keys before and after the faults. It also reports a key that came back
+too late, and only after another fault.
 
-- The process renews a new lease, but has left the key off it.
-- The key is a registration that some process, such as the load, reads or watches while it is
-  missing. That means that a plain Put wrote it, and its owner has neither revoked the lease nor
-  begun other work.
+Not every key must be restored, because the process may have held it for a single job. So the
+finding is an error only if the program keeps more similar keys in the control run. If the check is
+denied, that is enough. Otherwise, the program must never release such a key in the control run, and
+the calls must show one of these signs of harm:
 
-The check warns if the process writes the same value again, but without a lease, because that key
-will outlive the process. It accepts any other write, which may be the result of a job.
+- The process renews a new lease, but has not attached the key to it.
+- The key is a registration, and some process, such as the `--load` command, reads or watches it
+  while it is missing. A key counts as a registration if a plain Put wrote it, and its owner has
+  neither revoked the lease nor begun other work.
+
+The check warns if the process writes the key again with the same value but without a lease, because
+that key will outlive the process. It accepts a write of another value, which may be a job's result.
 
 The check ignores the keys of a process that has stepped down as leader. It also ignores a
 ZooKeeper-style directory marker, such as `/services` above the leased key `/services/a`.

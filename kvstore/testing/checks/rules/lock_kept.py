@@ -1,11 +1,14 @@
-"""A process no longer used a key, but kept renewing its lease and did not release the key in time.
-This can happen after a failed attempt to delete the key or revoke the lease. It can also happen
-when a registration or lock request fails, and the process retries with a new lease.
+"""A process was done with a lock or another leased key, but did not release it in time. It kept
+renewing the lease, so the key did not expire either. This can happen after a failed attempt to
+delete the key or revoke the lease. It can also happen when a registration or lock request fails,
+and the process retries with a new lease.
 
-If a plain Put wrote the key and its name does not end in the lease ID, the key may be ordinary
-data, so the finding is only a warning. A strict run also counts the keys whose leases are still
-being renewed, and reports a count that is higher than in the control run. It counts them at the
-same times as `watch-leaked` counts watches.
+The finding is only a warning if the key may be ordinary data rather than a lock. The check assumes
+so if a plain Put wrote the key, and the key's name does not end in the lease's ID.
+
+A strict run also counts the keys whose leases are still being renewed, and reports a count that is
+higher than in the control run. It counts at the end of the run. It also counts when a process has
+replaced a key, and its time to release the old key is up.
 
 Repeat a release until it succeeds, or stop renewing the lease so that it expires. Do the same after
 a failed attempt to register or to take a lock, which may have left a key.

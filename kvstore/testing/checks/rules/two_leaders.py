@@ -2,10 +2,12 @@
 The former leader has one Lease duration to stop writing. This grace period restarts after each
 fault that hits the former leader.
 
-The check ignores writes to Event objects, and writes by a copy that holds another Lease. A
-*standby* is a copy without the Lease. If a standby has already made the same write (same verb and
-object), the check assumes that this write needs no Lease. Names that differ only in numbers or IDs
-count as one object.
+Some writes do not need the Lease, so the check ignores them:
+
+- writes to Event objects;
+- writes by a copy that holds another Lease;
+- writes that a *standby*, a copy without the Lease, has already made with the same verb to the same
+  object. Objects whose names differ only in numbers or IDs count as the same object.
 
 If the former leader's write changed nothing, the finding is only a warning. The check also warns if
 a standby copy changes an object that the leader has changed.

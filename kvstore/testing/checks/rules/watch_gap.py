@@ -1,7 +1,8 @@
-"""A process lost a watch through a broken stream, a compaction or a cancellation by the server. Its
-next watch on that range skipped some revisions. So the process missed an event, and it did not read
-the changed key in time. The limit for that read is only 2 s if the stream broke and the process
-itself chose the wrong revision to resume from.
+"""A process lost a watch and opened a new one, but missed an event in between. A watch is lost
+when its stream breaks, or when a compaction or the server cancels it.
+
+The process can make up for the missed event by reading the changed key in time. It has only 2 s for
+that read if the stream broke, and the process itself chose the wrong revision to resume from.
 
 The finding is an error if the process had read the watched values, or chose a revision to resume
 from. Either action shows that the process needs every event. The finding is only a warning in these
@@ -11,10 +12,9 @@ cases:
 - The process only counted the keys, or read only the first few.
 - On Kubernetes, the new watch had no resourceVersion, and missed only deletions.
 
-A process that rebuilds its state, for example by dropping a cache, does not need the missed events.
-If the check cannot tell from the process's reads whether it rebuilt its state, it reports a
-warning. Rereading part of the range can pass as a rebuild, so the check may overlook an event that
-was lost in another part.
+A process does not need the missed events if it rebuilds its state, for example by dropping a cache.
+The check looks for a rebuild in the process's reads, and only warns if it cannot tell. It may
+mistake a read of part of the range for a rebuild, and then overlook an event in the rest.
 
 Resume from the last event's revision plus one. If that revision is compacted, list the keys again.
 Do not resume from "now", or from the header revision of the response that confirms a new watch

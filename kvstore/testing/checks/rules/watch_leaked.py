@@ -2,9 +2,10 @@
 finding is an error if the program then has more watches on that range than it had at any point in
 the control run.
 
-A strict run counts the watches at its end, and also when the time to close the first one is up,
-since a later fault can remove a leak. That earlier count leaves out the watches that the program
-closes later. It applies only if the control run closes no similar watch.
+A strict run counts the watches at its end. By then, a later fault may have removed the leaked
+watch, so the run also counts as soon as the time to close the first watch is up. This early count
+leaves out any watch that the program closes later by itself. It is not used if the program closes
+similar watches in the control run, because the extra watches may then belong to waiting jobs.
 
 Cancel the old watch before you start over, or each recovery adds a watch and repeats its events.
 """

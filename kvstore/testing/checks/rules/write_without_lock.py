@@ -9,8 +9,11 @@ that the lock or election guards. The severity depends on the write:
 
 The check infers from the run which keys a lock guards. A key counts as guarded if every write to it
 came from the lock's holder, or from a former holder whose lease had expired. Keys whose names
-differ only in numbers count as one key. The lock's own key is guarded too. The check accepts a
-write in a Txn that compares the lock key, or that compares the value or revision of any key.
+differ only in numbers, such as `orders/1` and `orders/2`, count as one key. The lock's own key is
+guarded too.
+
+The check does not report a write that a Txn protects with a compare. The compare may test the
+lock's key, or the value or revision of any other key.
 
 No process can know that it still holds a lock when its write arrives. Send each write in a Txn that
 compares the create revision of the lock's key. Do the same when you delete that key to release the
