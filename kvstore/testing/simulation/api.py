@@ -98,10 +98,11 @@ class Simulation:
         await self._chaos.run(seconds, faults, without)
 
     def always(self, check: Callable[[View], object]) -> None:
-        """Call ``check(store)`` now and after every revision, until the test returns.
+        """Require a rule to hold at every revision of the store, until the test returns.
 
-        `store` has ``value(key)``, ``entry(key)``, ``scan(prefix)`` and ``revision``. A check that
-        only asserts need not return anything. The seed fails at once if the check:
+        The simulation calls ``check(store)`` now, and again after each revision. `store` has
+        ``value(key)``, ``entry(key)``, ``scan(prefix)`` and ``revision``. A check that only asserts
+        need not return anything. The seed fails at once if the check:
 
         - raises an exception;
         - explicitly returns a false value, such as the None that `store.value` gives for a missing
@@ -114,11 +115,12 @@ class Simulation:
     def sometimes(self, name: str, condition: object) -> None:
         """Require a condition to be true at least once, in at least one seed.
 
-        Otherwise, the test fails after its last seed. Calls with the same `name` count as one
-        condition.
+        Use this to make sure that the test reaches the case that it is meant for, such as a retry.
+        If the condition was never true, the test fails after its last seed. Calls with the same
+        `name` count as one condition.
 
-        `condition` is a value or a function. The function may take `store`, as in `always`. It
-        is called now, after every revision and at the test's end.
+        `condition` is a value or a function. The simulation calls a function now, after each
+        revision, and at the end of the test. The function may take `store`, as in `always`.
         """
         __tracebackhide__ = True
         self._world.invariants.sometimes(name, condition)

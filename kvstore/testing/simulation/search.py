@@ -54,15 +54,17 @@ def simulate(
         users: enable authentication with these users, as on `Cluster`.
         strict: fail a seed if a built-in check finds an error in the recorded calls.
         allow: the names of checks to turn off.
-        deny: the names of checks whose warnings fail a seed too, or "warnings" for all. The program
-            must then keep every watch or key that it keeps without faults. It implies `strict`.
+        deny: the names of checks whose warnings fail a seed too, or "warnings" for all checks. This
+            implies `strict`. If you deny "watch-abandoned" or "key-not-restored", the program must
+            keep every watch or leased key, respectively, that it keeps in a run without faults.
         patience_s: how many virtual seconds the checks allow a process for recovering, for example
             from a lost watch.
 
-    The test receives a `Simulation` in its argument ``sim``, and may also take fixtures. It stops
-    at the first seed that fails, and raises that seed's exception with a timeline and a replay
-    command. An inconclusive test raises AssertionError, for example if no fault affected the
-    program.
+    The test receives a `Simulation` in its argument ``sim``, and may also take fixtures.
+
+    As soon as one seed fails, `simulate` stops and raises that seed's exception, together with a
+    timeline and a command that replays the seed. If the test has proved nothing, for example
+    because no fault affected the program, `simulate` raises AssertionError.
     """
     if callable(seeds):
         raise TypeError("write @simulate(), with parentheses")
