@@ -62,8 +62,8 @@ runs inject the fault if you omit `--faults`:
 - server: a [test of the server](../test-a-cluster.md).
 
 If the column is empty, the fault runs only when you name it. A *copy* is one process of your
-program. A *step* of its recovery is one kind of call, such as granting a new lease or writing a key
-again.
+program. Some faults disturb each *step* of the program's recovery. A step is one kind of call, such
+as granting a new lease or writing a key again.
 
 | Fault | Default | Effect |
 |:--|:--|:--|
