@@ -27,8 +27,8 @@ Comments and tests refer to the items by their codes, such as WCH-22. {shown} it
 that check them in kvstore, and the others say why they have no test.
 
 An item's first paragraph describes etcd. kvstore behaves the same way, unless a paragraph that
-begins with **kvstore differs** follows. {differing} items have such a paragraph, and their tests
-check kvstore's behaviour. [Compatibility](compatibility.md) lists all differences on one page.
+begins with **kvstore differs** follows. {differing} items have such a paragraph.
+[Compatibility](compatibility.md) lists all known differences on one page.
 
 An error is written as etcd's name for it, followed by its gRPC code: `EmptyKey` (InvalidArgument).
 The messages of the errors are in [`errors.py`](../../kvstore/api/errors.py).
