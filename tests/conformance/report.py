@@ -22,9 +22,9 @@ DOCUMENT = ROOT / "docs" / "reference" / "conformance.md"
 _HEAD = """\
 # Conformance
 
-This page describes how etcd's v3 API behaves, and what its clients expect of it, in {count} items.
-Comments and tests refer to the items by their codes, such as WCH-22. {shown} items list the tests
-that check them in kvstore, and the others say why they have no test.
+This page describes how etcd's v3 API behaves, and what etcd's clients expect. It has {count} items,
+each with a code such as WCH-22, by which kvstore's comments and tests refer to the item. Of these
+items, {shown} list the tests that check them in kvstore. The others say why they have no test.
 
 An item's first paragraph describes etcd. kvstore behaves the same way, unless a paragraph that
 begins with **kvstore differs** follows. {differing} items have such a paragraph.
