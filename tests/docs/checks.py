@@ -27,7 +27,8 @@ usual fix.
 Key names often contain an ID that changes from run to run, so the checks compare *similar* keys and
 watches. Two names are similar if they differ in only one segment other than the first, as
 `jobs/17/log` and `jobs/18/log` do. All names that have a single segment are similar too. If the
-control run has nothing similar, the checks compare all leased keys, or all watches.
+control run has no key similar to a lost one, the checks compare all leased keys of the two runs
+instead. They do the same for watches.
 
 {sections}
 """

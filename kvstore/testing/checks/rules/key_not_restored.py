@@ -4,21 +4,22 @@ had been renewing. The key counts as restored if anybody writes it again in time
 replaces it with a similar leased key.
 
 A process may also abandon a leased key itself, after an error. To find such keys, a strict run
-compares the number of leased keys before and after the faults. It also reports a key that came back
-too late, and only after another fault.
+compares the number of leased keys before and after the faults. A strict run also reports a key that
+the process did not restore in time, even if a later fault made the process write it again.
 
-Not every key must be restored, because the process may have held it for a single job. So the
-finding is an error only if the program keeps more similar keys in the control run. If the check is
-denied, that is enough. Otherwise, the program must never release such a key in the control run, and
-the calls must show one of these signs of harm:
+A process need not restore a key that it held for a single job. So a lost key is an error only if
+the program keeps more similar keys in the control run, which has no faults. If you name the check
+in `--deny`, no more evidence is needed. Otherwise, the program must never release such a key in the
+control run, and the calls must show one of these signs of harm:
 
 - The process renews a new lease, but has not attached the key to it.
 - The key is a registration, and some process, such as the `--load` command, reads or watches it
   while it is missing. A key counts as a registration if a plain Put wrote it, and its owner has
   neither revoked the lease nor begun other work.
 
-The check warns if the process writes the key again with the same value but without a lease, because
-that key will outlive the process. It accepts a write of another value, which may be a job's result.
+If the process writes the lost key again with the same value but without a lease, the check warns,
+because that key will outlive the process. If the process writes a different value, the check does
+not warn, because the value may be a job's result.
 
 The check ignores the keys of a process that has stepped down as leader. It also ignores a
 ZooKeeper-style directory marker, such as `/services` above the leased key `/services/a`.

@@ -3,15 +3,17 @@ renewing the lease, so the key did not expire either. This can happen after a fa
 delete the key or revoke the lease. It can also happen when a registration or lock request fails,
 and the process retries with a new lease.
 
-The finding is only a warning if the key may be ordinary data rather than a lock. The check assumes
-so if a plain Put wrote the key, and the key's name does not end in the lease's ID.
+A key that is kept too long may be ordinary data rather than a lock. So the check only warns if a
+plain Put wrote the key, and the key's name does not end in the lease's ID, as a lock's key would.
 
-A strict run also counts the keys whose leases are still being renewed, and reports a count that is
-higher than in the control run. It counts at the end of the run. It also counts when a process has
-replaced a key, and its time to release the old key is up.
+A strict run also looks for leaked keys by counting the keys whose leases are still being renewed.
+The check reports a count that is higher than in the control run, which has no faults. The keys are
+counted at the end of the run, and whenever a process has replaced a key and its time to release the
+old key is up.
 
-Repeat a release until it succeeds, or stop renewing the lease so that it expires. Do the same after
-a failed attempt to register or to take a lock, which may have left a key.
+If releasing a key fails, retry until it succeeds, or stop renewing the lease so that it expires.
+Also release the key after a failed attempt to register or to take a lock, because the attempt may
+have written the key anyway.
 """
 
 from __future__ import annotations

@@ -5,8 +5,9 @@ calls, or all calls that used a particular expired or revoked lease.
 The check also warns if a process stops making calls after a failure, and stays silent after the
 faults end.
 
-Look at the last error. The usual causes are a token that is never renewed, a lease that has ended,
-a client that is never reconnected, and a loop that an exception has ended.
+To find the cause, look at the last error that the process got. Usually, the process never renews
+its token, keeps using a lease that has ended, never reconnects its client, or has left its main
+loop because of an exception.
 """
 
 from __future__ import annotations

@@ -2,8 +2,8 @@
 process kept the watch, but did not retry the read in time. So its value for each key is stale or
 missing until that key changes. A Txn that also writes does not count as a read here.
 
-The fault `fail-reload` exposes this mistake, if the client gives up on the read within 2 s. It is a
-default in chaos, but in `simulate` you must name it.
+The fault `fail-reload` exposes this mistake, if the client gives up on the read within 2 s. Chaos
+injects that fault by default. In a simulation, you must name it in `faults=`.
 
 Retry the read until it succeeds, and watch from the read's revision plus one.
 """

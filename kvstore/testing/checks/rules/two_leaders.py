@@ -6,8 +6,8 @@ Some writes do not need the Lease, so the check ignores them:
 
 - writes to Event objects;
 - writes by a copy that holds another Lease;
-- writes that a *standby*, a copy without the Lease, has already made with the same verb to the same
-  object. Objects whose names differ only in numbers or IDs count as the same object.
+- writes that a *standby* (a copy without the Lease) also makes: some standby has already used the
+  same verb on the same object. Objects whose names differ only in numbers or IDs count as the same.
 
 If the former leader's write changed nothing, the finding is only a warning. The check also warns if
 a standby copy changes an object that the leader has changed.

@@ -1,20 +1,23 @@
 """A process lost a watch and opened a new one, but missed an event in between. A watch is lost
 when its stream breaks, or when a compaction or the server cancels it.
 
-The process can make up for the missed event by reading the changed key in time. It has only 2 s for
-that read if the stream broke, and the process itself chose the wrong revision to resume from.
+The check accepts a missed event if the process reads the changed key in time. But if the stream
+broke, and the process itself chose the wrong revision to resume from, the read must come within
+2 s.
 
 The finding is an error if the process had read the watched values, or chose a revision to resume
 from. Either action shows that the process needs every event. The finding is only a warning in these
 cases:
 
-- The process did neither, so it may want only new events, like `tail -f`.
+- The process neither read the values nor chose a revision. It may want only new events, like
+  `tail -f`.
 - The process only counted the keys, or read only the first few.
 - On Kubernetes, the new watch had no resourceVersion, and missed only deletions.
 
 A process does not need the missed events if it rebuilds its state, for example by dropping a cache.
-The check looks for a rebuild in the process's reads, and only warns if it cannot tell. It may
-mistake a read of part of the range for a rebuild, and then overlook an event in the rest.
+The check looks for such a rebuild in the process's reads, and only warns if they are inconclusive.
+If the process rereads only part of the range, the check may take that for a rebuild, and overlook a
+missed event on a key that was not reread.
 
 Resume from the last event's revision plus one. If that revision is compacted, list the keys again.
 Do not resume from "now", or from the header revision of the response that confirms a new watch

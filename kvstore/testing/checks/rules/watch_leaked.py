@@ -2,12 +2,16 @@
 finding is an error if the program then has more watches on that range than it had at any point in
 the control run.
 
-A strict run counts the watches at its end. By then, a later fault may have removed the leaked
-watch, so the run also counts as soon as the time to close the first watch is up. This early count
-leaves out any watch that the program closes later by itself. It is not used if the program closes
-similar watches in the control run, because the extra watches may then belong to waiting jobs.
+A strict run counts the program's watches at the end of the run. But a later fault may have closed
+the leaked watch by then. So the run also counts early, as soon as the time to close the first watch
+is up.
 
-Cancel the old watch before you start over, or each recovery adds a watch and repeats its events.
+The early count leaves out any watch that the program later closes by itself. The check skips the
+early count if the program closes similar watches in the control run, because the extra watches may
+then belong to jobs that are still waiting.
+
+Cancel the old watch before you open a new one. Otherwise, each recovery adds a watch, and the
+program gets each event once more.
 """
 
 from functools import partial

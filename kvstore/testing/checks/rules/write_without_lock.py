@@ -16,8 +16,8 @@ The check does not report a write that a Txn protects with a compare. The compar
 lock's key, or the value or revision of any other key.
 
 No process can know that it still holds a lock when its write arrives. Send each write in a Txn that
-compares the create revision of the lock's key. Do the same when you delete that key to release the
-lock. With kvstore's client, use `lock.put` or `lock.txn`.
+compares the create revision of the lock's key. Use such a Txn also to delete the lock's key when
+you release the lock. With kvstore's client, use `lock.put` or `lock.txn`.
 """
 
 from __future__ import annotations
