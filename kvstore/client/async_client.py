@@ -210,8 +210,8 @@ class AsyncClient(AsyncAdmin, AsyncUsers, Resource):
     async def history(self, key: AnyStr, *, timeout_s: float = 30) -> list[Event[AnyStr]]:
         """Return a key's values and deletions, oldest first, back to the last compaction.
 
-        Two limits apply if the key does not currently exist. With etcd before 3.5.13, the user
-        needs permission to watch all keys. Through ``etcd grpc-proxy``, the call times out.
+        If the key does not currently exist, a call through ``etcd grpc-proxy`` times out. On etcd
+        before 3.5.13, reading a missing key's history needs permission to watch all keys.
 
         Raises:
             Unavailable: the history was not complete after `timeout_s`.

@@ -205,7 +205,10 @@ class Queue(Generic[T]):
 
     If a worker does not complete its job, the job returns to the front of the queue. So a job may
     be processed more than once. If a write must not be repeated, pass it to `Job.complete`, which
-    succeeds at most once per job. Share one queue object within a process.
+    succeeds at most once per job.
+
+    Within a process, share one queue object, so that its `put` calls take turns instead of
+    competing for the next job number.
     """
 
     def __init__(self, queue: AsyncQueue[T]) -> None:
@@ -226,8 +229,8 @@ class Queue(Generic[T]):
     def claim(self, *, timeout_s: float | None = None) -> Job[T]:
         """Wait for the oldest unclaimed job, and return it as a `Job`.
 
-        Each claim writes another copy of the payload. These copies count toward the storage quota
-        until they are compacted.
+        Each claim rewrites the job's key, which adds a copy of the payload to the store's history.
+        These copies count toward the storage quota until they are compacted.
 
         Raises:
             LockTimeout: no job was claimed within `timeout_s`.

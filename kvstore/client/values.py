@@ -46,8 +46,9 @@ class Event(Generic[AnyStr]):
     def resume_revision(self) -> int:
         """The `start_revision` to pass to a new watch, so that it misses no later event.
 
-        If more events follow in the same revision, the new watch repeats all events of that
-        revision. So a loop that takes only one event from each watch never gets past it.
+        One revision can have several events, as after a transaction. Unless this event is the last
+        of them, the new watch repeats all events of the revision. So a loop that reads one event
+        and then opens a new watch gets the same event forever.
         """
         return self.revision + 1 if self.last_in_revision else self.revision
 

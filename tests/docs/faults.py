@@ -33,7 +33,8 @@ names with underscores. In Python, durations are in seconds, and their arguments
 `cluster.slow("leader", 0.2, jitter_s=0.1)`. All faults work on real etcd too.
 
 A fault *hits* the calls, watches or members that it affects. To *heal* a fault is to end it.
-Damaged directories need [`kvstore fault repair`](../local-cluster.md#repair-it) instead.
+Healing does not fix a damaged data directory, which needs
+[`kvstore fault repair`](../local-cluster.md#repair-it).
 
 {catalogue}
 
@@ -61,9 +62,10 @@ runs inject the fault if you omit `--faults`:
 - `simulate`: a [simulated test](../simulation.md).
 - server: a [test of the server](../test-a-cluster.md).
 
-If the column is empty, the fault runs only when you name it. A *copy* is one process of your
-program. Some faults disturb each *step* of the program's recovery. A step is one kind of call, such
-as granting a new lease or writing a key again.
+If a fault's *Default* column is empty, chaos injects the fault only when you name it in `--faults`.
+
+In the table, a *copy* is one process of your program. A *step* of the program's recovery is one
+kind of call, such as granting a new lease or writing a key again.
 
 | Fault | Default | Effect |
 |:--|:--|:--|
@@ -76,10 +78,12 @@ of them except `etcd-cut-watch`. It injects `pause-holder` only with `--copies`.
 [sweep](kubernetes.md#the-sweep) has its own defaults. In this table, "leader" and "follower" mean
 members of the store.
 
-You can also name any fault from the previous table in `--faults`. If you pass `--copies` or
-`--restartable`, chaos also injects the faults that list that option in the *Default* column. On
-Kubernetes, `rollback` stops kube-apiserver, and [restores the snapshot](../kubernetes.md#restore)
-with a bumped revision.
+With `--kubernetes`, `--faults` also accepts every fault in [the general table](#faults-in-chaos).
+If you pass `--copies` or `--restartable`, chaos also injects the faults that have that option in
+the general table's *Default* column.
+
+On Kubernetes, `rollback` stops kube-apiserver, and
+[restores the snapshot](../kubernetes.md#restore) with a bumped revision.
 
 | Fault | Effect |
 |:--|:--|

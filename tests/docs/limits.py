@@ -268,12 +268,13 @@ _UNREAD_STREAMS = f"""
 
 A client that stops reading a stream must not use up the member's memory. So a member keeps at most
 {size(unsent.LIMIT_BYTES)} of unsent watch events and RangeStream parts, for all streams together.
-When this *budget* is used up, gRPC streams do not wait. Their further responses stay in the store,
-and the member reads them from there as the client takes them. The client gets the same responses, a
-little more slowly.
+When this *budget* is used up, the member stops buffering responses for gRPC streams. Instead, it
+reads each further response from the store when the client is ready for it. The client gets the same
+responses, a little more slowly.
 
-One revision counts as at most {size(unsent.MAX_CHARGE_BYTES)} of the budget, so a few larger
-revisions can exceed it. [Performance](../performance.md#unread-streams) has the measured memory.
+The events of one revision count as at most {size(unsent.MAX_CHARGE_BYTES)} of the budget, even if
+they are larger. So a few very large revisions can make a member use more memory than the budget.
+[Performance](../performance.md#unread-streams) has the measured memory.
 
 A compaction can remove data that a stream has yet to send. What the client then sees depends on
 where the stream had stopped:
@@ -289,13 +290,15 @@ as compacted. |
 stream had stopped in the middle of a part that did not fit into the budget. |
 
 Unary responses and the gateway's JSON cannot be sent from the store in pieces, so they have
-[their own limits](#unread-responses). At such a limit, further large reads and gateway watches
-wait. To make room for them, the member aborts responses that their clients have not read for
-{time(unread.STALL_S)}. A response that its client is reading does not count towards these limits,
-and is never aborted.
+[their own limits](#unread-responses). When unread responses reach one of those limits, further
+large reads and gateway watches wait. To make room, the member aborts each response that its client
+has not read for {time(unread.STALL_S)}. A response that its client is reading does not count
+towards the limits, and is never aborted.
 
-Responses to writes count towards those limits too, but they never wait. Only the limits per
-connection and per port bound them. Snapshots need no budget, because only a few run at once.
+Responses to writes also count towards the limits on unread responses. But a write does not wait at
+the limits for large reads: only the limits per connection and per port apply to it.
+
+Snapshot streams do not count towards the budget, because only a few run at once.
 """
 
 _SECTIONS = {
@@ -310,8 +313,9 @@ _SECTIONS = {
 
 _PREFACES = {
     "HTTP/2": """\
-A *control frame* is a frame that brings no request, such as a SETTINGS frame. Each one uses up part
-of its connection's budget. Window updates and resets of open streams are free.
+A *control frame* is a frame that brings no request, such as a SETTINGS frame. To stop floods, each
+connection has a budget of control frames, and is closed if it exceeds the budget. Window updates
+and resets of open streams do not count.
 """,
     "Uploads": "An *upload* is a request whose body is still arriving.\n",
     "Unread responses": f"""\

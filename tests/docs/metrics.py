@@ -17,7 +17,8 @@ A metric with labels may be absent until it has a value.
 
 ## Values of the reason label
 
-[Recovery by symptom](recovery.md) says what to do about these.
+Two metrics have the label `reason`, which says why a member is waiting or has refused a peer.
+[Recovery by symptom](recovery.md) has the remedies.
 
 | `kvstore_server_member_waiting` | Meaning |
 |:--|:--|

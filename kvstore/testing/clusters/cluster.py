@@ -73,8 +73,8 @@ class Cluster:
     "follower"). Methods raise ValueError for an unknown member. Each method that injects a fault
     returns an `Injection`, which you can use to *heal* (end) the fault.
 
-    If the environment names an HTTP proxy, `start` adds this machine to ``no_proxy``, and `close`
-    undoes that.
+    If the environment names an HTTP proxy, `start` adds this machine to ``no_proxy``, so that
+    clients reach the members directly. `close` undoes that change.
 
     Attributes:
         tls: the files that a client needs, or None without TLS.

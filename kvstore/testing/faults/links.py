@@ -23,7 +23,7 @@ def partition(self: Backend, *groups: Iterable[Target]) -> Injection:
     Args:
         groups: members that can still reach each other. All unlisted members form one more group.
 
-    Like `cut` and `slow`, it raises FaultUnavailable on a `Cluster` with ``links=False``.
+    On a `Cluster` with ``links=False``, `partition`, `cut` and `slow` raise FaultUnavailable.
     """
     if any(isinstance(group, int) for group in groups):
         raise TypeError("groups: each is a list of members, as in partition([0], [1, 2])")

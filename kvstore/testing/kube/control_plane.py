@@ -246,9 +246,9 @@ class ControlPlane:
     def environment_of(self, name: str) -> dict[str, str]:
         """Return the environment variables for a copy that you start yourself.
 
-        They are like `environment`, but point to a separate proxy port, so that a fault with
-        ``copy=name`` hits only this copy. Raises ValueError for an invalid name, and
-        FaultUnavailable unless `request_faults` is set.
+        The variables are those of `environment`, but point to a proxy port that only this copy
+        uses. So a fault with ``copy=name`` hits only this copy. Raises ValueError for an invalid
+        name, and FaultUnavailable unless `request_faults` is set.
         """
         if not re.fullmatch(r"\w[\w .-]*", name):
             raise ValueError(
