@@ -69,7 +69,8 @@ def check_remove(
 ) -> None:
     """Run the strict reconfiguration check for a removal (CLU-09, CLU-10). See `check_add`.
 
-    Learners and unreachable members may always be removed.
+    A learner may always be removed. An unreachable voter may be removed if a quorum of the
+    remaining voters has started.
     """
     info = cluster.members.get(member_id)
     if info is not None and info.is_learner:
