@@ -245,6 +245,20 @@ def test_6_4_a_learners_read_confirms_nothing() -> None:
     assert of_kind(settle(leader), K.READ_INDEX_RESPONSE) == []
 
 
+def test_6_4_only_a_voters_heartbeat_response_confirms_a_read() -> None:
+    """A leader that is cut off together with a learner may already have a successor."""
+    leader = elected(make(conf=ConfState(voters=(1, 2, 3), learners=(4,))))
+    ack(leader, 2)
+    settle(leader)
+    leader.read_index(5)
+    requests = {request.to: request for request in of_kind(settle(leader), K.HEARTBEAT)}
+    context = requests[2].context
+    leader.step(Message(K.HEARTBEAT_RESPONSE, 1, 4, leader.term, context=context))
+    assert leader.ready().read_states == []
+    leader.step(answer(requests[2], K.HEARTBEAT_RESPONSE, context=context))
+    assert leader.ready().read_states == [(5, leader.commit_index)]
+
+
 def test_6_4_a_later_round_confirms_earlier_ones_and_no_answer_counts_for_two_members() -> None:
     leader = elected(make(voters=(1, 2, 3, 4, 5)))
     ack(leader, 2)
