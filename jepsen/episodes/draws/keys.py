@@ -35,8 +35,15 @@ class _Requests(request_draws.PrefixDraws):
     def _interval(self) -> Fields:
         return {"range_end": b""} | self._draws.interval()
 
-    def _read_revision(self) -> int:
-        return self._draws.revision()
+    def _at_a_revision(self, fields: Fields) -> Fields:
+        revision = self._draws.revision()
+        fields = fields | {"revision": revision}
+        # An earlier revision may hold many keys that have since been deleted.
+        store = self._draws.state.store
+        keys = store.range_at(fields["key"], fields.get("range_end", b""), revision)
+        if "sort_target" in fields and len(keys) > _STABLE_SORT:
+            fields["sort_target"] = RangeRequest.KEY
+        return fields
 
     def _past_revision(self) -> int:
         return self._draws.revision()
