@@ -363,6 +363,7 @@ def test_a_default_run_repeats_races_injects_dealt_faults_and_names_those_that_m
 ):
     race = own_fault(monkeypatch, "kill-in-compact", effect=1)
     faults = race, own_fault(monkeypatch, "torn-log", 1), own_fault(monkeypatch, "kill", 0)
+    FAULTS["kill"].may_miss = True  # like slow-disk, which may still hit at another try
     times = {"seconds": 0, "fault_s": 0, "pause_s": 0}
     plan = Plan(1, (), faults, size=1, required=(race,), directory=tmp_path, **times)
     result = run(replace(plan, owes_work=True))
