@@ -101,8 +101,9 @@ class Loss:
     """A flag that is set permanently once a lease or lock can no longer be relied on.
 
     If renewals fail, the flag is set shortly before the lease can expire: when 90% of the TTL has
-    passed since the client sent its last successful renewal. If the lease is revoked, the flag is
-    set at the next renewal. If a lock's key is deleted, the flag is set at once.
+    passed since the client sent its last successful renewal. If another client revokes the lease,
+    the flag is set at the next renewal. If you close or revoke the `Lease` yourself, or if a lock's
+    key is deleted, the flag is set at once.
     """
 
     def __init__(self, loss: AsyncLoss) -> None:
@@ -181,7 +182,8 @@ class Job(Lock, Generic[T]):
     """A claimed job. It is a `Lock`, and releasing it returns the job to the queue.
 
     Attributes:
-        number: the job's position in the queue, from 0.
+        number: the number that `Queue.put` returned. A queue numbers its jobs from 0, in the order
+            in which they were added.
         attempt: how often this job has been claimed, including cancelled claims. A job that always
             fails is retried forever, so complete it yourself when this number gets too high.
     """

@@ -46,9 +46,11 @@ class Event(Generic[AnyStr]):
     def resume_revision(self) -> int:
         """The `start_revision` to pass to a new watch, so that it misses no later event.
 
-        One revision can have several events, as after a transaction. Unless this event is the last
-        of them, the new watch repeats all events of the revision. So a loop that reads one event
-        and then opens a new watch gets the same event forever.
+        One revision can have several events, for example if a transaction wrote several keys. If
+        this event is the last of its revision, the new watch starts at the next revision.
+        Otherwise, the new watch starts at the same revision, and repeats all its events. So a loop
+        that opens a new watch after every event never gets past the first event of a revision that
+        has several.
         """
         return self.revision + 1 if self.last_in_revision else self.revision
 

@@ -74,13 +74,15 @@ class Cluster:
     returns an `Injection`, which you can use to *heal* (end) the fault.
 
     If the environment names an HTTP proxy, `start` adds this machine to ``no_proxy``, so that
-    clients reach the members directly. `close` undoes that change.
+    clients reach the members directly. `close` restores ``no_proxy``, unless another cluster still
+    needs the change.
 
     Attributes:
         tls: the files that a client needs, or None without TLS.
         root_password: the password of the user root. Set it if your test enables authentication
-            without the `users` argument. `client`, `status` and the methods that change the
-            membership use it to log in. Other methods need no password.
+            without the `users` argument. These methods use it to log in: `client`, `async_client`,
+            `status`, `snapshot`, `compact_watch`, `expire_lease`, `nospace`, and the methods that
+            change the membership.
     """
 
     _new_layout: Callable[..., Layout] = Layout
@@ -114,8 +116,9 @@ class Cluster:
         links: put proxies between the members, for `partition`, `cut` and `slow`.
         client_links: also put a proxy in front of each member's client port. `endpoints` then lists
             these proxies. This class's own requests bypass them.
-        call_faults: route clients through a proxy that understands etcd's calls, for `lose_answer`,
-            `fail`, `delay`, `silence_watch`, `compact_watch` and `expire_tokens`.
+        call_faults: route clients through a proxy that understands etcd's calls. The *faults on
+            calls* need this proxy: `lose_answer`, `fail`, `delay`, `silence_watch`,
+            `compact_watch`, `cut_watch`, `fail_release` and `expire_tokens`.
         network: "namespaces" gives each member its own address in a network namespace. Faults can
             then hit every link, including this class's own connections to the members. The process
             must run as root and call `unshare.enter` first, or NamespaceError is raised (see

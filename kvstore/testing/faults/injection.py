@@ -43,8 +43,9 @@ class FaultUnavailable(RuntimeError):
 class Injection:
     """An injected fault.
 
-    If you use it in a ``with`` statement, the end of the block heals the fault. FaultMissed is then
-    raised if the fault has not hit (affected) anything.
+    If you use an injection in a ``with`` statement, leaving the block heals the fault. If the fault
+    has not hit (affected) anything by then, leaving the block also raises FaultMissed, unless the
+    block itself raised an exception.
 
     Attributes:
         name: the fault's name, such as "lose-answer".
