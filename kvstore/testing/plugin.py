@@ -119,7 +119,7 @@ def control_plane(
 ) -> Iterator[ControlPlane]:
     """A running `ControlPlane` with ``request_faults=True``, backed by a three-member cluster.
 
-    KUBECONFIG points to it during the test.
+    During the test, the environment variable KUBECONFIG names the control plane's kubeconfig file.
     """
     from kvstore.testing.kube import programs
     from kvstore.testing.kube.control_plane import ControlPlane

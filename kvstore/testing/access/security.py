@@ -22,7 +22,7 @@ Prefixes = str | bytes | Sequence[str | bytes]
 
 @dataclass(frozen=True, slots=True)
 class User:
-    """A user with restricted permissions, which it gets through a role of the same name.
+    """A user with restricted permissions. The user gets them through a role named after it.
 
     Attributes:
         read, write: the key prefixes that the user may read and write, respectively. "" stands for

@@ -111,23 +111,26 @@ class Cluster:
         size: number of members, 1 to 9.
         directory: holds the members' data and logs. It must not hold an earlier cluster's data.
         program: the command to start; it must accept etcd's flags.
-        flags: passed to every member. They override the generated flags. With ``--peer-cert-file``
-            or ``--peer-auto-tls`` among them, members connect over TLS.
+        flags: extra flags for every member. They override the flags that the cluster generates. If
+            you pass ``--peer-cert-file`` or ``--peer-auto-tls``, members connect to each other over
+            TLS.
         links: put proxies between the members, for `partition`, `cut` and `slow`.
-        client_links: also put a proxy in front of each member's client port. `endpoints` then lists
-            these proxies. This class's own requests bypass them.
+        client_links: put a proxy in front of each member's client port. `endpoints` then lists
+            these proxies. Requests that the `Cluster` object itself sends bypass the proxies.
         call_faults: route clients through a proxy that understands etcd's calls. The *faults on
             calls* need this proxy: `lose_answer`, `fail`, `delay`, `silence_watch`,
             `compact_watch`, `cut_watch`, `fail_release` and `expire_tokens`.
         network: "namespaces" gives each member its own address in a network namespace. Faults can
-            then hit every link, including this class's own connections to the members. The process
-            must run as root and call `unshare.enter` first, or NamespaceError is raised (see
+            then hit every link, including the connections from the `Cluster` object to the members.
+            Your test process must run as root, and must call `unshare.enter` before it creates the
+            cluster. Otherwise, the constructor raises NamespaceError (see
             `kvstore.testing.net.namespaces`).
         tls: serve clients over TLS; "mutual" also demands a client certificate.
-        peer_tls: with `tls`, also demand a certificate on the peer ports.
-        users: enable authentication with these users. Map a name to a password for access to all
-            keys, or to a `User` for restricted access. Root is always added, by default with the
-            password "root".
+        peer_tls: make members connect to each other over TLS, and demand a certificate on the peer
+            ports. This option requires `tls`.
+        users: enable authentication with these users. The keys are user names. Each value is either
+            a password, which gives that user access to all keys, or a `User`, which restricts the
+            access. The user root is always added, by default with the password "root".
         """
         if why := needs_posix("a test cluster"):
             raise RuntimeError(why)
@@ -201,8 +204,8 @@ class Cluster:
         """Return a new client for the given members (by default all). The cluster closes it.
 
         `options` are passed to `Client`. If the cluster has users, the client logs in as root.
-        ``user="app"`` selects another user, and ``user=""`` skips the login. Raises ValueError for
-        an unknown user without a password.
+        ``user="app"`` selects another user, and ``user=""`` skips the login. Raises ValueError if
+        you name a user that is not in the cluster's `users`, and do not pass `password`.
         """
         return self._clients_made.open(self.resolve(*numbers), options)
 
@@ -307,9 +310,9 @@ class Cluster:
             cluster.promote_member(number)
             cluster.remove_member(number)
 
-        etcd may refuse a change for up to 5 s after the previous change, so this method retries.
-        Raises NotInTime after `timeout_s`, and MemberEnded if the new member exits. In both cases,
-        the method first tries to remove that member.
+        etcd may refuse a membership change for up to 5 s after the previous one, so this method
+        retries. Raises NotInTime after `timeout_s`, and MemberEnded if the new member exits. Before
+        it raises either error, the method tries to remove the new member.
         """
         number = len(self.members)
         self.members.append(self._member(number))
@@ -432,9 +435,11 @@ class Cluster:
     def wait_ready(self, *numbers: Target, timeout_s: float = START_S) -> None:
         """Wait until members (by default all running ones) answer a linearizable read.
 
-        Learners need to answer only a serializable read. The timeout stretches on a slow machine:
-        while a member is using a CPU, or waiting for a CPU or its disk, only a tenth of the elapsed
-        time counts towards `timeout_s`.
+        Learners need to answer only a serializable read.
+
+        On a slow machine, the wait can last longer than `timeout_s`. While a member is busy, only a
+        tenth of the elapsed time counts towards the timeout. A member is busy while it uses a CPU,
+        waits for a CPU, or waits for its disk.
 
         Raises:
             MemberEnded: a member has exited.
@@ -451,7 +456,7 @@ class Cluster:
                 proxy.refresh()  # or it might refuse the caller's next connection
 
     def report(self) -> str:
-        """Return a text that lists the faults so far, and the last lines of each member's log."""
+        """Return a text with the faults injected so far and each member's last log lines."""
         return self._journal.report()
 
     # Shutdown.

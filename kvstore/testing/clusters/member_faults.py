@@ -35,7 +35,8 @@ def kill(self: Cluster, *numbers: Target) -> Injection:
         numbers: one or more members.
 
     Without arguments, the method kills all members. It returns once the processes have ended.
-    Raises FaultMissed if `program` is a wrapper script whose server survives the kill.
+    Raises FaultMissed if the cluster's `program` is a wrapper script, and the server that the
+    script started survives the kill.
     """
     chosen = list(dict.fromkeys(self.resolve(*numbers) or range(len(self.members))))
     killed = {i: self.members[i].process for i in chosen if self.members[i].running}
@@ -63,9 +64,10 @@ def restart(self: Cluster, *numbers: Target) -> Injection:
     Args:
         numbers: one or more members.
 
-    Without arguments, the method restarts all members. It waits until the members serve requests.
-    If other faults are active, it waits only until their ports are open. Raises NotInTime if the
-    wait times out, and MemberEnded if a member exits again.
+    Without arguments, the method restarts all members. It waits until the restarted members serve
+    requests. If a link fault is active, or another member is down or paused, the method waits only
+    until the restarted members' ports are open. Raises NotInTime if the wait times out, and
+    MemberEnded if a member exits after its restart.
     """
     chosen = list(dict.fromkeys(self.resolve(*numbers) or self.numbers))
     injection = self._injections.add("restart", chosen, unit="member", hits=lambda: len(chosen))
@@ -85,8 +87,8 @@ def pause(self: Cluster, number: Target) -> Injection:
     Args:
         number: the member.
 
-    Raises RuntimeError if the member is down. Raises FaultMissed if `program` is a wrapper script
-    whose server keeps responding.
+    Raises RuntimeError if the member is down. Raises FaultMissed if the cluster's `program` is a
+    wrapper script, and the server that the script started keeps responding.
     """
     [chosen] = self.resolve(number)
     member = self.members[chosen]

@@ -19,8 +19,9 @@ ELECTION_S: Final = 15.0
 def resolve(self: Backend, *targets: Target) -> list[int]:
     """Convert each target (a number, a name, "leader" or "follower") to a member number.
 
-    Each "follower" resolves to a member that no other target names. Raises ValueError for an
-    unknown member, and FaultMissed if no member has the role.
+    Each "follower" resolves to a different follower, and never to one that another target names.
+    Raises ValueError for an unknown member. Raises FaultMissed if there is no leader, or if no
+    follower is left to choose.
     """
     by_name = {member.name: number for number, member in enumerate(self.members)}
     leader = functools.cache(lambda: require_leader(self))

@@ -52,17 +52,19 @@ def store_flags(endpoints: Sequence[str], tls: Tls | None) -> list[str]:
 class ControlPlane:
     """A Kubernetes control plane on 127.0.0.1. Leaving its ``with`` block kills its processes.
 
-    A *copy* is one process of the program under test. A `copy` argument takes the result of
-    `start_copy`, or a name that you passed to `environment_of`. All clients that connect with the
-    shared `kubeconfig` file count as one copy, which you select with ``copy="program"``.
+    A *copy* is one process of the program under test. To select a copy, pass a method's `copy`
+    argument either the result of `start_copy`, or a name that you gave to `environment_of`. All
+    clients that connect with the file in the `kubeconfig` attribute count as a single copy, which
+    you select with ``copy="program"``.
 
-    The fault methods return an `Injection`, and raise ValueError for an invalid argument. Except
-    for `rollback`, they raise FaultUnavailable unless `request_faults` is set.
+    The fault methods return an `Injection`, and raise ValueError for an invalid argument. All of
+    them except `rollback` need ``request_faults=True``, and raise FaultUnavailable without it.
 
     Attributes:
-        etcd: the cluster that stores the Kubernetes objects. `etcd.heal` and `etcd.faults` include
-            the control plane's faults.
-        url: the URL of kube-apiserver, or of its proxy if `request_faults` is set.
+        etcd: the cluster that stores the Kubernetes objects. `etcd.faults` also lists the faults
+            injected into the control plane, and `etcd.heal` also ends them.
+        url: the URL of kube-apiserver. With ``request_faults=True``, it is the URL of a proxy that
+            stands in front of kube-apiserver and injects the faults.
         kubeconfig: the path of a kubeconfig file for `url`, with administrator rights.
         direct_kubeconfig: the path of a kubeconfig file that bypasses the proxy and its faults.
         environment: the environment variables that point kubectl and client libraries to `url`.
@@ -82,12 +84,13 @@ class ControlPlane:
         """The constructor writes configuration files into `etcd.directory`. Call `start` next.
 
         Args:
-            flags: extra flags for kube-apiserver. By default, kube-apiserver can connect only to
-                this machine. To lift that limit, pass `--egress-selector-config-file=`, with or
-                without a file.
+            flags: extra flags for kube-apiserver. By default, kube-apiserver can open connections
+                only to this machine, for example to call a webhook. To lift that limit, pass
+                `--egress-selector-config-file=`. The file name after the equals sign is optional.
             controllers: run the controller manager and the scheduler, if they are installed.
             nodes: the number of simulated nodes. Their pods become ready, but no container runs.
-            request_faults: put a proxy in front of kube-apiserver, which the fault methods need.
+            request_faults: put a proxy in front of kube-apiserver. The fault methods need this
+                proxy.
 
         Raises:
             ControlPlaneError: kube-apiserver is not installed, or `etcd` requires a password.
@@ -246,9 +249,10 @@ class ControlPlane:
     def environment_of(self, name: str) -> dict[str, str]:
         """Return the environment variables for a copy that you start yourself.
 
-        The variables are those of `environment`, but point to a proxy port that only this copy
-        uses. So a fault with ``copy=name`` hits only this copy. Raises ValueError for an invalid
-        name, and FaultUnavailable unless `request_faults` is set.
+        The variables are the same as in `environment`, except that KUBECONFIG leads to a proxy port
+        that only this copy uses. The proxy recognizes the copy by that port, so a fault with
+        ``copy=name`` hits only this copy. Raises ValueError for an invalid name. Raises
+        FaultUnavailable unless `request_faults` is set.
         """
         if not re.fullmatch(r"\w[\w .-]*", name):
             raise ValueError(
@@ -262,8 +266,8 @@ class ControlPlane:
     def start_copy(self, *command: str | os.PathLike[str]) -> Component:
         """Start one copy of a program. Copies are named "copy 1", "copy 2" and so on.
 
-        The copy gets the variables from `environment_of`, and its number in KVSTORE_COPY. Closing
-        the control plane kills the copy.
+        The copy's environment has the variables that `environment_of` returns, plus KVSTORE_COPY,
+        which holds the copy's number. Closing the control plane kills the copy.
 
         Returns a `Component`, which is a handle for the copy's process. It has the attributes
         `name`, `running` and `log_path`. Its `kill()` sends SIGKILL, and its `start()` runs the

@@ -158,7 +158,10 @@ def cut_watch(
 
 
 def compact_watch(self: ControlPlane, *, resource: str = "", copy: Copy = "") -> Injection:
-    """End open watches, and answer attempts to resume them with 410 until the client relists.
+    """End open watches, as if their history had been compacted.
+
+    A client that tries to resume such a watch gets status 410 (Gone), until the client lists the
+    resource again.
 
     Raises FaultMissed if no open watch matches `resource` and `copy`.
     """
@@ -210,11 +213,11 @@ def pause_copy(self: ControlPlane, copy: Copy) -> Injection:
 
 
 def pause_holder(self: ControlPlane) -> Injection:
-    """Freeze the copy that holds a Lease when it sends its next write, and hold that write back.
+    """Freeze the holder of a Kubernetes Lease at its next write, and hold that write back.
 
-    Healing delivers the write and resumes the copy. The copy must come from `start_copy`. Writes to
-    Leases and Events do not trigger the freeze. The method returns at once; `Injection.wait` waits
-    for the freeze.
+    The holder must be a copy from `start_copy`. Writes to Leases and Events do not trigger the
+    freeze. The method returns at once; `Injection.wait` waits for the freeze. Healing delivers the
+    write and resumes the copy.
     """
 
     def resume(process: Component) -> None:
@@ -286,8 +289,9 @@ def _at_a_write(
 def rollback(self: ControlPlane, snapshot: Path) -> Injection:
     """Restore a snapshot that ``etcd.snapshot()`` saved. All later writes are lost.
 
-    The method stops kube-apiserver, restores with ``--bump-revision`` and ``--mark-compacted``, and
-    starts kube-apiserver again. Raises ValueError if the snapshot cannot be restored.
+    The method stops kube-apiserver, restores the snapshot with ``--bump-revision`` and
+    ``--mark-compacted``, and starts kube-apiserver again. Raises ValueError if the snapshot cannot
+    be restored.
     """
     flags = [f"--bump-revision={REVISION_BUMP}", "--mark-compacted"]
     self.kill_apiserver()
