@@ -130,8 +130,8 @@ class AsyncClient(AsyncAdmin, AsyncUsers, Resource):
         """Send a message from `kvstore.pb.rpc_pb2` to an RPC such as ``KV/Put``.
 
         Returns:
-            the response. Streaming RPCs other than ``Lease/LeaseKeepAlive`` return grpcio's own
-            iterator, which does not fail over.
+            the response. A streaming RPC other than ``Lease/LeaseKeepAlive`` returns grpcio's own
+            iterator instead. That iterator does not switch to another member after a failure.
 
         Raises:
             KeyError: no RPC has this name.
@@ -210,8 +210,8 @@ class AsyncClient(AsyncAdmin, AsyncUsers, Resource):
     async def history(self, key: AnyStr, *, timeout_s: float = 30) -> list[Event[AnyStr]]:
         """Return a key's values and deletions, oldest first, back to the last compaction.
 
-        If the key does not currently exist, a call through ``etcd grpc-proxy`` times out. On etcd
-        before 3.5.13, reading a missing key's history needs permission to watch all keys.
+        Two limits apply if the key does not currently exist. A call through ``etcd grpc-proxy``
+        times out. On etcd before 3.5.13, the caller needs permission to watch all keys.
 
         Raises:
             Unavailable: the history was not complete after `timeout_s`.
@@ -256,8 +256,9 @@ class AsyncClient(AsyncAdmin, AsyncUsers, Resource):
         """Wait until `parties` callers have arrived. The next caller then begins a new round.
 
         Args:
-            party: a name that is unique to this caller. Without a name, a process that restarts
-                within `ttl` seconds counts twice.
+            party: a name that is unique to this caller, by which the barrier recognizes it after a
+                restart. Without a name, a process that restarts within `ttl` seconds and calls
+                `barrier` again counts as two callers.
 
         Raises:
             BarrierBroken: another waiting caller died or gave up, or this caller lost its lease.

@@ -125,7 +125,8 @@ class Loss:
 class Lease(_Resource):
     """A granted lease. Pass it as ``lease=`` to attach keys to it.
 
-    `close()` revokes the lease. Unlike `revoke`, it logs a failure instead of raising an error.
+    `close()` revokes the lease. If that fails, `close()` only logs the failure, whereas `revoke`
+    raises an error.
 
     Attributes:
         id: the lease's ID.
@@ -149,14 +150,17 @@ class Lease(_Resource):
 class Lock(KV, _Resource):
     """A held lock. `close()` releases it.
 
-    A lock has the same key-value methods as a client, from `Client.put` to `Client.transact`.
+    A lock has the same key-value methods as a client: `put`, `get`, `delete`, `value`, `entry`,
+    `scan`, `txn`, `compare_and_swap`, `update` and `transact`.
 
-    Writes through the lock, including those through its `json`, are *fenced*: the cluster applies
-    them only while the lock is held. Otherwise, they raise `LockLost`.
+    Writes that you make with these methods, or with the lock's `json` attribute, are *fenced*: the
+    cluster applies them only while the lock is held. Once the lock is no longer held, they raise
+    `LockLost`.
 
     Attributes:
         key: the key that represents this holder.
-        revision: a fencing token for other systems. Every later holder has a higher one.
+        revision: the revision at which `key` was created. Every later holder has a higher revision,
+            so other systems can use it as a fencing token.
         lease: the `Lease` that keeps the lock alive.
         lost: a `Loss`, which is set when the lock can no longer be relied on.
     """
@@ -184,8 +188,9 @@ class Job(Lock, Generic[T]):
     Attributes:
         number: the number that `Queue.put` returned. A queue numbers its jobs from 0, in the order
             in which they were added.
-        attempt: how often this job has been claimed, including cancelled claims. A job that always
-            fails is retried forever, so complete it yourself when this number gets too high.
+        attempt: how many times this job has been claimed, including this claim and any cancelled
+            ones. The queue retries a failing job forever. To give up on a job when `attempt` gets
+            too high, call `complete`.
     """
 
     def __init__(self, job: AsyncJob[T]) -> None:
@@ -209,8 +214,8 @@ class Queue(Generic[T]):
     be processed more than once. If a write must not be repeated, pass it to `Job.complete`, which
     succeeds at most once per job.
 
-    Within a process, share one queue object, so that its `put` calls take turns instead of
-    competing for the next job number.
+    Within a process, share one queue object. Each `put` needs the next job number, so concurrent
+    calls conflict and must retry. Calls on the same object avoid that by taking turns.
     """
 
     def __init__(self, queue: AsyncQueue[T]) -> None:
@@ -220,8 +225,9 @@ class Queue(Generic[T]):
         """Add a job, and return its number.
 
         Args:
-            id: makes the call safe to repeat. If the ID was used before, the call only returns the
-                earlier job's number. The ID is kept until you delete the key ``NAME/ids/ID``.
+            id: an ID for the job, which makes the call safe to repeat. If the ID was used before,
+                the call adds nothing, and returns the earlier job's number. The queue remembers the
+                ID until you delete the key ``NAME/ids/ID``, where NAME is the queue's name.
 
         Raises:
             OutcomeUnknown: the job may have been added.
@@ -319,8 +325,8 @@ class Mirror(MirrorBase[AnyStr]):
     """A read-only mapping of the keys under a prefix to their values, kept current by a watch.
 
     Keys include the prefix. Each lookup or iteration sees the contents at a single revision. During
-    an outage, the mirror keeps its last state. After a compaction or a restore, it lists the keys
-    again.
+    an outage, the mirror keeps its last state. If a compaction or a restore from a snapshot keeps
+    the watch from resuming, the mirror reads all its keys again.
     """
 
     def wait_for(self, predicate: Callable[[], object], timeout_s: float | None = None) -> bool:
@@ -443,9 +449,9 @@ class Client(KV, _Resource):
         Args:
             ttl: seconds that the lease lasts without a renewal. With a TTL under 5 s, the lease may
                 expire during a leader election.
-            renew: keep renewing the lease in the background until the lease or the client is
-                closed. With False, the client neither renews the lease nor revokes it when the
-                client closes.
+            renew: keep renewing the lease in the background, until you close the lease or the
+                client. With False, the client does not renew the lease, and closing the client does
+                not revoke it.
         """
         opening = partial(self._async.lease, ttl, renew=renew)
         return open_resource(self._async._connection, opening, Lease)
@@ -453,8 +459,10 @@ class Client(KV, _Resource):
     def lock(self, name: Data, *, ttl: float = TTL_S, timeout_s: float | None = None) -> Lock:
         """Wait for a lock, and return it as a `Lock`.
 
-        The lock is compatible with ``etcdctl lock``, and is not reentrant. Do not store data under
-        ``name/``: the lock waits until every older key with that prefix is deleted.
+        The lock is compatible with ``etcdctl lock``, and is not reentrant.
+
+        Do not store data under ``name/``. Every key with that prefix counts as a caller in line for
+        the lock, and a new caller waits until all older keys there are deleted.
 
         Args:
             ttl: seconds after which a dead holder loses the lock.
@@ -489,10 +497,12 @@ class Client(KV, _Resource):
     def register(self, key: Data, value: Data = b"", *, ttl: float = TTL_S) -> Registration:
         """Keep a key in the store while this process lives, and return the `Registration`.
 
-        The key is deleted `ttl` seconds after a crash. While the process lives, the client watches
-        the key, and writes it again as soon as it is deleted or its lease is lost. During an
-        outage, the client pauses 0.5 s between attempts. After an error such as `NoSpace`, it
-        pauses `ttl` seconds. Other clients can overwrite the key.
+        If the process crashes, the key is deleted `ttl` seconds later. While the process lives, the
+        client watches the key. It writes the key again as soon as the key is deleted or the key's
+        lease is lost. Other clients can overwrite the key.
+
+        If that write fails because of an outage, the client waits 0.5 s before it retries. After an
+        error such as `NoSpace`, it waits `ttl` seconds.
         """
         opening = partial(self._async.register, key, value, ttl=ttl)
         return open_resource(self._async._connection, opening, Registration)
@@ -500,8 +510,9 @@ class Client(KV, _Resource):
     def namespace(self, prefix: Data) -> Self:
         """Return a client that adds a prefix to every key, and strips it from the results.
 
-        The prefix also applies to watches, locks and queues, but not to permissions. Closing the
-        new client ends only its own leases and watches.
+        The prefix also applies to watches, locks and queues, but not to the keys in a role's
+        permissions. Closing the new client ends only the leases and watches that were created
+        through it. The original client stays open.
         """
         inner = copy.copy(self)
         vars(inner).pop("call", None)  # a patched `call` would send keys without the prefix

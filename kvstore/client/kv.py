@@ -77,7 +77,8 @@ class AsyncKV:
         """Write one key, and return etcd's response.
 
         Args:
-            value: None writes an empty value, like an omitted one. It does not delete the key.
+            value: if it is None or omitted, the key gets an empty value. None does not delete the
+                key.
             lease: a lease or its ID. The key is deleted when the lease ends.
             ttl: delete the key after this many seconds. The key gets its own lease, which is never
                 renewed. The server may lengthen a TTL that is under two seconds.
@@ -153,11 +154,12 @@ class AsyncKV:
         keys_only: bool = False,
         page_size: int = 0,
     ) -> AsyncGenerator[Entry[AnyStr], None]:
-        """Yield the entries under a prefix in key order, reading all pages at one revision.
+        """Yield the entries under a prefix in key order, all as of the same revision.
 
         Args:
             range_end: treat `prefix` as the first key of a range that ends before this key.
-            page_size: keys per request. By default, pages grow to about 4 MiB.
+            page_size: the number of keys in a page, which is the result of one request. By default,
+                the pages start small and grow to about 4 MiB.
 
         Raises:
             Compacted: the revision was compacted before the last page was read.
@@ -204,7 +206,7 @@ class AsyncKV:
         another writer. The key keeps its lease, and an unchanged value is not written.
 
         Raises:
-            TypeError: the function returned None, as one without a ``return`` does.
+            TypeError: the function returned None, for example because it lacks a ``return``.
         """
 
         def change(values: dict[AnyStr, AnyStr]) -> AnyStr:
@@ -218,9 +220,9 @@ class AsyncKV:
     ) -> T:
         """Change several keys atomically, and return the function's result.
 
-        The function gets a dict of keys and values, without the missing keys, and must change that
-        dict in place. The function is called again after a conflict with another writer. Keys keep
-        their leases.
+        The function gets a dict that maps each of `keys` to its value. Keys that do not exist are
+        left out. The function must change that dict in place. After a conflict with another writer,
+        the function is called again. Keys keep their leases.
 
         Raises:
             ValueError: the function set a key that is not in `keys`.

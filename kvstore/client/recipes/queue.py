@@ -96,8 +96,9 @@ class AsyncJob(AsyncLock, Generic[V]):
             LockLost: the claim has ended, and this call wrote nothing.
             OutcomeUnknown: the client could not find out whether the job was completed. It is safe
                 to call this method again. The retry returns True if either call completed the job.
-                But if the claim has expired and the job is gone, the retry raises `OutcomeUnknown`
-                too, because another worker may have completed the job.
+                But if the claim has expired and the job is gone, the client cannot tell whether
+                your call or another worker completed the job. The retry then raises
+                `OutcomeUnknown` too.
         """
         claim = Key(self.key)
         ours = (claim.create_revision == self.revision, claim.version == 1)
