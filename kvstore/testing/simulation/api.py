@@ -39,7 +39,9 @@ def _of_cluster(
 
 
 class Simulation:
-    """A simulated three-member cluster and the test's processes. Each seed gets a new one.
+    """A simulated three-member cluster and the test's processes.
+
+    Each seed gets a new simulation.
 
     The fault methods have the same names, arguments and results as those of `Cluster`.
 
@@ -61,10 +63,12 @@ class Simulation:
     ) -> Process:
         """Start ``function(*args, **kwargs)`` as a simulated process. The function may be async.
 
-        Returns a `Process`, a handle that stays valid across restarts and has the attributes `name`
-        and `running`. Await it to get the function's result. An exception in the function fails the
-        test. Raises ValueError if the name is taken, and TypeError for a coroutine object or a
-        generator function.
+        Returns a `Process`, which is a handle with the attributes `name` and `running`. The handle
+        stays valid when the process restarts. Await the handle to get the function's result. An
+        exception in the function fails the test.
+
+        Raises ValueError if the name is taken. Raises TypeError if `function` is a coroutine object
+        or a generator function.
         """
         if not isinstance(name, str) or not name:
             raise TypeError(f"spawn: expected a name and then a function, not {name!r}")
@@ -103,9 +107,10 @@ class Simulation:
     def always(self, check: Callable[[View], object]) -> None:
         """Require a rule to hold at every revision of the store, until the test returns.
 
-        The simulation calls ``check(store)`` now, and again after each revision. `store` has
-        ``value(key)``, ``entry(key)``, ``scan(prefix)`` and ``revision``. A check that only asserts
-        need not return anything. The seed fails at once if the check:
+        The simulation calls ``check(store)`` now, and again after each revision. `store` is a
+        read-only view of the keys at that revision. It has ``value(key)``, ``entry(key)``,
+        ``scan(prefix)`` and ``revision``. A check that only asserts need not return anything. The
+        seed fails at once if the check:
 
         - raises an exception;
         - explicitly returns a false value, such as the None that `store.value` gives for a missing
@@ -122,8 +127,9 @@ class Simulation:
         If the condition was never true, the test fails after its last seed. Calls with the same
         `name` count as one condition.
 
-        `condition` is a value or a function. The simulation calls a function now, after each
-        revision, and at the end of the test. The function may take `store`, as in `always`.
+        `condition` is a value or a function. If it is a function, the simulation calls it now,
+        after each revision, and at the end of the test. The function takes either no argument, or
+        the same `store` argument as a check in `always`.
         """
         __tracebackhide__ = True
         self._world.invariants.sometimes(name, condition)
@@ -149,7 +155,11 @@ class Simulation:
         return self._cluster.kill(*targets)
 
     def restart(self, *targets: Target) -> Injection:
-        """Restart members or processes. Members stop as on SIGTERM, but processes are killed."""
+        """Restart members or processes.
+
+        A member shuts down as it does on SIGTERM, whereas a process is killed. Both then start
+        again.
+        """
         return self._cluster.restart(*targets)
 
     def pause(self, target: Target) -> Injection:
@@ -184,7 +194,7 @@ class Simulation:
 
     @contextlib.contextmanager
     def partitioned(self, *groups: Iterable[Target]) -> Iterator[None]:
-        """Keep a `partition` in force while the context is open, then call `heal`."""
+        """Keep a `partition` in force during a ``with`` block, then call `heal`."""
         self.partition(*groups)
         try:
             yield

@@ -50,15 +50,18 @@ def simulate(
 
     Args:
         seeds: the number of seeds that must pass, or a list of seeds.
-        timeout_s: the test's time limit in virtual seconds. Time spent in `chaos` does not count.
+        timeout_s: the test's time limit in virtual seconds. Time spent in `Simulation.chaos` does
+            not count.
         users: enable authentication with these users, as on `Cluster`.
-        strict: fail a seed if a built-in check finds an error in the recorded calls.
+        strict: fail a seed if a built-in check finds an error. The checks look for common mistakes
+            in the program's calls to the cluster.
         allow: the names of checks to turn off.
-        deny: the names of checks whose warnings fail a seed too, or "warnings" for all checks. This
-            implies `strict`. If you deny "watch-abandoned" or "key-not-restored", the program must
-            keep every watch or leased key, respectively, that it keeps in a run without faults.
-        patience_s: how many virtual seconds the checks allow a process for recovering, for example
-            from a lost watch.
+        deny: the names of checks whose warnings also fail a seed, or "warnings" for all checks.
+            Passing `deny` turns on `strict`. If you deny "watch-abandoned", the program must keep
+            every watch that it keeps in a run without faults. If you deny "key-not-restored", the
+            same rule applies to its leased keys.
+        patience_s: the time, in virtual seconds, that the checks give a process to recover, for
+            example to reopen a lost watch.
 
     The test receives a `Simulation` in its argument ``sim``, and may also take fixtures.
 
