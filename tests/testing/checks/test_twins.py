@@ -3,6 +3,8 @@
 `python -m tests.bench.twins` runs the same pairs under ``kvstore chaos``.
 """
 
+import asyncio
+
 import pytest
 
 from kvstore.testing import simulate
@@ -41,3 +43,19 @@ def test_the_default_faults_let_a_check_find_its_bug(pair):
 @EVERY_PAIR
 def test_no_check_blames_the_correct_twin(pair):
     run(pair, is_buggy=False, seeds=[1, 2, 3])
+
+
+def test_a_fault_right_after_the_read_does_not_hide_a_watch_from_now():
+    def cut_early(*, is_buggy):
+        @simulate(seeds=[1], strict=True, deny=["list-watch-gap"])
+        async def test(sim):
+            sim.spawn("copy", services.run, services.starts_from_now, is_buggy)
+            await asyncio.sleep(1)
+            sim.cut_watch()
+            await asyncio.sleep(10)
+
+        test()
+
+    cut_early(is_buggy=False)
+    with pytest.raises(CheckFailed, match="list-watch-gap"):
+        cut_early(is_buggy=True)

@@ -1,7 +1,8 @@
 """A process read a range, but did not start its watch right after the read's revision. It watched
 from "now", or from a later revision. The process would miss any change in between, so the check
-warns even if no change happened in this run. The check ignores a watch that lasts less than 3 s. It
-also ignores a watch if the process rereads the range while watching.
+warns even if no change happened in this run. The check ignores a watch that lasts less than 3 s,
+counting the watches that resume it after it breaks. It also ignores a watch if the process rereads
+the range while watching.
 
 Start the watch at the header revision of the read's response, plus one.
 """
@@ -45,14 +46,33 @@ def _in_copy(run: Run, copy: RecordedCopy) -> Iterator[Finding]:
         earlier_end = watched_until[watch.span]
         watched_until[watch.span] = max(earlier_end, watch.end)
         index = bisect_right(reads, watch.start, key=lambda read: read.call.end)
-        if not index or watch.end - watch.start < _LASTING_NS:
+        if not index:
             continue
         read = reads[index - 1]
         again = reads[index : index + 1]
         related = max(earlier_end, watch.start - _RELATED_NS) < read.call.end
         continues = 0 < watch.start_revision <= read.revision + 1
-        if related and not continues and not (again and again[0].call.end < watch.end):
+        if continues or not related:
+            continue
+        end = _end_with_resumptions(copy, watch)
+        rereads = bool(again) and again[0].call.end < end
+        if end - watch.start >= _LASTING_NS and not rereads:
             yield _finding(run, copy, read, watch, stream)
+
+
+def _end_with_resumptions(copy: RecordedCopy, watch: Watch) -> int:
+    """Return when a watch ended. If it broke early, follow the watches that resumed it.
+
+    Otherwise a fault that comes right after each read would hide the bug.
+    """
+    last = watch
+    for later, _ in copy.watches:
+        if not last.broken or last.end - watch.start >= _LASTING_NS:
+            break
+        follows = last.end <= later.start < last.end + _RELATED_NS
+        if follows and later.span == watch.span and later.start_revision:
+            last = later
+    return last.end
 
 
 def _finding(run: Run, copy: RecordedCopy, read: Read, watch: Watch, stream: Call) -> Finding:
