@@ -8,7 +8,7 @@ from typing import Any, Final
 
 from google.protobuf import text_format
 
-from jepsen.episodes.steps import Subject
+from jepsen.episodes.steps import Sent, Step, Subject
 
 WRONG_ANSWER: Final = "wrong answer"
 WRONGLY_ACCEPTED: Final = "wrongly accepted"
@@ -66,9 +66,19 @@ def _shorten(quoted: re.Match[str]) -> str:
     return quoted[0] if len(quoted[0]) <= _MAX_TEXT else f'{quoted[0][:_MAX_TEXT]}…"'
 
 
+def _fields(request: Any) -> str:
+    return _QUOTED.sub(_shorten, text_format.MessageToString(request, as_one_line=True))
+
+
+def in_full(step: Step) -> str:
+    """Return a step's text, followed by its whole request if the text has only the beginning."""
+    fields = _fields(step.request) if isinstance(step, Sent) else ""
+    return f"{step}\n  in full: {fields}" if len(fields) > _MAX_REQUEST else str(step)
+
+
 def describe(rpc: str, request: Any) -> str:
     """Return a request as one short line, such as ``Put {key: "a"}``."""
-    fields = _QUOTED.sub(_shorten, text_format.MessageToString(request, as_one_line=True))
+    fields = _fields(request)
     if len(fields) > _MAX_REQUEST:
         fields = f"{fields[:_MAX_REQUEST]}… ({request.ByteSize():,} bytes)"
     name = rpc.partition("/")[2]

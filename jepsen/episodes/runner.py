@@ -23,7 +23,7 @@ from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from concurrent.futures import Future, ThreadPoolExecutor, as_completed, wait
 from dataclasses import dataclass, field
 from pathlib import Path
-from typing import Any, Final
+from typing import Any, Final, TypeGuard
 
 import grpc
 
@@ -244,7 +244,7 @@ class _Run:
     def _run_with_retry(self, sessions: _SessionCache, number: int) -> None:
         """Run an episode, and once more if a healthy cluster has left a call without an answer."""
         failure = self._attempt(sessions, number, earlier=None)
-        if isinstance(failure, Unanswered) and failure.is_steady:
+        if _deserves_retry(failure):
             self._attempt(sessions, number, earlier=failure)
 
     def _attempt(
@@ -312,7 +312,8 @@ class _Run:
                 return violation
             if isinstance(error, faults.Unavailable):
                 self._impossible.add(episode.fault.name)
-            self._abandon(number, error)
+            if earlier or not _deserves_retry(error):
+                self._abandon(number, error)
             return error
         self._passed.append(episode.fault.name)
         return None
@@ -332,7 +333,7 @@ class _Run:
         intro = f"in episode {number}, {title}"
         lines = [str(violation), f"{intro}:" if shown else intro, *(f"  {s}" for s in shown)]
         with contextlib.suppress(OSError):  # a full disk must not cost the finding
-            listed = "".join(f"{step}\n" for step in session.steps)
+            listed = "".join(f"{outcomes.in_full(step)}\n" for step in session.steps)
             (session.cluster.directory / STEPS).write_text(listed, "utf-8")
         lines.append(f"logs, data and {STEPS}: {session.cluster.directory}")
         finding = Finding(violation.kind, "\n".join(lines), episode=number)
@@ -384,6 +385,10 @@ class _Run:
             verdict.shortfall = f"time ran out before enough episodes of {', '.join(owed)}"
         verdict.add(self._findings)
         return verdict
+
+
+def _deserves_retry(error: Exception | None) -> TypeGuard[Unanswered]:
+    return isinstance(error, Unanswered) and error.is_steady
 
 
 def _as_violation(

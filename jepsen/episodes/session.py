@@ -108,7 +108,7 @@ class Session:
 
     Attributes:
         absent: the members that a fault has taken away.
-        steps: each fault and each request other than a read, to show in a finding.
+        steps: each fault and each request other than an answered read, to show in a finding.
         ended_tokens: tokens whose user was deleted or has a new password.
         last_writer: the member that got the last request other than a read.
     """
@@ -222,6 +222,9 @@ class Session:
             if self.has_stale_token(caller, answer.message):
                 del self._tokens[caller]
             elif is_read and self._is_unanswered(rpc, answer):
+                # The read may have crashed the member, so a finding must be able to show it.
+                text = f"{self.describe(route, rpc, request, caller)}, which got no answer"
+                self.steps.append(steps.Sent(text, request, is_refused=True))
                 self._current.clear()
             else:
                 break

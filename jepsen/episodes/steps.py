@@ -36,7 +36,7 @@ _LINKS: Final = (
 
 @dataclass(frozen=True, slots=True)
 class Sent:
-    """A request other than a read."""
+    """A request other than an answered read."""
 
     text: str
     request: Message
@@ -76,7 +76,8 @@ def excerpt(steps: Sequence[Step], focus: int | None, subjects: Iterable[Subject
     linked = _with_linked(steps, set(named))
     if not any(isinstance(step, Sent) and _concerns(step, linked) for step in steps):
         title = f"after {count(focus, 'request')} of its set-up"
-        return Excerpt(title, _shorten([str(step) for step in steps[focus:]]))
+        shown = [*filter(_changes_an_alarm, steps[:focus]), *steps[focus:]]
+        return Excerpt(title, _shorten([str(step) for step in shown]))
     lines = []
     for position, step in enumerate(steps):
         if isinstance(step, str) or (_concerns(step, linked) and not step.is_refused):
@@ -85,12 +86,20 @@ def excerpt(steps: Sequence[Step], focus: int | None, subjects: Iterable[Subject
             # A request without a subject, such as a compaction, may have any effect.
             is_general = position >= focus and not named_in(step.request)
             is_shown = (is_general and not step.is_refused) or position == len(steps) - 1
-        if is_shown:
+        if is_shown or _changes_an_alarm(step):
             lines.append(str(step))
     names = ", ".join(map(_name, named[:_NAMED]))
     if len(named) > _NAMED:
         names += f" and {len(named) - _NAMED} more"
     return Excerpt(f"after {count(len(steps), 'step')}; these concern {names}", _shorten(lines))
+
+
+def _changes_an_alarm(step: Step) -> bool:
+    """An alarm decides the answers to all later requests, however early it came."""
+    if isinstance(step, str) or step.is_refused:
+        return False
+    request = step.request
+    return isinstance(request, rpc_pb2.AlarmRequest) and request.action != request.GET
 
 
 def _parts(message: Message) -> Iterator[Any]:

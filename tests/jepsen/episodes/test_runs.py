@@ -10,7 +10,7 @@ from pathlib import Path
 
 import pytest
 
-from jepsen.episodes import faults, outcomes, runner
+from jepsen.episodes import faults, outcomes, runner, transport
 from jepsen.episodes.draws.base import RequestKind
 from jepsen.episodes.episode import Episode, fault_of
 from jepsen.episodes.outcomes import Unanswered, Violation
@@ -161,6 +161,24 @@ def test_a_crash_is_a_finding_even_if_the_fault_would_start_the_member_again(tmp
 
 
 @pytest.mark.medium
+def test_the_finding_of_a_crash_shows_the_read_that_caused_it(tmp_path, monkeypatch):
+    send = transport.send
+
+    def crash_at_a_read(route, rpc, request):
+        if rpc == "KV/Range":
+            route.cluster.members[route.member].kill()
+        return send(route, rpc, request)
+
+    def read(episode):
+        monkeypatch.setattr(transport, "send", crash_at_a_read)
+        episode._session.call(0, "KV/Range", {"key": b"fatal"})
+
+    verdict, said = run_instead_of_an_episode(tmp_path, monkeypatch, read, only=1)
+    assert [finding.kind for finding in verdict.findings] == [outcomes.MEMBER_ENDED]
+    assert 'Range {key: "fatal"} on m0, which got no answer' in said[0]
+
+
+@pytest.mark.medium
 @pytest.mark.parametrize(
     ("is_steady", "validity"), [(True, Validity.INVALID), (False, Validity.UNKNOWN)]
 )
@@ -170,8 +188,9 @@ def test_a_repeated_timeout_is_a_finding_only_if_the_cluster_was_otherwise_well(
     def time_out(episode):
         raise Unanswered("KV/Put", "Put timed out", is_steady=is_steady)
 
-    verdict, _ = run_instead_of_an_episode(tmp_path, monkeypatch, time_out, only=1)
+    verdict, said = run_instead_of_an_episode(tmp_path, monkeypatch, time_out, only=1)
     assert verdict.validity is validity
+    assert ("1 had no result" in said[-1]) == (not is_steady)
 
 
 @pytest.mark.medium

@@ -2,7 +2,7 @@
 
 import pytest
 
-from jepsen.episodes.outcomes import Violation
+from jepsen.episodes.outcomes import Violation, describe, in_full
 from jepsen.episodes.steps import SHOWN, Sent, differing, excerpt
 from jepsen.episodes.transport import merge_parts
 from kvstore.api.rpcs import find_rpc
@@ -43,6 +43,26 @@ def test_the_changes_of_a_users_roles_concern_that_user():
         "kill",
     ]
     assert excerpt(steps, len(steps) - 1, {"ann"}).lines == ["give", "permit", "kill"]
+
+
+@pytest.mark.parametrize("subjects", [(), {b"a"}])
+def test_an_alarm_is_shown_however_early_it_came(subjects):
+    steps = [
+        sent("raise", "Maintenance/Alarm", action="ACTIVATE", alarm="NOSPACE"),
+        sent("list", "Maintenance/Alarm", action="GET"),
+        *NOISE,
+        sent("put", "KV/Put", key=b"a"),
+    ]
+    assert excerpt(steps, len(steps) - 1, subjects).lines == ["raise", "put"]
+
+
+def test_the_list_of_steps_has_the_end_of_a_long_request():
+    puts = [{"request_put": {"key": b"%d" % number}} for number in range(100)]
+    request = find_rpc("KV/Txn").request(success=puts)
+    step = Sent(describe("KV/Txn", request), request, is_refused=False)
+    assert 'key: "99"' not in str(step)
+    assert 'key: "99"' in in_full(step)
+    assert [in_full(each) for each in (NOISE[0], "kill")] == ["noise", "kill"]
 
 
 def test_the_last_request_is_shown_even_if_it_was_refused():
