@@ -146,13 +146,13 @@ def listed_difference(result):
     lacks_member_list = "--cluster" in words and "failed to fetch endpoints" in real.stderr
     txn_codes = (ours.returncode, real.returncode) if "txn" in words else ()
     explanations = {
-        "The help has other words": prints_help and ours.returncode == real.returncode,
+        "The help is worded differently": prints_help and ours.returncode == real.returncode,
         "without a subcommand": prints_help and is_refused,
-        "an invalid value or a missing file name": is_refused and real.returncode in (4, 128),
+        "an invalid value or lacks its file name": is_refused and real.returncode in (4, 128),
         "`-w table` falls back": lacks_table and ours.returncode != 4,
         "`get --count-only`": counts_as_text and (ours.returncode, real.returncode) == (0, 128),
         "`--print-value-only`": values_as_json and (ours.returncode, real.returncode) == (0, 128),
-        "refuses `-w fields` before": refuses_fields and real.returncode != 0,
+        "refuses that flag before it sends": refuses_fields and real.returncode != 0,
         "`alarm disarm -w fields`": disarms_nothing and ours.returncode == 0,
         "`txn` checks its input": txn_codes == (3, 2),
         "ignore `-w`": ignores_format and "status" not in words,
