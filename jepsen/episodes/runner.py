@@ -244,8 +244,11 @@ class _Run:
     def _run_with_retry(self, sessions: _SessionCache, number: int) -> None:
         """Run an episode, and once more if a healthy cluster has left a call without an answer."""
         failure = self._attempt(sessions, number, earlier=None)
-        if _deserves_retry(failure):
-            self._attempt(sessions, number, earlier=failure)
+        if not _deserves_retry(failure):
+            return
+        second_failure = self._attempt(sessions, number, earlier=failure)
+        if second_failure is None:  # nothing else would mention the unanswered call
+            self._abandon(number, failure)
 
     def _attempt(
         self, sessions: _SessionCache, number: int, earlier: Unanswered | None

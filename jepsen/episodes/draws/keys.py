@@ -38,10 +38,12 @@ class _Requests(request_draws.PrefixDraws):
     def _at_a_revision(self, fields: Fields) -> Fields:
         revision = self._draws.revision()
         fields = fields | {"revision": revision}
+        if not fields.get("sort_target"):
+            return fields
         # An earlier revision may hold many keys that have since been deleted.
         store = self._draws.state.store
         keys = store.range_at(fields["key"], fields.get("range_end", b""), revision)
-        if "sort_target" in fields and len(keys) > _STABLE_SORT:
+        if len(keys) > _STABLE_SORT:
             fields["sort_target"] = RangeRequest.KEY
         return fields
 

@@ -201,8 +201,9 @@ def test_a_single_timeout_is_no_finding(tmp_path, monkeypatch):
         if failures:
             raise failures.pop()
 
-    verdict, _ = run_instead_of_an_episode(tmp_path, monkeypatch, time_out_once, only=1)
+    verdict, said = run_instead_of_an_episode(tmp_path, monkeypatch, time_out_once, only=1)
     assert verdict.validity is Validity.VALID
+    assert "Put timed out" in said[-1]
 
 
 @pytest.mark.medium
