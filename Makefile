@@ -45,7 +45,7 @@ help:
 	@echo "  make test-long     run all the others: real processes, mixed faults, more seeds and examples"
 	@echo "                     (ARGS=--changed-since=main runs only those that you added or changed,"
 	@echo "                     and ARGS=--fixed-set those that every run of CI has)"
-	@echo "  make test-upgrade  check data, names and rolling upgrades of earlier releases"
+	@echo "  make test-upgrade  check data and rolling upgrades of earlier releases"
 	@echo "  make test-kube     run kube-apiserver on a cluster (it must be on PATH)"
 	@echo "  make test-patroni  run Patroni on a cluster (needs PostgreSQL)"
 	@echo "  make differential  compare responses with etcd's (ARGS='--seeds 500')"

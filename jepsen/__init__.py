@@ -4,7 +4,3 @@
 `jepsen.power` run real processes with real clients. All of them share the workloads, the history
 format, the checkers and the report. `jepsen.programs` tests users' programs.
 """
-
-from kvstore import _old_paths
-
-_old_paths.install()

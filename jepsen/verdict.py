@@ -73,8 +73,6 @@ class Verdict:
             words += f", the first {len(self.findings)} shown"
         return "; ".join(filter(None, (self.note, words)))
 
-    told = summary  # its name until 0.7.0
-
 
 class Findings:
     """Findings of a running check. Keeps the first `MAX_FINDINGS` of each kind, and counts all."""

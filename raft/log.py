@@ -22,7 +22,7 @@ from dataclasses import dataclass
 from itertools import accumulate
 from operator import itemgetter
 
-from raft.types import CONF_CHANGE, ENTRY_OVERHEAD, Entry, EntryTerm, HardState, SnapshotMeta
+from raft.types import CONF_CHANGE, ENTRY_OVERHEAD, Entry, EntryTerm, SnapshotMeta
 
 _data_of = itemgetter(2)
 
@@ -298,22 +298,3 @@ class Log:
         del self._entries[:count]
         del self._sizes[:count]
         assert len(self._sizes) == len(self._entries) + 1
-
-    # -- names of version 0.1.0 ----------------------------------------------------------------
-
-    has_unsaved = has_unsubmitted
-    saved = persisted
-
-    @property
-    def saved_index(self) -> int:
-        """The same as `submitted_index`."""
-        return self.submitted_index
-
-    @saved_index.setter
-    def saved_index(self, index: int) -> None:
-        self.submitted_index = index
-
-    def take_unsaved(self, token: int, hard_state: HardState) -> tuple[int, list[Entry]]:
-        """Like `take_unsubmitted`, without a limit on bytes."""
-        total_bytes = self.bytes_after(self.submitted_index)
-        return self.take_unsubmitted(token, hard_state.term, hard_state.vote, total_bytes)

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import argparse
 from collections.abc import Mapping, Sequence
-from typing import Final
 
 from jepsen.chaos import options as server_options
 from jepsen.chaos.faults import (
@@ -18,21 +17,6 @@ from jepsen.chaos.server_command import TERMS
 from jepsen.programs import options as program_options
 from jepsen.workloads import ALL_WORKLOADS
 from kvstore.cli.parser import Parser
-
-_ABBREVIATED: Final = {
-    "--b": "--binary",
-    "--co": "--copies",
-    "--e": "--every-fault",
-    "--l": "--loop",
-    "--lo": "--loop",
-    "--pa": "--pause-seconds",
-    "--re": "--restartable",
-    "--sh": "--shrink",
-    "--u": "--user",
-}
-"""Abbreviations that an earlier release accepted, and that newer options would make ambiguous."""
-_FORMER_DEFAULTS: Final = {"clients": 4, "rate": 50}
-"""Earlier defaults. For compatibility, they are accepted and ignored together with a command."""
 
 
 def _described(kinds: Mapping[str, type]) -> str:
@@ -98,7 +82,6 @@ def parse(arguments: Sequence[str]) -> tuple[list[str], argparse.Namespace, list
         at = words.index("--")
         words, command = words[:at], words[at + 1 :]
     chaos_parser.set_defaults(faults=(), workloads=(), seconds=None, size=None, fault_seconds=None)
-    words = [_unabbreviated(word) for word in words]
     options, unknown = chaos_parser.parse_known_args(words)
     if unknown:
         hint = "" if unknown[0].startswith("-") else "; write -- before a command"
@@ -109,8 +92,7 @@ def parse(arguments: Sequence[str]) -> tuple[list[str], argparse.Namespace, list
         print(_fault_lists(), end="")
         chaos_parser.exit()
     for name in program_options.names() if command is None else server_options.ONLY_FOR_SERVER:
-        default = chaos_parser.get_default(name)
-        if getattr(options, name) not in (default, _FORMER_DEFAULTS.get(name, default)):
+        if getattr(options, name) != chaos_parser.get_default(name):
             flag = f"--{name.replace('_', '-')}"
             chaos_parser.error(
                 f"{flag} works only with{'' if command is None else 'out'} -- COMMAND"
@@ -122,8 +104,3 @@ def parse(arguments: Sequence[str]) -> tuple[list[str], argparse.Namespace, list
     else:
         program_options.complete(options)
     return words, options, command
-
-
-def _unabbreviated(word: str) -> str:
-    flag, equals, value = word.partition("=")
-    return _ABBREVIATED.get(flag, flag) + equals + value

@@ -15,8 +15,7 @@ from pathlib import Path
 from jepsen.chaos import server_command
 from jepsen.chaos.invocation import REPORT, Invocation, UsageError
 from jepsen.chaos.runner import HISTORY, NotStarted
-from jepsen.chaos.server_command import TERMS, page, summary
-from jepsen.cli.arguments import parse, parser
+from jepsen.cli.arguments import parse
 from jepsen.mutants.checkout import Refused, require_source_checkout
 from jepsen.mutants.launch import program
 from jepsen.mutants.registry import mutants
@@ -27,14 +26,11 @@ from kvstore.testing.net import namespaces
 from kvstore.testing.recording.file import FILE_NAME
 from kvstore.testing.recording.records import Validity
 
-__all__ = ["EXIT_CODES", "TERMS", "main", "page", "parser", "summary"]
-
 EXIT_CODES = {Validity.VALID: 0, Validity.INVALID: 1, Validity.UNKNOWN: 3}
 
 
 def main(arguments: Sequence[str]) -> int:
     words, options, command = parse(arguments)
-    options.repeats = options.seed is not None
     if options.seed is None:
         options.seed = secrets.randbelow(1_000_000_000)
     ended_by = signal.SIGINT

@@ -16,7 +16,6 @@ from typing import Final
 
 from jepsen import document
 from jepsen.hunts import compactions, leases, permissions, reads, snapshots, watches
-from jepsen.hunts.absent import NOT_HUNTED
 from jepsen.hunts.base import Hunt, Outcome, Result, Server, hunt
 from jepsen.options import output_directory, output_file
 from kvstore.cli.parser import Parser
@@ -53,9 +52,7 @@ def main(arguments: Sequence[str]) -> int:
         return _write_table(options.json or RESULTS)
     names = tuple(filter(None, options.only.split(","))) or tuple(HUNTS)
     for name in names:
-        if name in NOT_HUNTED:
-            print(f"{name}: no experiment can show this bug")
-        elif name not in HUNTS:
+        if name not in HUNTS:
             hint = did_you_mean(meant(name, HUNTS))
             sys.stderr.write(f"--only: {name!r} is not one of {', '.join(HUNTS)}{hint}\n")
             return 2
@@ -66,7 +63,7 @@ def main(arguments: Sequence[str]) -> int:
         return 2
     results = []
     for name in names:
-        if name in NOT_HUNTED or (options.cheap and not HUNTS[name].cheap):
+        if options.cheap and not HUNTS[name].cheap:
             continue
         result = hunt(HUNTS[name], server, options.out)
         results.append(result)

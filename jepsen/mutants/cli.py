@@ -30,8 +30,6 @@ LIMITS_S: Final = {"sim": 4 * SIM_BUDGET_S, "chaos": 480.0, "power": 300.0}
 HANGS: Final = "the simulation hangs"
 _INTERRUPTED: Final = (128 + signal.SIGINT, -signal.SIGINT, -signal.SIGTERM)
 RESULTS: Final = Path("jepsen/results/mutants.json")
-SHARES: Final = 12
-"""The number of parts into which ``--share`` divides the simulated mutants."""
 
 
 def main(arguments: Sequence[str]) -> int:
@@ -39,18 +37,12 @@ def main(arguments: Sequence[str]) -> int:
     parser = argparse.ArgumentParser(
         prog="python -m jepsen mutants",
         description="Check that servers broken on purpose are found, each in a separate process."
-        f" Results are kept in {RESULTS}, unless mutants are named or --share is given. Exit"
+        f" Results are kept in {RESULTS}, unless mutants are named. Exit"
         " code: 0 all found, 1 some not found, 2 not possible.",
     )
     parser.add_argument("names", nargs="*", help="mutants to look for (default: all)")
     parser.add_argument("--half", choices=tuple(LIMITS_S), help="only mutants for this test")
     parser.add_argument("--topic", choices=TOPICS, help="only mutants of one topic")
-    parser.add_argument(
-        "--share",
-        type=whole(0),
-        metavar="N",
-        help=f"only share N modulo {SHARES} of the simulated mutants, recorded seeds first",
-    )
     parser.add_argument("--table", action="store_true", help="only write the table of past results")
     parser.add_argument("--jobs", type=whole(1), default=1, help="simulations to run in parallel")
     parser.add_argument("--seed", type=int, default=0, help="first seed")
@@ -73,11 +65,10 @@ def main(arguments: Sequence[str]) -> int:
         parser.error(f"no such mutant: {', '.join(unknown)}")
     if options.worker:
         mutant = known[options.names[0]]
-        likely = None if options.share is None else recorded_seed(mutant)
-        found = hunt(mutant, first_seed=options.seed, budget_s=options.budget, likely_seed=likely)
+        found = hunt(mutant, first_seed=options.seed, budget_s=options.budget)
         print(json.dumps(asdict(found)))
         return 0
-    keep = not options.names and options.share is None
+    keep = not options.names
     if (options.table or keep) and not RESULTS.parent.is_dir():
         parser.error(f"results are kept in {RESULTS.parent}: run this in the checkout's root")
     if options.table:
@@ -85,27 +76,18 @@ def main(arguments: Sequence[str]) -> int:
         return 0
     chosen = [
         mutant
-        for mutant in (known.values() if options.share is None else share(known, options.share))
+        for mutant in known.values()
         if (not options.names or mutant.name in options.names)
         and options.half in (None, method_of(mutant))
         and options.topic in (None, mutant.topic)
     ]
     if not chosen:
-        given = {"half": options.half, "topic": options.topic, "share": options.share}
+        given = {"half": options.half, "topic": options.topic}
         filters = " ".join(f"--{key}={value}" for key, value in given.items() if value is not None)
         among = f" among {', '.join(options.names)}" if options.names else ""
         parser.error(f"no mutant matches {filters}{among}")
     worker_args = [f"--seed={options.seed}", f"--budget={options.budget}"]
-    if options.share is not None:
-        worker_args.append(f"--share={options.share % SHARES}")
-        print("To repeat this share: python -m jepsen mutants", *worker_args)
     return _hunt_all(chosen, options.jobs, worker_args, keep=keep)
-
-
-def share(known: dict[str, Mutant], number: int) -> list[Mutant]:
-    """Return every `SHARES`-th simulated mutant, starting at `number`."""
-    simulated = [known[name] for name in sorted(known) if method_of(known[name]) == "sim"]
-    return simulated[number % SHARES :: SHARES]
 
 
 def _hunt_all(chosen: Sequence[Mutant], jobs: int, how: Sequence[str], *, keep: bool) -> int:

@@ -190,7 +190,8 @@ def _simulate(mutant: Mutant, plan: Sim, seeds: list[int], budget_s: float) -> F
 
 def _failure_of(seed: int, plan: Sim) -> str:
     """Simulate one seed. Return the first line of its violation, or "" if it passes."""
-    from jepsen.mutants.simulation import Violation, simulate
+    from jepsen.mutants.simulation import simulate
+    from kvstore.testing.world.loop import Violation
 
     try:
         simulate(seed, plan)

@@ -43,10 +43,6 @@ from kvstore.text.words import printable
 LAST_LINES: Final = 10
 MAX_SPELLED: Final = 60
 """Most steps listed in the printed command that repeats a run. A longer run gets only its seed."""
-OTHER_FAULTS: Final = (
-    "The default faults change between releases. If an earlier one printed this seed, it now means"
-    " other faults."
-)
 _RunTrial = Callable[[Plan, Progress], Outcome]
 
 
@@ -126,8 +122,6 @@ def execute(invocation: Invocation) -> Validity:
             progress.say(f"seed {plan.seed}, in {directory}")
             if warning := warning_for(invocation.command):
                 progress.say(warning)
-            if options.repeats and plan.steps is None and not plan.named_faults:
-                progress.say(OTHER_FAULTS)
             outcome = run_trial(plan, progress)
             progress.phase("writing the report")
             verdict, sentence = judge(plan, outcome)

@@ -21,7 +21,6 @@ from jepsen.programs.schedule import Timed
 from kvstore.testing import Cluster
 from kvstore.testing.calls.activity import Activity, Need
 from kvstore.testing.faults.backend import Copy
-from kvstore.testing.kinds import steps
 from kvstore.testing.kinds.kind import Kind
 from kvstore.testing.kinds.settling import Settling
 from kvstore.testing.kube import faults as request_faults
@@ -85,8 +84,6 @@ class Injector:
             timed: Iterator[Timed] = self._until_the_end(endless, names)
         else:
             chosen = schedule.chosen(endless, plan.steps)
-            if not all(step.name for step in plan.steps):
-                progress.say(steps.unnamed_note(each.step for each in chosen))
             unchecked = dict.fromkeys(each.name for each in chosen if each.name not in plan.faults)
             self._nemesis.available(catalogue[name] for name in unchecked)
             timed = self._repeat([s for s in chosen if s.name not in self._nemesis.left_out])

@@ -41,7 +41,7 @@ class Line:
     findings: int
     """Seeds that failed."""
     processor_minutes: float = 0.0
-    """Total CPU time; 0 in ledgers that earlier releases wrote."""
+    """Total CPU time."""
 
 
 def summed(ran: Sequence[RunResult]) -> Line:
@@ -102,7 +102,7 @@ def read(ledger: Path) -> list[Line]:
                 row["members"],
                 float(row["virtual_hours"]),
                 int(row["findings"]),
-                float(row.get("processor_minutes", 0)),
+                float(row["processor_minutes"]),
             )
             for row in csv.DictReader(file, delimiter="\t")
         ]

@@ -23,7 +23,6 @@ from kvstore.text.words import count
 
 async def _measure(settings: Settings, prefix: bytes, rows: int, progress: Progress) -> Usage:
     given = {field.name: getattr(settings, field.name) for field in fields(settings)}
-    del given["may_split_user"]  # the only setting that is not an argument
     async with AsyncClient(**given | {"options": (*settings.options, *REPLAY_OPTIONS)}) as client:
         return await measure(client, prefix, rows, progress)
 

@@ -9,7 +9,7 @@ import argparse
 import sys
 from collections.abc import Sequence
 from pathlib import Path
-from typing import Any, Final
+from typing import Final
 
 from kvstore.cli.local_cluster import repair_options, scripting
 from kvstore.cli.local_cluster.errors import LocalError
@@ -66,11 +66,6 @@ def parser() -> Parser:
         help="use a temporary directory, removed at the end, and do not sync writes",
     )
     _add_script_options(parser)
-    # Keep accepting the abbreviations that --stop, --detach and --env have made ambiguous.
-    hidden: dict[str, Any] = {"default": argparse.SUPPRESS, "help": argparse.SUPPRESS}
-    parser.add_argument("--s", dest="size", type=int, **hidden)
-    storage.add_argument("--d", dest="data_dir", type=Path, **hidden)
-    storage.add_argument("--e", dest="ephemeral", action="store_true", **hidden)
     parser.add_argument(
         "--tls",
         action="store_true",
@@ -95,8 +90,6 @@ def parser() -> Parser:
         help="route traffic through proxies, so that kvstore fault can disrupt network links and"
         " client calls (slower)",
     )
-    # Keep accepting --f, which abbreviated --faults before --flags made it ambiguous.
-    parser.add_argument("--f", dest="faults", action="store_true", help=argparse.SUPPRESS)
     parser.add_argument(
         "--flags",
         type=parse_flags,
@@ -121,8 +114,6 @@ def parser() -> Parser:
     ui.add_argument(
         "--ui-port", type=int, default=0, help="port of the dashboard (default: a free one)"
     )
-    # Likewise, --u abbreviated --ui-port before there was --user.
-    ui.add_argument("--u", dest="ui_port", type=int, default=0, help=argparse.SUPPRESS)
     ui.add_argument("--no-ui", action="store_true", help="do not start the dashboard")
     return parser
 

@@ -8,8 +8,6 @@ It fails over between members, and never repeats a write whose outcome is unknow
 explains how the two clients share their logic.
 """
 
-from typing import Final
-
 from kvstore.client.async_client import AsyncClient
 from kvstore.client.blocking import (
     KV,
@@ -26,7 +24,6 @@ from kvstore.client.blocking import (
     Watcher,
 )
 from kvstore.client.channels import OPTIONS, Rpcs, Tls, open_channel
-from kvstore.client.dialer import PAUSE_S
 from kvstore.client.election import AsyncElection, AsyncLeadership
 from kvstore.client.endpoints import Endpoint, parse_endpoints
 from kvstore.client.errors import (
@@ -55,22 +52,13 @@ from kvstore.client.lock import AsyncLock
 from kvstore.client.mirror import AsyncMirror
 from kvstore.client.recipes.queue import AsyncJob, AsyncQueue
 from kvstore.client.recipes.registration import AsyncRegistration
-from kvstore.client.runtime import T
-from kvstore.client.settings import DIAL_TIMEOUT_S, TIMEOUT_S
 from kvstore.client.txn import Condition, Delete, Get, Key, Put, Txn, TxnResult
 from kvstore.client.values import Entry, Event, prefix_end
 from kvstore.client.watcher import AsyncWatcher
 
-FOREVER_S: Final = float("inf")
-"""A `timeout_s` that never expires."""
-
 __all__ = [
-    "DIAL_TIMEOUT_S",
-    "FOREVER_S",
     "KV",
     "OPTIONS",
-    "PAUSE_S",
-    "TIMEOUT_S",
     "AsyncClient",
     "AsyncElection",
     "AsyncJob",
@@ -116,7 +104,6 @@ __all__ = [
     "Registration",
     "RolledBack",
     "Rpcs",
-    "T",
     "Tls",
     "Txn",
     "TxnResult",

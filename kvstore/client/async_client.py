@@ -95,7 +95,6 @@ class AsyncClient(AsyncAdmin, AsyncUsers, Resource):
             base.timeout_s if timeout_s is UNSET else timeout_s,
             base.dial_timeout_s if dial_timeout_s is UNSET else dial_timeout_s,
             tuple((dict(base.options) | dict(options)).items()),
-            may_split_user=not user and base.may_split_user,
         )
         self._use(Connection(settings, type(self)._runtime()))
 

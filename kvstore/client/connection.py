@@ -15,7 +15,7 @@ from typing import Any, Final, TypeVar
 
 import grpc
 
-from kvstore.api.errors import AUTH_FAILED, AUTH_NOT_ENABLED, NOT_SUPPORTED_FOR_LEARNER
+from kvstore.api.errors import AUTH_NOT_ENABLED, NOT_SUPPORTED_FOR_LEARNER
 from kvstore.client import errors, worker
 from kvstore.client.channels import Tls, uses_tls
 from kvstore.client.credentials import TlsFiles
@@ -301,18 +301,7 @@ class Connection:
 
     async def _authenticate(self, member: Member, timeout_s: float) -> _Token:
         settings = self.settings
-        try:
-            return await self._authenticate_as(settings.user, settings.password, member, timeout_s)
-        except grpc.RpcError as error:
-            if not settings.may_split_user or error.details() != AUTH_FAILED.message:
-                raise
-        name, _, password = settings.user.partition(":")
-        return await self._authenticate_as(name, password, member, timeout_s)
-
-    async def _authenticate_as(
-        self, name: str, password: str, member: Member, timeout_s: float
-    ) -> _Token:
-        login = rpc_pb2.AuthenticateRequest(name=name, password=password)
+        login = rpc_pb2.AuthenticateRequest(name=settings.user, password=settings.password)
         try:
             granted = await self.unary("Auth/Authenticate", login, member, _NEEDS_LEADER, timeout_s)
         except grpc.RpcError as error:

@@ -66,9 +66,6 @@ class Settings:
     timeout_s: float = TIMEOUT_S
     dial_timeout_s: float = DIAL_TIMEOUT_S
     options: Options = ()
-    may_split_user: bool = False
-    """Whether a failed login is tried again with `user` read as NAME:PASSWORD. Releases up to 0.8.0
-    read ETCDCTL_USER and --discovery-user that way even if a password was given apart."""
 
     def channel_options(self) -> Options:
         """Return each option once, because grpcio ignores all but the first of equal names."""
@@ -92,7 +89,7 @@ class Settings:
         return tuple(merged.items())
 
 
-def from_flags(flags: ConnectionFlags, *, may_split_user: bool = False) -> Settings:
+def from_flags(flags: ConnectionFlags) -> Settings:
     """Return what the flags mean, by etcdctl's rules. Raises InvalidSetting."""
     if unmet := unmet_demand(flags):
         log.warning("the insecure-transport setting demands TLS, but %s has none", unmet)
@@ -108,7 +105,6 @@ def from_flags(flags: ConnectionFlags, *, may_split_user: bool = False) -> Setti
         timeout_s=flags.command_timeout,
         dial_timeout_s=flags.dial_timeout,
         options=_keepalive_options(flags),
-        may_split_user=may_split_user and ":" in user,
     )
 
 
@@ -159,7 +155,7 @@ def from_environment(environment: Mapping[str, str], tls: Tls | None = None) -> 
         if may_expose or name not in _TOLERATED:
             raise InvalidSetting(problem)
         log.warning("%s, so it is ignored", problem)
-    return from_flags(flags, may_split_user=True)
+    return from_flags(flags)
 
 
 def _has_plain_text(flags: ConnectionFlags, tls: Tls | None) -> bool:

@@ -13,7 +13,6 @@ from importlib import import_module
 from pathlib import Path
 from typing import TYPE_CHECKING
 
-from kvstore._old_paths import MOVED
 from kvstore.system import needs_posix
 
 _EXPORTS = {
@@ -39,8 +38,6 @@ if TYPE_CHECKING:
 else:
 
     def __getattr__(name: str) -> object:
-        if f"{__name__}.{name}" in MOVED:
-            return import_module(f"{__name__}.{name}")
         for module, names in _EXPORTS.items():
             if name in names:
                 if module.startswith("simulation.") and (why := needs_posix(name)):

@@ -455,7 +455,7 @@ def _cells(sides: list[list[float]], form: str) -> Iterator[str]:
 def parse(arguments: Sequence[str] | None) -> argparse.Namespace:
     """Parse the command line."""
     parser = argparse.ArgumentParser(prog="bench", description=__doc__.splitlines()[0])
-    add_selection(parser, [*LOADS, *SERVERS])
+    add_selection(parser, list(LOADS))
     parser.set_defaults(only=[])
     add_members(parser)
     parser.add_argument("--quick", action="store_true", help="one round of the main loads")
@@ -472,14 +472,8 @@ def parse(arguments: Sequence[str] | None) -> argparse.Namespace:
     parser.add_argument(
         "--json", type=Path, default=BUILD / "bench-clients.json", help="default %(default)s"
     )
-    parser.add_argument("--keys", type=int, help=argparse.SUPPRESS)  # released
     options = parser.parse_args(arguments)
-    if options.keys:
-        print("--keys has no effect: make restart-memory measures a start.", file=sys.stderr)
-    # In the releases of `make bench`, --only named a server.
-    if len(servers := set(options.only) & set(SERVERS)) == 1:
-        [options.server] = servers
-    named = [name for name in options.only if name in LOADS]
+    named = options.only
     possible = [name for name, load in LOADS.items() if load.speaks_tls or not options.tls]
     if impossible := [name for name in named if name not in possible]:
         parser.error(f"{impossible[0]} cannot use --tls; these can: {', '.join(possible)}")

@@ -56,13 +56,6 @@ def test_a_ratio_is_the_median_of_the_rounds_ratios():
     assert last.startswith(f"| one client puts | {figures}")
 
 
-@pytest.mark.parametrize("server", ["kvstore", "etcd"])
-def test_the_released_arguments_of_make_bench_choose_loads_and_a_server(server):
-    options = etcd_loads.parse(["--quick", "--tls", f"--only={server}", "--keys=5", "--rounds=2"])
-    assert (options.server, options.rounds) == (server, 1)
-    assert set(options.only) == {"put-frames", "get-frames", "txn-failing"}
-
-
 def test_a_load_that_cannot_use_tls_is_refused_only_with_it(capsys):
     assert etcd_loads.parse(["--only=stm"]).only == ["stm"]
     with pytest.raises(SystemExit):

@@ -6,7 +6,7 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from kvstore.cli.go_syntax import (
+from kvstore.text.go_syntax import (
     MAX_INT64,
     MAX_UINT32,
     MAX_UINT64,

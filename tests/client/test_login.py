@@ -17,18 +17,6 @@ def change_password(cluster, password):
     cluster.client().call("Auth/UserChangePassword", request)
 
 
-def test_a_password_in_the_user_variable_still_works_beside_the_password_variable(
-    start, connect, monkeypatch
-):
-    cluster = start(1, users=USERS)
-    monkeypatch.setenv("ETCDCTL_ENDPOINTS", cluster.endpoints[0])
-    monkeypatch.setenv("ETCDCTL_USER", "app:a:b")
-    monkeypatch.setenv("ETCDCTL_PASSWORD", "left over")
-    assert connect(None).put("a/k", "v").header.revision == 2
-    with pytest.raises(AuthenticationFailed):
-        connect(None, user="app:a:b").put("a/k", "v")
-
-
 def test_calls_and_streams_log_in_again(start, connect):
     cluster = start(1, users=USERS)
     client = connect(cluster.endpoints, **APP)

@@ -183,14 +183,6 @@ def check_durations(found, flags):
         assert seconds[name] == SECONDS[flags[name]]
 
 
-@pytest.mark.parametrize("reader", ["Client", "discovery"])
-@pytest.mark.parametrize("password", [PASSWORDS["app"], "left over"])
-def test_a_joined_login_still_works_beside_a_separate_password(members, reader, password):
-    """Release 0.8.0 ignored the separate password."""
-    flags = {"endpoints": f"127.0.0.1:{members.ports['plain']}", "password": password}
-    assert read(READERS[reader](flags | LOGINS["joined"]), "app")
-
-
 def test_a_misspelt_name_of_a_variable_is_reported_without_its_value(caplog, capsys):
     known = dict.fromkeys(map(variable_of, [*global_flags.FLAGS, "api", "hex", "write-out"]), "")
     environment = known | {"ETCDCTL_INSECURE_TRANSPOR": "secret"}

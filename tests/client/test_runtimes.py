@@ -32,7 +32,7 @@ def test_importing_the_client_loads_nothing_of_the_server():
     script = "import sys, kvstore.client; print(*sys.modules)"
     modules = subprocess.check_output([sys.executable, "-c", script], text=True).split()
     ours = {name.split(".")[1] for name in modules if name.startswith("kvstore.")}
-    assert ours == {"_old_paths", "api", "client", "pb", "system", "text", "tls"}
+    assert ours == {"api", "client", "pb", "system", "text", "tls"}
     assert not {"raft", "jepsen", "lmdb", "cryptography"} & set(modules)
 
 

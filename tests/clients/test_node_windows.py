@@ -17,9 +17,9 @@ pytestmark = [OURS_ONLY, pytest.mark.skipif(not shutil.which("node"), reason="ne
 ALWAYS_CROWDED = """
 import sys
 from kvstore.__main__ import main
-from kvstore.server.http2 import unfinished
+from kvstore.server.http2 import upload_memory
 
-unfinished.CROWDED_BYTES = -1
+upload_memory.CROWDED_BYTES = -1
 sys.exit(main())
 """
 CROWDED = (sys.executable, "-c", ALWAYS_CROWDED, "server")

@@ -2,7 +2,7 @@
 
 import argparse
 
-from jepsen.chaos import arguments as chaos
+from jepsen.cli import arguments as chaos
 from kvstore.cli.commands import GROUPS
 from kvstore.cli.completion import parser_of
 from kvstore.cli.global_flags import FLAGS

@@ -15,7 +15,8 @@ import pytest
 
 from jepsen.mutants.cli import recorded_seed
 from jepsen.mutants.registry import Sim, mutants
-from jepsen.mutants.simulation import Violation, simulate
+from jepsen.mutants.simulation import simulate
+from kvstore.testing.world.loop import Violation
 
 ROOT = Path(__file__).parents[2]
 

@@ -70,7 +70,7 @@ def test_the_plugin_imports_nothing_else_until_a_fixture_is_used(pytester: pytes
             heavy = ("kvstore", "raft", "grpc", "google.protobuf", "cryptography")
             loaded = sorted(name for name in sys.modules if name.startswith(heavy))
             assert loaded == [
-                "kvstore", "kvstore._old_paths", "kvstore.system",
+                "kvstore", "kvstore.system",
                 "kvstore.testing", "kvstore.testing.plugin",
                 "kvstore.testing.simulation", "kvstore.testing.simulation.plugin",
                 "kvstore.testing.simulation.settings",

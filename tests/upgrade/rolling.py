@@ -8,12 +8,12 @@ from pathlib import Path
 from typing import ClassVar
 
 import pytest
-from jepsen.chaos.cli import summary
 
 from jepsen.chaos.faults import FAULTS
 from jepsen.chaos.faults.base import Done, Fault
 from jepsen.chaos.faults.processes import GRACEFUL
 from jepsen.chaos.runner import Plan, run
+from jepsen.chaos.server_command import summary
 from jepsen.checkers import explanations
 from jepsen.verdict import Finding
 from kvstore.testing import Cluster

@@ -29,7 +29,7 @@ from kvstore.server.storage.backend.contract import META, TABLES
 from kvstore.server.storage.backend.lmdb import LmdbBackend
 from kvstore.server.storage.backend.readonly import LmdbFile
 from kvstore.server.storage.errors import StorageError
-from kvstore.server.storage.wal import Wal
+from kvstore.server.storage.wal.log import Wal
 from kvstore.testing import Cluster
 from kvstore.testing.launch.processes import wait_until
 from kvstore.testing.members import membership

@@ -157,7 +157,7 @@ class Registry:
 def _connect(discovery: Discovery) -> Client:
     """Connect to the service. Raises DiscoveryFailed if a certificate cannot be read."""
     try:
-        return client_of(from_flags(discovery, may_split_user=True))
+        return client_of(from_flags(discovery))
     except InvalidSetting as error:
         raise DiscoveryFailed(f"discovery: {error}") from None
     except OSError as error:

@@ -23,14 +23,13 @@ from kvstore.server.scheduling.scheduler import Work
 from kvstore.server.sockets import end_sending, peer_of
 from kvstore.tls.contexts import ServerTls, Session, peer_chain
 from kvstore.tls.failures import describe
-from kvstore.tls.stream import RECORD_BYTES, SecureTransport
+from kvstore.tls.stream import SecureTransport
 from kvstore.tls.verify import Refused
 
 if TYPE_CHECKING:
     from kvstore.server.front.listener import Listener
     from kvstore.server.front.protocols import ProtocolDetector
 
-__all__ = ["CLIENT_HELLO", "HANDSHAKE_S", "RECORD_BYTES", "Door", "SecureTransport"]
 
 HANDSHAKE_S: Final = 10.0
 """Time for a client to complete the handshake, seconds. Waiting for this server does not count."""

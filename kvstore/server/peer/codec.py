@@ -178,8 +178,6 @@ class FrameReader:
         (complete, held), self._seen = self._seen, (self._complete, self.held)
         return held > 0 and complete == self._complete and self.held < held + MIN_PROGRESS_BYTES
 
-    stands_still = is_stalled  # its name in earlier releases
-
     def feed(self, data: bytes) -> list[tuple[int, memoryview]]:
         """Return (frame type, body) of every complete frame. Raises CodecError on a bad length."""
         buffer: bytes | bytearray = data

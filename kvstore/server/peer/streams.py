@@ -385,11 +385,6 @@ class Outgoing(Connection):
             self._transport.abort()
             raise
 
-    @property
-    def waiting(self) -> int:
-        """Bytes that wait to be sent. Earlier releases offered this name."""
-        return self._transport.get_write_buffer_size() if self._transport else 0
-
     def data_received(self, data: bytes) -> None:
         self.received += len(data)
         try:

@@ -41,14 +41,6 @@ def parse(text: str) -> tuple[Step, ...]:
     return tuple(Step(*each) for each in sorted(steps.items()))
 
 
-def unnamed_note(steps: Iterable[Step]) -> str:
-    """Return a note that names the faults of steps which were given only by number."""
-    return (
-        f"These steps are now {spell(steps)}. If an earlier release printed this command, they"
-        " may have been other faults."
-    )
-
-
 def shrink(
     failed: Failed,
     smaller: Callable[[Failed], Iterable[Candidate]],

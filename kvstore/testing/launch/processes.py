@@ -20,7 +20,7 @@ from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 from functools import partial
 from pathlib import Path
-from typing import Any, Final, NamedTuple, TypeVar
+from typing import Final, NamedTuple, TypeVar
 
 from kvstore.system.clock import monotonic
 from kvstore.system.inherited import keep_exit_codes
@@ -155,21 +155,6 @@ class Place(NamedTuple):
     inside: tuple[str, ...] = ()
 
 
-def _accepts_joins_sixth(cls: type[T]) -> type[T]:
-    """Also accept the positional arguments of version 0.1.0, which had no `program`."""
-    init: Callable[..., None] = cls.__init__
-
-    @functools.wraps(init)
-    def compatible_init(self: T, *args: Any, **kwargs: Any) -> None:
-        if len(args) > 5 and isinstance(args[5], str):
-            args = (*args[:5], (), *args[5:])
-        init(self, *args, **kwargs)
-
-    cls.__init__ = compatible_init  # type: ignore[assignment,method-assign]
-    return cls
-
-
-@_accepts_joins_sixth
 @dataclass(slots=True)
 class Member:
     """One member: its fixed address and files, and its process if there is one.

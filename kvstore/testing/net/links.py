@@ -33,8 +33,6 @@ from kvstore.testing.net.loop_thread import LoopThread
 from kvstore.testing.net.owners import OUTSIDE
 from kvstore.testing.net.peer_flags import PeerFlags
 
-__all__ = ["CLIENTS", "OUTSIDE", "Link", "Links"]
-
 _Chunks = asyncio.Queue[tuple[float, bytes, "Link"]]
 """A queue of (delivery time, chunk, link) for bytes in flight. An empty chunk means EOF."""
 

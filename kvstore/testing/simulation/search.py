@@ -17,7 +17,6 @@ from kvstore.testing.access.security import User, parse_users
 from kvstore.testing.checks import rules
 from kvstore.testing.checks.patience import PATIENCE_S
 from kvstore.testing.kinds.catalogue import KINDS
-from kvstore.testing.kinds.steps import unnamed_note
 from kvstore.testing.simulation import explain, failure, settings, workers
 from kvstore.testing.simulation.escapes import refuse_real_times
 from kvstore.testing.simulation.event_loop import SimulationError, current
@@ -271,10 +270,7 @@ class _Search:
             raise SimulationError(f"{explain.REPLAY}: {error}") from None
         outcome = self._test.run(plan, echo=True)
         notes = []
-        unnamed = plan.steps is None or not all(step.name for step in plan.steps)
-        if unnamed and (plan.steps or outcome.steps) and digest != outcome.digest:
-            notes.append(unnamed_note(outcome.steps))
-        elif digest and digest != outcome.digest:
+        if digest and digest != outcome.digest:
             notes.append(
                 "This run differs from the recorded one. If your code and kvstore are unchanged,"
                 " the code iterates over a set, or depends on something outside the simulation."

@@ -66,6 +66,3 @@ class RandomConfig:
     def slower(self) -> float:
         """The factor by which elections and related timeouts are longer than by default."""
         return self.tick_s / TICK_S
-
-
-Surroundings = RandomConfig  # the name in earlier releases, kept for compatibility

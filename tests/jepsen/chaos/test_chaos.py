@@ -16,7 +16,8 @@ import pytest
 from jepsen import history
 from jepsen.chaos.faults import FAULTS
 from jepsen.chaos.runner import HISTORY, Plan, run
-from jepsen.cli.chaos import parser, summary
+from jepsen.chaos.server_command import summary
+from jepsen.cli.arguments import parser
 from jepsen.commands import end
 from jepsen.history import CallCount, CallError, Op, Outcome
 from jepsen.report import counter_example

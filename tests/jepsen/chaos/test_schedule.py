@@ -110,9 +110,3 @@ def test_a_users_timing_is_not_mixed_with_ours(given, monkeypatch):
         monkeypatch.setenv("ETCD_HEARTBEAT_INTERVAL", "200")
     assert tuning.setting("heartbeat-interval", given) == "200"
     assert tuning.flags(HELP, given) == (BATCHES,)
-
-
-def test_the_former_defaults_of_the_workloads_are_still_accepted_beside_a_command():
-    assert parse(["--clients=4", "--rate=50", "--", "true"])[2] == ["true"]
-    with pytest.raises(SystemExit):
-        parse(["--rate=51", "--", "true"])

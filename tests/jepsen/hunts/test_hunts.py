@@ -96,7 +96,6 @@ def test_what_is_no_etcd_is_refused(tmp_path: Path, capsys: pytest.CaptureFixtur
     ):
         assert main(["--binary", binary]) == 2
         assert reason in capsys.readouterr().err
-    assert main(["--only", "17247"]) == 0
     assert main(["--only", "dragons"]) == 2
     assert "'dragons' is not one of 18089" in capsys.readouterr().err
 

@@ -12,7 +12,7 @@ from pathlib import Path
 import pytest
 
 from jepsen.mutants import checkout
-from jepsen.mutants.cli import RESULTS, SHARES, main, recorded_seed, share, table
+from jepsen.mutants.cli import RESULTS, main, recorded_seed, table
 from jepsen.mutants.find import (
     INVARIANTS,
     MEMBER_FAILS,
@@ -174,27 +174,6 @@ def test_the_simulation_finds_what_is_broken(name: str) -> None:
     assert outcome.by in ALL[name].caught_by, outcome
 
 
-def test_successive_shares_contain_every_simulated_mutant_once() -> None:
-    shared = [mutant.name for number in range(1000, 1000 + SHARES) for mutant in share(ALL, number)]
-    assert sorted(shared) == sorted(name for name in ALL if method_of(ALL[name]) == "sim")
-
-
-def test_a_share_says_how_to_repeat_it_and_what_it_missed(capsys, monkeypatch) -> None:
-    missed = share(ALL, 5)[1]
-
-    def run_one(mutant: Mutant, how: object) -> Outcome:
-        return Outcome(mutant.name, "sim", "" if mutant is missed else "calm", 1, 0.0)
-
-    monkeypatch.setattr("jepsen.mutants.cli._in_a_process", run_one)
-    kept = (ROOT / RESULTS).read_text()
-    assert main([f"--share={5 + SHARES}", "--budget=9"]) == 1
-    lines = capsys.readouterr().out.splitlines()
-    again = "python -m jepsen mutants --seed=0 --budget=9.0 --share=5"
-    assert lines[0].endswith(f": {again}")
-    assert lines[-1].endswith(f": {again} {missed.name}")
-    assert (ROOT / RESULTS).read_text() == kept
-
-
 @pytest.mark.parametrize("end", ["exit 130", "kill -TERM $$"])
 def test_an_interrupted_hunt_is_not_recorded_as_a_miss(end, tmp_path, monkeypatch) -> None:
     records, worker = tmp_path / "mutants.json", tmp_path / "worker"
@@ -208,22 +187,10 @@ def test_an_interrupted_hunt_is_not_recorded_as_a_miss(end, tmp_path, monkeypatc
 
 
 def test_the_error_names_the_option_that_excludes_a_named_mutant(capsys) -> None:
-    name = share(ALL, 1)[0].name
+    name = "votes-twice"
     with pytest.raises(SystemExit, match="2"):
-        main(["--share=0", name])
-    assert f"no mutant matches --share=0 among {name}\n" in capsys.readouterr().err
-
-
-@pytest.mark.parametrize(("options", "first"), [(["--share=0"], [2, 0, 1]), ([], [0, 1, 2])])
-def test_only_a_share_tries_the_recorded_seed_first_and_no_seed_is_left_out(
-    options, first, tmp_path, monkeypatch
-) -> None:
-    records, tried = tmp_path / "mutants.json", []
-    records.write_text(json.dumps([{"mutant": "votes-twice", "text": "seed 2 at 1.5 s: ..."}]))
-    monkeypatch.setattr("jepsen.mutants.cli.RESULTS", records)
-    monkeypatch.setattr("jepsen.mutants.simulation.simulate", lambda seed, _: tried.append(seed))
-    main(["--worker", *options, "votes-twice"])
-    assert tried == [*first, *range(3, ALL["votes-twice"].hunt.seeds)]
+        main(["--half=power", name])
+    assert f"no mutant matches --half=power among {name}\n" in capsys.readouterr().err
 
 
 @pytest.mark.long

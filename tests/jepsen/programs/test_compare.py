@@ -5,7 +5,6 @@ import re
 import pytest
 
 from jepsen.chaos.faults import FOR_CONTROLLERS
-from jepsen.cli import arguments
 from jepsen.programs.outcome import Outcome, judge
 from jepsen.programs.plan import Plan
 from kvstore.testing.kinds.steps import Step
@@ -125,11 +124,6 @@ def test_a_service_that_takes_its_last_step_late_is_not_blamed(tmp_path, monkeyp
 def test_options_that_cannot_be_compared_are_refused(tmp_path, options, sentence):
     code, output = chaos_here(tmp_path, *options.split(), "--", "true")
     assert (code, sentence in output) == (2, True), output
-
-
-def test_abbreviations_of_released_options_keep_their_meaning():
-    _, options, _ = arguments.parse(["--co", "2", "--lo", "--pa=3", "--", "true"])
-    assert (options.copies, options.loop, options.pause_seconds) == (2, True, 3)
 
 
 @pytest.mark.parametrize(("effect", "validity"), [(0, "unknown"), (1, "valid")])

@@ -287,8 +287,3 @@ def test_wrong_options_are_explained(words, said, capsys):
     with pytest.raises(SystemExit, match="2"):
         arguments.parse(words.split())
     assert said in capsys.readouterr().err
-
-
-def test_new_options_take_no_abbreviation_from_an_earlier_one():
-    _, options, _ = arguments.parse(["--b=etcd", "--re", "--l", "--", "true"])
-    assert (options.binary, options.restartable, options.loop) == ("etcd", True, True)

@@ -49,7 +49,6 @@ def test_an_error_fails_a_strict_run_over_the_gateway_with_tls(tmp_path):
     assert 'error watch-abandoned: The watch of the program on "a" was cut at' in output
     assert "  fix: Treat the end of a watch as an error" in output
     assert "Invalid: the checks found watch-abandoned after cut-watch at" in output
-    assert "earlier release" not in output
     assert [f.check for f in judge(load(tmp_path / "recording.jsonl")).found] == ["watch-abandoned"]
 
 
@@ -295,25 +294,6 @@ def test_a_watch_is_cut_before_a_compaction_can_end_it_for_good():
         assert (
             next(s.name for s in steps if s.name in ("cut-watch", "compact-watch")) == "cut-watch"
         )
-
-
-@pytest.mark.long
-def test_a_command_of_an_earlier_release_runs_and_says_what_it_now_means(tmp_path):
-    writer = ("--", "sh", "-c", "while :; do etcdctl put a 1; sleep 0.1; done")
-    code, output = chaos_here(tmp_path / "old", *QUICK, "--steps=5", "--check=true", *writer)
-    assert code == 0, output
-    assert "These steps are now lose-answer@5. If an earlier release printed" in output
-    new = shlex.split(output.partition("repeat: kvstore chaos ")[2])
-    assert "--steps=lose-answer@5" in new
-    _, output = chaos_here(tmp_path / "seed", *QUICK, "--seconds=0.1", "--check=true", *writer)
-    assert "it now means other faults" in output
-
-
-def test_named_faults_come_in_the_order_of_the_last_release():
-    steps = schedule.steps(7, ["kill", "fail", "lose-answer", "compact-watch"], 2, 0.5)
-    assert " ".join(next(steps).name for _ in range(8)) == (
-        "compact-watch fail lose-answer kill lose-answer compact-watch fail kill"
-    )
 
 
 @pytest.mark.long

@@ -60,13 +60,6 @@ def test_no_seed_begins_once_the_budget_is_spent(tmp_path, monkeypatch):
     assert [line.seeds for line in ledger.read(tmp_path / "ledger.tsv")] == [1, 2]
 
 
-def test_a_ledger_without_processor_time_still_takes_lines(tmp_path):
-    file = tmp_path / "ledger.tsv"
-    file.write_text("date\tcommit\tkind\tfirst_seed\tseeds\tmembers\tvirtual_hours\tfindings\n")
-    ledger.add(file, ledger.Line("2026-01-01", "abc", "faults", 0, 100, "1-7", 2.4, 1, 7.0))
-    assert ledger.read(file) == [ledger.Line("2026-01-01", "abc", "faults", 0, 100, "1-7", 2.4, 1)]
-
-
 @pytest.mark.medium
 def test_changed_sources_make_a_commit_dirty_and_changed_results_do_not(tmp_path):
     assert ledger.commit_of(tmp_path) == "unknown"

@@ -22,11 +22,11 @@ from cryptography.hazmat.primitives.serialization import (
 )
 
 from kvstore.api.errors import AUTH_FAILED, EtcdError
-from kvstore.cli.go_syntax import parse_duration_ns
 from kvstore.server.auth import jwt_tokens
 from kvstore.server.auth.jwt_tokens import JwtTokens
 from kvstore.server.auth.options import AuthTokenError, open_tokens
 from kvstore.server.auth.tokens import Identity, SimpleTokens, Tokens
+from kvstore.text.go_syntax import parse_duration_ns
 from kvstore.tls.certificates import Authority
 from tests.server.auth.stores import error_of
 

@@ -8,7 +8,8 @@ import pytest
 
 from kvstore.api.errors import OUTCOME_UNKNOWN, REQUEST_TOO_MANY_REQUESTS, EtcdError
 from kvstore.pb import rpc_pb2 as pb
-from kvstore.server.apply.kv import range_body, read_only_txn_body
+from kvstore.server.apply.operations import range_body
+from kvstore.server.apply.txn import read_only_txn_body
 from kvstore.server.front.messages import unframed
 from kvstore.server.lease import encoding
 from kvstore.server.lease.lessor import RENEW_EXPIRED

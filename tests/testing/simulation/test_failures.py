@@ -100,14 +100,11 @@ def test_a_replay_says_when_it_is_not_the_recorded_run(monkeypatch):
     assert failure(body)[1].startswith("KVSTORE_REPLAY: expected a seed")
 
 
-def test_a_replay_of_an_earlier_release_says_which_faults_it_now_means(monkeypatch):
+def test_a_replay_may_name_another_fault(monkeypatch):
     async def body(sim):
         await sim.chaos(seconds=3, faults=["slow"])
         raise AssertionError("wrong")
 
-    monkeypatch.setenv("KVSTORE_REPLAY", "1:1:9c1e44a0")
-    _, text = failure(body)
-    assert "These steps are now slow@1. If an earlier release printed" in text
     monkeypatch.setenv("KVSTORE_REPLAY", "1:pause@1")
     assert "fails with 2 faults: fail at 0.0 s, pause m" in failure(body)[1]
 

@@ -27,7 +27,6 @@ from kvstore.server.storage.durable import (
     replace_durably,
     sync_data,
     sync_directory,
-    sync_path,
     write_all,
 )
 from kvstore.server.storage.errors import (
@@ -234,11 +233,6 @@ class Wal:
         """
         self._syncs = False
         self._segment_bytes = min(self._segment_bytes, UNSYNCED_SEGMENT_BYTES)
-
-    def sync_segments(self) -> None:
-        """Make every segment durable, whoever has written it. Raises OSError."""
-        for path, _ in self._segments:
-            sync_path(path)
 
     def append(self, batches: Sequence[Batch]) -> Appended:
         """Make batches durable together: one frame, one write, one fdatasync.

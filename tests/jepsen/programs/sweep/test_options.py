@@ -40,11 +40,6 @@ def test_the_released_options_still_choose_the_faults(options, at_each_write, ti
     assert ("as without a sweep" if first is plan else first and first.faults) == timed_plan
 
 
-def test_the_new_options_take_no_released_abbreviation():
-    _, options, _ = arguments.parse(["--sh", "--u", "a:b", "--", "true"])
-    assert (options.shrink, options.user) == (True, "a:b")
-
-
 @pytest.mark.parametrize(
     ("file", "more", "message"),
     [
