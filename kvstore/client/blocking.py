@@ -6,12 +6,11 @@ The wrapped objects run on the `Threads` runtime. `wrapping` decides in which th
 from __future__ import annotations
 
 import copy
-import weakref
-from collections.abc import Awaitable, Callable, Generator, Sequence
+from collections.abc import Callable, Generator, Sequence
 from functools import partial
-from typing import Any, AnyStr, Final, Generic, Self, TypeVar, Unpack
+from typing import Any, AnyStr, Generic, Self, TypeVar, Unpack
 
-from kvstore.client import json_values, worker
+from kvstore.client import json_values
 from kvstore.client.async_client import AsyncClient, AsyncClientJson
 from kvstore.client.channels import Options, Tls
 from kvstore.client.election import AsyncElection, AsyncLeadership
@@ -368,21 +367,6 @@ class ClientJson(Json):
 
 class _OnThreads(AsyncClient):
     _runtime = Threads
-    client: weakref.ref[Client]
-
-    def _send(self, name: str, request: Any) -> Awaitable[Any]:
-        """Go through `Client.call` if a program has overridden or patched it."""
-        client = self.client()
-        if client is None or getattr(client.call, "__func__", None) is _CALL:
-            return super()._send(name, request)
-        return _returning(worker.call_in_caller(partial(client.call, name, request)))
-
-
-async def _returning(value: T) -> T:
-    return value
-
-
-_CALL: Final = blocking(AsyncClient.call)
 
 
 class Client(KV, _Resource):
@@ -412,7 +396,6 @@ class Client(KV, _Resource):
             dial_timeout_s=dial_timeout_s,
             options=options,
         )
-        self._async.client = weakref.ref(self)
 
     __init__.__doc__ = AsyncClient.__init__.__doc__
 
@@ -517,7 +500,6 @@ class Client(KV, _Resource):
         inner = copy.copy(self)
         vars(inner).pop("call", None)  # a patched `call` would send keys without the prefix
         inner._async = self._async.namespace(prefix)
-        inner._async.client = weakref.ref(inner)
         return inner
 
     @property
@@ -565,4 +547,4 @@ class Client(KV, _Resource):
     disable_auth = blocking(AsyncClient.disable_auth)
     auth_status = blocking(AsyncClient.auth_status)
 
-    call = _CALL
+    call = blocking(AsyncClient.call)

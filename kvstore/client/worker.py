@@ -260,28 +260,3 @@ def log_in_caller(write: Callable[..., None], *args: object) -> None:
         job.for_caller.put(partial(write, *args))
     else:
         write(*args)
-
-
-def call_in_caller(function: Callable[[], T]) -> T:
-    """Call the program's own code in the thread that called the client, as it may expect."""
-    job = _job_with_caller()
-    if job is None or job.is_for_collector:  # the collector may stop waiting
-        return function()
-    outcomes = green.new_queue()
-
-    def answer() -> None:
-        if not job.cancelled:
-            try:
-                outcomes.put((function(), None))
-            except Exception as error:
-                outcomes.put((None, error))
-
-    on_cancel(partial(outcomes.put, None), answer)
-    job.for_caller.put(answer)
-    outcome: tuple[T, Exception | None] = outcomes.get()
-    forget_cancel(answer)
-    raise_if_cancelled()
-    result, error = outcome
-    if error is not None:
-        raise error
-    return result

@@ -230,18 +230,3 @@ def test_a_forked_child_leaves_its_parents_lock_alone(shared_etcd):
             os._exit(0)
     """
     assert run_script(shared_etcd, script) == b"1\n"
-
-
-@pytest.mark.medium
-def test_a_subclass_sees_puts_gets_and_deletes_in_call(shared_etcd):
-    names = []
-
-    class Logging(Client):
-        def call(self, name, request):
-            names.append(name)
-            return super().call(name, request, WAIT_S)
-
-    with Logging(shared_etcd.endpoints) as client:
-        client.put(b"k")
-        assert client.get(b"k").count == client.delete(b"k").deleted == 1
-    assert names == ["KV/Put", "KV/Range", "KV/DeleteRange"]
