@@ -85,9 +85,8 @@ def vote_answered_before_it_is_durable(patch: Patches) -> None:
         del r.messages_after[held_count:]
 
 
-# Hunted without identities: term nonces would hide that a member led one term twice.
 @mutant("a candidate's own vote counts when it is durable", "Raft figure 2", *TWO_LEADERS,
-        hunt=aimed("forgotten_candidacy", identities=False))  # fmt: skip
+        hunt=aimed("forgotten_candidacy"))  # fmt: skip
 def own_vote_counted_before_it_is_durable(patch: Patches) -> None:
     @patch.around(election, "_start_election")
     def start(original: Any, r: Raft, context: int) -> None:

@@ -37,9 +37,7 @@ def during(*mistakes: str, members: int = 3) -> Sim:
 
 
 ONCE_ALONE: Final = during("first-member-alone")
-REPAIRS: Final = Sim(
-    changes=True, identities=True, chaos_s=8.0, clients=0, transactors=0, watchers=0
-)
+REPAIRS: Final = Sim(changes=True, chaos_s=8.0, clients=0, transactors=0, watchers=0)
 
 
 def _overlook(patch: Patches, relation: Relation) -> None:

@@ -139,8 +139,6 @@ class Sim:
     """Maximum number of seeds."""
     contenders: int = 0
     """Clients of the Lock service, and as many of the Election service."""
-    identities: bool = False
-    """See `Plan.identities`. Changing it invalidates the mutant's recorded seed."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -158,15 +156,8 @@ class Chaos:
     runs: int = 3
 
 
-def aimed(adversary: str, *, identities: bool = True) -> Sim:
-    return Sim(
-        adversary=adversary,
-        clients=0,
-        transactors=0,
-        watchers=0,
-        pre_vote=False,
-        identities=identities,
-    )
+def aimed(adversary: str) -> Sim:
+    return Sim(adversary=adversary, clients=0, transactors=0, watchers=0, pre_vote=False)
 
 
 @dataclass(frozen=True, slots=True)

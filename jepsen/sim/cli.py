@@ -130,11 +130,6 @@ def parser() -> argparse.ArgumentParser:
         action=argparse.BooleanOptionalAction,
         help="logs and LMDB in real files (default: with every fourth seed)",
     )
-    parser.add_argument(
-        "--identities",
-        action=argparse.BooleanOptionalAction,
-        help="members have identities, and tag terms from the start (default: nine seeds in ten)",
-    )
     parser.add_argument("--ledger", type=output_file, help="add the simulated time to this file")
     parser.add_argument("--trace", action="store_true", help="print every event; implies one job")
     parser.add_argument("--hash", action="store_true", help="print the trace's digests alone")
@@ -179,7 +174,6 @@ def _plans(options: argparse.Namespace) -> list[Plan]:
         without=options.without,
         skip=options.skip,
         files=options.files,
-        identities=options.identities,
         mistakes=options.mistakes,
     )
     return [replace(first, seed=options.start + number) for number in range(options.seeds)]

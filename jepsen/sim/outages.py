@@ -77,7 +77,7 @@ class Outages:
             node.gone = False
             repair(node)
 
-    def find_electable(self, *, identities: bool) -> Node | None:
+    def find_electable(self) -> Node | None:
         """Return a member that the intact ones must be able to elect, by Raft's rules.
 
         A removed member that has exited counts too, because it must not leave while it is needed.
@@ -105,7 +105,7 @@ class Outages:
                 halved = _is_quorum(supporters, voters, True) and _is_quorum(
                     running, committed, True
                 )
-                if halved or not identities:
+                if halved:
                     return node
         checks.count("a quorum waits for a first start" if found else "no quorum runs")
         return None

@@ -14,8 +14,6 @@ CHAOS_S = 30.0
 DAY_S = 86_400.0
 FILES_EVERY = 4
 """Every n-th seed uses real files."""
-NO_IDENTITIES_EVERY = 10
-"""Every n-th seed runs without member identities."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -57,14 +55,6 @@ class Plan:
     contenders: int = -1
     """Clients of the Lock service, and as many of the Election service; -1: drawn if `clients` is
     drawn, except in a run of days."""
-    identities: bool | None = None
-    """Whether members have identities, as real ones do; None: with nine seeds in ten. Without them,
-    a cluster starts at the first feature version, and its terms get nonces only later."""
-
-    @property
-    def has_identities(self) -> bool:
-        by_seed = (self.seed + 1) % NO_IDENTITIES_EVERY != 0
-        return by_seed if self.identities is None else self.identities
 
     @property
     def on_files(self) -> bool:
@@ -106,6 +96,4 @@ class Plan:
             words.append(f"--skip {','.join(map(str, sorted(self.skip)))}")
         if self.files is not None:
             words.append("--files" if self.files else "--no-files")
-        if self.identities is not None:
-            words.append("--identities" if self.identities else "--no-identities")
         return " ".join(words)

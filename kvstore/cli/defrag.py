@@ -8,9 +8,8 @@ from pathlib import Path
 
 from kvstore.server.bootstrap.datadir import DataDirError, check_versions, lock
 from kvstore.server.bootstrap.defrag import pack
-from kvstore.server.node.member import load_applied
+from kvstore.server.migrate.directory import require_migrated
 from kvstore.server.snapshot.file import is_etcd_database
-from kvstore.server.storage.backend.contract import load_format
 from kvstore.server.storage.backend.lmdb import PACKED_SUFFIX, LmdbBackend
 from kvstore.server.storage.backend.pages import check_pages
 from kvstore.server.storage.backend.readonly import LmdbFile
@@ -26,10 +25,7 @@ def defragment(data_dir: Path) -> tuple[int, int]:
         cleanup.callback(os.close, lock(data_dir))
         check_pages(str(path))
         with closing(LmdbFile(str(path))) as tables:
-            if load_format(tables) is None and load_applied(tables):
-                raise DataDirError(
-                    f"{path} was written by kvstore 0.1.0: start the member once to migrate it"
-                )
+            require_migrated(tables, path)
             check_versions(tables, str(path))
         Path(f"{path}{PACKED_SUFFIX}").unlink(missing_ok=True)
         cleanup.callback(Path(f"{path}-lock").unlink, missing_ok=True)

@@ -18,23 +18,10 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import Final, NamedTuple
 
-FIRST_LEVEL: Final = 1
-"""The level of a cluster whose leader has not decided on one yet."""
-USERS_LEVEL: Final = 2
-"""From this level on, the log may contain users and roles."""
-MIGRATED_LEVEL: Final = 3
-"""The level needed to apply lease grants in a log that was migrated from version 0.1.0."""
-INCARNATIONS_LEVEL: Final = 4
-"""From this level on, the log records each member's directory incarnation (`identity.values`)."""
-TAGS_LEVEL: Final = 5
-"""From this level on, entry terms have tags (`raft.rollbacks`), which the database stores."""
-LEVELS: Final[Mapping[int, str]] = {
-    FIRST_LEVEL: "3.6.0",
-    USERS_LEVEL: "3.6.0",
-    MIGRATED_LEVEL: "3.6.0",
-    INCARNATIONS_LEVEL: "3.6.0",
-    TAGS_LEVEL: "3.6.0",
-}
+OLDEST_LEVEL: Final = 5
+"""The level that every peer supports, because the handshake refuses older ones. A member works at
+this level even while its data still names a lower one, or none."""
+LEVELS: Final[Mapping[int, str]] = {OLDEST_LEVEL: "3.6.0"}
 """The cluster levels that this program supports, each with the cluster version that etcd's API
 shows at it. A new level is due for a new kind of log entry, for a new field that applying depends
 on, for a new stored format, and for a new minor version of etcd's API."""
@@ -66,16 +53,19 @@ class Format(NamedTuple):
 
 
 LOG: Final = Format("log", 1, 2)
-"""The WAL's format. Version 1 differs only in how entries are encoded, and `bootstrap.migration`
+"""The WAL's format. Version 1 differs only in how entries are encoded, and `server.migrate`
 converts it before a member starts."""
 DATABASE: Final = Format("database", 2, 2)
 """The format of the database's tables, and so of the snapshots that members send each other."""
 
 PEER_MAJOR: Final = 4
 """Version of the peer handshake. It cannot be negotiated, so it should never change."""
-PEER_PROTOCOL: Final = Format("peer protocol", 0, 1)
-"""The protocol after the handshake. Two members speak the newest version that both know. Version 1
-begins with introductions (`peer.handshake`)."""
+PEER_PROTOCOL: Final = Format("peer protocol", 1, 1)
+"""The protocol after the handshake. Two members speak the newest version that both know."""
+UPGRADE_STEP: Final = (
+    "stop all members, then start them all with the newer version (see docs/upgrading.md)"
+)
+"""The way from a release that does not support `OLDEST_LEVEL`."""
 
 
 def too_old_for(level: int, supported: int, who: str = "this version of kvstore") -> str:

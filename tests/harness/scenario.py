@@ -32,7 +32,7 @@ class Scenario:
         around: RandomConfig | None = None,
         members: int = 3,
     ) -> None:
-        plan = Plan(seed, members=members, files=files, pre_vote=True, plain=True, identities=True)
+        plan = Plan(seed, members=members, files=files, pre_vote=True, plain=True)
         self.simulation = Simulation(plan, around)
         self.nodes = self.simulation.nodes
         SCENARIOS.append(self)

@@ -8,7 +8,6 @@ from kvstore.api.rpcs import find_rpc
 from kvstore.pb import rpc_pb2
 from kvstore.server.apply.users import encode_login, encode_operation
 from kvstore.server.auth.tokens import Identity
-from kvstore.server.formats import USERS_LEVEL
 from kvstore.server.node.proposals import Result
 from kvstore.server.node.request import Kind
 from tests.harness.scenario import Scenario
@@ -24,7 +23,7 @@ def change(scenario: Scenario, rpc: str, **fields: Any) -> None:
 
 def carry_out(scenario: Scenario, body: bytes) -> Result:
     responses: list[Result] = []
-    scenario.until(lambda: any(n.up and n.cluster.level >= USERS_LEVEL for n in scenario.nodes))
+    scenario.until(lambda: any(n.up and n.member.is_leader for n in scenario.nodes))
     leader = next(n for n in scenario.nodes if n.up and n.member.is_leader)
     leader.enter(lambda: leader.propose(Kind.AUTH, body, responses.append))
     scenario.until(lambda: bool(responses))

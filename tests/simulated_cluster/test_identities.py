@@ -9,7 +9,6 @@ import pytest
 from jepsen.sim.cli import plans
 from jepsen.sim.simulator import Simulation
 from kvstore.pb.rpc_pb2 import MemberAddRequest
-from kvstore.server.bootstrap import identity_file
 from kvstore.testing.world.random_config import RandomConfig
 from raft import untagged
 from tests.harness.scenario import Scenario
@@ -46,22 +45,6 @@ def test_a_default_run_has_claims_judged_handshakes_and_only_tagged_terms(stream
     assert set(tagged(checks)) == {True}
 
 
-def test_a_run_without_identities_begins_with_plain_terms():
-    checks = finished("--no-identities")
-    assert all(node.parts.identities is None for node in checks.nodes)
-    assert not tagged(checks)[0]
-    assert tagged(checks)[-1]
-
-
-@pytest.mark.parametrize(
-    ("options", "expected"), [([], 18), (["--identities"], 20), (["--no-identities"], 0)]
-)
-def test_nine_seeds_in_ten_have_identities_unless_the_command_says_otherwise(options, expected):
-    chosen = plans(["--seeds=20", *options])
-    assert sum(plan.has_identities for plan in chosen) == expected
-    assert plans(chosen[0].command().split()[4:]) == chosen[:1]
-
-
 @either_transport
 def test_each_restart_records_the_next_claim(streams):
     scenario = Scenario(0, around=RandomConfig(streams=streams))
@@ -82,8 +65,7 @@ def test_a_directory_of_another_history_gets_no_entries(streams):
     scenario.run(0.1)
     node.crash()
     own = node.parts.identities.own
-    identity_file.save(
-        node.identity_file.folder,
+    node.identity_file.save(
         replace(own, cluster_incarnation=replace(own.cluster_incarnation, id=1)),
     )
     node.start()

@@ -15,7 +15,6 @@ from pathlib import Path
 
 import pytest
 
-from kvstore.server.peer.handshake import Verdict, encode_response
 from kvstore.server.peer.resolver import Resolver
 from kvstore.server.peer.secure import PeerTls
 from kvstore.server.peer.transport import MAX_BUFFERED_BYTES, PeerTransport
@@ -28,7 +27,7 @@ from kvstore.tls.verify import Refused
 from raft import NORMAL, Message, MessageKind
 from tests.harness.cluster import Cluster
 from tests.harness.etcdctl import ok
-from tests.server.peer.transports import Recorder, until
+from tests.server.peer.transports import ACCEPTED, Recorder, until
 from tests.tls.authority import Certificates
 from tests.tls.kinds import RECIPE, Maker
 
@@ -223,7 +222,7 @@ def test_what_a_slow_member_has_not_read_is_counted_over_tls(tmp_path: Path) -> 
 
         async def serve(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
             await reader.read(100)
-            writer.write(encode_response(Verdict.ACCEPTED))
+            writer.write(ACCEPTED)
             await reads.wait()
             writer.transport.abort()
 
@@ -231,7 +230,7 @@ def test_what_a_slow_member_has_not_read_is_counted_over_tls(tmp_path: Path) -> 
         busy = await asyncio.start_server(serve, "127.0.0.1", 0, ssl=context)
         port = busy.sockets[0].getsockname()[1]
         sender = PeerTransport(0xC1, 1, own_urls=("https://127.0.0.1:1",), tls=tls)
-        sender.handler = handler = Recorder()
+        handler = Recorder().connect(sender)
         sender.set_peers({2: (f"https://127.0.0.1:{port}",)})
         await until(lambda: 2 in sender.stats.connected)
         assert sender.reaches(2)
@@ -279,7 +278,7 @@ def test_a_refused_member_learns_why_and_is_not_dialed_back(
         first = PeerTransport(0xC1, 1, tls=strict)
         second = PeerTransport(0xC1, 2, tls=replace(tls, cert_file=cert, key_file=key))
         for number, member in enumerate((first, second), 1):
-            member.handler = Recorder()
+            Recorder().connect(member)
             await member.listen(urls[number])
             member.set_peers(urls)
         await until(lambda: has_logged("rejected connection on peer endpoint", reason))

@@ -19,11 +19,10 @@ import pytest
 
 from kvstore.cli.defrag import defragment
 from kvstore.pb.rpc_pb2 import LeaseGrantRequest
-from kvstore.server.bootstrap import migration
-from kvstore.server.bootstrap.datadir import DataDirError
-from kvstore.server.bootstrap.format1 import convert_entry
 from kvstore.server.config.config import Config
 from kvstore.server.main.outside import FATAL_EXIT
+from kvstore.server.migrate import directory as migration
+from kvstore.server.migrate.format1 import convert_entry
 from kvstore.server.node.request import HEADER_SIZE
 from kvstore.server.storage.backend.contract import META, TABLES
 from kvstore.server.storage.backend.lmdb import LmdbBackend
@@ -134,7 +133,7 @@ def test_nothing_is_lost_whichever_write_fails(original: Path, data: Path) -> No
             if next(calls) == 0:
                 raise OSError(errno.ENOSPC, os.strerror(errno.ENOSPC))
 
-        with pytest.raises(DataDirError, match=r"No space left on device.*No data is lost"):
+        with pytest.raises(StorageError, match=r"No space left on device.*No data is lost"):
             migrate(copy, fail)
         migrate(copy)
         assert stored(copy) == expected, step
@@ -157,7 +156,7 @@ def test_migrated_data_and_a_backup_copied_over_it_are_left_alone(
     migrate(data)
     migrate(data, lambda: pytest.fail("a write to migrated data"))
     shutil.copy(max((original / "member/wal").iterdir()), data / "member/wal")
-    with pytest.raises(DataDirError, match="segments of both"):
+    with pytest.raises(StorageError, match="segments of both"):
         migrate(data, lambda: pytest.fail("a write to mixed data"))
 
 
@@ -176,7 +175,7 @@ def test_a_database_that_does_not_fit_is_refused_untouched(
         backend.put(META, key, value)
         backend.commit()
     before = files(data)
-    with pytest.raises(DataDirError, match=text):
+    with pytest.raises(StorageError, match=text):
         migrate(data)
     assert files(data) == before
 
@@ -302,6 +301,6 @@ def test_a_rolling_attempt_says_what_to_do_and_loses_nothing(
 
 def test_offline_defragmentation_asks_for_the_migration_first(data):
     before = files(data)
-    with pytest.raises(DataDirError, match="start the member once"):
+    with pytest.raises(StorageError, match="start the member once"):
         defragment(data)
     assert files(data) == before

@@ -82,7 +82,6 @@ async def stall_first(site: Site, hosts: Sequence[Host], due: Callable[[Identity
     stalled: list[Host] = []
 
     def stall(host: Host) -> None:
-        assert host.parts.identities is not None
         if not stalled and due(host.parts.identities.own):
             stalled.append(host)
             site.isolate([host])

@@ -8,6 +8,7 @@ from concurrent.futures import Executor
 from contextlib import ExitStack
 from dataclasses import replace
 from functools import partial
+from pathlib import Path
 from types import SimpleNamespace
 from typing import Final, cast
 
@@ -24,8 +25,10 @@ from jepsen.sim.mistakes.truth import (
     check_revision,
 )
 from kvstore.pb import rpc_pb2
+from kvstore.server.bootstrap import identity_file
 from kvstore.server.bootstrap.datadir import State
 from kvstore.server.config.config import Config
+from kvstore.server.identity.values import Identity
 from kvstore.server.main.assembly import Parts
 from kvstore.server.main.process import Server
 from kvstore.server.mvcc.store import Changes
@@ -103,8 +106,7 @@ class Host:
 
     @property
     def is_admitted(self) -> bool:
-        identities = self.parts.identities if self.up else None
-        return identities is not None and identities.admitted.is_set()
+        return self.up and self.parts.identities.admitted.is_set()
 
     @property
     def leader(self) -> ServerRun | None:
@@ -121,7 +123,7 @@ class Host:
     @property
     def advice(self) -> str:
         """The process's exit message or, while it runs, its last logged reason for waiting."""
-        if not self.up or self.parts.identities is None:
+        if not self.up:
             return self.refusal or self.start_warning
         return self.parts.identities.waiting.advice
 
@@ -198,7 +200,7 @@ class Host:
         self.parts = Parts(self.config, state, self.outside)
         self.server = Server(self.parts)
         self.server.ports = [SimPort(self.calls)]
-        self.parts.identities._fetch = partial(fetch_members, self)  # type: ignore[method-assign, union-attr]
+        self.parts.identities._fetch = partial(fetch_members, self)  # type: ignore[method-assign]
         self._observe(self.parts)
         self.up = True
         self.parts.tasks.spawn(self._serve())
@@ -223,7 +225,6 @@ class Host:
         deliver = parts.transport.deliver
         publish = parts.store.on_events
         applied = machine.on_applied
-        assert parts.identities is not None
         identities = parts.identities
         meet = identities.meet
         checked_index = parts.member.applied_index
@@ -362,6 +363,9 @@ class _Outside:
 
     def backend_thread(self) -> Executor:
         return self._thread
+
+    def save_identity(self, snap_dir: Path, identity: Identity) -> None:
+        identity_file.save(snap_dir, identity)
 
     def crash(self) -> None:
         self._writer.crash()

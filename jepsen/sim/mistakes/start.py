@@ -30,7 +30,6 @@ from kvstore.server.config import urls
 from kvstore.server.storage.backend.lmdb import LmdbBackend
 from kvstore.server.storage.wal.log import Wal
 from kvstore.testing.world.files import MAP_BYTES, SEGMENT_BYTES
-from kvstore.testing.world.identity import seeded_tokens
 
 if TYPE_CHECKING:
     from jepsen.sim.mistakes.host import Host
@@ -151,8 +150,9 @@ def simulated_starts(random: Random) -> Iterator[None]:
         if start := _current():
             start.host.files.callback(wal.close)
 
-    with seeded_tokens(random), ExitStack() as patches:
+    with ExitStack() as patches:
         for owner, name, value in (
+            (identity_file, "draw", lambda: random.getrandbits(64) or 1),
             (peer_pages, "get", _get),
             (self_join, "client_of", lambda settings: JoinClient(_start(), settings.endpoints)),
             (self_join, "time", clock),

@@ -14,12 +14,12 @@ from kvstore.server.bootstrap import identity_file
 from kvstore.server.bootstrap.damage import is_damage
 from kvstore.server.bootstrap.datadir import log_mismatch, received_snapshot
 from kvstore.server.bootstrap.errors import DataDirError
-from kvstore.server.bootstrap.migration import STAGING
 from kvstore.server.bootstrap.state import PLAN, Header, read_header
 from kvstore.server.identity.values import Identity
 from kvstore.server.members import changes
 from kvstore.server.members.cluster import load_members, load_removed
 from kvstore.server.members.terms import load_terms
+from kvstore.server.migrate.directory import STAGING
 from kvstore.server.node import conf_changes
 from kvstore.server.node.bootstrap import FIRST_INDEX
 from kvstore.server.node.member import load_applied

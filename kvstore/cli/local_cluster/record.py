@@ -15,11 +15,10 @@ from typing import Final
 
 from kvstore.cli.local_cluster.planning.facts import Answer, LastSeen
 from kvstore.server.members.cluster import MemberInfo
+from kvstore.server.migrate.local_record import read_old_record
 from kvstore.system.files import sync_file
 
 FILE: Final = "served"
-_OLD_REVISION_FILE: Final = "revision"
-"""Release 0.8.0 kept the revision here, and only the incarnation's id in `FILE`."""
 
 
 def save(path: Path, seen: LastSeen, *, syncs: bool = True) -> None:
@@ -95,12 +94,8 @@ class Record:
 
 
 def _load(path: Path) -> LastSeen:
-    seen = LastSeen()
     with suppress(OSError, ValueError, KeyError, TypeError):
-        if not (text := path.read_text()).startswith("{"):
-            seen = LastSeen(int(text, 16))
-            return replace(seen, revision=int(path.with_name(_OLD_REVISION_FILE).read_text()))
-        stored = json.loads(text)
+        stored = json.loads(path.read_text())
         members = tuple(
             MemberInfo(m["id"], m["name"], tuple(m["peer_urls"]), is_learner=m["is_learner"])
             for m in stored["members"]
@@ -112,4 +107,5 @@ def _load(path: Path) -> LastSeen:
         return LastSeen(
             incarnation, committed, int(stored["revision"]), members, is_running, warnings
         )
-    return seen
+    incarnation, revision = read_old_record(path)
+    return LastSeen(incarnation, revision=revision)

@@ -22,7 +22,6 @@ from kvstore.cli.local_cluster.member_data import SNAP, read_wal_header
 from kvstore.cli.local_cluster.planning.facts import LastSeen
 from kvstore.cli.local_cluster.rescue import rescued
 from kvstore.server.bootstrap import identity_file
-from kvstore.server.formats import TAGS_LEVEL
 from kvstore.server.identity.values import FORCED, ClusterIncarnation, Identity
 from kvstore.server.members.incarnation import DirectoryIncarnation
 from kvstore.system.files import sync_directory
@@ -75,7 +74,7 @@ def assign_identities(members: Sequence[Member], restored: Path, seen: LastSeen)
     headers = [read_wal_header(restored / member.name) for member in members]
     nonces = {header.member_id: identity_file.draw() for header in headers}
     founders = tuple(sorted(nonces.items()))
-    incarnation = ClusterIncarnation(identity_file.draw(), False, FORCED, founders, TAGS_LEVEL)
+    incarnation = ClusterIncarnation(identity_file.draw(), False, FORCED, founders)
     for member, header in zip(members, headers, strict=True):
         first = DirectoryIncarnation(1, nonces[header.member_id])
         identity = Identity(header.directory, first, incarnation, FORCED, urls=(member.peer_url,))

@@ -33,7 +33,7 @@ from kvstore.server.bootstrap.first_start import (
 )
 from kvstore.server.bootstrap.found_files import sync_found
 from kvstore.server.bootstrap.reader import Reader, reading
-from kvstore.server.bootstrap.state import PLAN, closed_on_error, identify, read_header
+from kvstore.server.bootstrap.state import PLAN, closed_on_error, read_header
 from kvstore.server.bootstrap.state import State as State
 from kvstore.server.config.config import Config
 from kvstore.server.config.urls import same_addresses
@@ -146,7 +146,7 @@ def open_state(config: Config) -> tuple[State, Wal]:
         _adopt_or_refuse(config, wal_dir, snap_dir)
         make_directory(str(snap_dir))
         open_or_create = _reopen if Wal.exists(str(wal_dir)) else first_start
-        state, wal = identify(config, wal_dir, *open_or_create(config, wal_dir, snap_dir))
+        state, wal = open_or_create(config, wal_dir, snap_dir)
         if config.join is not None and not state.fresh and is_unused(state):
             state, wal = join_again(config, wal_dir, state, wal)
         if (snap_dir / JOINING).exists():
@@ -287,7 +287,10 @@ def _check_and_open(
     _check_owner(config, cluster, member_id)
     remove_leftovers(snap_dir)
     contents = reader.contents(backend) if reader else None
-    return State(member_id, cluster, backend, snap_dir, recovered, applied, False, contents), wal
+    identity = identity_file.for_start(config, snap_dir, cluster, metadata, recovered.entries)
+    state = State(member_id, cluster, backend, snap_dir, recovered, applied, identity, False)
+    state.contents = contents
+    return state, wal
 
 
 def log_mismatch(applied: SnapshotMeta, recovered: Recovered, wal_dir: Path) -> str:
@@ -314,7 +317,7 @@ def check_versions(tables: Readable, name: str) -> None:
         raise WrongFormat(f"{name} is not a database of this server")
     if problem := DATABASE.problem(version):
         raise WrongFormat(f"{name} {problem}")
-    if problem := too_old_for(load_level(tables) or 0, LEVEL):
+    if problem := too_old_for(load_level(tables), LEVEL):
         raise WrongFormat(f"{name} cannot be used: {problem}")
 
 

@@ -7,13 +7,14 @@ from __future__ import annotations
 
 import logging
 import re
+from contextlib import ExitStack
 from dataclasses import replace
 from pathlib import Path
 
 from kvstore.server.bootstrap import identity_file
 from kvstore.server.bootstrap.creation import create_and_open
 from kvstore.server.bootstrap.join import Remote, check_new, find_cluster
-from kvstore.server.bootstrap.state import State, closed_on_error, identify
+from kvstore.server.bootstrap.state import State, closed_on_error, read_header
 from kvstore.server.config.config import Config
 from kvstore.server.config.rules import verify_bootstrap
 from kvstore.server.members.cluster import Cluster
@@ -57,13 +58,11 @@ def first_start(config: Config, wal_dir: Path, snap_dir: Path) -> tuple[State, W
 
 def is_unused(state: State) -> bool:
     """Return whether a directory has no data, and has never taken part in a cluster."""
-    identity = state.identity
-    return identity is not None and identity.cluster_incarnation is None and not identity.seed
+    return state.identity.cluster_incarnation is None and not state.identity.seed
 
 
 def join_again(config: Config, wal_dir: Path, state: State, wal: Wal) -> tuple[State, Wal]:
     """Resume an interrupted join, or start over if the cluster does not list this directory."""
-    assert state.identity is not None
     incarnation = state.identity.dir_incarnation
     with closed_on_error(state, wal):
         member_id, remote = _join(config, state.snap_dir, incarnation)
@@ -75,9 +74,7 @@ def join_again(config: Config, wal_dir: Path, state: State, wal: Wal) -> tuple[S
     wal.close()
     state.backend.close()
     remove_log(str(wal_dir))
-    return identify(
-        config, wal_dir, *_start_empty(config, wal_dir, state.snap_dir, member_id, remote)
-    )
+    return _start_empty(config, wal_dir, state.snap_dir, member_id, remote)
 
 
 def _start_empty(
@@ -101,7 +98,13 @@ def _create(
 ) -> tuple[State, Wal]:
     segment_bytes = UNSYNCED_SEGMENT_BYTES if config.unsafe_no_fsync else SEGMENT_BYTES
     wal, recovered = create_and_open(wal_dir, backend, cluster, member_id, applied, segment_bytes)
-    return State(member_id, cluster, backend, snap_dir, recovered, applied, True), wal
+    with ExitStack() as opened:
+        opened.callback(backend.close)
+        opened.callback(wal.close)
+        header = read_header(wal_dir, recovered.metadata)
+        identity = identity_file.for_start(config, snap_dir, cluster, header, recovered.entries)
+        opened.pop_all()
+    return State(member_id, cluster, backend, snap_dir, recovered, applied, identity, True), wal
 
 
 def _join(

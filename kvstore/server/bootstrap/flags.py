@@ -57,7 +57,6 @@ def apply_flags(config: Config, state: State, wal: Wal) -> State:
     Raises StorageError, MlockFailed, DataDirError, JoinError.
     """
     identity = state.identity
-    assert identity is not None
     if config.force_new_cluster and state.fresh:
         log.warning(
             "--force-new-cluster found no data in %s, so this member begins empty; if it has run"

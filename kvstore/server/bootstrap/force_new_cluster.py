@@ -48,7 +48,7 @@ def require_lost_quorum(config: Config, state: State) -> None:
     """
     own = state.identity
     voters = state.cluster.voters()
-    if own is None or own.cluster_incarnation is None or own.moved:
+    if own.cluster_incarnation is None or own.moved:
         return
     running = []
     own_cluster = (state.cluster.cluster_id, own.cluster_incarnation.id)
@@ -69,7 +69,6 @@ def require_lost_quorum(config: Config, state: State) -> None:
 
 def begin_cluster_incarnation(state: State) -> State:
     """Store a new cluster incarnation, before the log changes. Raises DataDirError."""
-    assert state.identity is not None
     # Exceed every known directory incarnation, so that this directory supersedes any clone.
     known = [state.identity.dir_incarnation, state.cluster.members[state.member_id].dir_incarnation]
     known += [logged for logged, _ in dir_incarnations_in(state.recovered.entries, state.member_id)]

@@ -1,7 +1,6 @@
 """The file ``member/snap/identity``, which holds a directory's `Identity`.
 
-The identity is not in the database, because a received snapshot replaces the database. Earlier
-releases ignore the file.
+The identity is not in the database, because a received snapshot replaces the database.
 """
 
 from __future__ import annotations
@@ -10,19 +9,21 @@ import hashlib
 import logging
 import os
 import secrets
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from dataclasses import replace
 from itertools import islice
 from pathlib import Path
 from typing import Final
 
 from kvstore.server.bootstrap.errors import DataDirError
+from kvstore.server.bootstrap.state import Header
 from kvstore.server.config.config import Config
 from kvstore.server.identity.admissions import next_start
 from kvstore.server.identity.advice import if_lost
-from kvstore.server.identity.values import NO_DATA, UNNAMED, Identity, decode_identity, encode
+from kvstore.server.identity.values import NO_DATA, Identity, decode_identity, encode
 from kvstore.server.members.cluster import Cluster
 from kvstore.server.members.incarnation import DirectoryIncarnation
+from kvstore.server.migrate.identities import inherit
 from kvstore.server.mvcc.compaction import META_SCHEDULED, NEVER, load_meta
 from kvstore.server.node.incarnation_entries import dir_incarnations_in
 from kvstore.server.storage.backend.contract import ALARMS, AUTH, LEASES, REVISIONS, Readable
@@ -95,24 +96,15 @@ def for_start(
     config: Config,
     snap_dir: Path,
     cluster: Cluster,
-    member_id: int,
-    *,
-    directory: int,
-    seed: str | None,
+    header: Header,
     entries: Sequence[Entry],
 ) -> Identity:
     """Return the identity with which a member starts, once it is durable.
 
-    Args:
-        directory, seed: from the header of the log.
-        entries: the log's entries.
-
-    Raises:
-        DataDirError, OSError
+    `header` and `entries` are those of its log. Raises DataDirError, OSError.
     """
     path = snap_dir / NAME
-    urls = config.initial_advertise_peer_urls
-    recorded = cluster.members[member_id].dir_incarnation if member_id in cluster.members else None
+    recorded = _recorded(cluster, header.member_id)
     try:
         stored = load(snap_dir)
     except DataDirError:
@@ -124,12 +116,9 @@ def for_start(
             f"{path} is missing, so the history of this data is unknown. If this is the last"
             f" member, start it once with --force-new-cluster. {_remedy(config.directories)}"
         )
-    check_founding(config, snap_dir, stored, directory)
-    identity = stored or Identity(directory, DirectoryIncarnation(1, draw()), None, seed, urls=urls)
-    if identity.cluster_incarnation is None and (not directory or entries or cluster.decided):
-        identity = replace(identity, cluster_incarnation=UNNAMED)  # an earlier release has run here
-    logged = [incarnation for incarnation, _ in dir_incarnations_in(entries, member_id)]
-    identity = next_start(identity, recorded, logged, urls, draw)
+    check_founding(config, snap_dir, stored, header.directory)
+    urls = config.initial_advertise_peer_urls
+    identity = advance(stored, cluster, header, entries, urls, draw)
     try:
         if identity != stored:
             save(snap_dir, identity)
@@ -140,3 +129,24 @@ def for_start(
         log.warning("cannot note this start in %s: %s", path, error.strerror)
         return replace(identity, dir_incarnation=stored.dir_incarnation, earlier=stored.earlier)
     return identity
+
+
+def advance(
+    stored: Identity | None,
+    cluster: Cluster,
+    header: Header,
+    entries: Sequence[Entry],
+    urls: tuple[str, ...],
+    draw: Callable[[], int],
+) -> Identity:
+    """Return the identity that follows the stored one at a start. This does no I/O."""
+    last = stored or Identity(
+        header.directory, DirectoryIncarnation(1, draw()), None, header.seed, urls=urls
+    )
+    logged = [incarnation for incarnation, _ in dir_incarnations_in(entries, header.member_id)]
+    recorded = _recorded(cluster, header.member_id)
+    return next_start(inherit(last, cluster, entries), recorded, logged, urls, draw)
+
+
+def _recorded(cluster: Cluster, member_id: int) -> DirectoryIncarnation | None:
+    return cluster.members[member_id].dir_incarnation if member_id in cluster.members else None

@@ -19,7 +19,7 @@ from kvstore.server.bootstrap import peer_pages
 from kvstore.server.config.config import Config
 from kvstore.server.config.rules import verify_join
 from kvstore.server.config.urls import same_addresses
-from kvstore.server.formats import LEVEL, too_old_for
+from kvstore.server.formats import LEVEL, OLDEST_LEVEL, too_old_for
 from kvstore.server.identity import advice
 from kvstore.server.members.cluster import MemberInfo
 from kvstore.server.members.incarnation import DirectoryIncarnation
@@ -59,7 +59,7 @@ class Remote:
     seed: str = ""
     """Digest of the initial data; empty unless the cluster was restored or forced."""
     connected: frozenset[int] = frozenset()
-    """The members that are connected to that peer. Earlier releases do not report them."""
+    """The members that are connected to that peer."""
 
     @property
     def responder_id(self) -> int:
@@ -113,6 +113,11 @@ def check_joinable(remote: Remote) -> None:
         raise JoinError(
             f"cannot join the cluster at {remote.url}: its members speak another peer protocol"
             " (they are etcd's); restore a snapshot of it into a cluster of this server instead"
+        )
+    if remote.level < OLDEST_LEVEL:
+        raise JoinError(
+            f"cannot join the cluster at {remote.url}: it has not reached cluster level"
+            f" {OLDEST_LEVEL}. First upgrade its members to this version (see docs/upgrading.md)"
         )
     if problem := too_old_for(remote.level, LEVEL):
         raise JoinError(f"incompatible with current running cluster: {problem}")

@@ -9,10 +9,9 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Final, NamedTuple
 
-from kvstore.server.bootstrap import identity_file
-from kvstore.server.config.config import Config
 from kvstore.server.identity.values import Identity
 from kvstore.server.members.cluster import Cluster
+from kvstore.server.migrate.identities import HEADER_DEFAULTS
 from kvstore.server.mvcc.contents import Contents
 from kvstore.server.storage.backend.contract import (
     Backend,
@@ -33,29 +32,12 @@ class State:
     snap_dir: Path
     recovered: Recovered
     applied: SnapshotMeta
+    identity: Identity
     fresh: bool
     contents: Contents | None = None
     """The store's contents, if the reader process has loaded them. The store takes ownership."""
     end_join: Callable[[], None] | None = None
     """Set while a joining learner awaits its promotion. Call it after the promotion."""
-    identity: Identity | None = None
-    """None only in simulations, whose members cannot be mistaken for each other."""
-
-
-def identify(config: Config, wal_dir: Path, state: State, wal: Wal) -> tuple[State, Wal]:
-    """Set `state.identity`. If that fails, close the WAL and the backend."""
-    with closed_on_error(state, wal):
-        metadata = read_header(wal_dir, state.recovered.metadata)
-        state.identity = identity_file.for_start(
-            config,
-            state.snap_dir,
-            state.cluster,
-            state.member_id,
-            directory=metadata.directory,
-            seed=metadata.seed,
-            entries=state.recovered.entries,
-        )
-    return state, wal
 
 
 @contextmanager
@@ -69,7 +51,7 @@ def closed_on_error(state: State, wal: Wal) -> Iterator[None]:
 
 
 class Header(NamedTuple):
-    """The WAL's metadata. Earlier releases omit `directory` and `seed` (see `Identity`)."""
+    """The WAL's metadata. `Identity` explains `directory` and `seed`."""
 
     member_id: int
     cluster_id: int
@@ -79,8 +61,8 @@ class Header(NamedTuple):
 
 def read_header(wal_dir: Path, raw: bytes) -> Header:
     try:
-        record = json.loads(raw)
+        record = HEADER_DEFAULTS | json.loads(raw)
         ids = int(record["member_id"]), int(record["cluster_id"])
-        return Header(*ids, int(record.get("directory", 0)), record.get("seed"))
+        return Header(*ids, int(record["directory"]), record["seed"])
     except (ValueError, KeyError, TypeError):
         raise StorageError(f"{wal_dir}: the log was not written by this server") from None

@@ -16,7 +16,6 @@ from __future__ import annotations
 from collections.abc import Callable, Container, Sequence
 from dataclasses import replace
 
-from kvstore.server.formats import INCARNATIONS_LEVEL
 from kvstore.server.identity.values import INTRODUCTION_TTL_S, MAX_EARLIER_NONCES, Identity
 from kvstore.server.identity.view import View
 from kvstore.server.members.changes import encode_dir_incarnation
@@ -65,7 +64,7 @@ class Admissions:
                 del self.pending[member_id]
             elif _may_grant(view, member_id):
                 self._granted[member_id] = incarnation.nonce
-            elif view.raft.role is Role.LEADER and view.cluster.level >= INCARNATIONS_LEVEL:
+            elif view.raft.role is Role.LEADER:
                 owner = effective_incarnation(view, member_id)
                 if owner != incarnation and not applicant.is_id_taken(owner, info.started):
                     new = applicant.cluster_incarnation is None

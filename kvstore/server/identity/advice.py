@@ -83,8 +83,6 @@ _FIXED_MESSAGES: Final = {
     Decision.WAIT_BESIDE_ORIGINAL: "this directory may be a copy, and its original is running",
     Decision.REFUSE_DUPLICATE: "another process with its id is connected. If that has not just"
     " ended, the member runs twice: stop the copy",
-    Decision.REFUSE_EARLIER_RELEASE: "it runs an earlier release, which cannot take part in a"
-    " history that this release has begun. If it belongs to this cluster, upgrade it",
 }
 
 
@@ -139,7 +137,7 @@ def explain(
 
 
 def _is_founding_undecided(view: View, theirs: Introduction) -> bool:
-    peer_is_unused = theirs.committed is not None and theirs.committed.log_index == FIRST_INDEX
+    peer_is_unused = theirs.committed.log_index == FIRST_INDEX
     is_rival = are_rival_foundings(view.own, theirs.identity)
     return is_rival and peer_is_unused and view.raft.commit_index == FIRST_INDEX
 

@@ -53,7 +53,6 @@ class Decision(Enum):
     WAIT_ID_IS_REASSIGNED = auto()
     WAIT_BESIDE_ORIGINAL = auto()
     REFUSE_OTHER_CLUSTER = auto()
-    REFUSE_EARLIER_RELEASE = auto()
     REFUSE_OTHER_CLUSTER_INCARNATION = auto()
     REFUSE_OTHER_SEED = auto()
     REFUSE_RESTORED_AGAIN = auto()
@@ -96,7 +95,6 @@ def decide(facts: Facts) -> Decision:
         (yields and newcomer and holder_never_started, Decision.WAIT_TO_REJOIN),
         (yields and taken, Decision.STOP_BOOTSTRAPPED),
         (yields and facts.id_removed and not facts.is_admitted, Decision.STOP_REMOVED),
-        (relation is Relation.EARLIER_RELEASE, Decision.REFUSE_EARLIER_RELEASE),
         (relation is Relation.OTHER_CLUSTER_INCARNATION, Decision.REFUSE_OTHER_CLUSTER_INCARNATION),
         (relation is Relation.OTHER_SEED, Decision.REFUSE_OTHER_SEED),
         (newcomer and (taken or facts.id_removed), Decision.REFUSE_RESTORED_AGAIN),

@@ -30,8 +30,6 @@ class ForkDetector:
 
     def compare(self, view: View, peer: int, theirs: Introduction) -> Relation:
         """Compare the logs. Return UNKNOWN if the peer is ahead and sent no comparable entry."""
-        if theirs.committed is None:
-            return Relation.SAME_LOG  # release 0.5.0 sends no commit position
         self._peer_commit_index.pop(peer, None)
         self._peer_commit_index[peer] = theirs.committed.log_index
         if len(self._peer_commit_index) > MAX_REMEMBERED:
@@ -45,6 +43,12 @@ class ForkDetector:
         if differ(own_entry.term, entry.term):
             return Relation.FORKED
         return Relation.SAME_LOG if entry.log_index == last_shared else Relation.UNKNOWN
+
+
+def last_committed(view: View) -> Position:
+    position = committed_at(view, view.raft.commit_index)
+    assert position is not None  # a log never compacts beyond its commit index
+    return position
 
 
 def committed_at(view: View, index: int) -> Position | None:

@@ -43,12 +43,10 @@ from collections.abc import Callable, Collection
 from dataclasses import replace
 from typing import Final
 
-from kvstore.server.formats import INCARNATIONS_LEVEL, TAGS_LEVEL
 from kvstore.server.identity.decisions import Action, Decision
 from kvstore.server.identity.values import (
     INTRODUCTION_TTL_S,
     NO_DATA,
-    UNNAMED,
     WHOLE_CLUSTER,
     ClusterIncarnation,
     Identity,
@@ -81,7 +79,6 @@ class Founding:
         self._postponed_until = 0.0
         self._pledge_s = max(PLEDGE_S, PLEDGE_ELECTIONS * election_s)
         self._pledge_lapses_at: float | None = None
-        self._level = TAGS_LEVEL  # tag terms from the start, even if a founder connects late
         self._grants: dict[int, tuple[int, int]] = {}
         """Voter that has granted this member's id -> (its cluster incarnation, voter count)."""
 
@@ -99,16 +96,13 @@ class Founding:
         # An empty directory defers to a peer with data. A restored one is meant to replace it.
         if decision is Decision.REFUSE_OTHER_SEED and own.seed == NO_DATA:
             self.postpone(now)
-        if theirs.has_quorum is None and peer in self._founders:
-            self._level = INCARNATIONS_LEVEL  # only release 0.5.0 omits `has_quorum`
         return self.step(own, now)
 
     def _is_admitted_by(
         self, own: Identity, theirs: Introduction, incarnation: ClusterIncarnation
     ) -> bool:
         is_founder = (self._own_id, own.dir_incarnation.nonce) in incarnation.founders
-        records_no_incarnations = incarnation == UNNAMED
-        return theirs.recorded == own.dir_incarnation or is_founder or records_no_incarnations
+        return theirs.recorded == own.dir_incarnation or is_founder
 
     def _is_admitted_provisionally_by(
         self, own: Identity, peer: int, theirs: Introduction, incarnation: ClusterIncarnation
@@ -157,7 +151,7 @@ class Founding:
         if 1 + sum(each.pledge == pledge for each in peers.values()) < majority:
             return own
         nonces = tuple(sorted((i, each.dir_incarnation.nonce) for i, each in present.items()))
-        self.drawn = ClusterIncarnation(self._draw(), seed=seed, founders=nonces, level=self._level)
+        self.drawn = ClusterIncarnation(self._draw(), seed=seed, founders=nonces)
         return replace(own, cluster_incarnation=self.drawn)
 
 
@@ -188,9 +182,7 @@ def has_lost_founding(
     # If the id has been used, this directory is a wiped or restored one, and must be refused.
     is_id_used = winner.started or winner.removed
     is_id_free = not is_id_used and winner.recorded in (None, founder.dir_incarnation)
-    # A process that has begun to tag its terms cannot go back to a lower level.
-    keeps_level = own.level <= theirs.level
-    return is_unused and _committed_cluster(winner) != 0 and is_id_free and keeps_level
+    return is_unused and _committed_cluster(winner) != 0 and is_id_free
 
 
 def give_up(founder: Identity, winner: Introduction) -> Identity:
@@ -219,7 +211,7 @@ def _may_enter(own: Identity, theirs: Introduction) -> bool:
 def _committed_cluster(theirs: Introduction) -> int:
     """Return the id of the peer's cluster incarnation if it reports a commit there, or else 0."""
     incarnation = theirs.identity.cluster_incarnation
-    has_committed = theirs.committed is not None and theirs.committed.log_index > FIRST_INDEX
+    has_committed = theirs.committed.log_index > FIRST_INDEX
     return incarnation.id if incarnation is not None and has_committed else 0
 
 

@@ -7,12 +7,12 @@ from dataclasses import dataclass, replace
 
 from kvstore.server.identity.admissions import Admissions, effective_incarnation, last_logged
 from kvstore.server.identity.decisions import Action, Decision, Facts, decide
-from kvstore.server.identity.forks import ForkDetector, committed_at
+from kvstore.server.identity.forks import ForkDetector, last_committed
 from kvstore.server.identity.founding import Founding, bind, has_lost_founding
 from kvstore.server.identity.moves import Moves, urls_to_relay
 from kvstore.server.identity.processes import Processes
 from kvstore.server.identity.provisional import Provisional, offer
-from kvstore.server.identity.values import UNNAMED, Identity, Introduction, Relation
+from kvstore.server.identity.values import Identity, Introduction
 from kvstore.server.identity.view import View
 from kvstore.server.identity.waiting import Reason, Waiting
 from kvstore.server.members.incarnation import DirectoryIncarnation
@@ -58,7 +58,7 @@ class Introductions:
             started=info is not None and info.started,
             removed=is_current and removed,
             connected=self.processes.live_process(peer),
-            committed=committed_at(view, view.raft.commit_index),
+            committed=last_committed(view),
             requested_entry=self.forks.entry_requested_by(view, peer),
             has_quorum=self.has_quorum_without(view, peer),
             elsewhere=urls_to_relay(self.accepted),
@@ -93,7 +93,7 @@ class Introductions:
     def _is_about_to_rejoin(self, view: View, peer: int, theirs: Introduction) -> bool:
         """Return whether the peer will give up its cluster incarnation once it has met this member.
         It then counts as new already, because a refusal would advise steps that nobody needs."""
-        if theirs.committed is None or peer not in view.cluster.members:
+        if peer not in view.cluster.members:
             return False
         ours = self.introduce(view, peer, removed=False)
         return has_lost_founding(peer, theirs.identity, theirs.committed.log_index, ours)
@@ -115,17 +115,6 @@ class Introductions:
                 self.founding.note_introduction(peer, theirs.identity, view.now)
             own = self.founding.note_decision(own, peer, theirs, decision, view.now)
         return own
-
-    def decide_on_earlier_release(self, view: View, theirs: Introduction) -> Decision:
-        """Decide on a peer too old to send an identity. It can only be in an `UNNAMED` cluster."""
-        incarnation = view.own.cluster_incarnation
-        is_free = incarnation is None and view.is_empty and not view.own.met_cluster
-        is_compatible = incarnation == UNNAMED or is_free
-        relation = Relation.UNKNOWN if is_compatible else Relation.EARLIER_RELEASE
-        decision = decide(view.facts(theirs, relation))
-        if decision is Decision.WAIT_FOR_ADMISSION:
-            self.founding.postpone(view.now)
-        return decision
 
     def _gather_facts(self, view: View, peer: int, theirs: Introduction, facts: Facts) -> Facts:
         """Complete `facts` with what this member knows itself. This changes no state."""

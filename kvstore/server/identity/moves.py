@@ -12,7 +12,6 @@ from itertools import islice
 from typing import Final
 
 from kvstore.server.config.config import DEFAULT_LISTEN_PEER_URL, Config
-from kvstore.server.formats import INCARNATIONS_LEVEL
 from kvstore.server.identity.admissions import Admissions
 from kvstore.server.identity.processes import Processes
 from kvstore.server.identity.values import INTRODUCTION_TTL_S, Identity, Introduction
@@ -49,13 +48,13 @@ class Moves:
 
     def _may_be_a_clone(self, view: View, peer: int, theirs: Introduction) -> bool:
         """Return whether the peer's directory has moved, with no proof that it is the original."""
-        can_be_recorded = peer in view.cluster.members and view.cluster.level >= INCARNATIONS_LEVEL
+        is_member = peer in view.cluster.members
         is_admitted = theirs.identity.cluster_incarnation is not None
         moved = is_admitted and view.has_moved(peer, theirs.identity)
         accepted = self._processes.live_process(peer) == theirs.process
         granted = self._admissions.granted(view, peer) == theirs.identity.dir_incarnation.nonce
         at_listed_url = self._processes.is_at_listed_url(peer, theirs.process)
-        return can_be_recorded and moved and not (accepted or granted or at_listed_url)
+        return is_member and moved and not (accepted or granted or at_listed_url)
 
     def _original_may_run(self, peer: int, theirs: Introduction) -> bool:
         # A silent original may still be serving behind a partition. Accepting its clone could then

@@ -32,9 +32,6 @@ Q thus includes a directory that stores e in P's term, and Raft's argument appli
   directory, which votes once. An incarnation that is committed meanwhile adds no weight to a vote
   that was cast before (`Provisional.accept`).
 
-The argument begins at the cluster level that records incarnations. A new cluster serves no client
-before that.
-
 A later directory is provisional too, but its predecessor may count in full, so this argument does
 not cover it. It needs the grants of `admissions`.
 
@@ -51,7 +48,6 @@ A forced cluster has a new cluster incarnation, so there A is refused and keeps 
 
 from __future__ import annotations
 
-from kvstore.server.formats import INCARNATIONS_LEVEL
 from kvstore.server.identity.admissions import last_logged
 from kvstore.server.identity.values import Identity
 from kvstore.server.identity.view import View
@@ -102,7 +98,7 @@ class Provisional:
 
     def pending_proposals(self, view: View) -> list[bytes]:
         """Return the incarnation entries that a leader must append before half votes count."""
-        if view.raft.role is not Role.LEADER or view.cluster.level < INCARNATIONS_LEVEL:
+        if view.raft.role is not Role.LEADER:
             return []
         return [
             encode_dir_incarnation(member_id, identity.dir_incarnation, new=False)

@@ -11,7 +11,6 @@ from dataclasses import asdict, dataclass
 from enum import Enum, auto
 from typing import Any, Final
 
-from kvstore.server.formats import INCARNATIONS_LEVEL
 from kvstore.server.members.incarnation import (
     DirectoryIncarnation,
     parse_dir_incarnation,
@@ -31,6 +30,7 @@ WHOLE_CLUSTER: Final = 0
 """The receiver of a pledge that goes to a cluster incarnation. No member has this id."""
 INTRODUCTION_TTL_S: Final = 3.0
 """How long an introduction stays valid. Unconnected members resend theirs ten times a second."""
+_NO_ENTRY: Final = Position(0, EntryTerm(0))
 
 
 class Relation(Enum):
@@ -41,8 +41,6 @@ class Relation(Enum):
     FORKED = auto()
     OTHER_SEED = auto()  # one member is not admitted yet, and their initial data differs
     OTHER_CLUSTER_INCARNATION = auto()
-    # The peer is too old to send an identity, and this cluster requires one.
-    EARLIER_RELEASE = auto()
     OTHER_CLUSTER = auto()
 
     @property
@@ -59,18 +57,16 @@ class ClusterIncarnation:
         inherited: the cluster was founded by a release without identities.
         seed: a digest of the cluster's initial data.
         founders: (member id, nonce) of the directories that are admitted from the start.
-        level: the cluster level that every member supports, unless `id` is 0.
     """
 
     id: int
     inherited: bool = False
     seed: str = NO_DATA
     founders: tuple[tuple[int, int], ...] = ()
-    level: int = INCARNATIONS_LEVEL
 
 
 UNNAMED: Final = ClusterIncarnation(0, inherited=True)
-"""The incarnation of a cluster from an earlier release, until all its members are upgraded."""
+"""The incarnation of a cluster from a release without identities, until its log gives it an id."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -151,9 +147,10 @@ class Introduction:
         started: a member with the receiver's id has published its name and URLs.
         removed: the receiver's id was permanently removed.
         connected: the nonce of the process that is connected to the sender under that id, or 0.
-        committed: the sender's last committed entry. Release 0.5.0 omits the fields from here on.
+        committed: the sender's last committed entry.
         requested_entry: the sender's entry at the commit index that the receiver reported last.
         has_quorum: the sender has a leader, and is connected to a quorum without the receiver.
+            None if that is unknown.
         elsewhere: (member id, URL) of the sender's accepted peers, for a receiver that has moved.
         offered: the nonce of the directory that the sender admits provisionally, or 0. Releases up
             to 0.7.0 omit this field and the next.
@@ -168,7 +165,7 @@ class Introduction:
     started: bool = False
     removed: bool = False
     connected: int = 0
-    committed: Position | None = None
+    committed: Position = _NO_ENTRY
     requested_entry: Position | None = None
     has_quorum: bool | None = None
     elsewhere: tuple[tuple[int, str], ...] = ()
@@ -177,7 +174,7 @@ class Introduction:
 
 
 WITHOUT_IDENTITY: Final = Introduction(Identity(0, DirectoryIncarnation(0, 0), UNNAMED), process=0)
-"""The placeholder introduction for a peer from an earlier release or another cluster."""
+"""The placeholder introduction for a peer from another cluster."""
 
 
 _JSON_KEYS: Final = {
@@ -212,10 +209,10 @@ def decode_introduction(data: bytes) -> Introduction:
             bool(record["started"]),
             bool(record["removed"]),
             parse_uint64(record["connected"]),
-            _parse_position(record.get("committed")),
-            _parse_position(record.get("answer")),
-            None if record.get("has_quorum") is None else bool(record["has_quorum"]),
-            tuple((parse_uint64(member), str(url)) for member, url in record.get("elsewhere", ())),
+            _parse_position(record["committed"]),
+            None if record["answer"] is None else _parse_position(record["answer"]),
+            bool(record["has_quorum"]),
+            tuple((parse_uint64(member), str(url)) for member, url in record["elsewhere"]),
             parse_uint64(record.get("offered", 0)),
             _parse_optional_incarnation(record.get("logged")),
         )
@@ -248,12 +245,9 @@ def _parse_cluster_incarnation(record: Any) -> ClusterIncarnation:
     founders = tuple(map(parse_pair, record["founders"]))
     inherited = bool(record["inherited"])
     seed = str(record["seed"])
-    level = parse_uint64(record.get("level", INCARNATIONS_LEVEL))
-    return ClusterIncarnation(parse_uint64(record["id"]), inherited, seed, founders, level)
+    return ClusterIncarnation(parse_uint64(record["id"]), inherited, seed, founders)
 
 
-def _parse_position(record: Any) -> Position | None:
-    if record is None:
-        return None
+def _parse_position(record: Any) -> Position:
     index, term = parse_pair(record)
     return Position(index, EntryTerm(term))

@@ -45,9 +45,7 @@ class View(NamedTuple):
             # Ignore the current leader: an obsolete peer keeps dialing, and would otherwise stop
             # this member during its next election or restart.
             return has_served
-        # Directory incarnations are only recorded once the upgrade is complete.
-        is_upgrading = incarnation.inherited and not has_served
-        return bool(self.raft.leader) and (self.is_recorded or is_upgrading)
+        return bool(self.raft.leader) and self.is_recorded
 
     @property
     def is_empty(self) -> bool:

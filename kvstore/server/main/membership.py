@@ -15,7 +15,7 @@ from collections.abc import Callable
 from kvstore.api.errors import EtcdError
 from kvstore.api.version import VERSION, versions
 from kvstore.server.config.config import Config
-from kvstore.server.formats import LEVEL, TAGS_LEVEL
+from kvstore.server.formats import LEVEL
 from kvstore.server.front.router import GrpcRouter
 from kvstore.server.identity.advice import removed
 from kvstore.server.main.identities import Identities
@@ -60,7 +60,7 @@ class Membership:
         core: Core,
         transport: PeerTransport,
         router: GrpcRouter,
-        identities: Identities | None,
+        identities: Identities,
         stop: Callable[[], None],
     ) -> None:
         self.removal = removed(core.member.raft.id, config.directories)
@@ -80,44 +80,25 @@ class Membership:
         """React to a changed member list, Raft configuration or cluster level."""
         cluster = self._cluster
         core = self._core
-        if cluster.level != self._known_level:
-            self._known_level = cluster.level
-            fields = {"cluster-level": cluster.level, "supported-level": LEVEL}
+        if cluster.decided_level != self._known_level:
+            self._known_level = cluster.decided_level
+            fields = {"cluster-level": cluster.decided_level, "supported-level": LEVEL}
             log.info("cluster level", extra=fields)
-            core.level_raised.set()
-            core.level_raised = asyncio.Event()
-        self.tag_terms()
         self._transport.set_peers({i: info.peer_urls for i, info in cluster.members.items()})
         self._router.learner = core.member.raft.is_learner
         if self._own_id in cluster.removed:
             self.retirement.applied(core.loop.time())
-        if self._identities is not None:
-            self._identities.changed()
+        self._identities.changed()
 
     def told_removed(self, by: int) -> None:
         """Note that another member refuses this one because it was removed."""
         self.retirement.refused_by(by, self._core.loop.time())
-
-    def level(self) -> int:
-        """Return the level that all members support, as far as this member knows."""
-        return max(self._cluster.level, self._identities.level if self._identities else 0)
-
-    def tag_terms(self) -> None:
-        """Make Raft add a random tag to its terms, once the cluster level supports that."""
-        if self.level() >= TAGS_LEVEL:
-            self._core.member.raft.start_tagging()
-            self._core.member.wake()
-
-    def cluster_incarnation(self) -> int:
-        """Return the id of the cluster incarnation; 0 while this member has none."""
-        return self._identities.cluster_incarnation if self._identities else 0
 
     def decide_level(self) -> None:
         """As leader, raise the cluster level if all members are connected and support that."""
         member = self._core.member
         if member.is_leader:
             supported = {**self._transport.stats.levels, self._own_id: LEVEL}
-            supported = dict.fromkeys(self._cluster.members, self.level()) | supported
             level = self._cluster.level_due(supported)
             if level is not None:
                 member.propose_as_leader(Kind.CLUSTER_LEVEL, encode_level(level), level)
@@ -125,8 +106,7 @@ class Membership:
     def tick(self, now: float) -> None:
         """Raise the cluster level if possible, and advance this member's own removal (CLU-11)."""
         self.decide_level()
-        if self._identities is not None:
-            self._identities.tick(now)
+        self._identities.tick(now)
         retirement = self.retirement
         voters = [info.id for info in self._cluster.voters() if info.id != self._own_id]
         retirement.note_leader(self._core.member.raft.leader, voters)
@@ -163,9 +143,9 @@ class Membership:
         headers = {
             "X-Etcd-Cluster-Id": f"{self._cluster.cluster_id:x}",
             PEER_PROTOCOL_HEADER: VERSION,
-            CLUSTER_LEVEL_HEADER: str(self.level()),
-            CLUSTER_INCARNATION_HEADER: f"{self.cluster_incarnation():x}",
-            SEED_HEADER: self._identities.seed if self._identities else "",
+            CLUSTER_LEVEL_HEADER: str(self._cluster.level),
+            CLUSTER_INCARNATION_HEADER: f"{self._identities.cluster_incarnation:x}",
+            SEED_HEADER: self._identities.seed,
             DIR_INCARNATIONS_HEADER: " ".join("{:x}:{:x}:{:x}".format(*each) for each in recorded),
             CONNECTED_HEADER: " ".join(f"{peer:x}" for peer in self._transport.stats.connected),
         }

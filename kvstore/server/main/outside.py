@@ -15,9 +15,11 @@ from concurrent.futures import Executor, ThreadPoolExecutor
 from pathlib import Path
 from typing import Final, Protocol
 
+from kvstore.server.bootstrap import identity_file
 from kvstore.server.bootstrap.damage import is_damage
 from kvstore.server.bootstrap.datadir import State
 from kvstore.server.config.config import Config
+from kvstore.server.identity.values import Identity
 from kvstore.server.main import reports
 from kvstore.server.main.reports import Status
 from kvstore.server.members.urls import is_tls, is_unix, split_host_port
@@ -72,6 +74,9 @@ class Outside(Protocol):
     def backend_thread(self) -> Executor:
         """Return an executor with one thread, used only for the backend."""
 
+    def save_identity(self, snap_dir: Path, identity: Identity) -> None:
+        """Store the directory's identity durably. Raises OSError."""
+
     def fatal(self, error: BaseException) -> None:
         """End the process at once: after a failed write or a broken invariant, nothing is safe."""
 
@@ -89,6 +94,9 @@ class Machine:
         self._loop = asyncio.get_running_loop()
 
     processor_time = staticmethod(time.perf_counter)
+
+    def save_identity(self, snap_dir: Path, identity: Identity) -> None:
+        identity_file.save(snap_dir, identity)
 
     def next_iteration(self, work: Callable[[], None]) -> None:
         after_input(work)

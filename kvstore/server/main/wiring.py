@@ -26,7 +26,6 @@ if TYPE_CHECKING:
 
 @dataclass(frozen=True, slots=True)
 class PeerEvents:
-    receive: Callable[[Message], None]
     connected: Callable[[int], None]
     unreachable: Callable[[int], None]
     gone: Callable[[int], None]
@@ -72,7 +71,6 @@ def connect(parts: Parts, server: Server) -> None:
     users.on_change = users_changed
     users_changed()  # the stored data may have authentication on
 
-    parts.store.on_events = lambda first, changes: hub.note(first, changes, member.applied_term)
     member.machine.publish = Pacer(hub, parts.loop.time, driver.later, member.publish_soon).fan_out
     hub.on_behind = Wakeup(parts.scheduler, Work.WATCHES, hub.catch_up).later
 
@@ -87,23 +85,20 @@ def connect(parts: Parts, server: Server) -> None:
     transport.deliver = driver.receive_all
     transport.quick_call = parts.calls.handle_fast
     transport.handler = PeerEvents(
-        receive=driver.receive,
         connected=member.connected,
         unreachable=member.unreachable,
         gone=driver.gone,
         handle_call=parts.calls.handle,
         receive_snapshot=snapshots.receive,
         standing=membership.standing,
-        level=membership.level,
+        level=lambda: parts.core.cluster.level,
         told_removed=membership.told_removed,
         pages=membership.pages,
     )
     transport.introducer = identities = parts.identities
-    transport.on_other_cluster = identities.on_other_cluster if identities else lambda _: None
-    if identities is not None:
-        identities.on_admitted = membership.tag_terms
-        identities.on_waiting = server.hold_clients
-        identities.on_founded = lambda: parts.tasks.spawn(server.lead_first_term())
+    transport.on_other_cluster = identities.on_other_cluster
+    identities.on_waiting = server.hold_clients
+    identities.on_founded = lambda: parts.tasks.spawn(server.lead_first_term())
 
 
 def check_connected(parts: Parts) -> None:

@@ -18,7 +18,7 @@ from __future__ import annotations
 import json
 from typing import Any
 
-from kvstore.server.formats import LEVELS
+from kvstore.server.formats import LEVEL
 from kvstore.server.members.cluster import MemberInfo
 from kvstore.server.members.incarnation import DirectoryIncarnation, parse_dir_incarnation
 
@@ -88,7 +88,7 @@ def decode_level(body: bytes) -> int:
     The entry also needs that level, so a member that does not support it never gets here.
     """
     level = int(body)
-    if level not in LEVELS:
+    if not 0 < level <= LEVEL:
         raise ValueError(f"{level} is not a cluster level")
     return level
 

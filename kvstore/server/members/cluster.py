@@ -26,7 +26,7 @@ from kvstore.api.errors import (
     EtcdError,
 )
 from kvstore.pb import rpc_pb2
-from kvstore.server.formats import FIRST_LEVEL, LEVELS
+from kvstore.server.formats import LEVELS, OLDEST_LEVEL
 from kvstore.server.members.ids import compute_cluster_id, compute_member_id
 from kvstore.server.members.incarnation import DirectoryIncarnation
 from kvstore.server.members.terms import AppliedTerms
@@ -80,10 +80,9 @@ def load_members(backend: Readable) -> list[MemberInfo]:
     ]
 
 
-def load_level(backend: Readable) -> int | None:
-    """Read the cluster level from a backend, or None if no leader has set it yet."""
-    raw = backend.get(META, _LEVEL)
-    return None if raw is None else int(raw)
+def load_level(backend: Readable) -> int:
+    """Read the cluster level from a backend, or 0 if no leader has set it yet."""
+    return int(backend.get(META, _LEVEL) or 0)
 
 
 def load_removed(backend: Readable) -> set[int]:
@@ -103,8 +102,8 @@ class Cluster:
         cluster_id: fixed at bootstrap, never 0.
         members: member id -> MemberInfo.
         removed: ids of former members, and of refused additions.
-        decided: whether a leader has decided on a level yet.
-        level: the cluster level (`formats`). It never goes back.
+        decided_level: the highest level that a leader has decided on; 0 if none has yet.
+        level: the cluster level (`formats`), at least `OLDEST_LEVEL`. It never goes back.
         first_nonce: the nonce of the first recorded directory incarnation, or 0. A cluster from an
             earlier release takes it as the id of its incarnation.
         terms: the terms of the applied entries.
@@ -115,15 +114,15 @@ class Cluster:
         self.cluster_id = cluster_id
         self.members: dict[int, MemberInfo] = {}
         self.removed: set[int] = set()
-        self.decided = False
-        self.level = FIRST_LEVEL
+        self.decided_level = 0
+        self.level = OLDEST_LEVEL
         self.first_nonce = 0
         self.terms = AppliedTerms(backend)
 
     @property
     def version(self) -> str:
         """The cluster version ("3.6.0"), or "" until the leader has decided (HTP-06)."""
-        return LEVELS[self.level] if self.decided else ""
+        return LEVELS[self.level] if self.decided_level else ""
 
     @classmethod
     def bootstrap(
@@ -164,9 +163,7 @@ class Cluster:
     def restore(self, backend: Backend) -> None:
         """Load everything again, after a snapshot replaced the backend."""
         self._backend = backend
-        stored = load_level(backend)
-        self.decided = stored is not None
-        self.level = stored or FIRST_LEVEL
+        self._set_level(load_level(backend))
         self.members = {info.id: info for info in load_members(backend)}
         self.removed = load_removed(backend)
         self.first_nonce = int(backend.get(META, _FIRST_NONCE) or 0)
@@ -286,9 +283,12 @@ class Cluster:
 
     def raise_level(self, level: int) -> None:
         """Apply a cluster level entry. The level never decreases."""
-        self.decided = True
-        self.level = max(level, self.level)
-        self._backend.put(META, _LEVEL, str(self.level).encode())
+        self._set_level(max(level, self.decided_level))
+        self._backend.put(META, _LEVEL, str(self.decided_level).encode())
+
+    def _set_level(self, decided_level: int) -> None:
+        self.decided_level = decided_level
+        self.level = max(decided_level, OLDEST_LEVEL)
 
     def level_due(self, supported: Mapping[int, int]) -> int | None:
         """Return the cluster level that the leader should propose now, or None if none is due.
@@ -297,8 +297,8 @@ class Cluster:
             supported: member id -> highest level that it supports, for the connected members. An
                 absent member may come back with an older version, so it holds the level down.
         """
-        lowest = min(supported.get(member, FIRST_LEVEL) for member in self.members)
-        return lowest if lowest > self.level or not self.decided else None
+        lowest = min(supported.get(member, self.level) for member in self.members)
+        return lowest if lowest > self.decided_level else None
 
     def to_pb(self) -> list[rpc_pb2.Member]:
         return [info.to_pb() for _, info in sorted(self.members.items())]

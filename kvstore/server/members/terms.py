@@ -54,7 +54,7 @@ class AppliedTerms:
 
     def begin(self, index: int, term: EntryTerm) -> None:
         """Record that `term` begins at log index `index`."""
-        # Skip terms before the first tagged one, so that the database matches release 0.5.0's.
+        # Skip terms before the first tagged one, as did the releases that wrote them.
         if self._terms or _is_tagged(term):
             self._first_indexes.append(index)
             self._terms.append(term)

@@ -121,11 +121,9 @@ class Store:
         "written",
     )
 
-    on_events: Callable[[int, Changes], None]
-
     def __init__(self, backend: Backend, contents: Contents | None = None) -> None:
         """Load the contents of `backend`, unless they are given. Raises CorruptBackend."""
-        self.on_events = lambda first, changes: None  # the released `apply.kv` takes a bare store
+        self.on_events: Callable[[int, Changes], None] = lambda first, changes: None
         self.begun: list[list[Event]] = []
         self.begun_keys: list[bytes] = []
         self._begun_values: list[bytes] = []

@@ -107,7 +107,7 @@ class LogStall:
 
     def report_in(self, messages: list[Message]) -> None:
         """Report a stall as `reject` in heartbeat responses, and the voters that are out of reach
-        as `reject_hint`. Raft ignores both fields there, and releases up to 0.9.0 the second."""
+        as `reject_hint`. Raft ignores both fields there."""
         for message in messages:
             if message.kind == MessageKind.HEARTBEAT_RESPONSE:
                 message.reject = self.is_stalled

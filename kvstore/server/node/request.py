@@ -26,7 +26,7 @@ from google.protobuf.message import Message
 
 from kvstore.pb import rpc_pb2
 from kvstore.server.apply.sessions import NO_SESSION
-from kvstore.server.formats import FIRST_LEVEL, INCARNATIONS_LEVEL, MIGRATED_LEVEL, USERS_LEVEL
+from kvstore.server.formats import OLDEST_LEVEL
 from kvstore.server.lease.lessor import RandomBits
 
 HEADER: Final = struct.Struct(">BBQQ")
@@ -90,7 +90,7 @@ class KindSpec:
     name: str
     rpc: str = ""
     message: type[Message] | None = None
-    level: int = FIRST_LEVEL
+    level: int = OLDEST_LEVEL
 
 
 KINDS: Final[dict[int, KindSpec]] = {
@@ -106,14 +106,14 @@ KINDS: Final[dict[int, KindSpec]] = {
     Kind.LEASE_CHECKPOINT: KindSpec("LeaseCheckpoint"),
     Kind.BEGIN_SESSION: KindSpec("BeginLife"),
     Kind.CLUSTER_LEVEL: KindSpec("ClusterVersionSet"),
-    Kind.MIGRATED_LEASE_GRANT: KindSpec("MigratedLeaseGrant", level=MIGRATED_LEVEL),
+    Kind.MIGRATED_LEASE_GRANT: KindSpec("MigratedLeaseGrant"),
     Kind.MEMBER_UPDATE: KindSpec("MemberUpdate", "Cluster/MemberUpdate"),
     Kind.MEMBER_ADD: KindSpec("MemberAdd"),  # a conf change is authorized only on arrival
     Kind.MEMBER_REMOVE: KindSpec("MemberRemove"),
     Kind.MEMBER_PROMOTE: KindSpec("MemberPromote"),
-    Kind.AUTH: KindSpec("Auth", "Auth/*", level=USERS_LEVEL),  # the body names the RPC
-    Kind.AS_USER: KindSpec("AsUser", level=USERS_LEVEL),
-    Kind.DIR_INCARNATION: KindSpec("Claim", level=INCARNATIONS_LEVEL),
+    Kind.AUTH: KindSpec("Auth", "Auth/*"),  # the body names the RPC
+    Kind.AS_USER: KindSpec("AsUser"),
+    Kind.DIR_INCARNATION: KindSpec("Claim"),
 }
 _UNKNOWN: Final = KindSpec("")
 _AS_USER: Final = int(Kind.AS_USER)

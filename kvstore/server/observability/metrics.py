@@ -44,7 +44,7 @@ class ServerMetrics:
         defragmenter: Defragmenter,
         peers: Stats,
         measured: Measurements,
-        waiting: Waiting | None,
+        waiting: Waiting,
         cluster_incarnation: Callable[[], int],
     ) -> None:
         self._waiting = waiting
@@ -154,12 +154,11 @@ class ServerMetrics:
             values["etcd_cluster_version"] = {(version.rpartition(".")[0],): 1}
         if incarnation := self._cluster_incarnation():
             values["kvstore_server_history"] = {(f"{incarnation:016x}",): 1}
-        if (waiting := self._waiting) is not None:
-            values["kvstore_server_others_serve"] = int(waiting.others_serve)
-            values["kvstore_server_member_waiting"] = {
-                (f"{member_id:x}", reason.value): 1
-                for member_id, reason in waiting.members(member.raft.id).items()
-            }
+        values["kvstore_server_others_serve"] = int(self._waiting.others_serve)
+        values["kvstore_server_member_waiting"] = {
+            (f"{member_id:x}", reason.value): 1
+            for member_id, reason in self._waiting.members(member.raft.id).items()
+        }
         return values
 
     def _apply_durations(self) -> Value:

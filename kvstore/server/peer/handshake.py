@@ -13,9 +13,8 @@ Support is ``oldest u8 | newest u8 | level u8``: the minor versions of the proto
 speaks, and the highest cluster level. Both sides then speak the newest version that both know.
 Whatever else a later version has to say follows the handshake, so this layout can stay.
 
-In minor version 1, that response is provisional, and the receiver's introduction follows its
-support (`identity.values`). The dialing side sends its own in the same form, and gets the final
-response.
+An acceptance is provisional, and the receiver's introduction follows its support
+(`identity.values`). The dialing side sends its own in the same form, and gets the final response.
 """
 
 from __future__ import annotations
@@ -24,7 +23,14 @@ import struct
 from enum import Enum, IntEnum
 from typing import Final, NamedTuple, Protocol
 
-from kvstore.server.formats import LEVEL, PEER_MAJOR, PEER_PROTOCOL, too_old_for
+from kvstore.server.formats import (
+    LEVEL,
+    OLDEST_LEVEL,
+    PEER_MAJOR,
+    PEER_PROTOCOL,
+    UPGRADE_STEP,
+    too_old_for,
+)
 from kvstore.server.storage.errors import CodecError
 
 MAGIC = b"KVPEER\n"
@@ -77,7 +83,6 @@ class Introducer(Protocol):
         """Check a peer's introduction. Return why it may not connect, or "" if it may.
 
         Args:
-            introduction: empty if the peer's release sends none.
             listed: it has answered at a URL of the member list.
         """
 
@@ -102,7 +107,6 @@ class Support(NamedTuple):
 
 
 OWN_SUPPORT: Final = Support(PEER_PROTOCOL.oldest, PEER_PROTOCOL.newest, LEVEL)
-WITHOUT_INTRODUCTIONS: Final = OWN_SUPPORT._replace(newest=0)
 
 
 class Handshake(NamedTuple):
@@ -215,6 +219,11 @@ def problem_with(member_id: int, support: Support, level: int) -> str:
         support: what that member supports.
         level: the cluster level, as far as this member knows.
     """
+    if support.level < OLDEST_LEVEL:
+        return (
+            f"member {member_id:x} runs kvstore 0.5.0 or earlier, which this version cannot work"
+            f" with: {UPGRADE_STEP}"
+        )
     if support.oldest > PEER_PROTOCOL.newest or support.newest < PEER_PROTOCOL.oldest:
         return (
             f"member {member_id:x} speaks peer protocol {PEER_MAJOR}.{support.oldest} to"
@@ -234,6 +243,5 @@ def other_major(version: int) -> str:
         )
     return (
         f"peer protocol version {version} is that of kvstore 0.1.0, and this member speaks"
-        f" {PEER_MAJOR}: stop all members, then start them all with the newer version (see"
-        " docs/upgrading.md)"
+        f" {PEER_MAJOR}: {UPGRADE_STEP}"
     )

@@ -17,7 +17,6 @@ from kvstore.server.peer import codec, http
 from kvstore.server.peer.handshake import (
     NOT_OUR_PROTOCOL,
     OWN_SUPPORT,
-    WITHOUT_INTRODUCTIONS,
     Handshake,
     HandshakeResponse,
     Purpose,
@@ -229,22 +228,19 @@ class Incoming(Connection):
         problem = self._owner.mismatch(handshake)
         if self.dialed not in (0, handshake.from_id):
             problem = f"member {self.dialed:x} was dialed at this address"
-        introducer = self._owner.introducer
-        if not problem and introducer is not None and handshake.purpose != Purpose.DIAL_BACK:
-            if handshake.support.newest > WITHOUT_INTRODUCTIONS.newest:
-                own = introducer.introduce(handshake.from_id)
-                self._handshake = handshake
-                self._transport.write(encode_response(Verdict.ACCEPTED, introduction=own))
-                return self._read_introduction(handshake)
-            problem = introducer.meet(handshake.from_id, b"", listed=False)
         if problem:
             self._refuse(Verdict.REFUSED, problem, handshake.from_id)
             return b""
-        return self._accept(handshake)
+        if handshake.purpose == Purpose.DIAL_BACK:
+            return self._accept(handshake)
+        own = self._owner.introducer.introduce(handshake.from_id)
+        self._handshake = handshake
+        self._transport.write(encode_response(Verdict.ACCEPTED, introduction=own))
+        return self._read_introduction(handshake)
 
     def _read_introduction(self, handshake: Handshake) -> bytes:
         """Read the other end's introduction; return the bytes after it."""
-        assert self._transport is not None and self._owner.introducer is not None
+        assert self._transport is not None
         try:
             response = take_response(self._head)
         except CodecError as error:
@@ -364,7 +360,7 @@ class Outgoing(Connection):
     def __init__(self, owner: PeerTransport, peer: int) -> None:
         super().__init__(owner, peer)
         self._head: bytes | None = b""
-        self._introduction = b""
+        self._introduction: bytes | None = None
         self._objection = ""
         """Why this member refused the other one when it introduced itself."""
         self.url = ""
@@ -407,11 +403,13 @@ class Outgoing(Connection):
             self.give_up(error)
 
     def _reply_to_introduction(self, response: HandshakeResponse) -> bool:
-        """Answer the peer's introduction, if any, even when refusing it. Return whether we did."""
-        introducer = self._owner.introducer
-        if introducer is None or self._introduction or not response.introduction:
+        """Answer the peer's introduction, even when refusing it. Return whether we did."""
+        is_provisional = self._introduction is None and response.status == Verdict.ACCEPTED
+        # Check the versions first: the introduction of an incompatible member must change nothing.
+        if not is_provisional or self._owner.problem_with(self._peer, response.support):
             return False
         assert self._transport is not None
+        introducer = self._owner.introducer
         self._introduction = response.introduction
         self._objection = introducer.meet(self._peer, response.introduction, listed=self.listed)
         own = introducer.introduce(self._peer)
@@ -421,15 +419,16 @@ class Outgoing(Connection):
     def _take_response(self, response: HandshakeResponse) -> None:
         if self.accepted.done():
             return
-        introducer = self._owner.introducer
+        introduction = self._introduction
         objection = self._objection
+        has_verdict = response.status in (Verdict.ACCEPTED, Verdict.REMOVED)
         # Check again: another process with this id may have connected meanwhile. Also, a peer from
         # another cluster incarnation must not be able to remove this member.
-        if introducer and not objection and response.status in (Verdict.ACCEPTED, Verdict.REMOVED):
-            objection = introducer.meet(self._peer, self._introduction, listed=self.listed)
+        if introduction is not None and has_verdict and not objection:
+            objection = self._owner.introducer.meet(self._peer, introduction, listed=self.listed)
         if objection or response.status == Verdict.NOT_ADMITTED:
             self.accepted.set_exception(NotAdmitted(objection or response.text))
-        elif response.status == Verdict.REMOVED:
+        elif response.status == Verdict.REMOVED and introduction is not None:
             self.accepted.set_exception(Removed(response.text))
         elif response.status != Verdict.ACCEPTED:
             self.accepted.set_exception(ConnectionRefusedError(response.text or NOT_OUR_PROTOCOL))

@@ -26,7 +26,6 @@ from kvstore.pb import rpc_pb2
 from kvstore.server.apply.users import encode_login, encode_operation
 from kvstore.server.auth import passwords
 from kvstore.server.auth.tokens import Identity, pick_letters
-from kvstore.server.formats import USERS_LEVEL
 from kvstore.server.front.calls import Call
 from kvstore.server.node.request import Kind
 from kvstore.server.rpc.core import Core
@@ -87,7 +86,6 @@ class AuthService:
     async def _change(self, call: Call, request: Any) -> bytes:
         """Propose an auth change, and return its response once it is applied."""
         name = call.path.rpartition("/")[2]
-        await self._core.wait_for_level(USERS_LEVEL)
         return await self._core.propose(Kind.AUTH, encode_operation(name, request), call)
 
     auth_enable = auth_disable = _change

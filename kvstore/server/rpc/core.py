@@ -21,7 +21,6 @@ from kvstore.api.errors import (
     Status,
 )
 from kvstore.server.auth.tokens import Identity
-from kvstore.server.formats import USERS_LEVEL
 from kvstore.server.front.calls import Call, Timing
 from kvstore.server.lease.lessor import Lessor
 from kvstore.server.members.cluster import Cluster
@@ -39,8 +38,6 @@ from kvstore.server.watch.hub import WatchHub
 
 _INDEFINITE = frozenset((TIMEOUT, TIMEOUT_DUE_TO_LEADER_FAIL, TIMEOUT_DUE_TO_CONNECTION_LOST))
 """Errors after which a request may still be applied (GEN-10)."""
-
-LEVEL_WAIT_S = 3.0
 
 T = TypeVar("T")
 
@@ -69,8 +66,6 @@ class Core:
     max_txn_keys: int
     request_timeout_s: float
     election_s: float
-    level_raised: asyncio.Event = field(default_factory=asyncio.Event)
-    """Set and replaced when the cluster's feature level rises."""
     timings: dict[Kind, Timing] = field(default_factory=lambda: {kind: Timing() for kind in Kind})
     """Duration of proposals, from here to their response, by kind."""
     reader: Reader = field(init=False)
@@ -135,16 +130,6 @@ class Core:
         self.member.failover.wait(partial(_resolve_read, future, None))
         return future
 
-    async def wait_for_level(self, level: int) -> None:
-        """Wait for the cluster's feature level. A new cluster raises it once its members connect.
-
-        After `LEVEL_WAIT_S`, return anyway: the request is then proposed, and refused.
-        """
-        with contextlib.suppress(TimeoutError):
-            async with asyncio.timeout(LEVEL_WAIT_S):
-                while self.cluster.level < level:
-                    await self.level_raised.wait()
-
     def no_space(self) -> asyncio.Future[bytes]:
         """Answer a write that exceeds the quota: NO_SPACE, once the alarm is raised (MNT-15)."""
         future: asyncio.Future[bytes] = self.loop.create_future()
@@ -173,8 +158,6 @@ class Core:
         """
         identity = SERVER
         if not self.callers.on:
-            if self.cluster.level < USERS_LEVEL:
-                return kind, body
             if call is not None:
                 if not call.common_name or call.credentials is not None:
                     return kind, body

@@ -2,7 +2,7 @@
 
 A learner that only dials the others catches up like any other. But two such members cannot reach
 each other, so the loss of a third one would cost the quorum. The leader asks the voters that it is
-connected to, because only those can respond. Members of earlier releases give no response.
+connected to, because only those can respond.
 """
 
 from __future__ import annotations
@@ -10,7 +10,7 @@ from __future__ import annotations
 import asyncio
 from typing import Final
 
-from kvstore.api.errors import LEARNER_NOT_READY, Code, EtcdError, Status
+from kvstore.api.errors import LEARNER_NOT_READY, EtcdError, Status
 from kvstore.server.peer.stats import Stats
 from kvstore.server.rpc.core import Core
 from kvstore.server.rpc.peer_calls import PeerCalls, PeerMethod
@@ -56,7 +56,7 @@ class PromotionChecks:
         try:
             response = await self._core.peer_call(member_id, method, payload, self._core.election_s)
         except EtcdError as error:
-            return "" if error.status.code is Code.UNIMPLEMENTED else error.message
+            return error.message
         except (ConnectionError, TimeoutError):
             return (
                 f"member {member_id:x} does not answer" if method is PeerMethod.FITS_QUOTA else ""

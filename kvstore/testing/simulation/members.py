@@ -27,6 +27,7 @@ from kvstore.testing.recording.records import Sample
 from kvstore.testing.recording.run import Change
 from kvstore.testing.simulation.invariants import Contents
 from kvstore.testing.world.disk import Disk
+from kvstore.testing.world.identity import found
 from kvstore.testing.world.loop import Loop
 from kvstore.testing.world.network import Network
 from kvstore.testing.world.node import REAL_COMMIT_INTERVAL_S, Node, Observer, bootstrapped
@@ -157,6 +158,10 @@ class Members(Observer):
             self.links.endpoints[member_id] = node
             self.links.ids.append(member_id)
             self.all.append(Member(node, endpoint))
+        self._found()
+
+    def _found(self) -> None:
+        found([member.node.identity_file for member in self.all], self._loop.random)
 
     def start(self) -> None:
         """Start all members, and wait until they serve."""
@@ -181,6 +186,7 @@ class Members(Observer):
                 member.node.crash()
             member.node.backend, log = bootstrapped(_PEERS, backend)
             member.node.disk = Disk(log)
+        self._found()
         self.contents.restore(self._revision, _events(Database(snapshot)))
         self.on_revision()
 

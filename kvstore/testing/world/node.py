@@ -163,13 +163,11 @@ class Node:
         *,
         pre_vote: bool,
         around: RandomConfig = DEFAULT_CONFIG,
-        identity_dir: Path | None = None,
     ) -> None:
         """Args:
         snapshot_count: applied entries between two compactions of the log.
         state: see `bootstrapped` and `joining`.
         folder: the directory for real files, or None to use the in-memory models.
-        identity_dir: holds its identity file. With None, it has no identity and accepts every peer.
         """
         tick_ms = round(1000 * around.tick_s * loop.random.uniform(0.97, 1.03))
         self.limits = Limits(
@@ -239,12 +237,8 @@ class Node:
             self.snap_dir = folder / SNAP_DIR
             self.disk = FileDisk(log_start, folder / "wal", Random(f"{loop.seed}/{name} tears"))
             self.backend = FileBackend.create(self.snap_dir, content)
-        self.identity_file: IdentityFile | None = None
-        if identity_dir is not None:
-            tokens = Random(f"{loop.seed}/{name} tokens")
-            self.identity_file = IdentityFile(
-                identity_dir, tokens, founder=log_start.last_index > 0
-            )
+        tokens = Random(f"{loop.seed}/{name} tokens")
+        self.identity_file = IdentityFile(name, member_id, tokens, founder=log_start.last_index > 0)
         self.aio = new_event_loop(loop, self.process, name)
         self.calls: dict[Exchange, None] = {}
         """The open calls of clients that bypass HTTP/2."""
@@ -299,7 +293,7 @@ class Node:
     @property
     def admitted(self) -> bool:
         """Whether its data directory has passed the identity check, so that it may run Raft."""
-        return self.parts.identities is None or self.parts.identities.admitted.is_set()
+        return self.parts.identities.admitted.is_set()
 
     @property
     def serves(self) -> bool:
@@ -350,11 +344,10 @@ class Node:
             self.snap_dir,
             recovered,
             applied,
+            self.identity_file.for_start(cluster, recovered.entries),
             False,
             end_join=partial(setattr, self, "joins", False) if self.joins else None,
         )
-        if self.identity_file is not None:
-            state.identity = self.identity_file.for_start(self.config, state)
         self.aio = new_event_loop(self.loop, self.process, self.name)
         self.aio.read_bytes_per_s = self.around.copied_bytes_per_s
         self.thread = SimThread(self.loop, self.process, self.name, self.machine.thread_s)
@@ -388,7 +381,7 @@ class Node:
 
     def _stop(self) -> None:
         identities = self.parts.identities
-        if identities and identities.refusal and not identities.is_removed:
+        if identities.refusal and not identities.is_removed:
             raise Violation(f"{self.name} gives up its own directory: {self.server.refusal}")
         applied = self.id in self.cluster.removed
         self.observer.count(f"removed member stopped ({'applied' if applied else 'told'})")

@@ -16,6 +16,7 @@ from typing import TYPE_CHECKING, Any, cast
 from kvstore.server.apply.operations import Response
 from kvstore.server.auth.passwords import is_correct
 from kvstore.server.bootstrap.datadir import State
+from kvstore.server.identity.values import Identity
 from kvstore.server.main.assembly import Parts, Sizes
 from kvstore.server.main.process import Server
 from kvstore.server.main.wiring import PeerEvents
@@ -88,6 +89,9 @@ class SimOutside:
 
     def backend_thread(self) -> Executor:
         return self._node.thread
+
+    def save_identity(self, snap_dir: Path, identity: Identity) -> None:
+        self._node.identity_file.save(identity)
 
     def fatal(self, error: BaseException) -> None:
         """Exit the process after a disk failure. Any other fatal error fails the run."""
@@ -165,18 +169,15 @@ def assemble(node: Node, state: State, outside: SimOutside) -> Server:
     parts.snapshots.on_installed = on_installed
     parts.router.on_failure = node.loop.fail
     outside.processor.meter(parts)
-    if node.identity_file is not None:
-        _follow_identities(node, parts, node.identity_file.folder)
+    _follow_identities(node, parts)
     if node.around.users:
         _follow_users(node, parts)
     _check_leases(node, parts)
     return server
 
 
-def _follow_identities(node: Node, parts: Parts, folder: Path) -> None:
+def _follow_identities(node: Node, parts: Parts) -> None:
     identities = parts.identities
-    assert identities is not None
-    identities._snap_dir = folder  # an in-memory backend has no real snapshot directory
     meet = identities.meet
 
     def count_introduction(peer: int, introduction: bytes, *, listed: bool) -> str:

@@ -43,9 +43,8 @@ class _Content:
 class SimTransport(PeerTransport):
     """A `PeerTransport` without connections: it polls every `DIAL_S` which peers are reachable.
 
-    If identities are checked, it sends only to peers whose last handshake succeeded. That state
-    survives cuts and peer restarts, so links can be one-way, and messages can reach a later
-    incarnation.
+    It sends only to peers whose last handshake succeeded. That state survives cuts and peer
+    restarts, so links can be one-way, and messages can reach a later incarnation.
     """
 
     def __init__(self, node: Node, cluster_id: int) -> None:
@@ -110,8 +109,6 @@ class SimTransport(PeerTransport):
 
     def _is_introduced(self, peer: int) -> bool:
         """Return whether a reachable member is accepted. Shake hands if the connection is new."""
-        if self.introducer is None:
-            return True
         other = self._node_of(peer)
         remote = cast(SimTransport, other.parts.transport)
         mutual = (
@@ -129,7 +126,6 @@ class SimTransport(PeerTransport):
         ours = self.introducer
         theirs = remote.introducer
         ends = ((self, other), (remote, node))
-        assert ours is not None and theirs is not None
         for end, peer in ends:
             if end._accepted.get(peer.id) != peer.process.incarnation:
                 end.hang_up(peer.id)  # the peer's restart ended the connection
@@ -157,7 +153,7 @@ class SimTransport(PeerTransport):
     # Sending.
 
     def _may_send(self, peer: int) -> bool:
-        return self.introducer is None or peer in self._accepted
+        return peer in self._accepted
 
     def send(self, messages: Sequence[Message]) -> None:
         allowed = []

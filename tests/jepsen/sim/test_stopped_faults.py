@@ -16,7 +16,7 @@ LONGER_THAN_ANY_FAULT_S = 60.0
 @pytest.mark.parametrize("kind", KINDS)
 def test_a_stopped_fault_repairs_nothing_later(kind, is_frozen):
     for seed in range(3):
-        plan = Plan(seed, members=3, changes=False, plain=True, files=False, identities=False)
+        plan = Plan(seed, members=3, changes=False, plain=True, files=False)
         with closing(Simulation(plan)) as run:
             for node in run.nodes:
                 node.start()

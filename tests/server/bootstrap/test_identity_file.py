@@ -6,6 +6,7 @@ from dataclasses import replace
 import pytest
 
 from kvstore.server.bootstrap import identity_file
+from kvstore.server.bootstrap.state import Header
 from kvstore.server.config.config import Config
 from kvstore.server.identity.values import NO_DATA, UNNAMED, ClusterIncarnation
 from kvstore.server.members.changes import encode_dir_incarnation
@@ -24,7 +25,7 @@ def cluster():
 def start(folder, cluster, url="http://a:1", *, directory=5, entries=()):
     config = Config(initial_advertise_peer_urls=(url,))
     return identity_file.for_start(
-        config, folder, cluster, 1, directory=directory, seed=NO_DATA, entries=entries
+        config, folder, cluster, Header(1, 1, directory, NO_DATA), entries
     )
 
 

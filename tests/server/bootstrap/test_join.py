@@ -17,11 +17,11 @@ import pytest
 from kvstore.server.bootstrap import datadir
 from kvstore.server.bootstrap.join import JoinError, fetch, find_cluster
 from kvstore.server.config.config import Config, ConfigError
-from kvstore.server.formats import LEVEL
+from kvstore.server.formats import LEVEL, OLDEST_LEVEL
 from kvstore.server.members.ids import compute_member_id
 from kvstore.server.peer.handshake import CLUSTER_LEVEL_HEADER, PEER_PROTOCOL_HEADER
 
-OURS = {PEER_PROTOCOL_HEADER: "1"}
+OURS = {PEER_PROTOCOL_HEADER: "1", CLUSTER_LEVEL_HEADER: str(LEVEL)}
 JOINER = "http://127.0.0.1:1"
 HERE = "<here>"
 
@@ -141,6 +141,14 @@ def test_a_cluster_above_the_level_of_this_version_is_refused() -> None:
         expected = pytest.raises(JoinError, match=text) if refused else nullcontext()
         with peer(GOOD, headers=OURS | {CLUSTER_LEVEL_HEADER: str(level)}) as url, expected:
             assert find_cluster(joining(url))[0] == 2**64 - 1
+
+
+def test_a_cluster_below_the_oldest_level_is_refused() -> None:
+    with (
+        peer(GOOD, headers=OURS | {CLUSTER_LEVEL_HEADER: str(OLDEST_LEVEL - 1)}) as url,
+        pytest.raises(JoinError, match="First upgrade its members"),
+    ):
+        find_cluster(joining(url))
 
 
 def test_nobody_who_answers_is_said(tmp_path: Path) -> None:

@@ -4,7 +4,6 @@ from itertools import product
 
 import pytest
 
-from kvstore.server.formats import INCARNATIONS_LEVEL
 from kvstore.server.identity.admissions import effective_incarnation, next_start
 from kvstore.server.identity.values import INTRODUCTION_TTL_S, MAX_EARLIER_NONCES
 from kvstore.server.members.changes import decode_dir_incarnation
@@ -64,10 +63,9 @@ def test_only_a_leader_proposes_an_incarnation_and_only_one_that_would_be_record
         [incarnation_entry(2, COPY.dir_incarnation)],
         [incarnation_entry(2, DirectoryIncarnation(2, 999))],
     )
-    levels = (INCARNATIONS_LEVEL - 1, INCARNATIONS_LEVEL)
-    for role, level, entries, started, new in product(Role, levels, logs, BOTH, BOTH):
+    for role, entries, started, new in product(Role, logs, BOTH, BOTH):
         member = Member(entries=entries, started=started)
-        member.raft.role, member.cluster.level = role, level
+        member.raft.role = role
         applicant = directory(
             2,
             dir_incarnation=COPY.dir_incarnation,
@@ -80,7 +78,7 @@ def test_only_a_leader_proposes_an_incarnation_and_only_one_that_would_be_record
 
         member.cluster.record_dir_incarnation(2, COPY.dir_incarnation, new)
         would_be_recorded = member.view.recorded(2) == COPY.dir_incarnation and not entries
-        is_due = role is Role.LEADER and level == INCARNATIONS_LEVEL and would_be_recorded
+        is_due = role is Role.LEADER and would_be_recorded
         assert proposed == ([(2, COPY.dir_incarnation, new)] if is_due else [])
 
 

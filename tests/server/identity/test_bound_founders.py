@@ -10,7 +10,6 @@ from kvstore.server.identity.founding import PLEDGE_S
 from kvstore.server.identity.values import (
     NO_DATA,
     WHOLE_CLUSTER,
-    WITHOUT_IDENTITY,
     ClusterIncarnation,
     decode_identity,
     encode,
@@ -78,9 +77,8 @@ def test_an_empty_founder_is_bound_by_any_meeting_with_a_committed_cluster(meeti
     assert meet_cluster(founder(), **meeting).own.pledge == BOUND
 
 
-@pytest.mark.parametrize("committed", [None, NO_COMMIT])
-def test_a_founding_that_reports_no_commit_binds_nobody(committed):
-    assert meet_cluster(founder(), committed=committed).own.pledge is None
+def test_a_founding_that_reports_no_commit_binds_nobody():
+    assert meet_cluster(founder(), committed=NO_COMMIT).own.pledge is None
 
 
 def test_a_directory_that_joins_is_not_bound_because_it_never_founds():
@@ -125,9 +123,3 @@ def test_a_bound_founder_enters_no_cluster_that_began_with_other_data():
     restored = replace(OTHER, seed="s")
     outcome = meet_cluster(founder(pledge=BOUND), restored, recorded=dir_incarnation(1))
     assert outcome.decision is Decision.REFUSE_OTHER_SEED
-
-
-def test_a_bound_founder_begins_no_cluster_with_a_release_without_identities():
-    member = founder(pledge=BOUND)
-    decision = member.protocol.decide_on_earlier_release(member.view, WITHOUT_IDENTITY)
-    assert decision is Decision.REFUSE_EARLIER_RELEASE

@@ -7,7 +7,6 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from kvstore.server.formats import TAGS_LEVEL
 from kvstore.server.identity.founding import PLEDGE_S, Founding, has_lost_founding
 from kvstore.server.identity.values import (
     FORCED,
@@ -107,9 +106,7 @@ def test_a_founder_that_sees_a_majority_pledges_to_the_lowest_or_founds_with_the
             named = tuple(map(pledge_to, sorted(present)))
             expected = replace(
                 own,
-                cluster_incarnation=ClusterIncarnation(
-                    7, seed="s", founders=named, level=TAGS_LEVEL
-                ),
+                cluster_incarnation=ClusterIncarnation(7, seed="s", founders=named),
             )
         assert view.step(own, NOW) == expected, states
 
@@ -166,7 +163,7 @@ def test_a_founder_that_has_pledged_no_longer_counts_on_the_pledges_that_it_had(
     assert view.step(pledged, NOW) == founder(2)
 
 
-DRAWN = ClusterIncarnation(7, seed="s", founders=(pledge_to(1), pledge_to(2)), level=TAGS_LEVEL)
+DRAWN = ClusterIncarnation(7, seed="s", founders=(pledge_to(1), pledge_to(2)))
 RIVAL = replace(DRAWN, id=8, founders=(pledge_to(2), pledge_to(3)))
 
 
@@ -192,9 +189,7 @@ def test_a_founder_with_an_empty_log_gives_up_for_a_founding_that_has_committed(
         pytest.param({"rival": replace(RIVAL, seed=NO_DATA)}, id="the peer began with other data"),
         pytest.param({"rival": ClusterIncarnation(8, seed=FORCED)}, id="the peer was forced"),
         pytest.param({"rival": UNNAMED}, id="the peer was upgraded"),
-        pytest.param({"rival": replace(RIVAL, level=TAGS_LEVEL - 1)}, id="the peer has no tags"),
         pytest.param({"committed": Position(FIRST_INDEX, FIRST_TERM)}, id="nothing is committed"),
-        pytest.param({"committed": None}, id="the peer reports no commit"),
         pytest.param({"started": True}, id="its id has served"),
         pytest.param({"removed": True}, id="its id was removed"),
         pytest.param({"recorded": DirectoryIncarnation(1, 999)}, id="its id is another's"),

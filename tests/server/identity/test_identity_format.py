@@ -19,7 +19,7 @@ from kvstore.server.identity.values import (
 from kvstore.server.members.incarnation import DirectoryIncarnation
 from kvstore.server.members.terms import Position
 
-CLUSTER_INCARNATION = ClusterIncarnation(104, True, FORCED, ((105, 106),), 107)
+CLUSTER_INCARNATION = ClusterIncarnation(104, True, FORCED, ((105, 106),))
 IDENTITY = Identity(
     101,
     DirectoryIncarnation(102, 103),
@@ -33,7 +33,7 @@ IDENTITY = Identity(
 )
 STORED = (
     b'{"directory":101,"claim":[102,103],"history":{"id":104,"inherited":true,"seed":"forced",'
-    b'"founders":[[105,106]],"level":107},"seed":"s","pledge":[108,109],"urls":["u","v"],'
+    b'"founders":[[105,106]]},"seed":"s","pledge":[108,109],"urls":["u","v"],'
     b'"moved":true,"earlier":[110,111],"provisional":true}'
 )
 INTRODUCTION = Introduction(
@@ -57,8 +57,7 @@ SENT = (
     b'"removed":true,"connected":117,"committed":[118,119],"answer":[120,121],"has_quorum":true,'
     b'"elsewhere":[[122,"w"]],"offered":123,"logged":[124,125]}' % STORED
 )
-OPTIONAL = {"committed": None, "answer": None, "has_quorum": None, "elsewhere": ()}
-OPTIONAL |= {"offered": 0, "logged": None, "provisional": False}
+OPTIONAL = {"offered": 0, "logged": None, "provisional": False}
 
 
 def test_every_field_keeps_its_name_and_form():
@@ -68,19 +67,20 @@ def test_every_field_keeps_its_name_and_form():
 
 def test_absent_empty_and_false_values_stay_apart():
     for cluster_incarnation, seed, started, has_quorum in product(
-        (None, ClusterIncarnation(1)), (None, ""), (False, True), (None, False)
+        (None, ClusterIncarnation(1)), (None, ""), (False, True), (False, True)
     ):
         identity = Identity(0, DirectoryIncarnation(0, 0), cluster_incarnation, seed)
         sent = Introduction(identity, 0, started=started, has_quorum=has_quorum)
         assert decode_introduction(encode(sent)) == sent
 
 
-def test_a_directory_of_an_earlier_release_keeps_its_unnamed_cluster_incarnation():
-    cluster_incarnation = {"id": 0, "inherited": True, "seed": "", "founders": []}
+@pytest.mark.parametrize("more", [{}, {"level": 4}], ids=["0.5.0", "0.11.0"])
+def test_a_directory_of_an_earlier_release_keeps_its_unnamed_cluster_incarnation(more):
+    cluster_incarnation = {"id": 0, "inherited": True, "seed": "", "founders": []} | more
     found = decode_identity(
         json.dumps(json.loads(STORED) | {"history": cluster_incarnation}).encode()
     )
-    assert (found.cluster_incarnation, found.cluster_incarnation.level) == (UNNAMED, 4)
+    assert found.cluster_incarnation == UNNAMED
 
 
 def test_only_the_fields_that_earlier_releases_do_not_send_may_be_missing():
@@ -90,15 +90,14 @@ def test_only_the_fields_that_earlier_releases_do_not_send_may_be_missing():
             record["unknown"] = record.pop(name)
             without = json.dumps(record).encode()
             if name in OPTIONAL:
-                field = "requested_entry" if name == "answer" else name
-                assert decode(without) == replace(decode(data), **{field: OPTIONAL[name]})
+                assert decode(without) == replace(decode(data), **{name: OPTIONAL[name]})
             else:
                 with pytest.raises(ValueError, match=name):
                     decode(without)
 
 
 def test_every_number_is_an_unsigned_integer_of_64_bits():
-    for number in range(101, 126):
+    for number in (*range(101, 107), *range(108, 126)):
         for good in (0, 2**64 - 1):
             data = SENT.replace(b"%d" % number, b"%d" % good)
             assert encode(decode_introduction(data)) == data

@@ -8,14 +8,12 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from kvstore.server.config.config import Config
-from kvstore.server.formats import INCARNATIONS_LEVEL, TAGS_LEVEL
 from kvstore.server.identity.decisions import Action, Decision
 from kvstore.server.identity.processes import DUPLICATE_S, HEAD_START_S
 from kvstore.server.identity.values import (
     INTRODUCTION_TTL_S,
     NO_DATA,
     UNNAMED,
-    WITHOUT_IDENTITY,
     ClusterIncarnation,
 )
 from kvstore.server.members.incarnation import DirectoryIncarnation
@@ -61,12 +59,7 @@ def test_no_report_of_a_peer_without_a_quorum_stops_a_member_that_serves(cluster
         {"connected": 11},
     )
     for voters, has_data, other, report in product((1, 3), BOTH, CLUSTER_INCARNATIONS, reports):
-        # A member that is upgraded from 0.4.0 serves before it has an incarnation.
-        member = Member(
-            voters,
-            cluster_incarnation=cluster_incarnation,
-            started=not cluster_incarnation.inherited,
-        )
+        member = Member(voters, cluster_incarnation=cluster_incarnation)
         member.has_data = has_data
         member.lead()
         for has_quorum in (False, None, False, None):
@@ -193,7 +186,7 @@ def test_a_directory_that_only_dials_in_is_proposed_after_the_listed_url_has_had
 @pytest.mark.parametrize("is_refused", BOTH)
 def test_a_refused_directory_does_not_count_towards_a_moved_majority(is_refused):
     member = Member()
-    first = introduction(2, moved(2), committed=OTHER_ENTRY if is_refused else None)
+    first = introduction(2, moved(2), committed=Position(SNAPSHOT_INDEX, TERM + is_refused))
     for _ in range(2):
         member.meet(2, first, listed=False)
         outcome = member.meet(3, introduction(3, moved(3)), listed=False)
@@ -282,7 +275,7 @@ def test_a_meeting_is_remembered_under_the_id_of_its_peer():
     member.meet(3, introduction(3, moved(3)), listed=False)
     assert (member.introduce(2).requested_entry, member.introduce(3).requested_entry) == (
         entry,
-        None,
+        Position(0, 0),
     )
     assert (member.stats.processes, member.waiting.members(1)) == ({2: 20}, {3: "moved"})
 
@@ -337,7 +330,7 @@ def test_a_founder_that_draws_its_cluster_while_it_meets_another_cluster_refuses
     )
 
 
-def test_a_new_directory_enters_a_cluster_only_if_that_names_it_or_has_no_incarnations():
+def test_a_new_directory_enters_a_cluster_only_if_that_names_it():
     naming, naming_another = (
         ClusterIncarnation(5, founders=((1, nonce),)) for nonce in (dir_incarnation(1).nonce, 999)
     )
@@ -349,7 +342,7 @@ def test_a_new_directory_enters_a_cluster_only_if_that_names_it_or_has_no_incarn
             2, directory(2, cluster_incarnation=cluster_incarnation), removed=removed, **report
         )
         outcome = newcomer().meet(2, theirs)
-        enters = (recorded or cluster_incarnation != naming_another) and not removed
+        enters = (recorded or cluster_incarnation == naming) and not removed
         assert outcome.own.cluster_incarnation == (cluster_incarnation if enters else None)
         assert (outcome.decision is Decision.ACCEPT) == enters
 
@@ -404,31 +397,11 @@ def test_founders_wait_beside_data_that_they_may_need_unless_they_were_restored_
         assert member.founding.is_postponed(member.now) == (may_enter or lacks_data)
 
 
-@pytest.mark.parametrize("older", [None, 3, STRANGER])
-def test_a_founding_counts_founders_at_their_listed_urls_and_has_the_level_of_the_oldest(older):
+def test_a_founding_counts_founders_at_their_listed_urls():
     member = newcomer()
-    if older:
-        member.meet(
-            older, introduction(older, directory(older, cluster_incarnation=None), has_quorum=None)
-        )
     pledged = introduction(
         2, directory(2, cluster_incarnation=None, pledge=(1, dir_incarnation(1).nonce))
     )
     assert member.meet(2, pledged, listed=False).own.cluster_incarnation is None
-    cluster_incarnation = member.meet(2, pledged).own.cluster_incarnation
-    assert cluster_incarnation.level == (INCARNATIONS_LEVEL if older == 3 else TAGS_LEVEL)
+    assert member.meet(2, pledged).own.cluster_incarnation is not None
     assert member.founding.step(member.own, member.now) is member.own
-
-
-def test_a_release_without_identities_works_only_with_a_cluster_that_such_a_release_began():
-    for cluster_incarnation, seed, started in product(
-        CLUSTER_INCARNATIONS, (None, NO_DATA, "s"), BOTH
-    ):
-        member = Member(cluster_incarnation=cluster_incarnation, seed=seed)
-        member.has_data = started
-        theirs = replace(WITHOUT_IDENTITY, started=started)
-        expected = Action.ACCEPT if cluster_incarnation == UNNAMED else Action.REFUSE
-        if cluster_incarnation is None and seed != "s":
-            expected = Action.STOP if started else Action.WAIT
-        assert member.protocol.decide_on_earlier_release(member.view, theirs).action is expected
-        assert member.founding.is_postponed(member.now) == (expected is Action.WAIT)

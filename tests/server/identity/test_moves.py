@@ -6,7 +6,6 @@ from itertools import product
 import pytest
 
 from kvstore.server.config.config import DEFAULT_LISTEN_PEER_URL, Config
-from kvstore.server.formats import INCARNATIONS_LEVEL
 from kvstore.server.identity.moves import MAX_RELAYED_URLS, MAX_URL_BYTES, urls_to_relay
 from kvstore.server.identity.processes import HEAD_START_S
 from kvstore.server.identity.values import INTRODUCTION_TTL_S
@@ -45,7 +44,6 @@ EXPLANATIONS = {
     "it answers at the listed URL": lambda m: m.processes.note_introduction(2, 20, listed=True),
     "it is connected": lambda m: m.connect(2),
     "it has a grant": lambda m: m.admissions.add(m.view, 2, moved(2)),
-    "the level has no claims": lambda m: setattr(m.cluster, "level", INCARNATIONS_LEVEL - 1),
     "it is not a member": lambda m: m.cluster.remove(2),
 }
 
@@ -53,7 +51,6 @@ EXPLANATIONS = {
 @pytest.mark.parametrize("explanation", EXPLANATIONS)
 def test_a_moved_directory_waits_until_its_move_is_explained(explanation):
     member = Member(4)
-    member.cluster.level = INCARNATIONS_LEVEL
     assert waits(member, 2)
     EXPLANATIONS[explanation](member)
     assert not waits(member, 2)

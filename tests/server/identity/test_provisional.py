@@ -5,7 +5,6 @@ from itertools import product
 
 import pytest
 
-from kvstore.server.formats import INCARNATIONS_LEVEL
 from kvstore.server.identity.decisions import Decision
 from kvstore.server.identity.provisional import offer
 from kvstore.server.members.changes import decode_dir_incarnation
@@ -154,12 +153,12 @@ def test_a_stranger_still_has_half_a_vote_when_it_becomes_a_member():
 
 
 def test_a_leader_proposes_each_incarnation_that_its_log_lacks():
-    for role, level, is_logged in product(Role, (INCARNATIONS_LEVEL - 1, INCARNATIONS_LEVEL), BOTH):
+    for role, is_logged in product(Role, BOTH):
         member = voter(entries=[incarnation_entry(2, HALF.dir_incarnation)] * is_logged)
         member.meet(2, introduction(2, HALF))
-        member.raft.role, member.cluster.level = role, level
+        member.raft.role = role
         proposed = member.protocol.provisional.pending_proposals(member.view)
-        is_due = role is Role.LEADER and level == INCARNATIONS_LEVEL and not is_logged
+        is_due = role is Role.LEADER and not is_logged
         assert (
             list(map(decode_dir_incarnation, proposed))
             == [(2, HALF.dir_incarnation, False)] * is_due

@@ -30,7 +30,7 @@ UPGRADED = directory(ClusterIncarnation(3, inherited=True))
     ("one", "other", "relation"),
     [
         (FOUNDED, FOUNDED, Relation.UNKNOWN),
-        (FOUNDED, directory(ClusterIncarnation(1, level=5)), Relation.UNKNOWN),
+        (FOUNDED, directory(ClusterIncarnation(1, founders=((1, 2),))), Relation.UNKNOWN),
         (EARLIER, EARLIER, Relation.UNKNOWN),
         (JOINER, JOINER, Relation.UNKNOWN),
         (FOUNDED, directory(ClusterIncarnation(2)), Relation.OTHER_CLUSTER_INCARNATION),

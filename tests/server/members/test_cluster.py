@@ -15,8 +15,9 @@ from kvstore.api.errors import (
 )
 from kvstore.api.version import VERSION
 from kvstore.pb.rpc_pb2 import Member
-from kvstore.server.formats import FIRST_LEVEL, LEVEL, LEVELS
-from kvstore.server.members.cluster import Cluster, MemberInfo
+from kvstore.server.formats import LEVEL, LEVELS, OLDEST_LEVEL
+from kvstore.server.members.changes import decode_level
+from kvstore.server.members.cluster import Cluster, MemberInfo, load_level
 from kvstore.server.members.ids import compute_cluster_id, compute_member_id, fresh_member_id
 from kvstore.server.members.incarnation import DirectoryIncarnation
 from kvstore.server.storage.backend.contract import MEMBERS, META
@@ -79,7 +80,7 @@ def test_a_new_cluster_forgets_the_members_of_a_restored_one() -> None:
     restored = Cluster.load(backend)
     assert restored is not None
     assert [info.peer_urls for info in restored.members.values()] == [("http://127.0.0.1:1",)]
-    assert (restored.level, restored.version) == (FIRST_LEVEL, "")
+    assert (restored.level, restored.version) == (OLDEST_LEVEL, "")
 
 
 def test_the_level_is_the_lowest_of_all_members_and_never_goes_back() -> None:
@@ -88,14 +89,23 @@ def test_the_level_is_the_lowest_of_all_members_and_never_goes_back() -> None:
     cluster = Cluster.bootstrap(backend, THREE, "token")
     one, two, learner = sorted(cluster.members)
     cluster.members[learner] = replace(cluster.members[learner], is_learner=True)
-    assert cluster.level_due({one: 5}) == FIRST_LEVEL, "a first decision needs nobody"
-    cluster.raise_level(FIRST_LEVEL)
-    assert cluster.level_due({one: 5, two: 5}) is None
-    assert cluster.level_due({one: 5, two: 5, learner: 4}) == 4
-    cluster.raise_level(4)
-    assert cluster.level_due({one: 5, two: 3, learner: 4}) is None
-    cluster.raise_level(3)
-    assert cluster.level == Cluster.load(backend).level == 4
+    assert cluster.level_due({one: 9}) == OLDEST_LEVEL, "a first decision needs nobody"
+    cluster.raise_level(OLDEST_LEVEL)
+    assert cluster.level_due({one: 9, two: 9}) is None
+    assert cluster.level_due({one: 9, two: 9, learner: 8}) == 8
+    cluster.raise_level(8)
+    assert cluster.level_due({one: 9, two: 7, learner: 8}) is None
+    cluster.raise_level(7)
+    assert cluster.level == Cluster.load(backend).level == 8
+
+
+@pytest.mark.parametrize("old", range(1, OLDEST_LEVEL))
+def test_an_old_level_is_stored_as_it_was_and_rises_although_members_are_away(old):
+    backend = MemoryBackend()
+    Cluster.bootstrap(backend, THREE, "token").raise_level(decode_level(b"%d" % old))
+    cluster = Cluster.load(backend)
+    assert (load_level(backend), cluster.level) == (old, OLDEST_LEVEL)
+    assert cluster.level_due({}) == OLDEST_LEVEL
 
 
 def test_the_cluster_version_is_that_of_the_announced_release() -> None:

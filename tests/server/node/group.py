@@ -10,7 +10,7 @@ from random import Random
 from types import SimpleNamespace
 
 from kvstore.pb.rpc_pb2 import PutRequest, PutResponse
-from kvstore.server.formats import LEVEL, TAGS_LEVEL
+from kvstore.server.formats import LEVEL
 from kvstore.server.lease.lessor import Lessor
 from kvstore.server.members.cluster import Cluster, MemberInfo
 from kvstore.server.mvcc.store import Store
@@ -54,7 +54,7 @@ class Node:
         self.log_start = first_position(voters)._replace(conf_state=conf)
         self.hard_state, self.entries = FIRST_HARD_STATE, []
         self.backend = MemoryBackend()
-        Cluster.write(self.backend, CLUSTER_ID, infos).raise_level(group.level)
+        Cluster.write(self.backend, CLUSTER_ID, infos).raise_level(LEVEL)
         store_applied(self.backend, self.log_start)
         self.backend.commit()
         self.restart()
@@ -74,8 +74,7 @@ class Node:
             applied=applied.index,
             random=random,
         )
-        if group.level >= TAGS_LEVEL:
-            self.raft.start_tagging()
+        self.raft.start_tagging()
         self.driver = Driver(
             lambda: group.now, self.due.append, lambda *t: self.timers.append(t), _reraise, call
         )
@@ -216,8 +215,8 @@ class Group:
         delays: returns whether a message stays `in_flight` for now.
     """
 
-    def __init__(self, voters=3, *, learners=0, level=LEVEL, seed=0, **limits):
-        self.level, self.limits, self.random = level, Limits(**limits), Random(seed)
+    def __init__(self, voters=3, *, learners=0, seed=0, **limits):
+        self.limits, self.random = Limits(**limits), Random(seed)
         self.now = 100.0
         self.in_flight, self.isolated, self.snapshots = [], set(), {}
         self.delays = lambda message: False

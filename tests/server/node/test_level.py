@@ -10,7 +10,7 @@ import pytest
 from kvstore.api.errors import Code, EtcdError
 from kvstore.pb import rpc_pb2
 from kvstore.server.auth.tokens import Identity
-from kvstore.server.formats import LEVEL, USERS_LEVEL
+from kvstore.server.formats import LEVEL
 from kvstore.server.node import request
 from kvstore.server.node.as_user import encode_as
 from kvstore.server.node.level import EntryTooNew, check_entries, check_proposal
@@ -59,7 +59,7 @@ def test_a_wrapped_request_is_checked_and_stamped_by_its_inner_kind(
     single, monkeypatch, kind, user
 ):
     body = encode_as(Identity(user, 7), kind, b"")
-    assert request.level_of(encode(Kind.AS_USER, body)) == max(USERS_LEVEL, KINDS[kind].level)
+    assert request.level_of(encode(Kind.AS_USER, body)) == KINDS[kind].level
     monkeypatch.setitem(KINDS, kind, replace(KINDS[kind], level=LEVEL + 1))
     with pytest.raises(EtcdError, match=f"needs cluster level {LEVEL + 1}"):
         single.member.propose(Kind.AS_USER, body, lambda _: None)

@@ -14,7 +14,7 @@ from kvstore.api.errors import (
     Code,
     EtcdError,
 )
-from kvstore.server.formats import FIRST_LEVEL, LEVEL
+from kvstore.server.formats import LEVEL
 from kvstore.server.members.changes import encode_id
 from kvstore.server.node import member
 from kvstore.server.node.as_user import SERVER, encode_as
@@ -51,8 +51,9 @@ def test_the_size_limit_counts_the_header_and_spares_only_the_requests_of_the_me
 
 
 def test_a_request_above_the_cluster_level_is_refused(monkeypatch):
-    monkeypatch.setitem(KINDS, Kind.MEMBER_REMOVE, replace(KINDS[Kind.MEMBER_REMOVE], level=LEVEL))
-    (node,) = Group(1, level=FIRST_LEVEL).nodes
+    for kind in (Kind.AUTH, Kind.MEMBER_REMOVE):
+        monkeypatch.setitem(KINDS, kind, replace(KINDS[kind], level=LEVEL + 1))
+    (node,) = Group(1).nodes
     assert refusal(node.propose, Kind.AUTH, b"").code == Code.FAILED_PRECONDITION
     assert refusal(node.change, Kind.MEMBER_REMOVE, UNKNOWN).code == Code.FAILED_PRECONDITION
     assert node.member.pending == 0

@@ -6,7 +6,7 @@ import pytest
 
 from kvstore.api.errors import TIMEOUT, TIMEOUT_DUE_TO_LEADER_FAIL
 from kvstore.pb.rpc_pb2 import LeaseGrantRequest, PutResponse
-from kvstore.server.formats import FIRST_LEVEL, LEVEL, TAGS_LEVEL
+from kvstore.server.formats import OLDEST_LEVEL
 from kvstore.server.node.member import BATCH_S, LOST_ENTRIES_S, Limits
 from kvstore.server.node.request import Kind, encode
 from kvstore.server.storage.backend.memory import MemoryBackend
@@ -35,21 +35,20 @@ def test_each_member_answers_in_its_own_name_and_shows_no_tag():
         assert node.member.applied_term == node.raft.term < node.raft.log.last_term
 
 
-@pytest.mark.parametrize("level", [TAGS_LEVEL - 1, LEVEL])
 @pytest.mark.parametrize("forwarded", [False, True])
-def test_a_leader_with_tags_takes_no_write_before_its_first_commit(level, forwarded):
+def test_a_leader_takes_no_write_before_its_first_commit(forwarded):
     """So each disk that has the write also has that commit, which names its fork."""
-    group = Group(level=level)
+    group = Group()
     _, leader, follower = group.nodes
     group.delays = is_acknowledgement
     group.elect(leader)
     first = leader.raft.last_index
     results = (follower if forwarded else leader).put()
     group.settle()
-    assert leader.raft.last_index == first + (level < TAGS_LEVEL)
+    assert leader.raft.last_index == first
     group.heal()
     assert revision_of(results) == 2
-    assert level < TAGS_LEVEL or all(node.hard_state.commit >= first for node in group.nodes)
+    assert all(node.hard_state.commit >= first for node in group.nodes)
 
 
 def test_a_leader_deposed_before_its_first_commit_forwards_writes_at_once():
@@ -172,7 +171,7 @@ def test_an_unreachable_follower_gets_no_entries_until_it_answers_a_heartbeat():
     assert [leader.member.reaches(node.id) for node in (other, follower)] == [True, False]
 
 
-@pytest.mark.parametrize("level", [None, LEVEL])
+@pytest.mark.parametrize("level", [None, OLDEST_LEVEL - 1])
 def test_only_a_leader_that_stays_proposes_decisions_of_its_own(level):
     group = Group()
     leader, follower, _ = group.nodes
@@ -180,7 +179,7 @@ def test_only_a_leader_that_stays_proposes_decisions_of_its_own(level):
         node.member.propose_as_leader(Kind.PUT, PUT, level)
         group.settle()
         assert follower.store.revision == 1 + (node is leader)
-    assert follower.entries[-1][2] == encode(Kind.PUT, PUT, level=level or FIRST_LEVEL)
+    assert follower.entries[-1][2] == encode(Kind.PUT, PUT, level=level or OLDEST_LEVEL)
     leader.member.transfer_leadership(follower.id)
     leader.member.propose_as_leader(Kind.PUT, PUT, level)
     group.settle()

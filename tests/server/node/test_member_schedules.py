@@ -7,7 +7,6 @@ from itertools import product
 import pytest
 
 from kvstore.api.errors import CONTEXT_DEADLINE_EXCEEDED, Status
-from kvstore.server.formats import FIRST_LEVEL, LEVEL
 from kvstore.server.mvcc.store import Store
 from kvstore.server.node.state_machine import BATCH_BYTES
 from tests.server.node.group import Group, revision_of
@@ -46,8 +45,7 @@ def disturb(group, node):
 
 @pytest.mark.parametrize("seed", range(16))
 def test_writes_take_effect_once_and_reads_see_all_that_were_acknowledged(seed):
-    level = LEVEL if seed % 5 else FIRST_LEVEL
-    group = Group(seed=seed, level=level, snapshot_count=2, snapshot_catchup_entries=0)
+    group = Group(seed=seed, snapshot_count=2, snapshot_catchup_entries=0)
     writes, reads, callers = [], [], []
     for _ in range(30):
         writer, reader = group.random.choices(group.nodes, k=2)

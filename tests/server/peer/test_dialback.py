@@ -15,13 +15,21 @@ from kvstore.server.peer.handshake import (
     Purpose,
     Standing,
     Verdict,
-    encode_response,
     take_handshake,
 )
 from kvstore.server.peer.snapshots import SnapshotRefused
 from kvstore.testing import Links
 from raft import Message, MessageKind
-from tests.server.peer.transports import CLUSTER, Chunks, Peer, meet, snapshot, stream_of, until
+from tests.server.peer.transports import (
+    ACCEPTED,
+    CLUSTER,
+    Chunks,
+    Peer,
+    meet,
+    snapshot,
+    stream_of,
+    until,
+)
 
 REQUEST = codec.FRAME_HEAD.pack(1, codec.FrameType.DIAL_BACK)
 
@@ -148,7 +156,7 @@ def test_a_dialed_member_gets_few_connections_and_speaks_only_as_itself(
                 writer.write(said)
                 verdicts.append((await reader.readexactly(1))[0])
             else:
-                writer.write(encode_response(Verdict.ACCEPTED) + REQUEST * 100)
+                writer.write(ACCEPTED + REQUEST * 100)
                 await reader.read()
 
     async def scenario() -> None:

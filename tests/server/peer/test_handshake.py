@@ -24,6 +24,7 @@ from kvstore.server.peer.handshake import (
 )
 from kvstore.server.storage.errors import CodecError
 
+WHAT_TO_DO = "which this version cannot work with: stop all members, then start them all"
 u64 = st.integers(0, 2**64 - 1)
 urls = st.lists(st.text(min_size=1, max_size=20).filter(lambda url: "\n" not in url), max_size=5)
 
@@ -95,7 +96,10 @@ def test_an_accepted_member_learns_the_versions_of_the_other() -> None:
         (OWN_SUPPORT, LEVEL, ""),
         (Support(0, OWN_SUPPORT.newest + 1, LEVEL + 1), LEVEL, ""),
         (Support(8, 9, LEVEL), LEVEL, "member ab speaks peer protocol 4.8 to 4.9, the member that"),
-        (Support(0, 0, 2), 3, "member ab supports cluster levels up to 2, and the cluster has"),
+        (OWN_SUPPORT, LEVEL + 1, f"member ab supports cluster levels up to {LEVEL}, and the"),
+        (Support(0, 1, 5), 5, ""),
+        (Support(0, 1, 4), 5, f"member ab runs kvstore 0.5.0 or earlier, {WHAT_TO_DO}"),
+        (Support(0, 0, 2), 5, f"member ab runs kvstore 0.5.0 or earlier, {WHAT_TO_DO}"),
     ],
 )
 def test_members_work_together_if_they_share_a_version_and_the_level(

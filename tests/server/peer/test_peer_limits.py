@@ -17,19 +17,17 @@ import pytest
 
 from kvstore.api.errors import REQUEST_TOO_MANY_REQUESTS, Code
 from kvstore.server.peer import codec, limits, streams
-from kvstore.server.peer.handshake import (
-    PROTOCOL_VERSION,
-    Handshake,
-    Purpose,
-    Verdict,
-    encode_response,
-)
 from kvstore.server.peer.transport import PeerTransport
 from kvstore.server.rpc.peer_calls import PeerMethod
 from raft import Message, MessageKind, SnapshotMeta
-from tests.server.peer.transports import CLUSTER, Peer, two_peers, until
+from tests.server.peer.transports import (
+    ACCEPTED,
+    Peer,
+    hello,
+    two_peers,
+    until,
+)
 
-ACCEPTED = encode_response(Verdict.ACCEPTED)
 LONG = codec.encode_call(1, 4, bytes(1_000_000))
 
 
@@ -58,7 +56,7 @@ class Attacker:
     async def open(cls, victim: Peer, head: bytes = b"") -> Attacker:
         """Connect to member 2, shake hands, and send `head` right behind."""
         found = cls(*await asyncio.open_connection("127.0.0.1", victim.port))
-        found.writer.write(Handshake(PROTOCOL_VERSION, Purpose.STREAM, CLUSTER, 1, 2).encode())
+        found.writer.write(hello(1, 2))
         found.writer.write(head)
         async with asyncio.timeout(10):
             assert await found.reader.readexactly(len(ACCEPTED)) == ACCEPTED

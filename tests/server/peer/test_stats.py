@@ -7,17 +7,17 @@ from contextlib import nullcontext
 
 import pytest
 
-from kvstore.server.peer.handshake import (
-    PROTOCOL_VERSION,
-    Handshake,
-    Purpose,
-    Verdict,
-    encode_response,
-)
 from kvstore.server.peer.snapshots import SnapshotReader, SnapshotRefused
 from kvstore.server.peer.stats import Stats
 from raft import Message, MessageKind
-from tests.server.peer.transports import CLUSTER, Chunks, snapshot, two_peers, until
+from tests.server.peer.transports import (
+    ACCEPTED,
+    Chunks,
+    hello,
+    snapshot,
+    two_peers,
+    until,
+)
 
 
 def heartbeat(to: int, from_: int) -> Message:
@@ -67,9 +67,8 @@ def test_what_nobody_can_read_counts_as_a_failure_of_its_sender() -> None:
         async with two_peers() as (first, _):
             await until(lambda: first.transport.stats.connected.keys() == {2})
             reader, writer = await asyncio.open_connection("127.0.0.1", first.port)
-            shake = Handshake(PROTOCOL_VERSION, Purpose.STREAM, CLUSTER, from_id=2, to_id=1)
-            writer.write(shake.encode() + b"\xff\xff\xff\xff nonsense")
-            assert await reader.read() == encode_response(Verdict.ACCEPTED)
+            writer.write(hello(2, 1) + b"\xff\xff\xff\xff nonsense")
+            assert await reader.read() == ACCEPTED
             writer.close()
             assert first.transport.stats.receive_failures == {2: 1}
 

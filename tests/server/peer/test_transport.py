@@ -6,21 +6,21 @@ import asyncio
 import hashlib
 import socket
 from collections.abc import AsyncIterator
-from contextlib import suppress
+from contextlib import closing, suppress
 from functools import partial
 from pathlib import Path
 
 import pytest
 
 from kvstore.api.errors import NO_LEADER, Code, EtcdError
-from kvstore.server.formats import LEVEL
+from kvstore.server.formats import LEVEL, OLDEST_LEVEL
 from kvstore.server.peer import codec, probe, snapshots, streams
 from kvstore.server.peer.dial import NobodyListens, connect
 from kvstore.server.peer.handshake import (
-    PROTOCOL_VERSION,
-    Handshake,
-    Purpose,
+from kvstore.server.peer.handshake import PROTOCOL_VERSION, Handshake, Purpose
+from tests.server.peer.transports import CLUSTER
     Standing,
+    Support,
     Verdict,
     encode_response,
 )
@@ -33,10 +33,12 @@ from kvstore.server.storage.errors import CodecError, CorruptBackend
 from kvstore.testing import Links
 from raft import NORMAL, Message, MessageKind, SnapshotMeta
 from tests.server.peer.transports import (
-    CLUSTER,
+    ACCEPTED,
+    INTRODUCTION,
     Chunks,
     Peer,
     free_port,
+    hello,
     meet,
     snapshot,
     stream_of,
@@ -315,6 +317,32 @@ def test_a_member_that_lacks_the_cluster_level_is_refused_by_both_ends(
     asyncio.run(scenario())
 
 
+def test_a_member_below_the_oldest_level_is_refused_before_its_introduction_counts(
+    caplog: pytest.LogCaptureFixture,
+) -> None:
+    """Release 0.5.0 accepts our handshake, and sends an introduction."""
+    old = Support(0, 1, OLDEST_LEVEL - 1)
+
+    async def accept(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+        with closing(writer), suppress(ConnectionError):
+            writer.write(encode_response(Verdict.ACCEPTED, support=old, introduction=b"old"))
+            await reader.read()
+
+    async def scenario() -> None:
+        own, other = Peer(1), Peer(2)
+        await own.transport.listen([own.url])
+        async with await asyncio.start_server(accept, "127.0.0.1", other.port):
+            own.transport.set_peers({2: (other.url,)})
+            await until(lambda: "cannot reach peer: member 2 runs kvstore 0.5.0" in caplog.text)
+            shake = Handshake(PROTOCOL_VERSION, Purpose.STREAM, CLUSTER, 2, 1, support=old)
+            answer = await exchange(own.port, shake.encode() + INTRODUCTION)
+            assert answer[0] == Verdict.REFUSED and b"stop all members" in answer
+            assert not own.handler.introduced and not own.transport.stats.connected
+            await own.transport.close()
+
+    asyncio.run(scenario())
+
+
 def test_a_connected_member_says_which_level_it_supports() -> None:
     async def scenario() -> None:
         async for first, _ in connected():
@@ -328,12 +356,11 @@ def test_a_connected_member_says_which_level_it_supports() -> None:
 def test_garbage_after_a_good_handshake_ends_only_that_connection() -> None:
     async def scenario() -> None:
         async for first, second in connected():
-            shake = Handshake(PROTOCOL_VERSION, Purpose.STREAM, CLUSTER, 1, 2)
             reader, writer = await asyncio.open_connection("127.0.0.1", second.port)
-            writer.write(shake.encode() + b"\x00\x00\x00\x05\x01junk")
+            writer.write(hello(1, 2) + b"\x00\x00\x00\x05\x01junk")
             async with asyncio.timeout(10):
                 with suppress(ConnectionResetError):
-                    assert await reader.read() == encode_response(Verdict.ACCEPTED)
+                    assert await reader.read() == ACCEPTED
             writer.close()
             assert await first.transport.call(2, 4, b"still", 5) == b"4:still"
 
@@ -436,10 +463,9 @@ def test_number_of_members_not_known_here_is_bounded() -> None:
                 reader, writer = await asyncio.open_connection("127.0.0.1", first.port)
                 writers.append(writer)
                 urls = ("http://127.0.0.1:1",)
-                shake = Handshake(PROTOCOL_VERSION, Purpose.STREAM, CLUSTER, stranger, 1, urls)
-                writer.write(shake.encode())
+                writer.write(hello(stranger, 1, urls))
                 async with asyncio.timeout(10):
-                    status = (await reader.readexactly(3))[0]
+                    status = (await reader.readexactly(len(INTRODUCTION) + 1))[-1]
                 assert status == (stranger == 10 + MAX_STRANGERS)
             for writer in writers:
                 writer.close()
@@ -453,7 +479,7 @@ def test_nothing_is_kept_of_a_stranger_that_has_left() -> None:
             received = first.transport.stats.received
             reader, writer = await asyncio.open_connection("127.0.0.1", first.port)
             urls = ("http://127.0.0.1:1",)
-            writer.write(Handshake(PROTOCOL_VERSION, Purpose.STREAM, CLUSTER, 9, 1, urls).encode())
+            writer.write(hello(9, 1, urls))
             writer.write(codec.encode_message(Message(MessageKind.HEARTBEAT, 1, 9, 1)))
             await until(lambda: 9 in received)
             writer.close()
@@ -466,8 +492,7 @@ def test_nothing_is_kept_of_a_stranger_that_has_left() -> None:
 def test_stranger_without_an_address_is_refused() -> None:
     async def scenario() -> None:
         async with two_peers() as (first, _):
-            shake = Handshake(PROTOCOL_VERSION, Purpose.STREAM, CLUSTER, 9, 1)
-            assert b"member 9 is not in the cluster" in await exchange(first.port, shake.encode())
+            assert b"member 9 is not in the cluster" in await exchange(first.port, hello(9, 1))
 
     asyncio.run(scenario())
 
@@ -498,9 +523,8 @@ def test_removed_member_is_not_told_by_one_that_might_forget() -> None:
         async for first, second in connected():
             first.handler.standings[2] = Standing.BARRED
             first.transport.set_peers({1: (first.url,)})
-            shake = Handshake(PROTOCOL_VERSION, Purpose.STREAM, CLUSTER, 2, 1)
-            answer = await exchange(first.port, shake.encode())
-            assert answer[0] == Verdict.REFUSED
+            answer = await exchange(first.port, hello(2, 1))
+            assert answer[len(INTRODUCTION)] == Verdict.REFUSED
             assert b"is not in the cluster any more" in answer
             assert second.handler.told_by == []
 
@@ -546,7 +570,8 @@ def test_a_full_buffer_drops_entries_of_the_log_and_nothing_else() -> None:
 
         async def serve(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
             await reader.read(100)
-            writer.write(encode_response(Verdict.ACCEPTED))
+            writer.write(ACCEPTED)
+            await reader.readexactly(len(INTRODUCTION))
             await reads.wait()
             frames = codec.FrameReader()
             while data := await reader.read(1 << 20):
@@ -623,7 +648,7 @@ def test_member_that_has_ceased_to_answer_is_not_connected(
     async def scenario() -> None:
         async def accept(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
             await reader.read(100)
-            writer.write(encode_response(Verdict.ACCEPTED))
+            writer.write(ACCEPTED)
             await reader.read()
             writer.close()
 

@@ -4,17 +4,18 @@ from __future__ import annotations
 
 import asyncio
 import hashlib
-from collections.abc import AsyncIterator, Callable
+from collections.abc import AsyncIterator, Callable, Sequence
 from contextlib import asynccontextmanager
 
 from kvstore.api.errors import NO_LEADER, EtcdError
-from kvstore.server.formats import FIRST_LEVEL
+from kvstore.server.formats import OLDEST_LEVEL
 from kvstore.server.peer.handshake import (
     PROTOCOL_VERSION,
     Handshake,
     Purpose,
     Standing,
     Verdict,
+    encode_response,
 )
 from kvstore.server.peer.http import Page, Pages
 from kvstore.server.peer.snapshots import SnapshotReader
@@ -23,6 +24,16 @@ from kvstore.testing.launch.processes import free_ports
 from raft import Message, MessageKind, SnapshotMeta
 
 CLUSTER = 0xC1
+INTRODUCTION = encode_response(Verdict.ACCEPTED, introduction=b"me")
+"""What follows a handshake, from either end."""
+ACCEPTED = INTRODUCTION + encode_response(Verdict.ACCEPTED)
+"""All that the dialed end sends until the connection is open."""
+
+
+def hello(from_id: int, to_id: int, urls: tuple[str, ...] = ()) -> bytes:
+    """Return all that the dialing end sends to open a stream."""
+    shake = Handshake(PROTOCOL_VERSION, Purpose.STREAM, CLUSTER, from_id, to_id, urls)
+    return shake.encode() + INTRODUCTION
 
 
 def free_port() -> int:
@@ -30,7 +41,7 @@ def free_port() -> int:
 
 
 class Recorder:
-    """A PeerHandler that keeps what it is told."""
+    """A PeerHandler that keeps what it is told, and an Introducer that admits every peer."""
 
     def __init__(self) -> None:
         self.received: asyncio.Queue[Message] = asyncio.Queue()
@@ -40,10 +51,28 @@ class Recorder:
         self.ended: list[int] = []
         self.standings = {1: Standing.MEMBER, 2: Standing.MEMBER}
         self.told_by: list[int] = []
-        self.cluster_level = FIRST_LEVEL
+        self.cluster_level = OLDEST_LEVEL
+        self.introduced: list[int] = []
 
-    def receive(self, message: Message) -> None:
-        self.received.put_nowait(message)
+    def connect(self, transport: PeerTransport) -> Recorder:
+        """Take all callbacks of a transport."""
+        transport.handler = transport.introducer = self
+        transport.deliver = self.deliver
+        transport.gather = lambda work: work()
+        transport.quick_call = lambda *_: None
+        transport.on_other_cluster = lambda _: None
+        return self
+
+    def introduce(self, peer: int) -> bytes:
+        return b"me"
+
+    def meet(self, peer: int, introduction: bytes, *, listed: bool) -> str:
+        self.introduced.append(peer)
+        return ""
+
+    def deliver(self, messages: Sequence[Message]) -> None:
+        for message in messages:
+            self.received.put_nowait(message)
 
     def connected(self, peer: int) -> None:
         self.reached.append(peer)
@@ -109,10 +138,9 @@ def snapshot(to: int = 2, from_: int = 1) -> Message:
 
 class Peer:
     def __init__(self, member_id: int, cluster_id: int = CLUSTER) -> None:
-        self.handler = Recorder()
         self.port = free_port()
         self.transport = PeerTransport(cluster_id, member_id, own_urls=(self.url,))
-        self.transport.handler = self.handler
+        self.handler = Recorder().connect(self.transport)
 
     @property
     def url(self) -> str:
@@ -150,7 +178,7 @@ async def meet(first: Peer, second: Peer) -> None:
 async def stream_of(peer: int, receiver: Peer) -> asyncio.StreamWriter:
     """Open a connection on which a member sends its messages."""
     reader, writer = await asyncio.open_connection("127.0.0.1", receiver.port)
-    writer.write(Handshake(PROTOCOL_VERSION, Purpose.STREAM, CLUSTER, peer, 1).encode())
+    writer.write(hello(peer, 1))
     async with asyncio.timeout(10):
-        assert (await reader.readexactly(3))[0] == Verdict.ACCEPTED
+        assert await reader.readexactly(len(ACCEPTED)) == ACCEPTED
     return writer

@@ -65,7 +65,7 @@ def test_the_cluster_level_stays_behind() -> None:
     member = lived_in(0)
     Cluster.bootstrap(member.backend, {"m": ("http://m",)}, "t").raise_level(LEVEL)
     assert load_level(member.backend) == LEVEL
-    assert load_level(reloaded(exported(member.backend)).backend) is None
+    assert load_level(reloaded(exported(member.backend)).backend) == 0
 
 
 @pytest.mark.parametrize("seed", range(8))

@@ -20,18 +20,16 @@ from contextlib import closing, suppress
 from pathlib import Path
 from typing import Final
 
-from kvstore.server.bootstrap import format1
-from kvstore.server.bootstrap.datadir import received_snapshot
-from kvstore.server.bootstrap.errors import DataDirError
 from kvstore.server.config.config import Config
 from kvstore.server.formats import LOG
+from kvstore.server.migrate import format1
 from kvstore.server.node.member import load_applied
-from kvstore.server.storage.backend.contract import META, TABLES, load_format
+from kvstore.server.storage.backend.contract import META, TABLES, Readable, load_format
 from kvstore.server.storage.backend.lmdb import LmdbBackend
 from kvstore.server.storage.backend.pages import check_pages
 from kvstore.server.storage.backend.readonly import LmdbFile
 from kvstore.server.storage.durable import replace_durably, sync_directory
-from kvstore.server.storage.errors import BackendFailed, WalFailed
+from kvstore.server.storage.errors import BackendFailed, StorageError, WalFailed
 from kvstore.server.storage.wal.frame import HEADER_BYTES, SEGMENT, Frame, largest_frame, read_frame
 from kvstore.server.storage.wal.log import SEGMENT_BYTES, Batch, Recovered, Wal
 from kvstore.server.storage.wal.replay import HEADER_SALT
@@ -55,24 +53,24 @@ _HEADER_BYTES: Final = 64 << 10
 def migrate(config: Config) -> None:
     """Migrate the member's data if 0.1.0 wrote it. The caller holds the directory's lock.
 
-    Raises DataDirError, StorageError.
+    Raises StorageError.
     """
     wal_dir = Path(config.wal_dir or f"{config.data_dir}/member/wal")
     database = Path(config.data_dir, "member", "snap", "db")
     try:
         versions = {_version(path) for path in _files(wal_dir, _SEGMENTS)}
     except OSError as error:
-        raise DataDirError(f"cannot read the log in {wal_dir}: {error}") from error
+        raise StorageError(f"cannot read the log in {wal_dir}: {error}") from error
     committed = LOG.newest in versions and os.path.isdir(wal_dir / STAGING)
     if not committed and format1.VERSION not in versions:
         return
     if not committed and LOG.newest in versions:
-        raise DataDirError(
+        raise StorageError(
             f"{wal_dir} has log segments of both kvstore 0.1.0 and a later version: restore a"
             " backup into an empty directory, not over other data"
         )
     if not os.path.exists(database):
-        raise DataDirError(f"{database} is missing, although the log in {wal_dir} belongs to it")
+        raise StorageError(f"{database} is missing, although the log in {wal_dir} belongs to it")
     log.warning(
         "migrating the data of kvstore 0.1.0; members that still run 0.1.0 cannot work with this"
         " one, so stop them all and start them with this version",
@@ -83,11 +81,19 @@ def migrate(config: Config) -> None:
             _replace_log(wal_dir, database, min_ttl_s=-(-3 * config.election_ms // 2000))
         _finish(wal_dir, database)
     except (OSError, WalFailed, BackendFailed) as error:
-        raise DataDirError(
+        raise StorageError(
             f"cannot migrate {config.data_dir} from kvstore 0.1.0: {error}. No data is lost: fix"
             " the cause and start again. The migration needs space for a second copy of the log"
         ) from error
     log.info("migrated the data of kvstore 0.1.0", extra={"data-dir": config.data_dir})
+
+
+def require_migrated(tables: Readable, path: Path) -> None:
+    """Raise StorageError if 0.1.0 wrote a database. Only a start converts it, with its log."""
+    if load_format(tables) is None and load_applied(tables):
+        raise StorageError(
+            f"{path} was written by kvstore 0.1.0: start the member once to migrate it"
+        )
 
 
 def _replace_log(wal_dir: Path, database: Path, min_ttl_s: int) -> None:
@@ -130,12 +136,12 @@ def _prepare_database(database: Path, old: Recovered) -> None:
     """Check that the database fits the log. Install a pending snapshot, as 0.1.0 would have."""
     first = old.snapshot.index
     last = old.snapshot.index + len(old.entries)
-    received = received_snapshot(database.parent, first)
+    received = database.with_name(f"{first:016x}.snap")
     applied = _check(database, old)
     if applied < first and received.exists() and _check(received, old) == first:
         replace_durably(str(received), str(database))
     elif not first <= applied <= last:
-        raise DataDirError(
+        raise StorageError(
             f"cannot migrate {database}: it is at log index {applied}, outside of the log"
             f" ({first} to {last}): one of the two was replaced or lost"
         )
@@ -151,13 +157,13 @@ def _check(path: Path, old: Recovered) -> int:
         applied = load_applied(tables)
         # Refuse development versions with sessions too: they used format 1 for different entries.
         if applied is None or load_format(tables) is not None or tables.get(META, b"lives"):
-            raise DataDirError(
+            raise StorageError(
                 f"cannot migrate {path}: its log has format 1, but kvstore 0.1.0 did not write this"
                 " database. Save a snapshot with the version that did, and restore it"
             )
         cluster_id = int.from_bytes(tables.get(META, b"cluster_id") or b"", "big")
         if cluster_id != _cluster_id(old):
-            raise DataDirError(f"cannot migrate {path}: it belongs to another cluster than the log")
+            raise StorageError(f"cannot migrate {path}: it belongs to another cluster than the log")
         return applied.index
 
 
@@ -180,7 +186,7 @@ def _convert(wal_dir: Path, old: Recovered, min_ttl_s: int) -> list[Batch]:
         try:
             entries.append(format1.convert_entry(entry, min_ttl_s))
         except ValueError as error:
-            raise DataDirError(
+            raise StorageError(
                 f"cannot migrate entry {index} of the log in {wal_dir}: {error}. Save a snapshot"
                 " with the version that wrote it, and restore that"
             ) from error

@@ -19,7 +19,6 @@ from typing import Final
 from google.protobuf.message import DecodeError
 
 from kvstore.pb.rpc_pb2 import LeaseGrantRequest
-from kvstore.server.formats import FIRST_LEVEL
 from kvstore.server.lease import encoding
 from kvstore.server.members.changes import encode_level
 from kvstore.server.members.cluster import Cluster
@@ -29,6 +28,8 @@ from raft import CONF_CHANGE, ConfChange, Entry, decode_conf_change, encode_conf
 
 VERSION: Final = 1
 
+_LEVEL: Final = 1
+"""The cluster level that stands for any cluster version."""
 _HEADER: Final = struct.Struct(">BQ")
 _CHECKPOINT: Final = struct.Struct(">qq")
 """Lease id and remaining seconds."""
@@ -80,7 +81,7 @@ def _convert_request(data: bytes, min_ttl_s: int) -> bytes:
         checkpoints = [(lease, 0, left) for lease, left in _CHECKPOINT.iter_unpack(body)]
         return encode(Kind.LEASE_CHECKPOINT, encoding.encode_checkpoints(checkpoints))
     if kind == _CLUSTER_VERSION:
-        return encode(Kind.CLUSTER_LEVEL, encode_level(FIRST_LEVEL))
+        return encode(Kind.CLUSTER_LEVEL, encode_level(_LEVEL))
     raise ValueError(f"unknown kind of request: {kind}")
 
 
@@ -90,7 +91,7 @@ def convert_tables(backend: Backend) -> None:
     for key, value in backend.scan(LEASES, b"", None):
         backend.put(LEASES, key, encoding.encode_lease(*encoding.decode_lease(key, value)[1:]))
     if backend.get(META, _VERSION_KEY) and (cluster := Cluster.load(backend)):
-        cluster.raise_level(FIRST_LEVEL)
+        cluster.raise_level(_LEVEL)
         backend.delete(META, _VERSION_KEY)
     store_format(backend)
     backend.commit()
