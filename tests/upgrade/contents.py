@@ -2,13 +2,15 @@
 
 from __future__ import annotations
 
-from contextlib import closing
+from contextlib import closing, nullcontext
 from typing import Any
+
+import grpc
 
 from kvstore.pb import rpc_pb2 as pb
 from kvstore.testing import Cluster
 from kvstore.testing.launch.processes import wait_until
-from tests.harness.client import Client, delete_op, put_op
+from tests.harness.client import Calls, Client, delete_op, put_op
 from tests.upgrade.versions import Version
 
 WAIT_S = 60.0
@@ -20,6 +22,36 @@ CALM = ("--heartbeat-interval=100", "--election-timeout=3000")
 """Keeps the leader on a busy machine: 0.1.0 fails the writes that an election interrupts."""
 
 
+class _Borrower(Client):
+    """A client on a channel that it does not close."""
+
+    def __init__(self, channel):
+        Calls.__init__(self, channel)
+
+
+class _WithToken(grpc.UnaryUnaryClientInterceptor):
+    def __init__(self, token):
+        self._token = token
+
+    def intercept_unary_unary(self, continuation, details, request):
+        return continuation(details._replace(metadata=[("token", self._token)]), request)
+
+
+def as_root(cluster: Cluster, number: int) -> grpc.Channel:
+    """Return a channel to a member that has the cluster's certificates, and a login if needed."""
+    channel = cluster.channel(number)
+    if not cluster.root_password:
+        return channel
+    login = pb.AuthenticateRequest(name="root", password=cluster.root_password)
+    token = Calls(channel).call("Auth/Authenticate", login, WAIT_S).token
+    return grpc.intercept_channel(channel, _WithToken(token))
+
+
+def connected(member: str | grpc.Channel):
+    """Return a context with a client of a member, given by its endpoint or a channel."""
+    return closing(Client(member)) if isinstance(member, str) else nullcontext(_Borrower(member))
+
+
 def start(cluster: Cluster, version: Version, *numbers: int, wait: bool = True) -> None:
     """Start some members, by default all, with a version."""
     for number in numbers or cluster.numbers:
@@ -27,9 +59,9 @@ def start(cluster: Cluster, version: Version, *numbers: int, wait: bool = True) 
     cluster.start(*numbers, wait=wait, timeout_s=WAIT_S)
 
 
-def fill(endpoint: str) -> None:
+def fill(member: str | grpc.Channel) -> None:
     """Write keys with a history, a compaction, and leases to an empty cluster."""
-    with closing(Client(endpoint)) as client:
+    with connected(member) as client:
         for value in (b"1", b"2", b"", bytes(70_000)):
             client.put(b"key", value)
         client.compact(COMPACTED, physical=True)
@@ -47,9 +79,9 @@ def fill(endpoint: str) -> None:
         client.raw_unary("/etcdserverpb.KV/Put", repeated_fields)
 
 
-def keys_and_leases(endpoint: str) -> dict[str, Any]:
+def keys_and_leases(member: str | grpc.Channel) -> dict[str, Any]:
     """Return the keys at each revision since `fill` compacted, and the leases."""
-    with closing(Client(endpoint)) as client:
+    with connected(member) as client:
         revisions = range(COMPACTED, client.get(b"key").header.revision + 1)
         listed = client.call("Lease/LeaseLeases", pb.LeaseLeasesRequest()).leases
         leases = [client.time_to_live(lease.ID, keys=True) for lease in listed]
@@ -63,11 +95,11 @@ def keys_and_leases(endpoint: str) -> dict[str, Any]:
         }
 
 
-def contents(endpoint: str) -> dict[str, Any]:
+def contents(member: str | grpc.Channel) -> dict[str, Any]:
     """Return `keys_and_leases`, the members and the alarms."""
-    with closing(Client(endpoint)) as client:
+    with connected(member) as client:
         members = client.member_list()
-        return keys_and_leases(endpoint) | {
+        return keys_and_leases(member) | {
             "cluster": (members.header.cluster_id, list(members.members)),
             "alarms": list(client.alarm(pb.AlarmRequest.GET).alarms),
         }
@@ -76,8 +108,10 @@ def contents(endpoint: str) -> dict[str, Any]:
 def wait_for_equal_hashes(cluster: Cluster) -> None:
     """Wait until all voters store the same bytes for keys, leases, members and alarms."""
 
+    channels = {number: as_root(cluster, number) for number in cluster.numbers}
+
     def hash_of(number: int) -> int:
-        with closing(Client(cluster.members[number].endpoint)) as client:
+        with connected(channels[number]) as client:
             return int(client.call("Maintenance/Hash", pb.HashRequest()).hash)
 
     wait_until(lambda: len(set(map(hash_of, cluster.numbers))) == 1, WAIT_S, "equal hashes", 0.2)

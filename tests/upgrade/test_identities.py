@@ -1,15 +1,16 @@
-"""A cluster of an earlier release gets its history, and takes members until it has one."""
+"""A cluster of an earlier release gets its history. Members below level 5 are refused."""
 
 import pytest
 
 from kvstore.testing import wait_until
-from tests.harness.hosts import VOTES, WAIT_S, Host, Hosts, start_all
+from tests.harness.hosts import VOTES, WAIT_S, Host, Hosts, add_voter, start_all
 from tests.harness.waiting_founder import HAS_MET, waiting_founder
-from tests.upgrade.versions import PRESENT, RELEASES
+from tests.upgrade.versions import LAST_RELEASE, PRESENT, RELEASES
 
 pytestmark = pytest.mark.long
 
 WITHOUT_IDENTITIES = "0.4.0"
+BELOW_LEVEL_5 = list(RELEASES)[:5]
 
 
 @pytest.fixture
@@ -33,7 +34,7 @@ def test_an_upgraded_cluster_has_one_history_and_refuses_an_empty_disk(hosts, un
     members = m1, m2, m3 = hosts.founders(3)
     run(unpacked(name), *members)
     m1.client.put("k", "v")
-    if name == "0.1.0":  # its members cannot work with later ones
+    if name in BELOW_LEVEL_5:  # its members cannot work with later ones
         run(PRESENT, *members)
     else:
         for host in members:
@@ -50,54 +51,102 @@ def test_an_upgraded_cluster_has_one_history_and_refuses_an_empty_disk(hosts, un
     assert m2.start().serves().client.value("k") == "v"
 
 
-def test_members_of_two_releases_found_and_join_a_cluster_together(hosts, unpacked):
-    old = unpacked(WITHOUT_IDENTITIES)
-    m1, m2, m3 = hosts.founders(3)
-    m1.start().logs("serving peer traffic")
-    run(old, m2)
-    m1.serves().client.put("k", "v")
-    start_all(m3)
-    m4, m5 = hosts.new("m4"), hosts.new("m5")
-    old.give_to(m5.member)
-    m4.join(m2).logs(VOTES), m5.join(m1).logs(VOTES)
-    members = (m1, m2, m3, m4, m5)
-    assert [(host.history(), host.client.value("k")) for host in members] == [(0, "v")] * 5
+@pytest.mark.parametrize("name", [BELOW_LEVEL_5[1], BELOW_LEVEL_5[-1]])
+def test_a_rolling_attempt_is_refused_with_a_step_that_works_and_can_be_undone(
+    hosts, unpacked, name
+):
+    members = m1, m2, m3 = hosts.founders(3)
+    run(unpacked(name), *members)
+    m1.client.put("before", "v")
+    m3.stop()
+    PRESENT.give_to(m3.member)
+    for host in (m3.start(), m1, m2):
+        host.logs("stop all members, then start them all with the newer version")
+    m1.answers().client.put("meanwhile", "v")
 
-    run(PRESENT, m2, m5)
+    run(unpacked(name), m3)
+    assert m3.client.value("meanwhile") == "v"
+    for host in members:
+        host.stop()
+    run(PRESENT, m1, m2)
 
-    wait_until(lambda: all(map(Host.history, members)), WAIT_S, "all have a history")
+    m1.logs('"cluster-level":5').client.put("after", "v")
+    run(PRESENT, m3)
+    assert [m3.client.value(key) for key in ("before", "meanwhile", "after")] == ["v"] * 3
 
 
-def test_an_empty_disk_is_refused_by_an_old_member_that_starts_later(hosts, unpacked):
+def test_a_join_to_an_old_cluster_changes_nothing_and_works_after_the_upgrade(hosts, unpacked):
+    (old,), new = hosts.founders(1), hosts.new("new")
+    run(unpacked("0.5.0"), old)
+    old.client.put("k", "v")
+    assert "First upgrade its members" in new.join(old).refusal()
+    assert len(old.listed()) == 1
+
+    run(PRESENT, old)
+
+    assert new.join(old).logs(VOTES).client.value("k") == "v"
+
+
+def test_a_voter_that_an_old_cluster_has_added_starts_after_the_upgrade(hosts, unpacked):
+    """The cluster has no history yet, and cannot commit one without that voter."""
+    (old,) = hosts.founders(1)
+    run(unpacked(WITHOUT_IDENTITIES), old)
+    old.client.put("k", "v")
+    new = add_voter(hosts, "new", [old])
+    old.stop()
+    PRESENT.give_to(old.member)
+
+    old.start().logs("serving peer traffic")
+
+    assert new.start().serves().client.value("k") == "v"
+    assert new.history() == old.serves().history() != 0
+
+
+def test_a_cluster_that_a_dead_member_holds_at_an_old_level_rolls_up(hosts, unpacked):
+    members = m1, m2, m3 = hosts.founders(3)
+    run(unpacked(WITHOUT_IDENTITIES), *members)
+    m1.client.put("k", "v")
+    m3.kill()
+    for version in (unpacked("0.11.0"), PRESENT):
+        assert '"cluster-level":5' not in m1.log() + m2.log()
+        for host in (m1, m2):
+            run(version, host)
+            host.client.put(version.name, host.name)
+
+    run(PRESENT, m3)
+
+    for host in members:
+        assert host.logs('"cluster-level":5').client.value(PRESENT.name) == "m2"
+    assert m1.history() == m2.history() == m3.history() != 0
+
+
+def test_an_empty_disk_is_refused_by_a_member_with_old_data_that_starts_later(hosts, unpacked):
     members = m1, m2, m3 = hosts.founders(3)
     run(unpacked(WITHOUT_IDENTITIES), *members)
     m3.client.put("k", "v")
     m1.answers().stop(), m2.kill(), m3.wipe()  # a killed member may forget that m3 has started
-    PRESENT.give_to(m3.member)
-    m3.start().logs("serving peer traffic")
-    m1.start()
+    for host in (m3, m1):
+        PRESENT.give_to(host.member)
+        host.start().logs("serving peer traffic")
     assert "has already been bootstrapped" in m3.refusal()
 
 
-def test_founders_of_two_releases_with_identities_use_tags_only_after_the_upgrade(hosts, unpacked):
-    members = m1, m2, m3 = hosts.founders(3)
-    unpacked("0.5.0").give_to(m2.member)
-    start_all(m1, m2)[1].client.put("k", "v")
-    start_all(m3)
-    assert all('"cluster-level":5' not in host.log() for host in members)
+@pytest.mark.parametrize("old_ones", [1, 2])
+def test_members_of_this_and_the_last_release_found_a_cluster_together(hosts, unpacked, old_ones):
+    members = hosts.founders(3)
+    for host in members[:old_ones]:
+        unpacked(LAST_RELEASE).give_to(host.member)
 
-    run(PRESENT, m2)
+    start_all(*members)[0].client.put("k", "v")
 
     for host in members:
         assert host.logs('"cluster-level":5').client.value("k") == "v"
-        assert "different branches" not in host.log()
 
 
-@pytest.mark.parametrize("name", [WITHOUT_IDENTITIES, "0.6.0"])
-def test_an_earlier_release_stops_an_empty_lone_member_only_if_it_was_theirs(hosts, unpacked, name):
+def test_an_earlier_release_stops_an_empty_lone_member_only_if_it_was_theirs(hosts, unpacked):
     lone, *others = hosts.founders(3)
     for host in others:
-        unpacked(name).give_to(host.member)
+        unpacked(LAST_RELEASE).give_to(host.member)
     lone.outlasts(*others).wipe()
 
     lone.start(*others[0].flags).serves().unmount()
@@ -126,6 +175,6 @@ def test_the_previous_release_opens_the_directory_of_a_bound_founder(hosts, unpa
     wiped.mount()
     start_all(holder, wiped)
 
-    run(unpacked("0.10.0"), founder)
+    run(unpacked(LAST_RELEASE), founder)
 
     assert founder.client.value("k") == "v"

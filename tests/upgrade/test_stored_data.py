@@ -3,9 +3,11 @@
 from __future__ import annotations
 
 import os
+import signal
 import subprocess
 from collections.abc import Iterator
 from contextlib import closing, contextmanager
+from dataclasses import replace
 from itertools import product
 from pathlib import Path
 
@@ -19,10 +21,14 @@ from kvstore.testing.launch.processes import free_ports, wait_until
 from tests.cli import local_process
 from tests.harness.client import Client
 from tests.harness.ports import free_base_port
+from tests.upgrade import killed_start
 from tests.upgrade.contents import (
     CALM,
+    COMPACTED,
     LOG_ONLY,
     WAIT_S,
+    as_root,
+    connected,
     contents,
     fill,
     keys_and_leases,
@@ -70,48 +76,62 @@ def test_a_data_directory_opens(tmp_path: Path, release: Version, end: str) -> N
         assert contents(endpoint) == written
 
 
-@pytest.mark.parametrize("release", list(RELEASES)[1:], indirect=True)  # 0.1.0 had no users
-@pytest.mark.long
-def test_users_and_their_permissions_open(tmp_path: Path, release: Version) -> None:
-    users = {"app": User("secret", read="app/")}
-    with Cluster(1, tmp_path, users=users, links=False) as cluster:
-        start(cluster, release)
-        cluster.client(timeout_s=WAIT_S).put("app/k", "v")
-        cluster.stop(0)
+def secure_cluster(release: Version, folder: Path, *flags: str) -> Cluster:
+    """Return three members with TLS and users, unless the release is 0.1.0, which had neither."""
+    if release.name == "release 0.1.0":
+        return Cluster(3, folder, flags=flags, links=False)
+    users = {"app": User("secret", read="key")}
+    return Cluster(3, folder, flags=flags, links=False, tls="mutual", peer_tls=True, users=users)
 
-        start(cluster, PRESENT)
 
-        app = cluster.client(user="app", timeout_s=WAIT_S)
-        assert app.value("app/k") == "v"
+def check_permissions(cluster: Cluster) -> None:
+    for number in cluster.numbers if cluster.tls else ():
+        app = cluster.client(number, user="app", timeout_s=WAIT_S)
+        assert app.get("key", revision=COMPACTED).count == 1
         with pytest.raises(PermissionDenied):
-            app.put("app/k")
+            app.put("key")
+
+
+def kill_first_starts(cluster: Cluster, *numbers: int) -> None:
+    """Start the present tree again and again, and kill all members a little later each time."""
+    members = [cluster.members[number] for number in numbers or cluster.numbers]
+    for moment in killed_start.MOMENTS:
+        program = (killed_start.__file__, moment, "server")
+        start(cluster, replace(PRESENT, program=program), *numbers, wait=False)
+        wait_until(lambda: not all(member.running for member in members), WAIT_S, moment)
+        assert {m.wait_exit() for m in members if not m.running} == {-signal.SIGKILL}
+        cluster.kill()
 
 
 @pytest.mark.long
-def test_members_stopped_at_different_positions_agree(tmp_path: Path, release: Version) -> None:
+def test_members_stopped_at_different_positions_agree_although_their_first_start_is_killed(
+    tmp_path: Path, release: Version
+) -> None:
     """One lacks the entries, one has applied them, and one has them only in its log."""
-    with Cluster(3, tmp_path, flags=[LOG_ONLY, *CALM], links=False) as cluster:
+    with secure_cluster(release, tmp_path, LOG_ONLY, *CALM) as cluster:
         start(cluster, release)
         leader, (behind, applied) = cluster.leader(), cluster.followers()
         cluster.kill(behind)
-        fill(cluster.endpoints[leader])
-        written = contents(cluster.endpoints[applied])
-        with closing(Client(cluster.endpoints[applied])) as client:
+        fill(as_root(cluster, leader))
+        written = contents(as_root(cluster, applied))
+        with connected(as_root(cluster, applied)) as client:
             client.put(b"expires", lease=client.grant(8).ID)
         cluster.kill(leader)
         cluster.stop(applied)
 
+        kill_first_starts(cluster)
         start(cluster, PRESENT)
 
-        for endpoint in cluster.endpoints:
-            with closing(Client(endpoint)) as client:
+        for number in cluster.numbers:
+            with connected(as_root(cluster, number)) as client:
                 wait_until(
                     lambda c=client: not c.get(b"expires").kvs, WAIT_S, "the lease ends", 0.2
                 )
-            found = contents(endpoint)
+            found = contents(as_root(cluster, number))
             assert found["history"][:-2] == written["history"]
             assert (found["leases"], found["cluster"]) == (written["leases"], written["cluster"])
         wait_for_equal_hashes(cluster)
+        check_permissions(cluster)
 
 
 @contextmanager
@@ -170,17 +190,30 @@ def test_a_local_member_with_its_log_elsewhere_opens_after_the_advised_step(
 
 @pytest.mark.long
 def test_a_snapshot_file_restores(tmp_path: Path, release: Version) -> None:
+    """The third member is restored with the others, but starts late."""
+
     def snapshot(version: Version, *words: str) -> None:
         command = [version.python, "-m", "kvstore", "snapshot", *words, tmp_path / "saved.db"]
         subprocess.run(command, env=os.environ | version.environment, check=True, timeout=WAIT_S)
 
-    with Cluster(1, tmp_path / "old", links=False) as cluster:
+    with secure_cluster(release, tmp_path / "old", *CALM) as cluster:
         start(cluster, release)
-        fill(cluster.endpoints[0])
-        written = keys_and_leases(cluster.endpoints[0])
-        snapshot(release, "save", f"--endpoints={cluster.endpoints[0]}")
-    with Cluster(1, tmp_path / "new", links=False) as cluster:
+        fill(as_root(cluster, 0))
+        written = keys_and_leases(as_root(cluster, 0))
+        flags = [f"--endpoints={cluster.client_urls[0]}"]
+        if tls := cluster.tls:
+            flags += [f"--cacert={tls.cacert}", f"--cert={tls.cert}", f"--key={tls.key}"]
+            flags.append(f"--user=root:{cluster.root_password}")
+        snapshot(release, "save", *flags)
+    with secure_cluster(release, tmp_path / "new") as cluster:
         shared = ("--name=", "--data-dir=", "--initial-cluster=", "--initial-advertise")
-        snapshot(PRESENT, "restore", *(f for f in cluster.command(0) if f.startswith(shared)))
-        cluster.start()
-        assert keys_and_leases(cluster.endpoints[0]) == written
+        for number in cluster.numbers:
+            own = [flag for flag in cluster.command(number) if flag.startswith(shared)]
+            snapshot(PRESENT, "restore", *own)
+
+        kill_first_starts(cluster, 0, 1)
+        start(cluster, PRESENT)
+
+        for number in cluster.numbers:
+            assert keys_and_leases(as_root(cluster, number)) == written
+        check_permissions(cluster)

@@ -36,9 +36,7 @@ def test_all_workloads_go_on_while_members_go_to_and_fro(
         old, new = PRESENT, NEXT_VERSION
     up = [(number, new) for number in range(3)]
     steps = [*up[:2], (0, old), up[2], up[0]]
-    # Members of 0.6.0 can grant a lock at a revision at which another client held it.
-    broken_in_old = {"lock-service"} if old.name == "release 0.6.0" else set()
-    workloads = tuple(name for name in WORKLOADS if name not in broken_in_old)
+    workloads = tuple(WORKLOADS)
     logs = roll(tmp_path / "run", monkeypatch, old, steps, workloads, pause_s=0.5, rate=4.0)
     assert all(f'"cluster-level":{LEVEL + (new is NEXT_VERSION)}' in log for log in logs)
 

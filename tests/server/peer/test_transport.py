@@ -17,8 +17,9 @@ from kvstore.server.formats import LEVEL, OLDEST_LEVEL
 from kvstore.server.peer import codec, probe, snapshots, streams
 from kvstore.server.peer.dial import NobodyListens, connect
 from kvstore.server.peer.handshake import (
-from kvstore.server.peer.handshake import PROTOCOL_VERSION, Handshake, Purpose
-from tests.server.peer.transports import CLUSTER
+    PROTOCOL_VERSION,
+    Handshake,
+    Purpose,
     Standing,
     Support,
     Verdict,
@@ -34,6 +35,7 @@ from kvstore.testing import Links
 from raft import NORMAL, Message, MessageKind, SnapshotMeta
 from tests.server.peer.transports import (
     ACCEPTED,
+    CLUSTER,
     INTRODUCTION,
     Chunks,
     Peer,
