@@ -7,7 +7,7 @@ functions raise ValueError for anything else.
 from __future__ import annotations
 
 import json
-from dataclasses import asdict, dataclass
+from dataclasses import dataclass, fields
 from enum import Enum, auto
 from typing import Any, Final
 
@@ -186,8 +186,12 @@ _JSON_KEYS: Final = {
 
 
 def encode(value: Identity | Introduction) -> bytes:
-    record = asdict(value, dict_factory=lambda pairs: {_JSON_KEYS.get(k, k): v for k, v in pairs})
-    return json.dumps(record, separators=(",", ":")).encode()
+    return json.dumps(value, default=_as_record, separators=(",", ":")).encode()
+
+
+def _as_record(value: Identity | Introduction | ClusterIncarnation) -> dict[str, object]:
+    names = (field.name for field in fields(value))
+    return {_JSON_KEYS.get(name, name): getattr(value, name) for name in names}
 
 
 def decode_identity(data: bytes) -> Identity:

@@ -76,7 +76,8 @@ def test_every_finding_and_its_calls_are_in_the_timeline_at_their_time():
 
     async def body(sim):
         workers = [sim.spawn("a", worker, "a")]
-        await asyncio.sleep(0.3)
+        while await sim.async_client().value("owner") != "a2":
+            await asyncio.sleep(0.02)
         workers.append(sim.spawn("b", worker, "b"))
         with sim.pause("a"):
             await asyncio.sleep(4)
