@@ -7,7 +7,6 @@ from __future__ import annotations
 
 import argparse
 import json
-import re
 import signal
 import statistics
 import subprocess
@@ -37,8 +36,8 @@ def main(arguments: Sequence[str]) -> int:
     parser = argparse.ArgumentParser(
         prog="python -m jepsen mutants",
         description="Check that servers broken on purpose are found, each in a separate process."
-        f" Results are kept in {RESULTS}, unless mutants are named. Exit"
-        " code: 0 all found, 1 some not found, 2 not possible.",
+        f" Results are kept in {RESULTS}, unless mutants are named."
+        " Exit code: 0 all found, 1 some not found, 2 not possible.",
     )
     parser.add_argument("names", nargs="*", help="mutants to look for (default: all)")
     parser.add_argument("--half", choices=tuple(LIMITS_S), help="only mutants for this test")
@@ -143,14 +142,6 @@ def _save(outcomes: Sequence[Outcome]) -> None:
 
 def _saved_results() -> list[dict[str, object]]:
     return json.loads(RESULTS.read_text()) if RESULTS.exists() else []
-
-
-def recorded_seed(mutant: Mutant) -> int | None:
-    """Return the seed that last found a mutant. It may no longer do so, if the code has changed."""
-    text = next(
-        (str(found["text"]) for found in _saved_results() if found["mutant"] == mutant.name), ""
-    )
-    return int(seed[1]) if (seed := re.match(r"seed (\d+) ", text)) else None
 
 
 def write_table(known: dict[str, Mutant]) -> None:

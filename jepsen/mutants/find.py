@@ -106,21 +106,12 @@ def method_of(mutant: Mutant) -> str:
     return type(mutant.hunt).__name__.lower()
 
 
-def hunt(
-    mutant: Mutant,
-    *,
-    first_seed: int = 0,
-    budget_s: float = SIM_BUDGET_S,
-    likely_seed: int | None = None,
-) -> Outcome:
-    """Look for a mutant as its plan says. Patches this process if the plan is a simulation.
-
-    A simulation tries `likely_seed` before its other seeds.
-    """
+def hunt(mutant: Mutant, *, first_seed: int = 0, budget_s: float = SIM_BUDGET_S) -> Outcome:
+    """Look for a mutant as its plan says. Patches this process if the plan is a simulation."""
     disabled = logging.root.manager.disable
     logging.disable(logging.CRITICAL)
     try:
-        return _hunt(mutant, first_seed, budget_s, likely_seed)
+        return _hunt(mutant, first_seed, budget_s)
     finally:
         logging.disable(disabled)
 
@@ -135,14 +126,14 @@ class Found(NamedTuple):
     """How many calls of patched functions were seen, or None if that is unknown."""
 
 
-def _hunt(mutant: Mutant, first_seed: int, budget_s: float, likely_seed: int | None) -> Outcome:
+def _hunt(mutant: Mutant, first_seed: int, budget_s: float) -> Outcome:
     plan = mutant.hunt
     # Simulations are charged CPU time, so the load on the machine does not matter.
     clock = time.process_time if isinstance(plan, Sim) else time.monotonic
     began = clock()
     if isinstance(plan, Sim):
         seeds = range(first_seed, first_seed + plan.seeds)
-        found = _simulate(mutant, plan, sorted(seeds, key=lambda s: s != likely_seed), budget_s)
+        found = _simulate(mutant, plan, seeds, budget_s)
     elif isinstance(plan, Chaos):
         found = _chaos(mutant, plan, first_seed)
     else:
@@ -165,7 +156,7 @@ def invariant(text: str) -> str:
     return MEMBER_FAILS
 
 
-def _simulate(mutant: Mutant, plan: Sim, seeds: list[int], budget_s: float) -> Found:
+def _simulate(mutant: Mutant, plan: Sim, seeds: range, budget_s: float) -> Found:
     end = time.process_time() + budget_s
     by = ""
     text = ""

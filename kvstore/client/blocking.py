@@ -498,7 +498,6 @@ class Client(KV, _Resource):
         through it. The original client stays open.
         """
         inner = copy.copy(self)
-        vars(inner).pop("call", None)  # a patched `call` would send keys without the prefix
         inner._async = self._async.namespace(prefix)
         return inner
 

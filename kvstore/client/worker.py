@@ -249,14 +249,10 @@ def serves_collector() -> bool:
     return (job := CURRENT.job) is not None and job.is_for_collector
 
 
-def _job_with_caller() -> Job[Any] | None:
-    job = CURRENT.job
-    return job if job is not None and job.has_caller and not collector.is_running() else None
-
-
 def log_in_caller(write: Callable[..., None], *args: object) -> None:
     """Defer logging to the job's caller, which may hold logging's lock if in a signal handler."""
-    if job := _job_with_caller():
+    job = CURRENT.job
+    if job is not None and job.has_caller and not collector.is_running():
         job.for_caller.put(partial(write, *args))
     else:
         write(*args)

@@ -44,7 +44,6 @@ from tests.harness.cluster import Cluster
 
 ROUNDS = 5
 QUICK = ("put-1", "put-256", "get-1", "put-frames", "get-frames", "watch-grpcio", "txn-failing")
-SERVERS = ("kvstore", "etcd")
 PATIENCE_S = 300.0
 """Time allowed for one load on one server, seconds."""
 PREFIX = b"bench/"
@@ -473,11 +472,11 @@ def parse(arguments: Sequence[str] | None) -> argparse.Namespace:
         "--json", type=Path, default=BUILD / "bench-clients.json", help="default %(default)s"
     )
     options = parser.parse_args(arguments)
-    named = options.only
     possible = [name for name, load in LOADS.items() if load.speaks_tls or not options.tls]
-    if impossible := [name for name in named if name not in possible]:
+    if impossible := [name for name in options.only if name not in possible]:
         parser.error(f"{impossible[0]} cannot use --tls; these can: {', '.join(possible)}")
-    options.only = named or [name for name in possible if name in QUICK or not options.quick]
+    if not options.only:
+        options.only = [name for name in possible if name in QUICK or not options.quick]
     options.rounds = 1 if options.quick else options.rounds
     return options
 

@@ -69,7 +69,7 @@ def test_a_quick_run_measures_puts_without_another_program(flags, tmp_path, monk
     monkeypatch.delenv("ETCD_BENCHMARK", raising=False)
     monkeypatch.chdir(tmp_path)
     assert (
-        etcd_loads.main(["--quick", "--only=kvstore", "--members=1", "--scale=0.01", *flags]) == 0
+        etcd_loads.main(["--quick", "--server=kvstore", "--members=1", "--scale=0.01", *flags]) == 0
     )
     samples = json.loads((tmp_path / "build" / "bench-clients.json").read_text())["samples"]
     assert samples["put-frames"]["kvstore"][0]["rate"] > 0

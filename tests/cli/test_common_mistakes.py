@@ -30,7 +30,7 @@ from tests.cli.here import run_here
         ("server --config-file sizes.yml", "bytes without a unit, such as 2147483648"),
         ("local --auto-defrag", "use --flags=--auto-defrag"),
         ("local --flags --auto-defrg", "did you mean --auto-defrag"),
-        ("local --u 70000", "--ui-port must be"),
+        ("local --ui-port 70000", "--ui-port must be"),
         ("local --user root:a", "only with --repair"),
         ("fault slow leader 200", "write 200ms"),
         ("get a --max-recv-bytes 1MiB", "bytes without a unit, such as 1048576"),

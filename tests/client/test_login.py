@@ -17,6 +17,20 @@ def change_password(cluster, password):
     cluster.client().call("Auth/UserChangePassword", request)
 
 
+def test_only_a_user_variable_without_a_password_variable_may_contain_the_password(
+    start, connect, monkeypatch
+):
+    cluster = start(1, users=USERS)
+    monkeypatch.setenv("ETCDCTL_ENDPOINTS", cluster.endpoints[0])
+    monkeypatch.setenv("ETCDCTL_USER", "app:a:b")
+    assert connect(None).put("a/k", "v").header.revision == 2
+    with pytest.raises(AuthenticationFailed):
+        connect(None, user="app:a:b").put("a/k", "v")
+    monkeypatch.setenv("ETCDCTL_PASSWORD", "left over")
+    with pytest.raises(AuthenticationFailed):
+        connect(None).put("a/k", "v")
+
+
 def test_calls_and_streams_log_in_again(start, connect):
     cluster = start(1, users=USERS)
     client = connect(cluster.endpoints, **APP)

@@ -90,7 +90,7 @@ def test_finished_and_abandoned_work_leaves_no_thread(shared_etcd):
 
 
 @pytest.mark.medium
-def test_calls_of_the_first_client_still_work(shared_etcd):
+def test_arguments_may_be_none_a_call_may_stream_and_a_closed_client_raises(shared_etcd):
     with Client(tuple(shared_etcd.endpoints), timeout_s=None, dial_timeout_s=0) as client:
         client.put(key=b"k", value=None, lease=0)
         assert client.get(b"k", range_end=None).kvs[0].value == b""

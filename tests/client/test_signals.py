@@ -222,14 +222,18 @@ def test_a_handler_may_call_while_the_main_thread_holds_the_lock_of_a_log():
 
 def test_a_handlers_job_does_not_wait_for_the_put_that_it_interrupted():
     script = """
-        class Signalled(Client):
-            def call(self, name, request):
-                while signals:
-                    signal.raise_signal(signals.pop())
-                return super().call(name, request)
-        client = Signalled(timeout_s=None, dial_timeout_s=60)
-        signals, jobs = [signal.SIGINT], client.queue("jobs")
-        signal.signal(signal.SIGINT, lambda *_: print(jobs.put("handler")))
+        from kvstore.client import threads
+        def call_unary(stub, request, *rest, send=threads.call_unary):
+            if signals and request.DESCRIPTOR.name == "TxnRequest":
+                os.kill(os.getpid(), signals.pop())
+                eventually(lambda: handled)
+            return send(stub, request, *rest)
+        def handle(*_):
+            print(jobs.put("handler"))
+            handled.append(True)
+        signals, handled, jobs = [signal.SIGINT], [], etcd.queue("jobs")
+        signal.signal(signal.SIGINT, handle)
+        threads.call_unary = call_unary
         print(jobs.put("main"))
     """
     assert run(script) == ["0", "1"]

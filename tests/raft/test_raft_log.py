@@ -16,7 +16,7 @@ from hypothesis.stateful import (
 )
 from raft_builder import entries_of, tagged
 
-from raft import CONF_CHANGE, ENTRY_OVERHEAD, NORMAL, Entry, HardState, Log, SnapshotMeta
+from raft import CONF_CHANGE, ENTRY_OVERHEAD, NORMAL, Entry, Log, SnapshotMeta
 from raft.types import TERM_MASK
 
 LOGS = [log for n in range(4) for log in combinations_with_replacement((2, 3, 4), n)]
@@ -84,15 +84,6 @@ def test_an_appended_list_is_shared_until_its_entries_are_replaced() -> None:
     log.append(tuple(entries_of(4, 4)))
     assert log.slice(7, 9, 100) == entries_of(4, 4)
     assert log.slice(6, 8, 100) is log.slice(6, 8, 100)
-
-
-def test_the_names_of_the_first_release_still_write_the_log() -> None:
-    log, entries = log_of(), entries_of(3, 3, 3)
-    log.append(entries)
-    log.saved_index = 6
-    assert log.has_unsaved and log.take_unsaved(1, HardState(3, 2, 5)) == (7, entries[1:])
-    batch = log.saved(1)
-    assert (batch.term, batch.vote, log.saved_index, log.stable_index) == (3, 2, 8, 8)
 
 
 @dataclass

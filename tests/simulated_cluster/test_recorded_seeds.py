@@ -7,27 +7,23 @@ finds and records them all anew before a release.
 
 from __future__ import annotations
 
-import contextlib
 from collections import defaultdict
-from pathlib import Path
 
 import pytest
 
-from jepsen.mutants.cli import recorded_seed
 from jepsen.mutants.registry import Sim, mutants
 from jepsen.mutants.simulation import simulate
 from kvstore.testing.world.loop import Violation
-
-ROOT = Path(__file__).parents[2]
+from tests.harness.recorded_seeds import recorded_seeds
 
 
 def recorded_runs():
     """Return each distinct plan and seed, with the names of the mutants that it found."""
     found_by = defaultdict(list)
-    with contextlib.chdir(ROOT):  # the path of the records is relative
-        for name, mutant in sorted(mutants().items()):
-            if isinstance(mutant.hunt, Sim):
-                found_by[mutant.hunt, recorded_seed(mutant)].append(name)
+    seeds = recorded_seeds()
+    for name, mutant in sorted(mutants().items()):
+        if isinstance(mutant.hunt, Sim):
+            found_by[mutant.hunt, seeds.get(name)].append(name)
     return [pytest.param(*run, names, id=names[0]) for run, names in found_by.items()]
 
 

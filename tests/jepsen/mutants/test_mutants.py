@@ -12,7 +12,7 @@ from pathlib import Path
 import pytest
 
 from jepsen.mutants import checkout
-from jepsen.mutants.cli import RESULTS, main, recorded_seed, table
+from jepsen.mutants.cli import RESULTS, main, table
 from jepsen.mutants.find import (
     INVARIANTS,
     MEMBER_FAILS,
@@ -27,6 +27,7 @@ from jepsen.power.run import Kind
 from kvstore.server.storage.wal.writer import WalWriter
 from kvstore.testing import Cluster, MemberEnded
 from kvstore.testing.world.loop import Violation
+from tests.harness.recorded_seeds import recorded_seeds
 
 ROOT = Path(__file__).parents[3]
 ALL = mutants()
@@ -170,7 +171,7 @@ def test_power_cuts_can_say_what_mutants_are_caught_by() -> None:
 @pytest.mark.parametrize("name", QUICK)
 def test_the_simulation_finds_what_is_broken(name: str) -> None:
     """By the right words: a run that fails for another reason proves nothing."""
-    outcome = hunt(ALL[name], budget_s=30.0, likely_seed=recorded_seed(ALL[name]))
+    outcome = hunt(ALL[name], first_seed=recorded_seeds()[name], budget_s=30.0)
     assert outcome.by in ALL[name].caught_by, outcome
 
 

@@ -21,7 +21,7 @@ from kvstore.__main__ import main
 from kvstore.server.main.process import Server
 
 async def wait(self, since, original=Server._wait_for_objections):
-    while len(self.parts.transport.incoming) < 2:  # one may be the probe of the link's proxy
+    while len(self.parts.transport.guard.incoming) < 2:  # one may be the probe of the link's proxy
         await asyncio.sleep(0.001)
     await original(self, since)
 
@@ -62,7 +62,7 @@ def test_a_starved_member_waits_for_a_connection_in_the_kernels_queue_but_not_fo
             if not is_silent:
                 caller.sendall(b"\0 is no handshake")
             await transport.guard.wait_for_handshakes(0.05 if is_silent else WAIT_S)
-            assert len(transport.incoming) == is_silent
+            assert len(transport.guard.incoming) == is_silent
             if not is_silent:
                 assert b"not the protocol" in caller.recv(1000, socket.MSG_DONTWAIT)
         await transport.close()

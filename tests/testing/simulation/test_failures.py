@@ -100,7 +100,7 @@ def test_a_replay_says_when_it_is_not_the_recorded_run(monkeypatch):
     assert failure(body)[1].startswith("KVSTORE_REPLAY: expected a seed")
 
 
-def test_a_replay_may_name_another_fault(monkeypatch):
+def test_a_replay_injects_the_named_fault_even_if_the_test_does_not_draw_it(monkeypatch):
     async def body(sim):
         await sim.chaos(seconds=3, faults=["slow"])
         raise AssertionError("wrong")

@@ -33,7 +33,7 @@ def plan_of(*words):
         ("--seconds=30", USUAL, "as without a sweep"),
     ],
 )
-def test_the_released_options_still_choose_the_faults(options, at_each_write, timed_plan):
+def test_the_options_choose_the_faults(options, at_each_write, timed_plan):
     plan = plan_of(*options.split())
     first = timed.timed_plan(plan, has_lease=True, has_anonymous_writes=False)
     assert faults.aimed(plan) == at_each_write
