@@ -37,8 +37,11 @@ def settings_of(options: argparse.Namespace) -> Settings:
         raise InvalidSetting("--auth-jwt-token is refused: the client logs in itself; use --user")
     check_transport(options, options.endpoints)
     for name in ("cacert", "cert", "key"):
-        if name in options.given and not getattr(options, name):  # an unset shell variable?
-            sys.stderr.write(f"Warning: --{name} is empty, and so ignored\n")
+        # An unset shell variable must not turn TLS off.
+        if name in options.given and not getattr(options, name):
+            raise InvalidSetting(
+                f"empty string is passed to --{name} option; name a file, or omit the flag"
+            )
     if options.insecure_skip_tls_verify and _has_tls(options, options.endpoints):
         variable = "ETCDCTL_INSECURE_SKIP_TLS_VERIFY"  # only warn: etcdctl may need the variable
         sys.stderr.write(f"Warning: {variable} is ignored: {_ALWAYS_VERIFIED}\n")

@@ -82,7 +82,7 @@ def _put(call: Invocation) -> None:
 
 def _get(call: Invocation) -> None:
     check_decoding(call.options)
-    if call.options.print_value_only and call.options.write_out == "fields":
+    if call.options.print_value_only and call.options.write_out in ("json", "fields"):
         raise BadArguments("print-value-only is only for `--write-out=simple`")
     fields = get_fields(call.options)
     response = call.client.get(**fields)

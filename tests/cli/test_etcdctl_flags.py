@@ -64,6 +64,10 @@ def test_every_flag_in_the_help_of_etcdctl_is_known(name):
         ("endpoint h", 2, "invalid choice"),
         ("get a --rev 08", 2, "not an integer"),
         ("get a --min-mod-rev 3 --max-mod-rev 2", 128, "is above"),
+        ("get a --print-value-only -w json", 128, "only for `--write-out=simple`"),
+        ("put refused 1 --cacert=", 128, "passed to --cacert option; name a file, or omit"),
+        ("put refused 1 --cert ''", 128, "empty string is passed to --cert option"),
+        ("put refused 1 --key=a.key --key=", 128, "empty string is passed to --key option"),
         ("get a --decode -w fields", 128, "prints YAML"),
         ("member add refused --peer-urls http://127.0.0.1:1 --learner -w fields", 4, "fields not"),
         ("role grant-permission r read '' b", 128, "empty key"),
@@ -96,11 +100,26 @@ def test_a_variable_is_refused_with_the_reason(shared_etcd, variable, value, sai
 
 
 @pytest.mark.medium
-def test_lines_that_earlier_releases_took_still_work_although_etcdctl_refuses_them(shared_etcd):
-    done = kvstore(shared_etcd, "put old 1 --cacert= --key=", ETCDCTL_API="2")
+@pytest.mark.parametrize(
+    "line",
+    ["du", "endpoint health", "export", "history a", "snapshot save {}", "status", "ui", "watch a"],
+)
+def test_every_kind_of_command_refuses_an_empty_tls_flag(shared_etcd, line, tmp_path):
+    done = kvstore(shared_etcd, f"{line.format(tmp_path / 'backup')} --cacert=")
+    assert (bool(done.returncode), done.stdout) == (True, "")
+    assert "empty string is passed to --cacert option" in done.stderr
+
+
+@pytest.mark.medium
+def test_an_empty_tls_variable_counts_as_unset_as_in_etcdctl(shared_etcd):
+    empty = dict.fromkeys(("ETCDCTL_CACERT", "ETCDCTL_CERT", "ETCDCTL_KEY"), "")
+    assert output(shared_etcd, "put empty 1", **empty) == "OK\n"
+
+
+@pytest.mark.medium
+def test_another_api_version_is_ignored_with_a_warning(shared_etcd):
+    done = kvstore(shared_etcd, "put api 1", ETCDCTL_API="2")
     assert (done.returncode, "ETCDCTL_API=2 is ignored" in done.stderr) == (0, True)
-    assert "--cacert is empty" in done.stderr
-    assert '"count":1' in output(shared_etcd, "get old --print-value-only -w json")
 
 
 @pytest.mark.medium

@@ -177,8 +177,8 @@ def test_on_one_cluster_even_the_ids_and_the_frames_are_equal(twins, line, form)
         # Global flags
         """put g 1 --insecure-transport --insecure-discovery=false --discovery-srv-name x
         get g --keepalive-time 1s --keepalive-timeout=0.5m; get g --keepalive-time=0
-        --insecure-skip-tls-verify get g; get g --password -x
-        get g --print-value-only -w fields; defrag --data-dir=""",
+        --insecure-skip-tls-verify get g; get g --cacert=; get g --key ''; get g --password -x
+        get g --print-value-only -w json; get g --print-value-only -w fields; defrag --data-dir=""",
         # -w fields
         """put w 'a"\\\t\u00e9\u200b\udcff' -w fields; put w 2 --prev-kv -w fields
         get w -w fields --hex; get w --count-only -w fields; del w --prev-kv -w fields

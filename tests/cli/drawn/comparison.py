@@ -138,7 +138,7 @@ def listed_difference(result):
     prints_help = real.stdout.startswith("NAME:")
     lacks_table = "table" in words and real.returncode == 4
     counts_as_text = "--count-only" in words and "fields" not in words
-    values_as_json = "--print-value-only" in words and {"json", "table", "--write-out=json"} & words
+    values_as_table = {"--print-value-only", "table"} <= words
     values_as_fields = {"--print-value-only", "fields"} <= words and ours.returncode == 128
     refuses_fields = values_as_fields or ("fields" in words and ours.returncode == 4)
     disarms_nothing = {"disarm", "fields"} <= words and real.returncode == 2
@@ -151,7 +151,7 @@ def listed_difference(result):
         "an invalid value or lacks its file name": is_refused and real.returncode in (4, 128),
         "`-w table` falls back": lacks_table and ours.returncode != 4,
         "`get --count-only`": counts_as_text and (ours.returncode, real.returncode) == (0, 128),
-        "`--print-value-only`": values_as_json and (ours.returncode, real.returncode) == (0, 128),
+        "`--print-value-only`": values_as_table and (ours.returncode, real.returncode) == (0, 128),
         "refuses that flag before it sends": refuses_fields and real.returncode != 0,
         "`alarm disarm -w fields`": disarms_nothing and ours.returncode == 0,
         "`txn` checks its input": txn_codes == (3, 2),
