@@ -293,8 +293,8 @@ def _steps(text: str) -> tuple[steps.Step, ...]:
         chosen = steps.parse(text)
     except ValueError as error:
         raise argparse.ArgumentTypeError(str(error)) from None
-    for name in filter(None, (step.name for step in chosen)):
-        names_among(ALL_FAULTS)(name)
+    for step in chosen:
+        names_among(ALL_FAULTS)(step.name)
     return chosen
 
 

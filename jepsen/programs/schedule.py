@@ -90,10 +90,10 @@ def steps(
 
 
 def chosen(all_steps: Iterable[Timed], wanted: Sequence[Step]) -> list[Timed]:
-    """Return the wanted steps. A step's explicit name overrides the fault that the seed drew."""
+    """Return the wanted steps. Each one's name overrides the fault that the seed drew."""
     names = dict(wanted)
     first = itertools.islice(all_steps, max(names, default=0))
-    return [s._replace(name=names[s.number] or s.name) for s in first if s.number in names]
+    return [s._replace(name=names[s.number]) for s in first if s.number in names]
 
 
 def closing(names: Sequence[str], catalogue: Catalogue = FOR_PROGRAMS) -> list[Kind]:

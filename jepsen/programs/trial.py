@@ -53,7 +53,7 @@ def _run(plan: Plan, progress: Progress, phases: _Phases) -> Outcome:
     if plan.kubernetes:
         require(APISERVER)
     progress.phase("starting the cluster")
-    names = [*plan.faults, *(step.name for step in plan.steps or () if step.name)]
+    names = [*plan.faults, *(step.name for step in plan.steps or ())]
     kinds = [plan.catalogue[name] for name in dict.fromkeys(names)]
     options = plan.cluster_options()
     with start_cluster(plan.size, plan.directory / "members", kinds, **options) as cluster:

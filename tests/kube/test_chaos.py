@@ -57,7 +57,10 @@ def test_a_leader_that_exits_after_losing_its_lease_is_started_again(tmp_path):
 
 
 def test_faults_that_only_kube_apiserver_has_felt_prove_nothing(tmp_path):
-    options = ("--faults=etcd-compact-watch,etcd-silence-watch", "--steps=1,2")
+    options = (
+        "--faults=etcd-compact-watch,etcd-silence-watch",
+        "--steps=etcd-compact-watch@1,etcd-silence-watch@2",
+    )
     code, output = run(tmp_path, *options, "--fault-seconds=0.2", "--", *PROGRAM, "sleeper")
     assert (code, "no fault touched it" in output) == (3, True), output
     assert "changed no object during the faults" in output

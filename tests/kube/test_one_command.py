@@ -173,7 +173,8 @@ def test_chaos_finds_the_second_child_after_a_lost_answer(tmp_path):
 
 def test_the_twin_passes_lost_answers_and_a_restart_of_the_apiserver(tmp_path):
     """One copy writes throughout, so no fault can pass while a new one is still importing."""
-    faults = ("--faults=lose-answer,restart-apiserver", "--steps=1,2", "--fault-seconds=5")
+    faults = ("--faults=lose-answer,restart-apiserver", "--fault-seconds=5")
+    faults += ("--steps=lose-answer@1,restart-apiserver@2",)
     check = shlex.join([sys.executable, str(EXAMPLES / "controller_fixed.py"), "3"])
     code, output = controller(tmp_path, "fixed", *faults, f"--check={check}", 600)
     assert code == 0, output

@@ -10,17 +10,14 @@ Failed = TypeVar("Failed")
 Candidate = TypeVar("Candidate", bound=Hashable)
 
 MAX_STEP: Final = 1_000_000
-_STEP: Final = re.compile(r"(?:([a-z][\w+-]*)@)?([0-9]{1,7})")
+_STEP: Final = re.compile(r"([a-z][\w+-]*)@([0-9]{1,7})")
 
 
 class Step(NamedTuple):
-    """One fault. The seed and its number decide its arguments.
-
-    If the step has no name, they also decide its kind, which changes whenever a release adds one.
-    """
+    """One fault. The seed and its number decide its arguments."""
 
     number: int
-    name: str = ""
+    name: str
 
     def __str__(self) -> str:
         return f"{self.name} (step {self.number})"
@@ -28,7 +25,7 @@ class Step(NamedTuple):
 
 def spell(steps: Iterable[Step]) -> str:
     """Format steps for a replay command: "fail@3,kill@7" or "none"."""
-    return ",".join(f"{name}@{n}" if name else str(n) for n, name in sorted(steps)) or "none"
+    return ",".join(f"{name}@{n}" for n, name in sorted(steps)) or "none"
 
 
 def parse(text: str) -> tuple[Step, ...]:
@@ -36,8 +33,10 @@ def parse(text: str) -> tuple[Step, ...]:
     steps = {}
     for word in () if text == "none" else text.split(","):
         if not (match := _STEP.fullmatch(word.strip())) or not 0 < int(match[2]) <= MAX_STEP:
-            raise ValueError(f"expected steps such as fail@3,kill@7 or none, not {word!r}")
-        steps[int(match[2])] = match[1] or ""
+            raise ValueError(
+                f"expected steps such as fail@3,kill@7 (each FAULT@STEP) or none, not {word!r}"
+            )
+        steps[int(match[2])] = match[1]
     return tuple(Step(*each) for each in sorted(steps.items()))
 
 

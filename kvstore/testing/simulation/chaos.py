@@ -140,7 +140,7 @@ class Chaos:
         self, number: int, drawn: str, period: _Period, restarted: Sequence[str]
     ) -> Injection | None:
         if self._only_steps is not None:
-            drawn = self._only_steps[number] or drawn if number in self._only_steps else ""
+            drawn = self._only_steps.get(number, "")
         if not drawn:
             return None
 

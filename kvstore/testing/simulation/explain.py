@@ -79,7 +79,7 @@ def hits(outcome: Outcome) -> str:
     """Say whether the faults of a replay still reach the program."""
     touching = outcome.verdict.touching
     planned = outcome.steps if outcome.plan.steps is None else outcome.plan.steps
-    missed = Counter(step.name for step in planned if step.name)
+    missed = Counter(step.name for step in planned)
     missed -= Counter(fault.name for fault in touching)
     if not touching:
         return "No fault touched the program, so it proves nothing."

@@ -103,7 +103,7 @@ class Outcome:
 
     @property
     def drawn(self) -> Plan:
-        """The plan with each fault named, so that a later release replays the same faults."""
+        """The plan that lists the steps which began, for a replay."""
         return Plan(self.plan.seed, frozenset(self.steps), self.plan.variant)
 
     @property

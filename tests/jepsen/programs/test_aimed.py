@@ -77,7 +77,7 @@ def test_the_verdict_leaves_out_a_fault_that_hit_only_another_copy(tmp_path):
                     etcd.put("thawed", me)
             sys.exit(etcd.value("thawed") != me)
     """
-    options = [*QUICK, "--copies=2", "--faults=pause-copy", "--steps=1"]
+    options = [*QUICK, "--copies=2", "--faults=pause-copy", "--steps=pause-copy@1"]
     command = (sys.executable, "-c", program, tmp_path / "started")
     code, output = chaos_here(tmp_path, *options, "--", *command)
     assert code == 1, output

@@ -149,7 +149,7 @@ def test_an_interrupted_run_leaves_no_process_not_even_a_paused_one(tmp_path, nu
 def test_a_check_judges_a_service_once_it_has_recovered(tmp_path):
     first_try = shlex.quote(str(tmp_path / "tried"))
     check = f"! mkdir {first_try} && etcdctl --endpoints={{endpoints}} get alive | grep 1"
-    words = [*SMALL, "--steps=1,2", "--faults=kill,fail", f"--check={check}", *SERVICE]
+    words = [*SMALL, "--steps=fail@1,kill@2", "--faults=kill,fail", f"--check={check}", *SERVICE]
     code, output = chaos(tmp_path, *words, **marked(tmp_path))
     assert code == 0, output
     assert re.search(r"Valid: the program passed, with \d+ calls under \d faults?", output)
@@ -159,7 +159,13 @@ def test_a_check_judges_a_service_once_it_has_recovered(tmp_path):
 
 @pytest.mark.long
 def test_a_check_that_keeps_failing_is_invalid(tmp_path):
-    words = [*SMALL, "--steps=1", "--faults=pause", "--timeout=5", "--check=echo wrong; exit 4"]
+    words = [
+        *SMALL,
+        "--steps=pause@1",
+        "--faults=pause",
+        "--timeout=5",
+        "--check=echo wrong; exit 4",
+    ]
     code, output = chaos_here(tmp_path, *words, *SERVICE)
     assert code == 1, output
     assert not list(tmp_path.glob("members/*.etcd"))
@@ -195,7 +201,7 @@ def test_a_program_may_enable_authentication_itself(tmp_path, password, code):
     script = f"""etcdctl user add root:{password} && etcdctl user grant-role root root &&
         etcdctl auth enable && while :; do etcdctl --user=root:{password} put b 1; done"""
     check = f"--check=etcdctl --user=root:{password} put a 1"
-    options = ["--size=1", "--steps=1", "--faults=nospace", "--pause-seconds=8", check]
+    options = ["--size=1", "--steps=nospace@1", "--faults=nospace", "--pause-seconds=8", check]
     got, output = chaos_here(tmp_path, *options, "--", "sh", "-c", script)
     assert got == code, output
     assert ("give root the password 'root'" in output) == bool(code)
@@ -229,7 +235,13 @@ def test_copies_have_their_own_numbers_calls_and_pauses(tmp_path):
 
 @pytest.mark.long
 def test_a_loop_gets_tls_and_a_login_instead_of_the_shells_own(tmp_path):
-    options = ["--tls", "--user=app:secret", "--loop", "--steps=1,2,3", "--faults=delay"]
+    options = [
+        "--tls",
+        "--user=app:secret",
+        "--loop",
+        "--steps=delay@1,delay@2,delay@3",
+        "--faults=delay",
+    ]
     script = "etcdctl put a 1 && ! env -u ETCDCTL_USER etcdctl get a"
     foreign = marked(tmp_path, ETCDCTL_CERT="/another/cluster", ETCDCTL_COMMAND_TIMEOUT="60s")
     code, output = chaos(tmp_path, *SMALL, *options, "--", "sh", "-c", script, **foreign)
@@ -284,7 +296,8 @@ def test_the_whole_catalogue_hits_a_program_on_etcd(tmp_path):
             time.sleep(0.1)
     """
     etcd = os.environ.get("ETCD_BIN") or distro_binary("etcd")
-    steps = ",".join(map(str, range(1, 2 * len(CATALOGUE) + 1)))
+    drawn = itertools.islice(schedule.steps(1, list(CATALOGUE), 0.5, 1), 2 * len(CATALOGUE))
+    steps = ",".join(f"{each.name}@{each.number}" for each in drawn)
     options = [f"--binary={etcd}", "--user=app:secret", f"--faults={','.join(CATALOGUE)}"]
     options += ["--seed=1", f"--steps={steps}", "--fault-seconds=0.5", "--check=etcdctl get a"]
     code, output = chaos_here(tmp_path, *options, "--", sys.executable, "-c", program)

@@ -349,6 +349,7 @@ def test_a_missing_command_is_named_without_the_long_wait(tmp_path):
         ("--allow= -- true", "there is no check ''"),
         ("--steps lose-anser@1 -- true", "did you mean lose-answer?"),
         ("--steps fail@0 -- true", "expected steps such as fail@3"),
+        ("--steps fail@1,2 -- true", "(each FAULT@STEP) or none, not '2'"),
     ],
 )
 def test_wrong_options_are_explained(words, said, capsys):

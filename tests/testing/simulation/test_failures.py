@@ -96,6 +96,8 @@ def test_a_replay_says_when_it_is_not_the_recorded_run(monkeypatch):
     assert "differs from the recorded one" in failure(body)[1]
     monkeypatch.setenv("KVSTORE_REPLAY", "1:lose-anser@1")
     assert "there is no fault 'lose-anser'" in failure(body)[1]
+    monkeypatch.setenv("KVSTORE_REPLAY", "1:1:9c1e44a0")
+    assert "(each FAULT@STEP) or none, not '1'" in failure(body)[1]
     monkeypatch.setenv("KVSTORE_REPLAY", "one")
     assert failure(body)[1].startswith("KVSTORE_REPLAY: expected a seed")
 
