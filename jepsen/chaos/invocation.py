@@ -13,6 +13,7 @@ from pathlib import Path
 from typing import Final
 
 from kvstore.api.version import own_version
+from kvstore.cli.parser import Parser
 from kvstore.testing.launch.environment import child_environment
 
 REPORT: Final = "report.html"
@@ -42,7 +43,7 @@ class Invocation:
     def repeat(self, **changes: object) -> str:
         """Return the shell command for another run with this seed. None removes an option."""
         changes = {"seed": self.options.seed, "out": None} | changes
-        parser = argparse.ArgumentParser(add_help=False)  # strips old options, however spelled
+        parser = Parser(add_help=False)  # strips the changed options, with or without "="
         added = []
         for name, value in changes.items():
             option = f"--{name.replace('_', '-')}"

@@ -23,6 +23,7 @@ from jepsen.mutants.checkout import Refused, require_source_checkout
 from jepsen.mutants.find import SIM_BUDGET_S, Outcome, hunt, method_of
 from jepsen.mutants.registry import TOPICS, Mutant, mutants
 from jepsen.options import time_limit, whole
+from kvstore.cli.parser import Parser
 
 LIMITS_S: Final = {"sim": 4 * SIM_BUDGET_S, "chaos": 480.0, "power": 300.0}
 """Time after which the search for one mutant is killed, by kind of test."""
@@ -33,7 +34,7 @@ RESULTS: Final = Path("jepsen/results/mutants.json")
 
 def main(arguments: Sequence[str]) -> int:
     """Run the command. Returns 0 if all mutants were found, 1 if not, 2 if not possible."""
-    parser = argparse.ArgumentParser(
+    parser = Parser(
         prog="python -m jepsen mutants",
         description="Check that servers broken on purpose are found, each in a separate process."
         f" Results are kept in {RESULTS}, unless mutants are named."

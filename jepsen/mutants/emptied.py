@@ -9,7 +9,6 @@ Only the tests' own process is broken, not the processes that a test starts.
 
 from __future__ import annotations
 
-import argparse
 import ast
 import os
 import re
@@ -24,6 +23,7 @@ from typing import Any, Final, NamedTuple
 
 from jepsen.mutants.checkout import Refused, require_source_checkout
 from jepsen.options import whole
+from kvstore.cli.parser import Parser
 
 LIMIT_S: Final = 300.0
 """Seconds after which hanging tests are killed. A hang counts as a failing test."""
@@ -124,7 +124,7 @@ def first_failing_test(what: Emptied, tests: Sequence[str]) -> str:
 
 def main(arguments: Sequence[str]) -> int:
     """Return 0 if the tests noticed every emptied function, 1 if not, 2 if they cannot run."""
-    parser = argparse.ArgumentParser(
+    parser = Parser(
         prog="python -m jepsen emptied",
         description="Empty each function of some source files, and check that a test fails.",
     )

@@ -27,6 +27,7 @@ from jepsen.sim.mistakes.run import MISTAKES, Mistakes
 from jepsen.sim.plan import CHAOS_S, Plan
 from jepsen.sim.shrink import Failed, shrink
 from jepsen.sim.simulator import Outcome, Simulation
+from kvstore.cli.parser import Parser
 from kvstore.testing.world.loop import Violation
 from kvstore.text import quantities
 
@@ -51,7 +52,7 @@ class RunResult:
 
 
 def parser() -> argparse.ArgumentParser:
-    parser = argparse.ArgumentParser(
+    parser = Parser(
         prog="python -m jepsen sim",
         description="Run simulated clusters under faults, each from its seed, and check all"
         " promises. Exit code: 0 all kept, 1 not.",

@@ -206,14 +206,14 @@ def parser_of(
 ) -> FlagParser:
     """Return the parser of a command, with subparsers if it has several actions."""
     if command in actions:
-        return _define(FlagParser(allow_abbrev=False), command, actions[command], environment)
-    parser = FlagParser(prog=f"{client_name()} {command}", allow_abbrev=False)
+        return _define(FlagParser(), command, actions[command], environment)
+    parser = FlagParser(prog=f"{client_name()} {command}")
     subparsers = parser.add_subparsers(required=True, metavar="COMMAND", title="commands")
     for name, action in actions.items():
         first, _, second = name.partition(" ")
         if first == command:
             summary = action.description.partition(". ")[0]
-            subparser = subparsers.add_parser(second, help=summary, allow_abbrev=False)
+            subparser = subparsers.add_parser(second, help=summary)
             _define(subparser, name, action, environment)
     return parser
 

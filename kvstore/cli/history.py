@@ -92,7 +92,6 @@ def parser(environment: Mapping[str, str] = os.environ) -> FlagParser:
         epilog="JSON on one line and Kubernetes' objects are compared field by field. Control"
         r" characters and bytes that are not UTF-8 appear as \xNN."
         " kvstore get KEY --rev N prints a value whole and unchanged.",
-        allow_abbrev=False,
     )
     parser.add_argument("key_name", metavar="KEY", help="an existing or deleted key")
     parser.add_argument(

@@ -210,7 +210,6 @@ def main(arguments: Sequence[str]) -> int:
     code = 1
     try:
         options = _arguments(arguments)
-        is_for_eval = launcher is None and options.env  # which may be abbreviated
         code = _dispatch(options, arguments, launcher)
     except (LocalError, OSError) as error:
         sys.stderr.write(f"kvstore local: {error}\n")

@@ -1,7 +1,7 @@
 """An argument parser whose errors suggest the flag, subcommand or choice that was meant.
 
-It accepts and refuses exactly what argparse does. The suggestions come from the arguments, not
-from argparse's messages, which differ between Python versions.
+It refuses abbreviated flags, because a new flag could make them ambiguous. The suggestions come
+from the arguments, not from argparse's messages, which differ between Python versions.
 """
 
 from __future__ import annotations
@@ -23,6 +23,9 @@ class Parser(argparse.ArgumentParser):
     synonyms: Mapping[str, str] = MappingProxyType({})
     """Flags that users guess -> the flag that they mean, where another one is spelt more alike."""
     _words: Sequence[str] = ()
+
+    def __init__(self, **keywords: Any) -> None:
+        super().__init__(allow_abbrev=False, **keywords)
 
     def parse_known_args(self, args: Iterable[str] | None = None, namespace: Any = None) -> Any:
         return super().parse_known_args(self._remember(args), namespace)
@@ -83,5 +86,4 @@ class Parser(argparse.ArgumentParser):
 
     def _is_unknown_flag(self, word: str) -> bool:
         flags = [flag for action in self._actions for flag in action.option_strings]
-        abbreviates = self.allow_abbrev and any(flag.startswith(word) for flag in flags)
-        return word.startswith("-") and " " not in word and word not in flags and not abbreviates
+        return word.startswith("-") and " " not in word and word not in flags

@@ -35,7 +35,6 @@ def parser(environment: Mapping[str, str] = os.environ) -> FlagParser:
         prog="kvstore status",
         description="Report whether an etcd cluster is healthy, and what to do if it is not.",
         epilog="Exit code: 0 healthy, 1 something needs attention or is unknown, 2 bad arguments.",
-        allow_abbrev=False,
     )
     add_flags(parser, environment, channel=False)
     out = "json" if environment.get("ETCDCTL_WRITE_OUT") == "json" else "simple"

@@ -80,7 +80,7 @@ def _refuse(message: str) -> NoReturn:
 @functools.cache
 def _parser(verb: str) -> FlagParser:
     """Return a parser that raises ValueError, and has only the request's own flags."""
-    parser = FlagParser(add_help=False, allow_abbrev=False)
+    parser = FlagParser(add_help=False)
     parser.add_argument("words", nargs="*")
     for add in keys.ACTIONS[verb].flags:
         add(parser)

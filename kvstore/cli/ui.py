@@ -36,7 +36,6 @@ def parser(environment: Mapping[str, str] = os.environ) -> FlagParser:
         prog="kvstore ui",
         description="Serve a dashboard for any etcd cluster, on 127.0.0.1, until Ctrl-C.",
         epilog="Anyone with the printed address can act with your credentials.",
-        allow_abbrev=False,
     )
     parser.add_argument(
         "--port", type=int, default=0, help="port to listen on (default: a free one)"

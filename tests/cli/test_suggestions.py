@@ -82,7 +82,7 @@ def test_the_right_word_is_suggested(
         "get a -x",
         "get a --rev x --prefix",
         "get a --rev x -- --prefx",
-        "certs --year 0",
+        "certs --years 0",
         "snapshot status file --name a",
     ],
 )
@@ -102,10 +102,16 @@ def test_the_server_suggests_after_etcds_words(typed: str, meant: str) -> None:
     assert str(raised.value) == f"flag provided but not defined: -{typed} (did you mean --{meant}?)"
 
 
-def test_abbreviations_work_where_they_are_allowed() -> None:
+@pytest.mark.parametrize("words", [["--base", "1"], ["start", "--base=1"]])
+def test_an_abbreviated_flag_is_refused_with_its_whole_name(
+    words: list[str], capsys: pytest.CaptureFixture[str]
+) -> None:
     parser = Parser()
     parser.add_argument("--base-port")
-    assert parser.parse_args(["--base", "1"]).base_port == "1"
+    parser.add_subparsers().add_parser("start").add_argument("--base-port")
+    with pytest.raises(SystemExit, match="2"):
+        parser.parse_args(words)
+    assert "did you mean --base-port?" in capsys.readouterr().err
 
 
 @pytest.mark.parametrize(
@@ -178,4 +184,9 @@ def test_each_python_suggests_the_same(python: str) -> None:
     command = [python, "-B", "-c", ON_ANY_PYTHON]
     done = subprocess.run(command, cwd=ROOT, capture_output=True, text=True, check=True)
     hints = [line.split("; did you mean ")[1:] for line in done.stderr.splitlines()]
-    assert list(filter(None, hints)) == [["save?"], ["--data-dir?"], ["--size?"], ["--size?"]]
+    assert list(filter(None, hints)) == [
+        ["save?"],
+        ["--data-dir?"],
+        ["--data-dir and --size?"],
+        ["--size?"],
+    ]
