@@ -45,7 +45,7 @@ T = TypeVar("T")
 COLLECT_S: Final = 60.0
 """Virtual time between explicit garbage collections. Automatic ones would be nondeterministic."""
 DIGEST_CHARACTERS: Final = 8
-_PLAN: Final = re.compile(r"(\d+)(?:\.(\d+))?(?::([\w@,-]+))?(?::([0-9a-f]+))?")
+_PLAN: Final = re.compile(r"(\d+)(?:\.(\d+))?(?::([\w@,+-]+))?(?::([0-9a-f]+))?")
 
 
 class CheckFailed(AssertionError):

@@ -18,7 +18,10 @@ import pytest
 
 from kvstore.client import AsyncClient, ClientError, Compacted
 from kvstore.testing import simulate
+from kvstore.testing.kinds.catalogue import KINDS
+from kvstore.testing.kinds.steps import Step
 from kvstore.testing.simulation import watchdog
+from kvstore.testing.simulation.trial import Plan
 from tests.testing.simulation import programs
 from tests.testing.simulation.once import failure, simulated
 
@@ -100,6 +103,12 @@ def test_a_replay_says_when_it_is_not_the_recorded_run(monkeypatch):
     assert "(each FAULT@STEP) or none, not '1'" in failure(body)[1]
     monkeypatch.setenv("KVSTORE_REPLAY", "one")
     assert failure(body)[1].startswith("KVSTORE_REPLAY: expected a seed")
+
+
+@pytest.mark.parametrize("name", KINDS)
+def test_a_replay_can_name_every_fault(name):
+    plan = Plan(1, frozenset({Step(3, name)}))
+    assert Plan.parse(f"{plan}:9c1e44a0") == (plan, "9c1e44a0")
 
 
 def test_a_replay_injects_the_named_fault_even_if_the_test_does_not_draw_it(monkeypatch):
